@@ -8,6 +8,7 @@ use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::Stdio;
 
+use http::Method;
 use meridian_tests::binary::meridian;
 use meridian_tests::client::Client;
 use meridian_tests::cluster::Cluster;
@@ -192,6 +193,23 @@ async fn started(home: &Path, role: &str, config: &Path, admin: &str) -> Process
     process
 }
 
+/// Gives the edge of the release a new secret for its old cursor. It has been silent since the data was made, so a
+/// replica removes it a moment after its start (`health.edge_expiry`).
+async fn register_again(dir: &Path, edges: &str) {
+    let nowhere = "http://127.0.0.1:1";
+    let edge = json!({"name": "old-1", "region": "fra", "city": "", "location": [0, 0], "url": nowhere, "admin": nowhere});
+    let token = [("authorization", "Bearer a-token-for-everything")];
+    let registered = eventually("the edge is registered", PATIENCE, async || {
+        let answer = Client::request(Method::POST, edges, &token, edge.to_string().into()).await;
+        answer.status.is_success().then(|| answer.json())
+    })
+    .await;
+    let before = fs::read_to_string(dir.join("old-1")).unwrap();
+    let (secret, (_, cursor)) =
+        (registered["secret"].as_str().unwrap(), before.split_once(' ').unwrap());
+    fs::write(dir.join("old-1"), format!("{secret} {cursor}")).unwrap();
+}
+
 #[tokio::test]
 async fn edges_get_the_purges_that_a_release_folded() {
     for (kind, replicas) in [("single", 1), ("ap", 3)] {
@@ -216,6 +234,7 @@ async fn edges_get_the_purges_that_a_release_folded() {
         let controls = json!({"controls": [{"name": "control-1", "url": format!("http://{at}")}]});
         fs::write(dir.join("cluster.json"), controls.to_string()).unwrap();
         let _replica = started(home.path(), "control", &config, &at.to_string()).await;
+        register_again(&dir, &format!("http://{at}/v1/edges")).await;
         let now = client(&dir, "changes").await;
         compare(&recorded(&format!("{kind}-changes.txt")), &now, Same::Values);
     }
