@@ -14,8 +14,8 @@ use meridian_control_tls::authority::{Authority, Scope};
 use meridian_control_tls::client_tls::ClientTls;
 use meridian_control_tls::config::{H3, for_origins};
 use meridian_control_tls::roots;
-use quinn::ClientConfig;
 use quinn::crypto::rustls::QuicClientConfig;
+use quinn::{ClientConfig, TransportConfig};
 use tokio::runtime::Builder;
 
 use super::*;
@@ -127,7 +127,12 @@ async fn answered_with(strays: &Arc<Strays>) -> usize {
     let mut client = for_origins(roots, None, false).unwrap();
     client.alpn_protocols = vec![H3.to_vec()];
     let client = QuicClientConfig::try_from(client).unwrap();
-    let answered = answered(address, ClientConfig::new(Arc::new(client))).await;
+    // A server that could not validate the new address in time goes back to the old one, until the next packet comes.
+    let (mut client, mut transport) =
+        (ClientConfig::new(Arc::new(client)), TransportConfig::default());
+    transport.keep_alive_interval(Some(Duration::from_millis(500)));
+    client.transport_config(Arc::new(transport));
+    let answered = answered(address, client).await;
     stop.cancel();
     answered
 }
