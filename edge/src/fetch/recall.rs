@@ -6,7 +6,8 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
-use http::{Method, StatusCode};
+use http::{HeaderMap, Method, StatusCode};
+use meridian_edge_rules::decide::Decision;
 use meridian_edge_rules::exchange::RequestView;
 use meridian_edge_rules::partial::if_range;
 use meridian_edge_rules::ranges::Ranges;
@@ -57,7 +58,7 @@ pub(crate) enum Recalled {
     /// Nothing, or the store has it.
     #[default]
     Nothing,
-    /// These variants. They are in the store again, but a full one may let them go at once.
+    /// These variants. A full store may not have taken them, or has let them go at once.
     Now(Vec<Stored>),
     /// It is being read: see [`wait`].
     Soon(Arc<Recall>),
@@ -68,6 +69,43 @@ impl Recalled {
     pub(crate) const fn source(&self) -> Option<&'static str> {
         if let Self::Now(_) = self { Some("disk") } else { None }
     }
+}
+
+/// What the disk has for a request with these `fields`, and what it will `decide` if that is there at once.
+pub(crate) fn for_request(
+    core: &Arc<Core>,
+    site: &Arc<Site>,
+    key: &str,
+    fields: &HeaderMap,
+    decide: impl Fn(&[Stored]) -> Decision<Stored>,
+) -> (Recalled, Option<Decision<Stored>>) {
+    let Some(disk) = source(core, site, key) else { return (Recalled::Nothing, None) };
+    if let Some(back) = glance(core, site, disk, key) {
+        let decision = decide(&back.variants);
+        if is_enough(site, fields, &decision) {
+            disk.counters.recalled.fetch_add(1, Ordering::Relaxed);
+            return (Recalled::Now(back.variants), Some(decision));
+        }
+    }
+    let recalled = begin(core, site, key);
+    let decision = if let Recalled::Now(found) = &recalled { Some(decide(found)) } else { None };
+    (recalled, decision)
+}
+
+/// A small response that the system has in memory, if a full store had better stay as it is: most URLs are not
+/// requested again before they would be evicted, and evicting costs more than reading.
+fn glance(core: &Core, site: &Site, disk: &Disk, key: &str) -> Option<Back> {
+    if !core.edge.store.is_full() || disk.glances.is_again(key) {
+        return None;
+    }
+    disk.read_now(&CacheKey::from(key), site.policy.language, &core.edge.gate)
+}
+
+/// Whether a response is all that a request needs, so that the store does not have to keep it: an origin need not
+/// confirm or complete it, and no encoding is to be made.
+fn is_enough(site: &Site, request: &HeaderMap, decision: &Decision<Stored>) -> bool {
+    matches!(decision, Decision::Serve { stored, revalidate: None, .. }
+        if stored.body().is_whole() && !negotiate::lacks_form(site, request, stored))
 }
 
 /// Puts what the disk has for `key` into the store. What the system has in memory is there at once.

@@ -266,15 +266,14 @@ fn behind_gate<R: Answered>(
         }
         let view = RequestView { method: request.method(), headers: fields };
         let now = core.now();
-        let found = core.edge.store.lookup(key, fields, now);
-        let mut decision = evaluate::decision(site, matched, &view, found, now);
+        let decide = |found| evaluate::decision(site, matched, &view, found, now);
+        let mut decision = decide(core.edge.store.lookup(key, fields, now));
         let mut recalled = Recalled::Nothing;
         if is_absent(&decision) {
-            recalled = recall::begin(core, site, key);
-            if let Recalled::Now(found) = &recalled {
-                let found = core.edge.store.select(key, found, fields, now);
-                decision = evaluate::decision(site, matched, &view, found, now);
-            }
+            let among = |found: &[Stored]| decide(core.edge.store.select(key, found, fields, now));
+            let anew;
+            (recalled, anew) = recall::for_request(core, site, key, fields, among);
+            decision = anew.unwrap_or(decision);
         }
         answer(Admitted { site, request, peer, extra, key, decision, recalled, now })
     })

@@ -104,6 +104,13 @@ pub(crate) fn prepare(core: &Core, site: &Site, request: &HeaderMap, stored: Opt
     }
 }
 
+/// Whether `request` would get an encoding of `stored` that is not made yet.
+pub(crate) fn lacks_form(site: &Site, request: &HeaderMap, stored: &Stored) -> bool {
+    let (Some(forms), Some(plan)) = (stored.forms(), &site.compression) else { return false };
+    let best = choose(Accepted::of(request), offer(plan, request));
+    matches!(best, Choice::Coded(coding) if forms.bodies().coded(coding).is_none())
+}
+
 /// The original form.
 pub(crate) fn as_it_came<B, F: Clone>(head: &StoredHead<F>, body: B) -> Form<'_, B, F> {
     Form { head: Cow::Borrowed(head), body, ranges: true }

@@ -315,6 +315,11 @@ impl<V: TableValue> Table<V> {
         self.balance.weight()
     }
 
+    /// Weight that can be added without an eviction.
+    pub(crate) fn room(&self) -> u64 {
+        self.balance.capacity().saturating_sub(self.balance.weight())
+    }
+
     /// Number of evicted entries.
     pub(crate) fn evicted(&self) -> u64 {
         self.evicted.load(Ordering::Relaxed)

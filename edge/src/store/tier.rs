@@ -3,7 +3,7 @@
 use crate::store::behind::Copied;
 use crate::store::key::CacheKey;
 use crate::store::table::{Change, Event, TableValue};
-use crate::store::{Slot, Store, Stored};
+use crate::store::{SMALL, Slot, Store, Stored};
 
 impl Store {
     pub(super) fn changed(&self, event: Event, slot: &Slot, uses: u8) {
@@ -43,6 +43,11 @@ impl Store {
                 Change::Keep
             });
         }
+    }
+
+    /// Whether a small response has to evict another one, or soon will.
+    pub(crate) fn is_full(&self) -> bool {
+        self.slots.room() < SMALL.into()
     }
 
     /// The least stamp that the tier behind may have; `None`: it has nothing.
