@@ -11,7 +11,12 @@ use crate::source::Package;
 pub(crate) type Restraint = (&'static str, &'static [&'static str], &'static str);
 
 /// The rules that are the purpose of these packages.
-pub(crate) const RESTRAINTS: [Restraint; 15] = [
+pub(crate) const RESTRAINTS: [Restraint; 16] = [
+    (
+        "meridian-edge-http2",
+        &["tokio", "hyper", "h2", "meridian-config"],
+        "a protocol takes bytes, and gives bytes",
+    ),
     (
         "meridian-edge-rules",
         &["tokio", "hyper", "meridian-config"],

@@ -1,0 +1,140 @@
+//! Frames (RFC 9113 §4, §6) and error codes (§7).
+
+/// What a client begins with (§3.4).
+pub(crate) const PREFACE: &[u8] = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n";
+/// Bytes before the payload of a frame.
+pub(crate) const HEAD: usize = 9;
+/// The longest payload that every client takes.
+pub(crate) const MOST_SENT: usize = 16 << 10;
+/// The longest payload that a client may send.
+pub(crate) const MOST_READ: u32 = 64 << 10;
+/// The highest number of a stream, and the largest window.
+pub(crate) const LARGEST: u32 = u32::MAX >> 1;
+
+pub(crate) const DATA: u8 = 0;
+pub(crate) const HEADERS: u8 = 1;
+pub(crate) const PRIORITY: u8 = 2;
+pub(crate) const RST_STREAM: u8 = 3;
+pub(crate) const SETTINGS: u8 = 4;
+pub(crate) const PING: u8 = 6;
+pub(crate) const GOAWAY: u8 = 7;
+pub(crate) const WINDOW_UPDATE: u8 = 8;
+pub(crate) const CONTINUATION: u8 = 9;
+
+pub(crate) const END_STREAM: u8 = 0x01;
+pub(crate) const ACK: u8 = 0x01;
+pub(crate) const END_HEADERS: u8 = 0x04;
+pub(crate) const PADDED: u8 = 0x08;
+pub(crate) const HAS_PRIORITY: u8 = 0x20;
+
+pub(crate) const HEADER_TABLE_SIZE: u16 = 1;
+pub(crate) const ENABLE_PUSH: u16 = 2;
+pub(crate) const MAX_CONCURRENT_STREAMS: u16 = 3;
+pub(crate) const INITIAL_WINDOW_SIZE: u16 = 4;
+pub(crate) const MAX_FRAME_SIZE: u16 = 5;
+pub(crate) const MAX_HEADER_LIST_SIZE: u16 = 6;
+
+/// Why a stream or a connection ends.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Code {
+    /// `NO_ERROR`.
+    Done = 0,
+    /// `PROTOCOL_ERROR`.
+    Protocol = 1,
+    /// `INTERNAL_ERROR`.
+    Internal = 2,
+    /// `FLOW_CONTROL_ERROR`.
+    FlowControl = 3,
+    /// `STREAM_CLOSED`.
+    Closed = 5,
+    /// `FRAME_SIZE_ERROR`.
+    FrameSize = 6,
+    /// `REFUSED_STREAM`: the client may send the request again.
+    Refused = 7,
+    /// `COMPRESSION_ERROR`.
+    Compression = 9,
+    /// `ENHANCE_YOUR_CALM`.
+    Calm = 11,
+}
+
+/// What a client did that ends its connection.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
+#[error("{what}")]
+pub struct Fault {
+    pub(crate) code: Code,
+    what: &'static str,
+}
+
+impl Fault {
+    pub(crate) const fn new(code: Code, what: &'static str) -> Self {
+        Self { code, what }
+    }
+}
+
+/// A whole frame.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) struct Frame<'b> {
+    pub(crate) kind: u8,
+    pub(crate) flags: u8,
+    /// Its stream; 0: the connection.
+    pub(crate) id: u32,
+    pub(crate) payload: &'b [u8],
+}
+
+const WRONG_SIZE: Fault = Fault::new(Code::FrameSize, "a frame has a wrong size");
+
+impl<'b> Frame<'b> {
+    /// Takes the first frame of `bytes`, if all of it is there.
+    pub(crate) fn take(bytes: &mut &'b [u8]) -> Result<Option<Self>, Fault> {
+        let Some((head, rest)) = bytes.split_first_chunk::<HEAD>() else { return Ok(None) };
+        let [a, b, c, kind, flags, id @ ..] = *head;
+        let length = u32::from_be_bytes([0, a, b, c]);
+        if length > MOST_READ {
+            return Err(WRONG_SIZE);
+        }
+        let Some((payload, rest)) = rest.split_at_checked(length as usize) else { return Ok(None) };
+        *bytes = rest;
+        Ok(Some(Self { kind, flags, id: u32::from_be_bytes(id) & LARGEST, payload }))
+    }
+
+    pub(crate) const fn has(self, flag: u8) -> bool {
+        self.flags & flag != 0
+    }
+
+    /// A payload of exactly `N` bytes.
+    pub(crate) fn exactly<const N: usize>(self) -> Result<[u8; N], Fault> {
+        self.payload.try_into().map_err(|_other| WRONG_SIZE)
+    }
+
+    /// The payload without padding, and without `skipped` bytes that come first.
+    pub(crate) fn content(self, skipped: usize) -> Result<&'b [u8], Fault> {
+        let mut rest = self.payload;
+        let padding =
+            if self.has(PADDED) { *rest.split_off_first().ok_or(WRONG_SIZE)? } else { 0 };
+        let rest = rest.get(skipped..).ok_or(WRONG_SIZE)?;
+        let content = rest.len().checked_sub(padding.into()).and_then(|end| rest.get(..end));
+        content.ok_or(Fault::new(Code::Protocol, "a frame is shorter than its padding"))
+    }
+
+    /// The names and values of `SETTINGS`.
+    pub(crate) fn settings(self) -> Result<impl Iterator<Item = (u16, u32)>, Fault> {
+        let (settings, []) = self.payload.as_chunks::<6>() else { return Err(WRONG_SIZE) };
+        let read = |setting: &[u8; 6]| {
+            let [a, b, value @ ..] = *setting;
+            (u16::from_be_bytes([a, b]), u32::from_be_bytes(value))
+        };
+        Ok(settings.iter().map(read))
+    }
+
+    /// The bytes before its payload.
+    pub(crate) fn head(self) -> [u8; HEAD] {
+        let [.., a, b, c] = self.payload.len().to_be_bytes();
+        let [w, x, y, z] = self.id.to_be_bytes();
+        [a, b, c, self.kind, self.flags, w, x, y, z]
+    }
+
+    pub(crate) fn write(self, into: &mut Vec<u8>) {
+        into.extend_from_slice(&self.head());
+        into.extend_from_slice(self.payload);
+    }
+}
