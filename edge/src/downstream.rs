@@ -1,6 +1,6 @@
 //! Client connections from accept to drain, and the bytes read from and written to them.
 //!
-//! - [`accept`] listeners, [`arrivals`] permits · [`connection`] time limits · [`socket`], [`http2_bytes`] its bytes
+//! - [`accept`] listeners, [`arrivals`] permits · [`connection`] time limits · [`socket`] its bytes over HTTP/1, [`http2`] over HTTP/2
 //! - [`handshake`] begins HTTPS · [`node_handshakes`] TLS with other nodes · [`secured`] its bytes
 //! - [`idle`] connections between two requests · [`uncounted`] requests that no figure has
 //! - [`client_request`] a request as the client sent it, [`inner`] or as a function did · [`body`] response bodies
@@ -18,7 +18,7 @@ pub(crate) mod counters;
 pub(crate) mod from_disk;
 pub(crate) mod handshake;
 pub(crate) mod http1_response;
-mod http2_bytes;
+mod http2;
 mod http_library;
 mod idle;
 pub(crate) mod inner;

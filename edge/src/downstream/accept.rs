@@ -16,9 +16,9 @@ use std::task::Poll;
 use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
-use http::{Request, Response, Version};
+use http::{Request, Response};
 use hyper::body::{Body as _, Incoming};
-use hyper::server::conn::{http1, http2};
+use hyper::server::conn::http1;
 use hyper::service::Service;
 use hyper_util::rt::TokioIo;
 use meridian_config::edge::Accept;
@@ -35,8 +35,9 @@ use crate::downstream::arrivals::{absorb, accept};
 use crate::downstream::body::Body;
 use crate::downstream::connection::{Connection, Load, Overdue, Patience};
 use crate::downstream::handshake::Handshakes;
-use crate::downstream::http_library::{Spawn, Sure};
+use crate::downstream::http_library::Sure;
 use crate::downstream::http1_response;
+use crate::downstream::http2::Http2;
 use crate::downstream::idle::{Idle, IdleConnections};
 use crate::downstream::node_handshakes::NodeHandshakes;
 use crate::downstream::socket::{AtOnce, Next, Reply, Watched, announce_end};
@@ -57,8 +58,6 @@ const LAST_REQUEST: Duration = Duration::from_secs(1);
 /// hyper's default limit of header fields. hyper keeps up to this many on its stack; any configured
 /// limit costs it two allocations per request.
 const OWN_FIELDS: usize = 100;
-/// Buffered bytes per HTTP/2 stream that the client has not taken yet.
-const SEND_BUFFER: usize = 64 * 1024;
 
 /// Opens a listener that shares its port with those of the other cores.
 ///
@@ -431,32 +430,13 @@ async fn converse<S: Socket + Send + 'static, H: Handler>(
             return None;
         }
     };
-    if is_http2 {
-        connection.speaks_http2();
-    }
-    // Boxed, as each function that it passes would need memory for a copy of its own.
-    let watched = Box::new(Watched::new(stream, ahead, Arc::clone(connection), service.clone()));
     let ended = if is_http2 {
-        let mut builder = http2::Builder::new(Spawn);
-        builder
-            .max_concurrent_streams(limits.max_streams.get())
-            .max_header_list_size(u32::try_from(limits.head_size.get()).unwrap_or(u32::MAX))
-            .max_send_buf_size(SEND_BUFFER)
-            .max_frame_size(64 * 1024);
-        // Boxed because it is larger: otherwise each idle HTTP/1 connection would need this much
-        // memory.
-        let mut serving = Box::pin(builder.serve_connection(TokioIo::new(watched), service));
-        let ended = tokio::select! {
-            biased;
-            ended = serving.as_mut() => ended,
-            () = connection.retire.raised() => {
-                serving.as_mut().graceful_shutdown();
-                serving.await
-            }
-        };
-        ended.map(|()| None).map_err(io::Error::other)
+        let answer = |request| service.handler.answer(request, connection, service.peer);
+        Http2::new(stream, limits, connection, answer).serve(ahead).await.map(|()| None)
     } else {
-        serve_http1(watched, limits, connection, &service).await
+        // Boxed, as each function that it passes would need memory for a copy of its own.
+        let watched = Watched::new(stream, ahead, Arc::clone(connection), service.clone());
+        serve_http1(Box::new(watched), limits, connection, &service).await
     };
     ended.unwrap_or_else(|error| {
         debug!(%error, "client connection failed");
@@ -570,12 +550,9 @@ impl<H: Handler> Service<Request<Incoming>> for Answering<H> {
     type Future = Sure<H::Answer>;
 
     fn call(&self, request: Request<Incoming>) -> Self::Future {
-        let is_http1 = request.version() < Version::HTTP_2;
-        if is_http1 {
-            self.connection.is_followed_by(follows(&request));
-        }
-        let connection = is_http1.then(|| Arc::clone(&self.connection));
-        Sure(self.handler.answer(ClientBody::of(request), &self.connection, self.peer), connection)
+        self.connection.is_followed_by(follows(&request));
+        let answer = self.handler.answer(ClientBody::of(request), &self.connection, self.peer);
+        Sure(answer, Arc::clone(&self.connection))
     }
 }
 

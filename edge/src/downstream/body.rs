@@ -6,7 +6,7 @@
 //!
 //! Trailers follow a forwarded or arriving body if the client accepts them. hyper 1.12 sends them
 //! over HTTP/1.1 if the request has `TE: trailers`, the response is chunked, and its `Trailer`
-//! field names them; over HTTP/2 it always does. Stored responses have a length instead of trailers
+//! field names them; over HTTP/2 they always go. Stored responses have a length instead of trailers
 //! (RFC 9110 §6.5.2 allows to discard them).
 
 use std::collections::VecDeque;
@@ -124,9 +124,9 @@ impl Body {
         Self::of(Kind::Arriving(Arriving { reader: Some(reader), skip, left }))
     }
 
-    /// A whole body that is still arriving, after an already written head.
-    pub(crate) fn behind(head: BytesMut, reader: Reader, length: Option<u64>) -> Self {
-        Self { head: Some(Box::new(head)), ..Self::arriving(reader, length, None) }
+    /// The same body after an already written head.
+    pub(crate) fn behind(self, head: BytesMut) -> Self {
+        Self { head: Some(Box::new(head)), ..self }
     }
 
     /// Takes the already written head, to append the fields of this response.

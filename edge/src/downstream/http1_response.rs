@@ -18,6 +18,7 @@ use tokio::io::AsyncWrite;
 use crate::downstream::body::Body;
 use crate::downstream::connection::Connection;
 use crate::downstream::socket::{AtOnce, Watched};
+use crate::http::header_value_cache;
 use crate::http::message_writer::{self, Outgoing, SMALL, Unsent, say_length, write_field};
 use crate::sys::net::Socket;
 
@@ -92,11 +93,7 @@ fn written(
         Some(_) if matches!(status, StatusCode::NO_CONTENT | StatusCode::NOT_MODIFIED) => {}
         Some(length) => say_length(fields, length),
     }
-    if !fields.contains_key(header::DATE)
-        && let Ok(now) = HeaderValue::from_str(&httpdate::fmt_http_date(connection.date()))
-    {
-        fields.insert(header::DATE, now);
-    }
+    fields.entry(header::DATE).or_insert_with(|| header_value_cache::date(connection.date()));
     let small = length.filter(|length| *length <= SMALL as u64).unwrap_or_default();
     let room = message_writer::length(fields) + MORE + usize::try_from(small).unwrap_or_default();
     let mut lines = BytesMut::with_capacity(room);

@@ -1,4 +1,4 @@
-//! The socket of a client connection: separates the messages that it reads, and records activity in
+//! The socket of an HTTP/1 connection: separates the messages that it reads, and records activity in
 //! its [`Connection`].
 //!
 //! Between HTTP/1 requests the socket works alone ([`Watched::poll_alone`]) and answers what it
@@ -27,8 +27,6 @@ use crate::downstream::access_log::line::Line;
 use crate::downstream::body::Body;
 use crate::downstream::connection::Connection;
 use crate::downstream::from_disk::DiskRest;
-use crate::downstream::http_library::poll_end;
-use crate::downstream::http2_bytes::Http2Bytes;
 use crate::downstream::record::Record;
 use crate::http::http1_framing::{Follows, Framing};
 use crate::http::request_line::with_escaped_target;
@@ -119,8 +117,6 @@ pub(crate) struct Watched<S, A> {
     /// Unsent rest of interim responses and of responses written without hyper.
     own: Written,
     answers: A,
-    /// Over HTTP/2.
-    http2: Option<Box<Http2Bytes>>,
     connection: Arc<Connection>,
     /// A part of the response to the last request is sent.
     has_begun: bool,
@@ -136,18 +132,13 @@ pub(crate) struct Watched<S, A> {
 
 impl<S, A: AtOnce> Watched<S, A> {
     pub(crate) fn new(socket: S, ahead: Bytes, connection: Arc<Connection>, answers: A) -> Self {
-        let is_http2 = connection.is_http2();
-        let framing = if is_http2 { Framing::Opaque } else { Framing::new() };
-        let http2 = is_http2.then(Box::default);
-        let own = Written::default();
         Self {
             socket,
             ahead,
-            framing,
+            framing: Framing::new(),
             is_between: false,
-            own,
+            own: Written::default(),
             answers,
-            http2,
             connection,
             has_begun: false,
             is_ahead: false,
@@ -157,28 +148,12 @@ impl<S, A: AtOnce> Watched<S, A> {
         }
     }
 
-    /// Records received bytes.
-    fn came(&mut self, bytes: &[u8]) {
-        let motion = match &mut self.http2 {
-            None => Motion::of(bytes.len()),
-            Some(http2) => http2.traffic.came(bytes),
-        };
-        self.connection.read_some(motion.moves);
-    }
-
-    /// Records the result of a write of these slices.
-    fn wrote(&mut self, slices: &[IoSlice<'_>], wrote: &Poll<io::Result<usize>>) {
-        let on = match wrote {
+    /// Records the result of a write.
+    fn wrote(&self, wrote: &Poll<io::Result<usize>>) {
+        self.connection.wrote(match wrote {
             Poll::Pending => Poll::Pending,
-            Poll::Ready(wrote) => {
-                let bytes = wrote.as_ref().map_or(0, |bytes| *bytes);
-                Poll::Ready(match &mut self.http2 {
-                    None => Motion::of(bytes),
-                    Some(http2) => http2.traffic.went(slices, bytes),
-                })
-            }
-        };
-        self.connection.wrote(on);
+            Poll::Ready(wrote) => Poll::Ready(Motion::of(wrote.as_ref().map_or(0, |bytes| *bytes))),
+        });
     }
 
     /// Records what follows the last head. `false`: not known yet.
@@ -327,7 +302,7 @@ impl<S: Socket, A: AtOnce> Watched<S, A> {
     pub(crate) fn poll_own(&mut self, context: &mut Context<'_>) -> Poll<io::Result<()>> {
         while !self.own.is_over() {
             let wrote = self.own.poll_write(&mut self.socket, context);
-            self.wrote(&[], &wrote); // HTTP/1 only: no frames
+            self.wrote(&wrote);
             match ready!(wrote)? {
                 0 => return Poll::Ready(Err(io::ErrorKind::WriteZero.into())),
                 n => self.own.advance(n),
@@ -352,24 +327,6 @@ impl<S: Socket, A: AtOnce> Watched<S, A> {
             self.connection.wrote(Poll::Ready(Motion::of(0)));
         }
         drained
-    }
-
-    /// Sends small frames of HTTP/2 that were written before.
-    fn poll_gathered(&mut self, context: &mut Context<'_>) -> Poll<io::Result<()>> {
-        while let Some(mut gathered) = self.http2.as_mut().and_then(|http2| http2.take()) {
-            let wrote = Pin::new(&mut self.socket).poll_write(context, &gathered);
-            self.wrote(&[IoSlice::new(&gathered)], &wrote);
-            if let Poll::Ready(Ok(sent)) = &wrote {
-                gathered.advance(*sent);
-            }
-            if let Some(http2) = &mut self.http2 {
-                http2.put_back(gathered);
-            }
-            if ready!(wrote)? == 0 {
-                return Poll::Ready(Err(io::ErrorKind::WriteZero.into()));
-            }
-        }
-        Poll::Ready(Ok(()))
     }
 
     /// Whether nothing is left to send, and nothing is kept for the next request.
@@ -404,7 +361,7 @@ impl<S: Socket, A: AtOnce> Watched<S, A> {
                 if into.filled().is_empty() {
                     return Poll::Ready(Ok(Next::End));
                 }
-                self.came(into.filled());
+                self.connection.read_some(true);
                 let next = self.answer(into.filled());
                 if let Some(Next::Library) = next {
                     let came = into.filled();
@@ -479,13 +436,6 @@ impl<S: Socket, A: AtOnce> AsyncRead for Watched<S, A> {
         context: &mut Context<'_>,
         into: &mut ReadBuf<'_>,
     ) -> Poll<io::Result<()>> {
-        if let Poll::Ready(Err(error)) = self.poll_gathered(context) {
-            return Poll::Ready(Err(error));
-        }
-        if let Some(http2) = &mut self.http2 {
-            http2.read_again();
-            ready!(http2.traffic.poll_pause(context));
-        }
         if !self.note_what_follows()? {
             return Poll::Pending; // hyper reads on after the handler has set what follows
         }
@@ -495,7 +445,7 @@ impl<S: Socket, A: AtOnce> AsyncRead for Watched<S, A> {
             let passed = self.pass(&now)?;
             let ahead = self.ahead.split_to(passed);
             into.put_slice(&ahead);
-            self.came(&ahead);
+            self.connection.read_some(!ahead.is_empty());
             return Poll::Ready(Ok(()));
         }
         let before = into.filled().len();
@@ -509,7 +459,7 @@ impl<S: Socket, A: AtOnce> AsyncRead for Watched<S, A> {
             self.connection.awaits(self.is_between && read.is_pending());
             return read;
         }
-        self.came(came);
+        self.connection.read_some(true);
         let passed = self.pass(came)?;
         if let Some(rest @ [_, ..]) = came.get(passed..) {
             self.ahead = Bytes::copy_from_slice(rest);
@@ -531,15 +481,14 @@ impl<S: Socket, A: AtOnce> AsyncWrite for Watched<S, A> {
                 [] => Poll::Ready(Ok(0)),
                 rest => Pin::new(&mut self.socket).poll_write(context, rest),
             };
-            self.wrote(&[], &wrote); // HTTP/1 has no frames
+            self.wrote(&wrote);
             let wrote = ready!(wrote)?;
             self.is_ahead = false;
             return Poll::Ready(Ok(FIRST.len() + wrote));
         }
-        ready!(self.poll_gathered(context))?;
         let wrote = Pin::new(&mut self.socket).poll_write(context, bytes);
         self.has_begun = true;
-        self.wrote(&[IoSlice::new(bytes)], &wrote);
+        self.wrote(&wrote);
         wrote
     }
 
@@ -553,13 +502,9 @@ impl<S: Socket, A: AtOnce> AsyncWrite for Watched<S, A> {
             return self.poll_write(context, first.map_or(&[], |first| &**first));
         }
         ready!(self.poll_own(context))?;
-        if let Some(length) = self.http2.as_mut().and_then(|http2| http2.gather(slices, context)) {
-            return Poll::Ready(Ok(length));
-        }
-        ready!(self.poll_gathered(context))?;
         let wrote = Pin::new(&mut self.socket).poll_write_vectored(context, slices);
         self.has_begun = true;
-        self.wrote(slices, &wrote);
+        self.wrote(&wrote);
         wrote
     }
 
@@ -567,21 +512,15 @@ impl<S: Socket, A: AtOnce> AsyncWrite for Watched<S, A> {
         self.socket.is_write_vectored()
     }
 
-    /// hyper flushes when it has nothing left to write: then interim responses are sent (HTTP/1
-    /// only).
+    /// hyper flushes when it has nothing left to write: then interim responses are sent.
     fn poll_flush(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
-        if self.http2.as_ref().is_some_and(|http2| http2.has_gathered()) {
-            return Poll::Ready(Ok(())); // sent with the next read, for which the task is woken
+        ready!(self.poll_own(context))?;
+        self.own = Written::new(self.connection.interim.take(), Rest::default());
+        if self.is_ahead && !self.own.is_over() {
+            self.own.advance(FIRST.len());
+            self.is_ahead = false;
         }
-        if self.http2.is_none() {
-            ready!(self.poll_own(context))?;
-            self.own = Written::new(self.connection.interim.take(), Rest::default());
-            if self.is_ahead && !self.own.is_over() {
-                self.own.advance(FIRST.len());
-                self.is_ahead = false;
-            }
-            ready!(self.poll_own(context))?;
-        }
+        ready!(self.poll_own(context))?;
         ready!(self.poll_drain(context))?;
         self.connection.flushed();
         Poll::Ready(Ok(()))
@@ -589,11 +528,6 @@ impl<S: Socket, A: AtOnce> AsyncWrite for Watched<S, A> {
 
     fn poll_shutdown(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
         ready!(self.poll_own(context))?;
-        ready!(self.poll_gathered(context))?;
-        let is_http2 = self.connection.is_http2();
-        poll_end(&mut self.socket, is_http2, context)
+        Pin::new(&mut self.socket).poll_shutdown(context)
     }
 }
-
-#[cfg(test)]
-mod tests;

@@ -203,7 +203,9 @@ impl Waiter<'_> {
                 let (request, is_plain) = (self.context.view(), self.context.client.is_plain);
                 let head = if is_plain { respond::kept_head(&partial, age, &status) } else { None };
                 let mut response = match head {
-                    Some(head) => Response::new(Body::behind(head, reader, partial.length)),
+                    Some(head) => {
+                        Response::new(Body::arriving(reader, partial.length, None).behind(head))
+                    }
                     None => respond::from_partial(&request, &partial, reader, age, &status),
                 };
                 let child = self.context.client.child.as_deref();

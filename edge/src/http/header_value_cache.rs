@@ -7,6 +7,7 @@
 //! - A cached value equals a newly formatted one.
 
 use std::cell::RefCell;
+use std::time::{SystemTime, UNIX_EPOCH};
 
 use bytes::{BufMut, Bytes};
 use http::{HeaderValue, StatusCode};
@@ -60,6 +61,13 @@ pub(crate) fn put_date(into: &mut impl BufMut, seconds: u64) {
         }
         into.put_slice(text);
     });
+}
+
+/// `Date`.
+pub(crate) fn date(now: SystemTime) -> HeaderValue {
+    let mut text = Vec::with_capacity(PREFERRED);
+    put_date(&mut text, now.duration_since(UNIX_EPOCH).unwrap_or_default().as_secs());
+    HeaderValue::from_maybe_shared(Bytes::from(text)).expect("a date is visible text")
 }
 
 /// `Age`.

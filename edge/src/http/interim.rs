@@ -12,7 +12,7 @@
 //! An origin may send the final response in the same packet, so the handler returns only after the
 //! interim ones are taken ([`Interim::until`]). 100 never comes from upstream, as no request
 //! expects it, and 101 is not treated as an interim response ([`crate::downstream::tunnel`]). Over
-//! HTTP/2 hyper offers no such moment: interim responses are dropped.
+//! HTTP/2 interim responses are dropped.
 //!
 //! # Invariants
 //! - Interim responses are pending only while a handler runs, and belong to its request.

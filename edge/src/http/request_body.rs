@@ -6,8 +6,8 @@ use std::sync::Arc;
 use std::task::{Context, Poll, ready};
 
 use bytes::Bytes;
+use http::Request;
 use http::header::{self, HeaderName, HeaderValue};
-use http::{Request, Version};
 use http_body::{Body, Frame, SizeHint};
 use http_body_util::BodyExt;
 use http_body_util::combinators::BoxBody;
@@ -23,20 +23,15 @@ use crate::http::request_body_memory::{BodyMemory, Reserved};
 pub(crate) enum ClientBody {
     #[default]
     None,
-    /// Read by hyper; `true` for HTTP/2.
-    Read(Incoming, bool),
-    /// Over HTTP/3.
+    /// Over HTTP/1, read by hyper.
+    Read(Incoming),
+    /// Over HTTP/2 or HTTP/3.
     Streamed(BoxBody<Bytes, BodyError>),
 }
 
 impl ClientBody {
     pub(crate) fn of(request: Request<Incoming>) -> Request<Self> {
-        let is_http2 = request.version() == Version::HTTP_2;
-        request.map(
-            |body| {
-                if body.is_end_stream() { Self::None } else { Self::Read(body, is_http2) }
-            },
-        )
+        request.map(|body| if body.is_end_stream() { Self::None } else { Self::Read(body) })
     }
 }
 
@@ -50,13 +45,8 @@ impl Body for ClientBody {
     ) -> Poll<Option<Result<Frame<Bytes>, BodyError>>> {
         match &mut *self {
             Self::None => Poll::Ready(None),
-            Self::Read(body, is_http2) => {
-                Poll::Ready(match ready!(Pin::new(&mut *body).poll_frame(context)) {
-                    Some(frame) => Some(frame.map_err(|_of_hyper| BodyError::ClientGone)),
-                    // hyper reports a stream that was reset without an error as complete.
-                    None if *is_http2 && !body.is_end_stream() => Some(Err(BodyError::ClientGone)),
-                    None => None,
-                })
+            Self::Read(body) => {
+                Pin::new(body).poll_frame(context).map_err(|_of_hyper| BodyError::ClientGone)
             }
             Self::Streamed(body) => Pin::new(body).poll_frame(context),
         }
@@ -65,7 +55,7 @@ impl Body for ClientBody {
     fn is_end_stream(&self) -> bool {
         match self {
             Self::None => true,
-            Self::Read(body, _) => body.is_end_stream(),
+            Self::Read(body) => body.is_end_stream(),
             Self::Streamed(body) => body.is_end_stream(),
         }
     }
@@ -73,7 +63,7 @@ impl Body for ClientBody {
     fn size_hint(&self) -> SizeHint {
         match self {
             Self::None => SizeHint::with_exact(0),
-            Self::Read(body, _) => body.size_hint(),
+            Self::Read(body) => body.size_hint(),
             Self::Streamed(body) => body.size_hint(),
         }
     }

@@ -2,7 +2,8 @@
 //! than the rest of a hit.
 //!
 //! A plain request is an HTTP/1.1 GET for a path, without a body, conditions, ranges, or options
-//! for the connection. All other requests go to hyper.
+//! for the connection. All other requests go to hyper. Over HTTP/2 the hit of such a request gets
+//! the same head as text, which spares a map of its fields.
 //!
 //! # Invariants
 //! - hyper uses the same parser, and a request with a field that affects message length is not
@@ -17,13 +18,14 @@ use std::time::Instant;
 
 use bytes::BytesMut;
 use http::header::{self, HeaderMap, HeaderName, HeaderValue};
-use http::{Request, StatusCode, Uri};
+use http::{Method, Request, Response, StatusCode, Uri, Version};
 use meridian_config::edge::Accept;
 use meridian_edge_access::limit::in_flight::Places;
 use meridian_edge_rules::cache_status::CacheStatus;
 use meridian_edge_rules::decide::Decision;
 
 use crate::downstream::access_log::line::Line;
+use crate::downstream::body::Body;
 use crate::downstream::client_request::Peer;
 use crate::downstream::connection::Connection;
 use crate::downstream::from_disk::DiskRest;
@@ -36,11 +38,13 @@ use crate::request::admit::admit;
 use crate::request::https;
 use crate::request::serve::{self, Admitted, Answer, Answered};
 use crate::respond::from_store::outcome;
-use crate::respond::negotiate;
+use crate::respond::negotiate::{self, Form};
+use crate::site::outcome::Outcome;
 use crate::site::settings::Settings;
 use crate::state::Core;
 use crate::store::Stored;
 use crate::store::body::StoredBody;
+use crate::store::header_lines::HeaderLines;
 use crate::sys::net::SENDS_FILES;
 
 thread_local! {
@@ -129,8 +133,49 @@ pub(crate) fn answer(
     })
 }
 
+/// Whether a request over HTTP/2 is plain.
+pub(crate) fn is_plain_http2(request: &Request<ClientBody>) -> bool {
+    request.version() == Version::HTTP_2
+        && *request.method() == Method::GET
+        && matches!(request.body(), ClientBody::None)
+        && !request.headers().iter().any(|(name, value)| is_special(name, value.as_bytes()))
+}
+
+/// Answers such a request.
+pub(crate) fn over_http2(core: &Arc<Core>, admitted: Admitted<'_>) -> Answer {
+    let hit = || {
+        let found = unchanged(core, &admitted)?;
+        let body = match found.form.body {
+            StoredBody::One(body) => Body::whole(body.clone()),
+            StoredBody::File(file) => Body::pieces(file.pieces().iter().cloned().collect()),
+            StoredBody::Disk(_)
+            | StoredBody::Many { .. }
+            | StoredBody::Parts(_)
+            | StoredBody::Sliced { .. } => return None,
+        };
+        let lines = &found.form.head.headers;
+        let mut head = BytesMut::with_capacity(lines.room());
+        lines.begin(&mut head, found.age, &found.status)?;
+        core.estimate(admitted.key, || found.stored.weight());
+        Some(core.counted(admitted.site, found.outcome, Response::new(body.behind(head))))
+    };
+    match hit() {
+        Some(response) => Answer::ready(response),
+        None => serve::answer(core, admitted),
+    }
+}
+
+/// A hit whose client gets the stored head, and perhaps more fields.
+struct Unchanged<'a> {
+    stored: &'a Stored,
+    form: Form<'a, &'a StoredBody, HeaderLines>,
+    age: u64,
+    status: CacheStatus<'a>,
+    outcome: Outcome,
+}
+
 /// The stored response, if it is fresh enough and the client gets it unchanged.
-fn hit(core: &Core, admitted: &Admitted<'_>) -> Option<Hit> {
+fn unchanged<'a>(core: &'a Core, admitted: &'a Admitted<'_>) -> Option<Unchanged<'a>> {
     let Admitted { site, peer, key, now, .. } = admitted;
     let Decision::Serve { stored, age, ttl, revalidate: None } = &admitted.decision else {
         return None;
@@ -141,12 +186,15 @@ fn hit(core: &Core, admitted: &Admitted<'_>) -> Option<Hit> {
     let status = site.cache_status(&core.edge.name, Some(key));
     let detail = stored.body().source().or(admitted.recalled.source());
     let status = CacheStatus { hit: true, ttl: Some(*ttl), detail, ..status };
-    let (written, length) = written(core, admitted, stored, age.as_secs(), &status)?;
-    core.estimate(key, || stored.weight());
-    let outcome = outcome(*ttl);
-    core.count(site, outcome, StatusCode::OK);
-    let written = written.recorded(core.record(site, outcome), length);
-    Some(Hit { written, at: now.mono })
+    let form = negotiate::of_stored(core, site, &admitted.view(), stored)?;
+    let head = &*form.head;
+    let has = |name: &HeaderName| head.headers.has(name);
+    let loses_a_field = !admitted.extra.only_adds(has)
+        || (https::alternative(&core.edge, *peer).is_some() && has(&header::ALT_SVC));
+    if loses_a_field || !stored.says_length() || !head.headers.suffice(head, &status) {
+        return None;
+    }
+    Some(Unchanged { stored, form, age: age.as_secs(), status, outcome: outcome(*ttl) })
 }
 
 /// The request with this head, if it is plain. The parser accepts a bare LF as the end of a line; a
@@ -200,16 +248,9 @@ fn is_special(name: &HeaderName, value: &[u8]) -> bool {
     }
 }
 
-/// The whole stored response and the length of its body, if the request gets that.
-fn written(
-    core: &Core,
-    admitted: &Admitted<'_>,
-    stored: &Stored,
-    age: u64,
-    status: &CacheStatus<'_>,
-) -> Option<(Written, u64)> {
-    let form = negotiate::of_stored(core, admitted.site, &admitted.view(), stored)?;
-    let head = &*form.head;
+/// Writes a hit over HTTP/1.1.
+fn hit(core: &Core, admitted: &Admitted<'_>) -> Option<Hit> {
+    let Unchanged { stored, form, age, status, outcome } = &unchanged(core, admitted)?;
     let (copied, rest): (&[u8], _) = match form.body {
         StoredBody::One(body) if body.len() <= SMALL => (body, Rest::default()),
         StoredBody::One(body) => (&[], Rest::Bytes(body.clone())),
@@ -226,24 +267,18 @@ fn written(
         | StoredBody::Parts(_)
         | StoredBody::Sliced { .. } => return None,
     };
-    if !stored.says_length() || !head.headers.suffice(head, status) {
-        return None;
-    }
-    let alternative = https::alternative(&core.edge, admitted.peer);
-    if alternative.is_some() && head.headers.has(&header::ALT_SVC) {
-        return None; // it is replaced
-    }
-    let has = |name: &HeaderName| head.headers.has(name);
-    if !admitted.extra.only_adds(has) {
-        return None;
-    }
-    let mut into = Vec::with_capacity(head.headers.room() + copied.len());
-    head.headers.begin(&mut into, age, status)?;
-    admitted.extra.write(&mut into, has);
-    if let Some(alternative) = alternative {
+    let lines = &form.head.headers;
+    let mut into = Vec::with_capacity(lines.room() + copied.len());
+    lines.begin(&mut into, *age, status)?;
+    admitted.extra.write(&mut into, |name| lines.has(name));
+    if let Some(alternative) = https::alternative(&core.edge, admitted.peer) {
         write_field(&mut into, &header::ALT_SVC, alternative);
     }
     into.extend_from_slice(b"\r\n");
     into.extend_from_slice(copied);
-    Some((Written::new(into, rest), form.body.len()))
+    core.estimate(admitted.key, || stored.weight());
+    core.count(admitted.site, *outcome, StatusCode::OK);
+    let record = core.record(admitted.site, *outcome);
+    let written = Written::new(into, rest).recorded(record, form.body.len());
+    Some(Hit { written, at: admitted.now.mono })
 }

@@ -64,11 +64,13 @@ impl Clients {
         span: Option<Span>,
     ) -> Answer {
         let mut record = Record::begin(&peer.connection.paced, self.line(settings, request, peer));
+        let is_plain = span.is_none() && fast_path::is_plain_http2(request);
         record.span = span;
         let uncounted = self.uncounted(request);
         let core = uncounted.as_ref().unwrap_or(&self.0);
-        let answer = |admitted: Admitted<'_>| serve::answer(core, admitted);
-        let answer = admit(core, settings, request, peer, answer);
+        let answer = if is_plain { fast_path::over_http2 } else { serve::answer };
+        let answer = |admitted: Admitted<'_>| answer(core, admitted);
+        let answer = admit(core, settings, request, Peer { is_plain, ..peer }, answer);
         finished(answer, peer.connection, busy, record)
     }
 

@@ -3,10 +3,10 @@
 //!
 //! hyper 1.12 answers some requests itself, before this edge sees them, and closes the connection.
 //! Over HTTP/1.1 it answers a malformed head with 400, and 431 if the head exceeds
-//! `accept.head_size` or `accept.head_fields`. Over HTTP/2 it answers 431 if a head exceeds
-//! `accept.head_size`, and resets the stream of a malformed one; it does not count fields, so this
-//! module does, for HTTP/3 as well ([`crate::http3`]). hyper removes fragments from targets, so neither the cache key nor the origin
-//! contains one.
+//! `accept.head_size` or `accept.head_fields`. Over HTTP/2 the connection answers 431 if a head
+//! exceeds `accept.head_size`, and resets the stream of a malformed one; it does not count fields, so
+//! this module does, for HTTP/3 as well ([`crate::http3`]). The parser of targets removes fragments,
+//! so neither the cache key nor the origin contains one.
 
 use http::{HeaderValue, Method, Request, Response, StatusCode, Version, header};
 use http_body::Body as HttpBody;

@@ -283,10 +283,14 @@ fn fields_in(mut lines: &[u8]) -> impl Iterator<Item = (&[u8], &[u8])> {
     })
 }
 
-/// Whether a written head, which begins with its status line, has a field of this name.
+/// The names and values in a written head, which begins with its status line.
+pub(crate) fn fields_of(head: &[u8]) -> impl Iterator<Item = (&[u8], &[u8])> {
+    fields_in(memchr(b'\n', head).and_then(|end| head.get(end + 1..)).unwrap_or_default())
+}
+
+/// Whether such a head has a field of this name.
 pub(crate) fn has_field(head: &[u8], name: &HeaderName) -> bool {
-    let fields = memchr(b'\n', head).and_then(|end| head.get(end + 1..)).unwrap_or_default();
-    fields_in(fields).any(|(known, _)| known == name.as_str().as_bytes())
+    fields_of(head).any(|(known, _)| known == name.as_str().as_bytes())
 }
 
 /// Converts the fields of a head to a map.

@@ -1,0 +1,160 @@
+//! The body of a request, on its way from the connection to the code that reads it.
+//!
+//! # Invariants
+//! - What waits here is within the window of its stream, in one piece however small its frames were.
+//! - A body whose stream is gone before its end fails: it never looks complete.
+
+use std::mem::take;
+use std::pin::Pin;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::task::{Context, Poll, Waker};
+
+use bytes::{Bytes, BytesMut};
+use http::HeaderMap;
+use http_body::{Body, Frame, SizeHint};
+use http_body_util::combinators::BoxBody;
+
+use crate::error::BodyError;
+use crate::http::request_body::ClientBody;
+
+#[derive(Debug, Default)]
+struct Shared {
+    bytes: BytesMut,
+    trailers: Option<HeaderMap>,
+    /// Set when nothing more comes: whether the body is complete.
+    is_complete: Option<bool>,
+    /// Bytes that were read or discarded, and are not reported yet.
+    taken: usize,
+    /// The body was dropped: what still comes is discarded.
+    is_unwanted: bool,
+    reader: Option<Waker>,
+    stream: Option<Waker>,
+}
+
+impl Shared {
+    fn is_over(&self) -> bool {
+        self.is_complete == Some(true) && self.bytes.is_empty() && self.trailers.is_none()
+    }
+
+    /// Removes what has come, and lets the stream know.
+    fn take(&mut self) -> BytesMut {
+        self.taken += self.bytes.len();
+        self.stream.iter().for_each(Waker::wake_by_ref);
+        take(&mut self.bytes)
+    }
+}
+
+fn lock(shared: &Mutex<Shared>) -> MutexGuard<'_, Shared> {
+    shared.lock().unwrap_or_else(PoisonError::into_inner)
+}
+
+/// The connection's end of it.
+#[derive(Debug)]
+pub(super) struct Upload {
+    shared: Arc<Mutex<Shared>>,
+    /// If it is announced.
+    length: Option<u64>,
+}
+
+impl Upload {
+    pub(super) fn new(length: Option<u64>) -> Self {
+        Self { shared: Arc::default(), length }
+    }
+
+    /// The other end. Call it once.
+    pub(super) fn body(&self) -> ClientBody {
+        if lock(&self.shared).is_over() {
+            return ClientBody::None;
+        }
+        let reader = Reader { shared: Arc::clone(&self.shared), left: self.length };
+        ClientBody::Streamed(BoxBody::new(reader))
+    }
+
+    pub(super) fn add(&self, bytes: &[u8], is_last: bool) {
+        self.change(|shared| {
+            if shared.is_unwanted {
+                shared.taken += bytes.len();
+            } else {
+                shared.bytes.extend_from_slice(bytes);
+            }
+            shared.is_complete = is_last.then_some(true);
+        });
+    }
+
+    pub(super) fn end_with(&self, trailers: HeaderMap) {
+        self.change(|shared| (shared.trailers, shared.is_complete) = (Some(trailers), Some(true)));
+    }
+
+    fn change(&self, change: impl FnOnce(&mut Shared)) {
+        let mut shared = lock(&self.shared);
+        change(&mut shared);
+        shared.reader.take().into_iter().for_each(Waker::wake);
+    }
+
+    /// Bytes that have left since the last call, and whether more are wanted. `stream` is woken when that changes.
+    pub(super) fn progress(&self, stream: &Waker) -> (usize, bool) {
+        let mut shared = lock(&self.shared);
+        shared.stream.get_or_insert_with(|| stream.clone());
+        (take(&mut shared.taken), !shared.is_unwanted)
+    }
+}
+
+impl Drop for Upload {
+    fn drop(&mut self) {
+        self.change(|shared| {
+            shared.stream = None;
+            if !*shared.is_complete.get_or_insert(false) {
+                shared.bytes = BytesMut::new(); // its window is free again
+            }
+        });
+    }
+}
+
+#[derive(Debug)]
+struct Reader {
+    shared: Arc<Mutex<Shared>>,
+    /// Announced bytes that were not read yet.
+    left: Option<u64>,
+}
+
+impl Body for Reader {
+    type Data = Bytes;
+    type Error = BodyError;
+
+    fn poll_frame(
+        self: Pin<&mut Self>,
+        context: &mut Context<'_>,
+    ) -> Poll<Option<Result<Frame<Bytes>, BodyError>>> {
+        let Self { shared, left } = self.get_mut();
+        let mut shared = lock(shared);
+        if !shared.bytes.is_empty() {
+            let bytes = shared.take().freeze();
+            *left = left.map(|left| left.saturating_sub(bytes.len() as u64));
+            return Poll::Ready(Some(Ok(Frame::data(bytes))));
+        }
+        match shared.is_complete {
+            Some(true) => Poll::Ready(shared.trailers.take().map(Frame::trailers).map(Ok)),
+            Some(false) => Poll::Ready(Some(Err(BodyError::ClientGone))),
+            None => {
+                shared.reader = Some(context.waker().clone());
+                Poll::Pending
+            }
+        }
+    }
+
+    fn is_end_stream(&self) -> bool {
+        lock(&self.shared).is_over()
+    }
+
+    fn size_hint(&self) -> SizeHint {
+        self.left.map_or_else(SizeHint::new, SizeHint::with_exact)
+    }
+}
+
+impl Drop for Reader {
+    fn drop(&mut self) {
+        let mut shared = lock(&self.shared);
+        shared.is_unwanted = true;
+        shared.take();
+    }
+}

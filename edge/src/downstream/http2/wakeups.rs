@@ -1,0 +1,63 @@
+//! Which streams of a connection were woken. Without that, each event would poll all of them.
+
+use std::mem::take;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, Mutex, PoisonError};
+use std::task::{Wake, Waker};
+
+/// Those of one connection.
+#[derive(Debug, Clone)]
+pub(super) struct Wakeups(Arc<Woken>);
+
+#[derive(Debug)]
+struct Woken {
+    streams: Mutex<Vec<u32>>,
+    task: Waker,
+}
+
+impl Wakeups {
+    /// For a connection that this task serves from now on.
+    pub(super) fn of(task: &Waker) -> Self {
+        Self(Arc::new(Woken { streams: Mutex::default(), task: task.clone() }))
+    }
+
+    /// The streams that were woken since the last call.
+    pub(super) fn take(&self) -> Vec<u32> {
+        take(&mut self.0.streams.lock().unwrap_or_else(PoisonError::into_inner))
+    }
+
+    pub(super) fn for_stream(&self, id: u32) -> Arc<Wakeup> {
+        Arc::new(Wakeup { id, is_woken: AtomicBool::new(false), all: self.clone() })
+    }
+}
+
+/// The waker of one stream.
+#[derive(Debug)]
+pub(super) struct Wakeup {
+    id: u32,
+    /// Since its last turn.
+    is_woken: AtomicBool,
+    all: Wakeups,
+}
+
+impl Wakeup {
+    /// The waker for a turn that begins now.
+    pub(super) fn begin(self: &Arc<Self>) -> Waker {
+        self.is_woken.swap(false, Ordering::AcqRel); // also sees what those did that found it set
+        Waker::from(Arc::clone(self))
+    }
+}
+
+impl Wake for Wakeup {
+    fn wake(self: Arc<Self>) {
+        self.wake_by_ref();
+    }
+
+    fn wake_by_ref(self: &Arc<Self>) {
+        if !self.is_woken.swap(true, Ordering::AcqRel) {
+            let Woken { streams, task } = &*self.all.0;
+            streams.lock().unwrap_or_else(PoisonError::into_inner).push(self.id);
+            task.wake_by_ref();
+        }
+    }
+}
