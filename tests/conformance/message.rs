@@ -367,7 +367,7 @@ async fn accepts_heads_up_to_their_limits() {
         + edge.url().len()
         - "http://".len()
         + 4 * 32;
-    let room = 8192 - 1 - pseudo - 32 - "z".len(); // h2 requires less than the limit
+    let room = 8192 - pseudo - 32 - "z".len();
     for (target, size, fields, status) in [
         (1024, 0, 1, 404),
         (1025, 0, 1, 414),

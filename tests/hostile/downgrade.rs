@@ -1,7 +1,7 @@
 //! From HTTP/2 to HTTP/1: no field of a request can become framing, a line or another request
 //! upstream (RFC 9113 §8.2, §8.3, §10.3).
 //!
-//! h2 resets malformed requests itself: names with capitals, colons or spaces, values with CR, LF
+//! The connection resets malformed requests: names with capitals, colons or spaces, values with CR, LF
 //! or NUL, connection-specific fields, repeated or misplaced pseudo-fields, and wrong lengths. The
 //! edge also requires `Host` to equal `:authority` (`edge/src/request/ambiguous_request.rs`).
 

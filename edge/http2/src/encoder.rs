@@ -51,17 +51,18 @@ impl Encoder {
     }
 
     pub(crate) fn field(&mut self, into: &mut Vec<u8>, name: &[u8], value: &[u8]) {
-        let named = in_static_table(name);
-        if name == b"set-cookie" {
-            number(into, 0x10, 4, named); // the length of a block must not tell a secret (§7.1)
+        let (flags, bits) = if name == b"set-cookie" {
+            (0x10, 4) // the length of a block must not tell a secret (§7.1)
         } else if varies(name) || size(name, value) > self.table.most() / 4 * 3 {
-            number(into, 0, 4, named);
+            (0, 4)
         } else if let Some(known) = self.table.find(name, value) {
             return number(into, 0x80, 7, known);
         } else {
             self.table.add(name, value);
-            number(into, 0x40, 6, named);
-        }
+            (0x40, 6)
+        };
+        let named = in_static_table(name);
+        number(into, flags, bits, named);
         if named == 0 {
             text(into, name);
         }

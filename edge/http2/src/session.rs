@@ -39,7 +39,7 @@ pub struct Limits {
 pub struct Session {
     limits: Limits,
     output: Vec<u8>,
-    expects: reading::Expects,
+    expects: Expects,
     /// That of the client's header blocks.
     table: Table,
     encoder: Encoder,
@@ -66,6 +66,25 @@ struct Stream {
     sends: bool,
 }
 
+/// What has to come next.
+#[derive(Debug)]
+enum Expects {
+    Preface,
+    Settings,
+    Anything,
+    Continuation(Box<Unfinished>),
+}
+
+/// A header block in several frames.
+#[derive(Debug)]
+struct Unfinished {
+    id: u32,
+    is_last: bool,
+    block: Vec<u8>,
+    /// With the heads of its frames, which may be empty.
+    size: usize,
+}
+
 /// How far the end of the connection is.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum End {
@@ -82,7 +101,7 @@ impl Session {
         let mut session = Self {
             limits,
             output: Vec::new(),
-            expects: reading::Expects::Preface,
+            expects: Expects::Preface,
             table: Table::new(),
             encoder: Encoder::new(),
             streams: HashMap::default(),

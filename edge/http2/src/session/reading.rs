@@ -11,7 +11,7 @@ use http::{HeaderMap, Request, StatusCode};
 use crate::decoder::{TOO_LARGE, decode};
 use crate::frame::{self, Code, Fault, Frame};
 use crate::request::Fields;
-use crate::session::{End, LAST_PING, Session, Stream};
+use crate::session::{End, Expects, LAST_PING, Session, Stream, Unfinished};
 use crate::window::Window;
 
 /// Requests that a client may waste beyond its streams. Then its connection takes no more; at twice as many it ends.
@@ -49,25 +49,6 @@ pub enum Content {
     None,
     /// Content, with its length if that is announced. Any other length resets the stream.
     Follows(Option<u64>),
-}
-
-/// What has to come next.
-#[derive(Debug)]
-pub(super) enum Expects {
-    Preface,
-    Settings,
-    Anything,
-    Continuation(Box<Unfinished>),
-}
-
-/// A header block in several frames.
-#[derive(Debug)]
-pub(super) struct Unfinished {
-    id: u32,
-    is_last: bool,
-    block: Vec<u8>,
-    /// With the heads of its frames, which may be empty.
-    size: usize,
 }
 
 type Read<'b> = Result<Option<Event<'b>>, Fault>;
