@@ -36,9 +36,9 @@ use meridian_control_wire::endpoint::Found;
 
 use crate::admin::handlers::{Admin, Call, Change};
 use crate::admin::routes::{Handler as RouteHandler, ROUTES};
-use crate::downstream::accept::Handler;
 use crate::downstream::body::Body;
 use crate::downstream::connection::Connection;
+use crate::downstream::conversation::Handler;
 use crate::http::request_body::ClientBody;
 use crate::request::serve::Answer;
 use crate::respond::problem;

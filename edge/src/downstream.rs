@@ -1,6 +1,7 @@
 //! Client connections from accept to drain, and the bytes read from and written to them.
 //!
-//! - [`accept`] listeners, [`arrivals`] permits · [`connection`] time limits · [`socket`] its bytes over HTTP/1, [`http2`] over HTTP/2
+//! - [`accept`] listeners, [`arrivals`] permits · [`conversation`] one connection · [`connection`] its time limits
+//! - [`socket`] its bytes over HTTP/1, [`http2`] over HTTP/2
 //! - [`handshake`] begins HTTPS · [`node_handshakes`] TLS with other nodes · [`secured`] its bytes
 //! - [`idle`] connections between two requests · [`uncounted`] requests that no figure has
 //! - [`client_request`] a request as the client sent it, [`inner`] or as a function did · [`body`] response bodies
@@ -14,6 +15,7 @@ mod arrivals;
 pub(crate) mod body;
 pub(crate) mod client_request;
 pub(crate) mod connection;
+pub(crate) mod conversation;
 pub(crate) mod counters;
 pub(crate) mod from_disk;
 pub(crate) mod handshake;

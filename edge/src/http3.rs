@@ -18,9 +18,10 @@ use meridian_control_node::http3::strays::Strays;
 use meridian_control_node::listener::limits::Overdue as Late;
 use tokio::sync::OwnedSemaphorePermit;
 
-use crate::downstream::accept::{Entry, Handler, Listener, Open, retire};
+use crate::downstream::accept::{Entry, Listener, Open, retire};
 use crate::downstream::body::Body;
 use crate::downstream::connection::{Connection, Overdue};
+use crate::downstream::conversation::Handler;
 use crate::error::BodyError;
 use crate::http::request_body::ClientBody;
 

@@ -26,6 +26,7 @@ const STORED: usize = 12_000;
 const CONNECTIONS: usize = 1_000;
 /// The most bytes that an idle connection takes.
 const IDLE: f64 = 500.0;
+const IDLE_HTTP2: f64 = 1_100.0;
 /// Looks whether the edge has noticed that they are idle.
 const LOOKS: u32 = 6_000;
 const LOOK: Duration = Duration::from_millis(10);
@@ -137,28 +138,60 @@ fn a_stored_response_takes_little_more_than_its_body() {
     assert!(usual < 400.0, "{usual}");
 }
 
-#[test]
-fn an_idle_connection_takes_little_memory() {
-    let _alone = alone();
+/// Opens connections with `open`, and returns them when each takes less than `most` bytes.
+#[expect(clippy::print_stdout, reason = "the figures are in the manual")]
+fn idle(most: f64, open: impl Fn(SocketAddr) -> TcpStream) -> Vec<TcpStream> {
     // Both ends of each connection are open files of this process: more than many systems allow at first.
     let Rlimit { maximum, .. } = getrlimit(Resource::Nofile);
     setrlimit(Resource::Nofile, Rlimit { current: maximum, maximum }).unwrap();
     let address = edge(origin("Cache-Control: max-age=600"));
-    let open = || {
-        let mut client = TcpStream::connect(address).unwrap();
-        is_hit(&mut client, "/");
-        client
-    };
-    let _first = open();
+    let _first = open(address);
     let before = held();
-    let mut more: Vec<_> = (0..CONNECTIONS).map(|_| open()).collect();
+    let more: Vec<_> = (0..CONNECTIONS).map(|_| open(address)).collect();
     let each = || (held() as f64 - before as f64) / CONNECTIONS as f64;
     println!("{} bytes for a connection after its request", each());
+    assert!(each() < most + 800.0, "only the newest ones have a task");
     let is_little = (0..LOOKS).any(|_| {
         thread::park_timeout(LOOK);
-        each() < IDLE
+        each() < most
     });
     println!("{} bytes for an idle connection", each());
     assert!(is_little);
-    assert!(more.iter_mut().all(|client| is_hit(client, "/")), "they go on where they were");
+    more
+}
+
+#[test]
+fn an_idle_connection_takes_little_memory() {
+    let _alone = alone();
+    let mut all = idle(IDLE, |address| {
+        let mut client = TcpStream::connect(address).unwrap();
+        is_hit(&mut client, "/");
+        client
+    });
+    assert!(all.iter_mut().all(|client| is_hit(client, "/")), "they go on where they were");
+}
+
+/// Sends `before` and a request over HTTP/2 on this stream, and reads up to the end of its body.
+fn ask_over_http2(edge: &mut TcpStream, before: &[u8], id: u8, host: &[u8]) {
+    let head = [0, 0, u8::try_from(3 + host.len()).unwrap(), 1, 5, 0, 0, 0, id, 0x82, 0x86, 0x84];
+    edge.write_all(&[before, &head, host].concat()).unwrap();
+    let (mut came, mut room) = (Vec::new(), [0; 4096]);
+    while !came.ends_with(&[b'x'; BODY]) {
+        let read = edge.read(&mut room).unwrap();
+        assert!(read > 0, "the edge has left");
+        came.extend_from_slice(&room[..read]);
+    }
+}
+
+#[test]
+fn so_does_one_over_http2() {
+    let _alone = alone();
+    let all = idle(IDLE_HTTP2, |address| {
+        let mut client = TcpStream::connect(address).unwrap();
+        let preface = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n\0\0\0\x04\0\0\0\0\0";
+        ask_over_http2(&mut client, preface, 1, b"\x41\x01h");
+        client
+    });
+    // Their host is in the table of fields now.
+    all.into_iter().for_each(|mut client| ask_over_http2(&mut client, b"", 3, b"\xbe"));
 }

@@ -1,30 +1,18 @@
-//! Listeners: connection permits, protocol detection, time limits, drain.
+//! Listeners: connection permits, time limits, drain. [`crate::downstream::conversation`] serves each connection.
 //!
 //! A connection needs a permit before it is accepted: connections beyond `accept.max_connections`
-//! wait in the kernel's backlog. HTTP/1.1 and HTTP/2 with prior knowledge share one port; the first
-//! bytes tell them apart (RFC 9113 §3.3), or over TLS the handshake, which comes between `accept` and
-//! `converse`.
+//! wait in the kernel's backlog.
 
 use std::collections::HashMap;
-use std::convert::Infallible;
-use std::future::{Future, poll_fn};
 use std::io;
 use std::net::SocketAddr;
-use std::pin::Pin;
 use std::sync::{Arc, Mutex, PoisonError};
-use std::task::Poll;
 use std::time::Duration;
 
-use bytes::{Bytes, BytesMut};
-use http::{Request, Response};
-use hyper::body::{Body as _, Incoming};
-use hyper::server::conn::http1;
-use hyper::service::Service;
-use hyper_util::rt::TokioIo;
+use bytes::BytesMut;
 use meridian_config::edge::Accept;
 use meridian_control_node::listener::proxy_header::client_behind;
 use meridian_control_node::sys::{Reserved, TcpStream, handover};
-use tokio::io::{AsyncRead, AsyncReadExt};
 use tokio::sync::Semaphore;
 use tokio::task::{JoinError, JoinSet};
 use tokio::time::{MissedTickBehavior, interval, timeout};
@@ -32,32 +20,25 @@ use tokio_util::sync::CancellationToken;
 use tracing::{debug, warn};
 
 use crate::downstream::arrivals::{absorb, accept};
-use crate::downstream::body::Body;
 use crate::downstream::connection::{Connection, Load, Overdue, Patience};
+use crate::downstream::conversation::{Answering, Handler, Speaks, converse, of_node, secured};
 use crate::downstream::handshake::Handshakes;
-use crate::downstream::http_library::Sure;
-use crate::downstream::http1_response;
-use crate::downstream::http2::Http2;
 use crate::downstream::idle::{Idle, IdleConnections};
 use crate::downstream::node_handshakes::NodeHandshakes;
-use crate::downstream::socket::{AtOnce, Next, Reply, Watched, announce_end};
 use crate::error::RunError;
-use crate::http::http1_framing::Follows;
 use crate::http::least_rate::LeastRate;
-use crate::http::request_body::ClientBody;
 use crate::site::settings::SharedSettings;
 use crate::sys::clock::SharedClock;
-use crate::sys::net::Socket;
 
-/// The client connection preface of HTTP/2 (RFC 9113 §3.4).
-const PREFACE: &[u8] = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n";
 /// Interval of the check for overdue connections; a limit is exceeded by no more than this.
 pub(crate) const SWEEP: Duration = Duration::from_millis(500);
+/// A connection is idle for this time, in milliseconds, before it waits without a task.
+const RESTLESS: u64 = 1_000;
+/// A connection that is idle when so many newer ones have come waits without a task at once. Otherwise a crowd would
+/// have all its tasks at the same time, and the process would keep their memory.
+const NEWER: u64 = 128;
 /// How long clients may send a last request to a process that is replaced.
 const LAST_REQUEST: Duration = Duration::from_secs(1);
-/// hyper's default limit of header fields. hyper keeps up to this many on its stack; any configured
-/// limit costs it two allocations per request.
-const OWN_FIELDS: usize = 100;
 
 /// Opens a listener that shares its port with those of the other cores.
 ///
@@ -65,37 +46,6 @@ const OWN_FIELDS: usize = 100;
 /// If the address cannot be bound.
 pub(crate) fn listen(address: SocketAddr) -> Result<Reserved, RunError> {
     Reserved::at(address).map_err(|source| RunError::Listen { address, source })
-}
-
-/// Answers the requests of a connection.
-pub(crate) trait Handler: Clone + Send + Sync + Unpin + 'static {
-    /// The future of the response.
-    type Answer: Future<Output = Response<Body>> + Send + Unpin + 'static;
-
-    /// Starts to answer `request`, which came over `connection` from `peer`.
-    fn answer(
-        &self,
-        request: Request<ClientBody>,
-        connection: &Arc<Connection>,
-        peer: SocketAddr,
-    ) -> Self::Answer;
-
-    /// Starts to answer the request with this head, if that is possible without hyper.
-    fn at_once(
-        &self,
-        _head: &[u8],
-        _connection: &Arc<Connection>,
-        _peer: SocketAddr,
-    ) -> Reply<Self::Answer> {
-        Reply::Library
-    }
-
-    /// Counts a connection that exceeded a limit.
-    fn overdue(&self, _limit: Overdue) {}
-    /// Counts a new connection.
-    fn accepted(&self) {}
-    /// Changes the number of open connections.
-    fn connections(&self, _change: i64) {}
 }
 
 /// The limits and the handler of one listener.
@@ -138,7 +88,7 @@ impl<H: Handler> Listener<H> {
                 Some(ended) = tasks.join_next() => self.keep(ended, &mut idle),
                 Some(awake) = idle.next() => {
                     self.handler.connections(-1);
-                    if !awake.is_over {
+                    if !awake.is_over || awake.http2.is_some() {
                         number += 1;
                         tasks.spawn(self.conversation(awake, number, &open, stop.clone()));
                     }
@@ -148,7 +98,10 @@ impl<H: Handler> Listener<H> {
                         number += 1;
                         self.handler.accepted();
                         let (served, is_over, since) = (0, false, self.clock.millis());
-                        let new = Idle { stream, client, permit, since, served, is_over };
+                        let new = Idle { stream, client, permit, since, served, is_over, http2: None };
+                        if let Some(older) = lock(&open).get(&number.wrapping_sub(NEWER)) {
+                            older.rest_if_silent(0);
+                        }
                         tasks.spawn(self.conversation(new, number, &open, stop.clone()));
                     }
                     Err(error) => absorb(&error).await,
@@ -206,7 +159,7 @@ impl<H: Handler> Listener<H> {
                 self.handler.overdue(limit);
                 connection.cut.raise();
             } else {
-                connection.rest_if_silent();
+                connection.rest_if_silent(RESTLESS);
             }
         }
     }
@@ -247,10 +200,12 @@ impl<H: Handler> Listener<H> {
         open: &Open,
         stop: CancellationToken,
     ) -> impl Future<Output = Option<Idle>> + Send + 'static {
-        let Idle { mut stream, client: peer, permit, served, .. } = from;
+        let Idle { mut stream, client: peer, permit, served, since, http2, .. } = from;
         let (connection, entry) = self.enter(number, open);
         connection.go_on_after(served);
         let is_new = served == 0;
+        let speaks =
+            if is_new { Speaks::Unknown } else { Speaks::again(http2, since, &connection) };
         let (limits, handshakes) = (self.limits(), self.handshakes.clone());
         let nodes = self.nodes.clone();
         async move {
@@ -280,10 +235,9 @@ impl<H: Handler> Listener<H> {
                     }
                     match (handshakes, node) {
                         (None, None) => {
-                            let protocol = (!is_new).then_some(false);
-                            let silent = converse(stream, early, protocol, &limits, service).await;
-                            if let Some(stream) = silent {
-                                return Some((stream, peer));
+                            let silent = converse(stream, early, speaks, &limits, service).await;
+                            if let Some(silent) = silent {
+                                return Some((silent, peer));
                             }
                         }
                         // Boxed, so that connections in clear text need no memory for it.
@@ -302,9 +256,9 @@ impl<H: Handler> Listener<H> {
                 () = connection.cut.raised() => None,
             };
             drop(entry);
-            let (stream, client) = silent?;
+            let ((stream, http2), client) = silent?;
             let (since, served) = (connection.since(), connection.requests());
-            Some(Idle { stream, client, permit, since, served, is_over: false })
+            Some(Idle { stream, client, permit, since, served, is_over: false, http2 })
         }
     }
 }
@@ -360,215 +314,5 @@ async fn client_of(
             debug!(%error, %peer, "a trusted proxy sent no readable PROXY header");
             None
         }
-    }
-}
-
-/// Serves a connection of another node over TLS, from its handshake to its end.
-async fn of_node<H: Handler>(
-    stream: TcpStream,
-    early: BytesMut,
-    nodes: &NodeHandshakes,
-    limits: &Accept,
-    service: Answering<H>,
-) {
-    let connection = Arc::clone(&service.connection);
-    let secured = tokio::select! {
-        biased;
-        secured = nodes.secure(stream, early, &connection) => secured,
-        () = connection.retire.raised() => None, // no request is lost: none has arrived
-    };
-    let Some(secured) = secured else { return };
-    let chosen = secured.speaks_http2();
-    drop(converse(secured, BytesMut::new(), chosen, limits, service).await);
-}
-
-/// Serves a connection over TLS, from its handshake to its end.
-async fn secured<H: Handler>(
-    stream: TcpStream,
-    early: BytesMut,
-    handshakes: &Handshakes,
-    limits: &Accept,
-    service: Answering<H>,
-) {
-    let connection = Arc::clone(&service.connection);
-    let secured = tokio::select! {
-        biased;
-        secured = handshakes.secure(stream, early, &connection) => secured,
-        () = connection.retire.raised() => None, // no request is lost: none has arrived
-    };
-    let Some(secured) = secured else { return };
-    let chosen = secured.speaks_http2();
-    drop(converse(secured, BytesMut::new(), chosen, limits, service).await);
-}
-
-/// Serves the connection to its end, or returns its socket when the client is silent. `speaks_http2`: whether the
-/// client has chosen HTTP/2 or HTTP/1.1 already; otherwise its first bytes tell.
-async fn converse<S: Socket + Send + 'static, H: Handler>(
-    mut stream: S,
-    early: BytesMut,
-    speaks_http2: Option<bool>,
-    limits: &Accept,
-    service: Answering<H>,
-) -> Option<S> {
-    let connection = &Arc::clone(&service.connection);
-    let detected = match speaks_http2 {
-        Some(chosen) => Ok((early.freeze(), chosen)),
-        None => tokio::select! {
-            biased; // answer a request that has already arrived
-            detected = detect(&mut stream, early, connection) => detected,
-            // Closing here loses no request: the first byte of a request ends the detection.
-            () = connection.retire.raised() => {
-                announce_end(&mut stream).await;
-                return None;
-            }
-        },
-    };
-    let (ahead, is_http2) = match detected {
-        Ok(found) => found,
-        Err(error) => {
-            debug!(%error, "the client closed the connection before its first request");
-            return None;
-        }
-    };
-    let ended = if is_http2 {
-        let answer = |request| service.handler.answer(request, connection, service.peer);
-        Http2::new(stream, limits, connection, answer).serve(ahead).await.map(|()| None)
-    } else {
-        // Boxed, as each function that it passes would need memory for a copy of its own.
-        let watched = Watched::new(stream, ahead, Arc::clone(connection), service.clone());
-        serve_http1(Box::new(watched), limits, connection, &service).await
-    };
-    ended.unwrap_or_else(|error| {
-        debug!(%error, "client connection failed");
-        None
-    })
-}
-
-/// Serves an HTTP/1 connection to its end, or returns its socket when the client is silent. Uses hyper only while it
-/// is needed.
-async fn serve_http1<S: Socket + Send + 'static, H: Handler>(
-    mut watched: Box<Watched<S, Answering<H>>>,
-    limits: &Accept,
-    connection: &Arc<Connection>,
-    service: &Answering<H>,
-) -> io::Result<Option<S>> {
-    let mut builder = http1::Builder::new();
-    let fields = usize::from(limits.head_fields.get());
-    if fields != OWN_FIELDS {
-        builder.max_headers(fields);
-    }
-    builder
-        .max_header_size(limits.head_size.to_usize())
-        .max_buf_size(limits.head_size.to_usize().max(64 * 1024));
-    loop {
-        let next = tokio::select! {
-            biased; // answer a request that has already arrived
-            next = poll_fn(|context| watched.poll_alone(context)) => next?,
-            () = connection.retire.raised() => {
-                if !connection.is_retiring() {
-                    if watched.is_at_rest() && connection.is_at_rest() {
-                        return Ok(Some(watched.into_socket()));
-                    }
-                    continue;
-                }
-                poll_fn(|context| watched.poll_own(context)).await?;
-                Next::End
-            }
-        };
-        match next {
-            // Boxed, so that idle connections need no memory for it.
-            Next::Answer(answer) => {
-                if Box::pin(http1_response::answer(&mut watched, connection, answer)).await? {
-                    continue;
-                }
-                return Ok(None);
-            }
-            Next::Library => {}
-            Next::End => {
-                watched.announce_end().await;
-                return Ok(None);
-            }
-        }
-        let serving = builder.serve_connection(TokioIo::new(watched), service.clone());
-        let mut serving = Box::new(serving.with_upgrades()); // likewise
-        let served = poll_fn(|context| match Pin::new(&mut *serving).poll(context) {
-            Poll::Pending if connection.is_done_for_now() => Poll::Ready(None),
-            served => served.map(Some),
-        });
-        let ended = tokio::select! {
-            biased;
-            ended = served => ended,
-            () = connection.retires() => {
-                Pin::new(&mut *serving).graceful_shutdown();
-                Some(serving.as_mut().await)
-            }
-        };
-        match (ended, serving.into_parts()) {
-            (None, Some(parts)) => watched = parts.io.into_inner(),
-            (ended, _) => {
-                return ended.unwrap_or(Ok(())).map(|()| None).map_err(io::Error::other);
-            }
-        }
-    }
-}
-
-/// Reads enough bytes to tell HTTP/2 from HTTP/1. The check for overdue connections limits its
-/// time.
-async fn detect(
-    stream: &mut (impl AsyncRead + Unpin),
-    early: BytesMut,
-    connection: &Arc<Connection>,
-) -> io::Result<(Bytes, bool)> {
-    let mut first = early;
-    loop {
-        if first.len() < PREFACE.len() && PREFACE.starts_with(&first) {
-            first.reserve(2048);
-            if stream.read_buf(&mut first).await? == 0 {
-                return Err(io::ErrorKind::UnexpectedEof.into());
-            }
-        }
-        connection.read_some(true);
-        let n = first.len().min(PREFACE.len());
-        let same = first.get(..n) == PREFACE.get(..n);
-        if !same || n == PREFACE.len() {
-            return Ok((first.freeze(), same));
-        }
-    }
-}
-
-/// A handler and the connection that it serves.
-#[derive(Clone)]
-struct Answering<H> {
-    handler: H,
-    connection: Arc<Connection>,
-    peer: SocketAddr,
-}
-
-impl<H: Handler> Service<Request<Incoming>> for Answering<H> {
-    type Response = Response<Body>;
-    type Error = Infallible;
-    type Future = Sure<H::Answer>;
-
-    fn call(&self, request: Request<Incoming>) -> Self::Future {
-        self.connection.is_followed_by(follows(&request));
-        let answer = self.handler.answer(ClientBody::of(request), &self.connection, self.peer);
-        Sure(answer, Arc::clone(&self.connection))
-    }
-}
-
-impl<H: Handler> AtOnce for Answering<H> {
-    type Answer = H::Answer;
-
-    fn at_once(&self, head: &[u8]) -> Reply<H::Answer> {
-        self.handler.at_once(head, &self.connection, self.peer)
-    }
-}
-
-/// What follows the head of a request. hyper has decided this, and it is not decided again.
-fn follows(request: &Request<Incoming>) -> Follows {
-    match request.body().size_hint().exact() {
-        Some(0) => Follows::Nothing,
-        Some(length) => Follows::Length(length),
-        None => Follows::Chunks,
     }
 }

@@ -41,9 +41,6 @@ pub(crate) struct Patience {
     pub(crate) least_rate: LeastRate,
 }
 
-/// A connection is idle for this time, in milliseconds, before it waits without a task.
-const RESTLESS: u64 = 1_000;
-
 const IDLE: u64 = 0;
 const HEAD: u64 = 1;
 const SERVING: u64 = 2;
@@ -198,16 +195,15 @@ impl Connection {
             && self.served.load(Ordering::Relaxed) + 1 < self.max_requests
     }
 
-    /// Wakes the connection's task if it can end, because the client is silent after a request in clear text. The
-    /// task looks itself whether that is still so.
-    pub(crate) fn rest_if_silent(&self) {
+    /// Wakes the connection's task if it can end, because the client is silent for so many `millis` after a request in
+    /// clear text. The task looks itself whether that is still so.
+    pub(crate) fn rest_if_silent(&self, millis: u64) {
         let (phase, now) = (self.phase.load(Ordering::Relaxed), self.clock.millis());
-        let is_silent = phase & 3 == IDLE && (phase >> 2) + RESTLESS <= now;
+        let is_silent = phase & 3 == IDLE && (phase >> 2) + millis <= now;
         let has_served = self.requests() > 0 && self.is_at_rest() && !self.is_blocked();
-        let is_plain = !self.is_http2() && !self.is_secured();
         // Once: after a request with a body the task stays, and would wake at every sweep.
         let was_asked = || self.asked.swap(phase, Ordering::Relaxed) == phase;
-        if WAITS_ALONE && is_silent && has_served && is_plain && !was_asked() {
+        if WAITS_ALONE && is_silent && has_served && !self.is_secured() && !was_asked() {
             self.retire.raise();
         }
     }
@@ -241,7 +237,7 @@ impl Connection {
         self.phase.store(self.last_byte.load(Ordering::Relaxed) << 2 | IDLE, Ordering::Relaxed);
     }
 
-    /// Records that hyper has written everything.
+    /// Records that everything is written.
     pub(crate) fn flushed(&self) {
         if self.in_flight.load(Ordering::Relaxed) == 0 {
             self.unsent.store(false, Ordering::Relaxed);
@@ -363,6 +359,12 @@ impl Connection {
     pub(crate) fn speaks_http2(&self) {
         self.is_http2.store(true, Ordering::Relaxed);
         self.enter(IDLE);
+    }
+
+    /// The same for one that had no task: frames without a request do not start its idle time anew.
+    pub(crate) fn speaks_http2_since(&self, idle_since: u64) {
+        self.is_http2.store(true, Ordering::Relaxed);
+        self.phase.store(idle_since << 2 | IDLE, Ordering::Relaxed);
     }
 
     /// Starts `tunnel` after the response that announces it.

@@ -18,7 +18,7 @@ use std::io::{self, IoSlice};
 use std::mem::{MaybeUninit, take};
 use std::pin::Pin;
 use std::sync::Arc;
-use std::task::{Context, Poll, ready};
+use std::task::{Context, Poll, Waker, ready};
 
 use bytes::Bytes;
 use foldhash::fast::RandomState;
@@ -48,13 +48,31 @@ thread_local! {
     static SPARE: Cell<Vec<u8>> = const { Cell::new(Vec::new()) };
 }
 
+/// What a connection keeps while it has no task.
+#[derive(Debug)]
+pub(super) struct Protocol {
+    session: Session,
+    traffic: Traffic,
+    /// Ends the wait without a task.
+    pub(super) waker: Option<Waker>,
+}
+
+impl Protocol {
+    /// For a `connection` that begins with HTTP/2 now.
+    pub(super) fn new(limits: &Accept, connection: &Connection) -> Box<Self> {
+        connection.speaks_http2();
+        let head_size = u32::try_from(limits.head_size.get()).unwrap_or(u32::MAX);
+        let session = Session::new(Limits { streams: limits.max_streams.get(), head_size });
+        Box::new(Self { session, traffic: Traffic::default(), waker: None })
+    }
+}
+
 /// See the module. `F` starts to answer a request, `A` is the future of its response.
 pub(super) struct Http2<S, F, A> {
     socket: S,
     connection: Arc<Connection>,
     answer: F,
-    session: Session,
-    traffic: Traffic,
+    protocol: Box<Protocol>,
     /// The beginning of a frame.
     unread: Vec<u8>,
     streams: HashMap<u32, Stream<A>, RandomState>,
@@ -76,18 +94,15 @@ where
     /// Boxed, so that connections over HTTP/1 need no memory for it.
     pub(super) fn new(
         socket: S,
-        limits: &Accept,
+        protocol: Box<Protocol>,
         connection: &Arc<Connection>,
         answer: F,
     ) -> Box<Self> {
-        connection.speaks_http2();
-        let head_size = u32::try_from(limits.head_size.get()).unwrap_or(u32::MAX);
         Box::new(Self {
             socket,
             connection: Arc::clone(connection),
             answer,
-            session: Session::new(Limits { streams: limits.max_streams.get(), head_size }),
-            traffic: Traffic::default(),
+            protocol,
             unread: Vec::new(),
             streams: HashMap::default(),
             ready: VecDeque::new(),
@@ -97,40 +112,55 @@ where
         })
     }
 
-    /// Serves the connection to its end. `ahead`: bytes that were read already.
+    /// Serves the connection to its end, or returns what it needs to go on when the client is silent. `ahead`: bytes
+    /// that were read already.
     ///
     /// # Errors
     /// If the socket fails, or the client breaks the protocol.
-    pub(super) async fn serve(&mut self, ahead: Bytes) -> io::Result<()> {
+    pub(super) async fn serve(
+        mut self: Box<Self>,
+        ahead: Bytes,
+    ) -> io::Result<Option<(S, Box<Protocol>)>> {
         let mut served = self.came(&ahead);
         drop(ahead);
         let connection = Arc::clone(&self.connection);
-        if served.is_ok() {
-            served = tokio::select! {
+        while served.is_ok() {
+            tokio::select! {
                 biased; // answer a request that has already arrived
-                served = poll_fn(|context| self.poll(context)) => served,
-                () = connection.retires() => {
-                    self.session.end_gracefully();
-                    poll_fn(|context| self.poll(context)).await
+                ended = poll_fn(|context| self.poll(context)) => {
+                    served = ended;
+                    break;
                 }
-            };
+                () = connection.retire.raised() => {}
+            }
+            if connection.is_retiring() {
+                self.protocol.session.end_gracefully();
+            } else if self.is_at_rest() {
+                return Ok(Some((self.socket, self.protocol)));
+            }
         }
         self.streams.clear();
         let ended = poll_fn(|context| self.poll_end(context)).await;
-        served.and(ended)
+        served.and(ended).map(|()| None)
+    }
+
+    fn is_at_rest(&mut self) -> bool {
+        self.streams.is_empty()
+            && self.unread.is_empty()
+            && self.protocol.session.output().is_empty()
     }
 
     /// Ready when the client has left, or no request is left after a GOAWAY.
     fn poll(&mut self, context: &mut Context<'_>) -> Poll<io::Result<()>> {
         for _ in 0..ROUNDS {
-            let may_read = self.session.output().len() < 2 * FULL;
+            let may_read = self.protocol.session.output().len() < 2 * FULL;
             let read = if may_read { self.poll_read(context)? } else { Poll::Pending };
             if read == Poll::Ready(0) {
                 return Poll::Ready(Ok(()));
             }
             self.take_turns(context);
             let is_sent = self.poll_write(context)?.is_ready();
-            if is_sent && self.session.is_over() {
+            if is_sent && self.protocol.session.is_over() {
                 return Poll::Ready(Ok(()));
             }
             let can_go_on = is_sent && (!may_read || self.has_turns());
@@ -144,7 +174,7 @@ where
 
     /// Returns the number of bytes.
     fn poll_read(&mut self, context: &mut Context<'_>) -> Poll<io::Result<usize>> {
-        ready!(self.traffic.poll_pause(context));
+        ready!(self.protocol.traffic.poll_pause(context));
         let mut room = [MaybeUninit::uninit(); ROOM];
         let mut into = ReadBuf::uninit(&mut room);
         ready!(Pin::new(&mut self.socket).poll_read(context, &mut into))?;
@@ -153,22 +183,19 @@ where
 
     /// Acts on the frames in these bytes.
     fn came(&mut self, bytes: &[u8]) -> io::Result<()> {
-        self.connection.read_some(self.traffic.came(bytes).moves);
+        self.connection.read_some(self.protocol.traffic.came(bytes).moves);
         let mut unread = take(&mut self.unread);
         let mut rest = bytes;
         if !unread.is_empty() {
             unread.extend_from_slice(bytes);
             rest = &unread;
         }
-        while let Some(event) = self.session.read(&mut rest).map_err(io::Error::other)? {
+        while let Some(event) = self.protocol.session.read(&mut rest).map_err(io::Error::other)? {
             self.act_on(event);
         }
         // A frame that comes in many pieces is not copied for each of them.
-        self.unread = if rest.len() == unread.len() && rest.len() > bytes.len() {
-            unread
-        } else {
-            rest.to_vec()
-        };
+        let is_longer = !unread.is_empty() && rest.len() == unread.len();
+        self.unread = if is_longer { unread } else { rest.to_vec() };
         Ok(())
     }
 
@@ -216,7 +243,7 @@ where
     }
 
     fn has_turns(&self) -> bool {
-        !self.ready.is_empty() || (self.session.has_room() && !self.starved.is_empty())
+        !self.ready.is_empty() || (self.protocol.session.has_room() && !self.starved.is_empty())
     }
 
     /// Lets streams work, one frame of content at a time, until the output is full.
@@ -224,17 +251,23 @@ where
         for id in self.wakeups.as_ref().map(Wakeups::take).unwrap_or_default() {
             self.line_up(id);
         }
-        if self.has_turns() && self.session.output().is_empty() {
-            *self.session.output() = SPARE.take();
+        if self.has_turns() && self.protocol.session.output().is_empty() {
+            *self.protocol.session.output() = SPARE.take();
         }
-        while self.session.output().len() < FULL {
-            let starved = self.starved.pop_front_if(|_| self.session.has_room());
+        while self.protocol.session.output().len() < FULL {
+            let starved = self.starved.pop_front_if(|_| self.protocol.session.has_room());
             let Some(id) = starved.or_else(|| self.ready.pop_front()) else { return };
             let Some(stream) = self.streams.get_mut(&id) else { continue };
             *(if starved.is_some() { &mut stream.is_starved } else { &mut stream.is_ready }) =
                 false;
             let wakeups = self.wakeups.get_or_insert_with(|| Wakeups::of(context.waker()));
-            match stream.turn(id, &mut self.session, wakeups, &self.answer, &self.connection) {
+            match stream.turn(
+                id,
+                &mut self.protocol.session,
+                wakeups,
+                &self.answer,
+                &self.connection,
+            ) {
                 Turn::Again => self.ready.extend(stream.lines_up().then_some(id)),
                 Turn::Starved if !stream.is_starved => {
                     stream.is_starved = true;
@@ -248,7 +281,7 @@ where
 
     /// Ready when the kernel has all output.
     fn poll_write(&mut self, context: &mut Context<'_>) -> Poll<io::Result<()>> {
-        let output = self.session.output();
+        let output = self.protocol.session.output();
         while !output.is_empty() {
             let Poll::Ready(wrote) = Pin::new(&mut self.socket).poll_write(context, output)? else {
                 self.connection.wrote(Poll::Pending);
@@ -257,7 +290,8 @@ where
             if wrote == 0 {
                 return Poll::Ready(Err(io::ErrorKind::WriteZero.into()));
             }
-            self.connection.wrote(Poll::Ready(self.traffic.went(&[IoSlice::new(output)], wrote)));
+            self.connection
+                .wrote(Poll::Ready(self.protocol.traffic.went(&[IoSlice::new(output)], wrote)));
             output.drain(..wrote);
             self.holds = S::HOLDS;
         }
@@ -270,6 +304,7 @@ where
             ready!(flushed);
             self.holds = false;
         }
+        self.connection.flushed();
         Poll::Ready(Ok(()))
     }
 

@@ -35,7 +35,8 @@ const FIRST_RECORD: usize = 4 << 10;
 
 /// A client connection after its handshake.
 pub(super) struct Secured {
-    tls: TlsStream<Wire>,
+    /// Boxed, as each function that it passes would need memory for a copy of its own.
+    tls: Box<TlsStream<Wire>>,
     /// Nothing was sent since the client has sent something.
     begins: bool,
     /// Counts it among those of clients.
@@ -45,7 +46,7 @@ pub(super) struct Secured {
 impl Secured {
     pub(super) fn new(mut tls: TlsStream<Wire>, open: Option<Open>) -> Self {
         tls.get_mut().0.allowed = usize::MAX;
-        Self { tls, begins: true, _open: open }
+        Self { tls: Box::new(tls), begins: true, _open: open }
     }
 
     /// Whether the client has chosen HTTP/2 or HTTP/1.1 in its handshake; `None`: neither.

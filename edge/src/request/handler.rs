@@ -7,11 +7,11 @@ use http::{Request, Response};
 use meridian_control_node::traces::span::Span;
 use meridian_control_tls::node_role::NodeRole;
 
-use crate::downstream::accept::Handler;
 use crate::downstream::access_log::line::{Line, Sender};
 use crate::downstream::body::Body;
 use crate::downstream::client_request::Peer;
 use crate::downstream::connection::{Busy, Connection, Overdue};
+use crate::downstream::conversation::Handler;
 use crate::downstream::record::Record;
 use crate::downstream::socket::Reply;
 use crate::downstream::tunnel::Tunnel;

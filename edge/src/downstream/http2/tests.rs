@@ -60,10 +60,9 @@ async fn with_socket(
 ) {
     let (near, far) = duplex(room);
     let connection = Connection::new(Arc::new(SystemClock), Arc::default(), u32::MAX);
-    let mut served = Http2::new(near, &Accept::default(), &connection, answer);
-    let both = async {
-        tokio::join!(async move { served.serve(Bytes::new()).await }, client(far, &connection))
-    };
+    let protocol = Protocol::new(&Accept::default(), &connection);
+    let served = Http2::new(near, protocol, &connection, answer);
+    let both = async { tokio::join!(served.serve(Bytes::new()), client(far, &connection)) };
     drop(timeout(Duration::from_secs(60), both).await.expect("neither side hangs"));
 }
 

@@ -20,9 +20,9 @@ use tracing::span::{Attributes, Id, Record};
 use tracing::{Event, Metadata, Subscriber};
 
 use crate::control_plane::site_updates::SiteBook;
-use crate::downstream::accept::Handler as _;
 use crate::downstream::body::Body;
 use crate::downstream::connection::Connection;
+use crate::downstream::conversation::Handler as _;
 use crate::downstream::socket::Reply;
 use crate::gate::LOOKS;
 use crate::purge::control_lag::{ControlLag, Fresh};

@@ -1,0 +1,314 @@
+//! One client connection, from its handshake or first byte to its end.
+//!
+//! HTTP/1.1 and HTTP/2 with prior knowledge share one port; the first bytes tell them apart (RFC 9113 §3.3), or over
+//! TLS the handshake.
+
+use std::convert::Infallible;
+use std::future::poll_fn;
+use std::io;
+use std::net::SocketAddr;
+use std::pin::Pin;
+use std::sync::Arc;
+use std::task::Poll;
+
+use bytes::{Bytes, BytesMut};
+use http::{Request, Response};
+use hyper::body::{Body as _, Incoming};
+use hyper::server::conn::http1;
+use hyper::service::Service;
+use hyper_util::rt::TokioIo;
+use meridian_config::edge::Accept;
+use meridian_control_node::sys::TcpStream;
+use tokio::io::{AsyncRead, AsyncReadExt};
+use tracing::debug;
+
+use crate::downstream::body::Body;
+use crate::downstream::connection::{Connection, Overdue};
+use crate::downstream::handshake::Handshakes;
+use crate::downstream::http_library::Sure;
+use crate::downstream::http1_response;
+use crate::downstream::http2::{Http2, Protocol};
+use crate::downstream::node_handshakes::NodeHandshakes;
+use crate::downstream::socket::{AtOnce, Next, Reply, Watched, announce_end};
+use crate::http::http1_framing::Follows;
+use crate::http::request_body::ClientBody;
+use crate::sys::net::Socket;
+
+/// The client connection preface of HTTP/2 (RFC 9113 §3.4).
+const PREFACE: &[u8] = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n";
+/// hyper's default limit of header fields. hyper keeps up to this many on its stack; any configured
+/// limit costs it two allocations per request.
+const OWN_FIELDS: usize = 100;
+
+/// Answers the requests of a connection.
+pub(crate) trait Handler: Clone + Send + Sync + Unpin + 'static {
+    /// The future of the response.
+    type Answer: Future<Output = Response<Body>> + Send + Unpin + 'static;
+
+    /// Starts to answer `request`, which came over `connection` from `peer`.
+    fn answer(
+        &self,
+        request: Request<ClientBody>,
+        connection: &Arc<Connection>,
+        peer: SocketAddr,
+    ) -> Self::Answer;
+
+    /// Starts to answer the request with this head, if that is possible without hyper.
+    fn at_once(
+        &self,
+        _head: &[u8],
+        _connection: &Arc<Connection>,
+        _peer: SocketAddr,
+    ) -> Reply<Self::Answer> {
+        Reply::Library
+    }
+
+    /// Counts a connection that exceeded a limit.
+    fn overdue(&self, _limit: Overdue) {}
+    /// Counts a new connection.
+    fn accepted(&self) {}
+    /// Changes the number of open connections.
+    fn connections(&self, _change: i64) {}
+}
+
+/// Serves a connection of another node over TLS, from its handshake to its end.
+pub(super) async fn of_node<H: Handler>(
+    stream: TcpStream,
+    early: BytesMut,
+    nodes: &NodeHandshakes,
+    limits: &Accept,
+    service: Answering<H>,
+) {
+    let connection = Arc::clone(&service.connection);
+    let secured = tokio::select! {
+        biased;
+        secured = Box::pin(nodes.secure(stream, early, &connection)) => secured,
+        () = connection.retire.raised() => None, // no request is lost: none has arrived
+    };
+    let Some(secured) = secured else { return };
+    let chosen = Speaks::chosen(secured.speaks_http2());
+    drop(converse(secured, BytesMut::new(), chosen, limits, service).await);
+}
+
+/// Serves a connection over TLS, from its handshake to its end.
+pub(super) async fn secured<H: Handler>(
+    stream: TcpStream,
+    early: BytesMut,
+    handshakes: &Handshakes,
+    limits: &Accept,
+    service: Answering<H>,
+) {
+    let connection = Arc::clone(&service.connection);
+    let secured = tokio::select! {
+        biased;
+        // Boxed, so that its memory is free when it has ended.
+        secured = Box::pin(handshakes.secure(stream, early, &connection)) => secured,
+        () = connection.retire.raised() => None, // no request is lost: none has arrived
+    };
+    let Some(secured) = secured else { return };
+    let chosen = Speaks::chosen(secured.speaks_http2());
+    drop(converse(secured, BytesMut::new(), chosen, limits, service).await);
+}
+
+/// The protocol of a connection.
+pub(super) enum Speaks {
+    /// Its first bytes tell.
+    Unknown,
+    Http1,
+    /// With its state, unless it is new.
+    Http2(Option<Box<Protocol>>),
+}
+
+impl Speaks {
+    /// For a `connection` that has waited without a task, and is idle `since` then.
+    pub(super) fn again(http2: Option<Box<Protocol>>, since: u64, connection: &Connection) -> Self {
+        if http2.is_none() {
+            return Self::Http1;
+        }
+        connection.speaks_http2_since(since);
+        Self::Http2(http2)
+    }
+
+    /// What a client has chosen in its handshake.
+    const fn chosen(is_http2: Option<bool>) -> Self {
+        match is_http2 {
+            None => Self::Unknown,
+            Some(false) => Self::Http1,
+            Some(true) => Self::Http2(None),
+        }
+    }
+}
+
+/// Serves the connection to its end. When its client is silent, returns its socket, and the state of HTTP/2.
+pub(super) async fn converse<S: Socket + Send + 'static, H: Handler>(
+    mut stream: S,
+    early: BytesMut,
+    speaks: Speaks,
+    limits: &Accept,
+    service: Answering<H>,
+) -> Option<(S, Option<Box<Protocol>>)> {
+    let connection = &Arc::clone(&service.connection);
+    let detected = match speaks {
+        Speaks::Http1 | Speaks::Http2(_) => Ok((early.freeze(), speaks)),
+        Speaks::Unknown => tokio::select! {
+            biased; // answer a request that has already arrived
+            detected = detect(&mut stream, early, connection) => detected,
+            // Closing here loses no request: the first byte of a request ends the detection.
+            () = connection.retire.raised() => {
+                announce_end(&mut stream).await;
+                return None;
+            }
+        },
+    };
+    let (ahead, speaks) = match detected {
+        Ok(found) => found,
+        Err(error) => {
+            debug!(%error, "the client closed the connection before its first request");
+            return None;
+        }
+    };
+    let ended = if let Speaks::Http2(protocol) = speaks {
+        let protocol = protocol.unwrap_or_else(|| Protocol::new(limits, connection));
+        let answer = |request| service.handler.answer(request, connection, service.peer);
+        let silent = Http2::new(stream, protocol, connection, answer).serve(ahead).await;
+        silent.map(|silent| silent.map(|(stream, protocol)| (stream, Some(protocol))))
+    } else {
+        // Boxed, as each function that it passes would need memory for a copy of its own.
+        let watched = Watched::new(stream, ahead, Arc::clone(connection), service.clone());
+        let silent = serve_http1(Box::new(watched), limits, connection, &service).await;
+        silent.map(|silent| silent.map(|stream| (stream, None)))
+    };
+    ended.unwrap_or_else(|error| {
+        debug!(%error, "client connection failed");
+        None
+    })
+}
+
+/// Serves an HTTP/1 connection to its end, or returns its socket when the client is silent. Uses hyper only while it
+/// is needed.
+async fn serve_http1<S: Socket + Send + 'static, H: Handler>(
+    mut watched: Box<Watched<S, Answering<H>>>,
+    limits: &Accept,
+    connection: &Arc<Connection>,
+    service: &Answering<H>,
+) -> io::Result<Option<S>> {
+    let mut builder = http1::Builder::new();
+    let fields = usize::from(limits.head_fields.get());
+    if fields != OWN_FIELDS {
+        builder.max_headers(fields);
+    }
+    builder
+        .max_header_size(limits.head_size.to_usize())
+        .max_buf_size(limits.head_size.to_usize().max(64 * 1024));
+    loop {
+        let next = tokio::select! {
+            biased; // answer a request that has already arrived
+            next = poll_fn(|context| watched.poll_alone(context)) => next?,
+            () = connection.retire.raised() => {
+                if !connection.is_retiring() {
+                    if watched.is_at_rest() && connection.is_at_rest() {
+                        return Ok(Some(watched.into_socket()));
+                    }
+                    continue;
+                }
+                poll_fn(|context| watched.poll_own(context)).await?;
+                Next::End
+            }
+        };
+        match next {
+            // Boxed, so that idle connections need no memory for it.
+            Next::Answer(answer) => {
+                if Box::pin(http1_response::answer(&mut watched, connection, answer)).await? {
+                    continue;
+                }
+                return Ok(None);
+            }
+            Next::Library => {}
+            Next::End => {
+                watched.announce_end().await;
+                return Ok(None);
+            }
+        }
+        let serving = builder.serve_connection(TokioIo::new(watched), service.clone());
+        let mut serving = Box::new(serving.with_upgrades()); // likewise
+        let served = poll_fn(|context| match Pin::new(&mut *serving).poll(context) {
+            Poll::Pending if connection.is_done_for_now() => Poll::Ready(None),
+            served => served.map(Some),
+        });
+        let ended = tokio::select! {
+            biased;
+            ended = served => ended,
+            () = connection.retires() => {
+                Pin::new(&mut *serving).graceful_shutdown();
+                Some(serving.as_mut().await)
+            }
+        };
+        match (ended, serving.into_parts()) {
+            (None, Some(parts)) => watched = parts.io.into_inner(),
+            (ended, _) => {
+                return ended.unwrap_or(Ok(())).map(|()| None).map_err(io::Error::other);
+            }
+        }
+    }
+}
+
+/// Reads enough bytes to tell HTTP/2 from HTTP/1. The check for overdue connections limits its
+/// time.
+async fn detect(
+    stream: &mut (impl AsyncRead + Unpin),
+    early: BytesMut,
+    connection: &Arc<Connection>,
+) -> io::Result<(Bytes, Speaks)> {
+    let mut first = early;
+    loop {
+        if first.len() < PREFACE.len() && PREFACE.starts_with(&first) {
+            first.reserve(2048);
+            if stream.read_buf(&mut first).await? == 0 {
+                return Err(io::ErrorKind::UnexpectedEof.into());
+            }
+        }
+        connection.read_some(true);
+        let n = first.len().min(PREFACE.len());
+        let same = first.get(..n) == PREFACE.get(..n);
+        if !same || n == PREFACE.len() {
+            return Ok((first.freeze(), if same { Speaks::Http2(None) } else { Speaks::Http1 }));
+        }
+    }
+}
+
+/// A handler and the connection that it serves.
+#[derive(Clone)]
+pub(super) struct Answering<H> {
+    pub(super) handler: H,
+    pub(super) connection: Arc<Connection>,
+    pub(super) peer: SocketAddr,
+}
+
+impl<H: Handler> Service<Request<Incoming>> for Answering<H> {
+    type Response = Response<Body>;
+    type Error = Infallible;
+    type Future = Sure<H::Answer>;
+
+    fn call(&self, request: Request<Incoming>) -> Self::Future {
+        self.connection.is_followed_by(follows(&request));
+        let answer = self.handler.answer(ClientBody::of(request), &self.connection, self.peer);
+        Sure(answer, Arc::clone(&self.connection))
+    }
+}
+
+impl<H: Handler> AtOnce for Answering<H> {
+    type Answer = H::Answer;
+
+    fn at_once(&self, head: &[u8]) -> Reply<H::Answer> {
+        self.handler.at_once(head, &self.connection, self.peer)
+    }
+}
+
+/// What follows the head of a request. hyper has decided this, and it is not decided again.
+fn follows(request: &Request<Incoming>) -> Follows {
+    match request.body().size_hint().exact() {
+        Some(0) => Follows::Nothing,
+        Some(length) => Follows::Length(length),
+        None => Follows::Chunks,
+    }
+}
