@@ -177,7 +177,8 @@ pub(crate) async fn exchange(
     let mut kept = None;
     if let Some(all) = upstream.http2.as_ref().filter(|_| !request.is_upgrade()) {
         let asked = over_http2(upstream, all, core, may_repeat, &mut request, deadline);
-        match asked.await? {
+        // Boxed, like a new connection: they would be most of the future of each fetch.
+        match Box::pin(asked).await? {
             Asked::Answered(response, mut answer) => {
                 if let Some(sending) = answer.sending(upstream.limits.between_bytes) {
                     drop(tasks.spawn(sending));
@@ -194,7 +195,7 @@ pub(crate) async fn exchange(
     loop {
         let (mut wire, is_reused) = match kept.take() {
             Some(kept) => kept,
-            None => match connect_http1(upstream, deadline).await {
+            None => match Box::pin(connect_http1(upstream, deadline)).await {
                 Ok(wire) => {
                     now = upstream.clock.mono();
                     (wire, false)
