@@ -24,7 +24,7 @@ use meridian_edge_rules::proxy_status::{PROXY_STATUS, ProxyStatus};
 use meridian_edge_rules::ranges::{ByteRange, Multipart, Piece, Ranges, ranges, unsatisfied_range};
 use meridian_edge_rules::stored::StoredHead;
 use meridian_edge_rules::validate::{Precondition, not_modified_fields};
-use serde_json::json;
+use serde::Serialize;
 
 use crate::collapse::arriving_body::Reader;
 use crate::collapse::flight::Partial;
@@ -467,6 +467,16 @@ pub(crate) fn own_error(
     response
 }
 
+/// Written without a map, which would cost each redirect a dozen allocations.
+#[derive(Serialize)]
+struct Problem<'a> {
+    code: &'a str,
+    detail: &'a str,
+    status: u16,
+    title: &'a str,
+    r#type: &'a str,
+}
+
 /// An error of the edge itself: `application/problem+json` (RFC 9457).
 pub(crate) fn problem(
     method: &Method,
@@ -475,14 +485,8 @@ pub(crate) fn problem(
     detail: &str,
 ) -> Response<Body> {
     let title = status.canonical_reason().unwrap_or("Error");
-    let text = json!({
-        "type": "about:blank",
-        "title": title,
-        "status": status.as_u16(),
-        "code": code,
-        "detail": detail,
-    })
-    .to_string();
+    let problem = Problem { code, detail, status: status.as_u16(), title, r#type: "about:blank" };
+    let text = serde_json::to_vec(&problem).unwrap_or_default();
     let length = HeaderValue::from(text.len());
     let body = if *method == Method::HEAD { Body::empty() } else { Body::whole(text.into()) };
     let mut response = Response::new(body);
