@@ -335,7 +335,8 @@ impl Disk {
                 content.remove(&key); // what it has is older
                 return Copied::No;
             };
-            let record = Record { key, stamp, meta, bodies };
+            let mut record = Record { key, stamp, meta, bodies };
+            record.align();
             let is_taken = if can_stay { content.renew(record) } else { content.write(record) };
             match is_taken {
                 true => Copied::Yes,

@@ -13,15 +13,15 @@ use crate::files::Files;
 use crate::format::{HEAD, Sums};
 use crate::list::{self, Entry};
 use crate::queue::{Origin, Written};
-use crate::record::{Front, UNIT};
+use crate::record::{Front, PAGE, UNIT};
 use crate::segment::{Segment, paths};
 use crate::stock::Stock;
 
 /// Bytes and records that are written at once.
 const BUFFER: usize = 1 << 20;
 const MOST_FRESH: usize = 256;
-/// Before a record that would not begin at a multiple of [`UNIT`].
-const PADDING: [u8; 64] = [0; 64];
+/// Between the end of a record and the [start](Front::start) of the next one.
+const PADDING: [u8; PAGE] = [0; PAGE];
 
 #[derive(Debug)]
 pub(crate) struct Output {
@@ -83,7 +83,7 @@ impl Output {
     /// Writes the front of a record. Its bodies have to follow, then [`end`](Self::end).
     pub(crate) fn begin(&mut self, hash: u64, front: &Front) -> io::Result<Entry> {
         let is_full = |_| io::Error::new(ErrorKind::FileTooLarge, "the segment is full");
-        let at = self.len().next_multiple_of(UNIT);
+        let at = front.start(self.len());
         let padding = usize::try_from(at - self.len()).unwrap_or_default();
         self.append(PADDING.get(..padding).unwrap_or_default())?;
         let offset = u32::try_from(at / UNIT).map_err(is_full)?;

@@ -19,6 +19,10 @@ use crate::format::{Sums, take};
 pub(crate) const UNIT: u64 = 64;
 /// Bodies have a checksum for each so many bytes. Up to that, they are read with their record.
 pub(crate) const PIECE: usize = 64 << 10;
+/// Size of a page of the system.
+pub(crate) const PAGE: usize = 4096;
+/// Bodies from this size on begin with a page if they can: that wastes a 64th at most.
+const ALIGNED: u64 = 256 << 10;
 /// Bytes of a front before the first length.
 pub(crate) const FIXED: usize = 40;
 /// Bytes of the longest front: key, `meta` and the checksums of 30 GiB.
@@ -40,6 +44,17 @@ pub struct Record {
 }
 
 impl Record {
+    /// Appends zeros to `meta`, so that a large first body can begin with a page. The kernel then sends a slice of
+    /// 1 MiB for a third less.
+    pub fn align(&mut self) {
+        if self.bodies.first().is_some_and(|body| len(body) >= ALIGNED) {
+            let front = FIXED + self.key.len() + self.meta.len();
+            let numbers = self.bodies.iter().map(|body| 1 + len(body).div_ceil(PIECE as u64));
+            let front = front as u64 + 8 * numbers.sum::<u64>();
+            self.meta.extend((front..front.next_multiple_of(UNIT)).map(|_| 0));
+        }
+    }
+
     /// Bytes that it takes while it waits, or `None` if its front would be too long.
     pub(crate) fn cost(&self) -> Option<u64> {
         let bodies = self.bodies.iter().map(|body| len(body)).sum::<u64>();
@@ -93,6 +108,17 @@ impl Front {
     /// Bytes of the front.
     pub(crate) fn len(&self) -> usize {
         FIXED + 8 * (self.lengths.len() + self.sums.len()) + self.key.len() + self.meta.len()
+    }
+
+    /// Where the record begins in a segment that has so many bytes.
+    pub(crate) fn start(&self, after: u64) -> u64 {
+        let front = self.len() as u64;
+        let is_large = self.lengths.first().is_some_and(|len| *len >= ALIGNED);
+        if is_large && front.is_multiple_of(UNIT) {
+            (after + front).next_multiple_of(PAGE as u64) - front
+        } else {
+            after.next_multiple_of(UNIT)
+        }
     }
 
     /// Bytes of the record.
@@ -204,6 +230,22 @@ fn sum_pieces(body: &[Bytes], sums: Sums, found: &mut Vec<u64>) {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn large_bodies_begin_with_a_page() {
+        for (length, key) in
+            [(256 << 10, 0), (1 << 20, 7), ((1 << 20) + 1, 63), ((256 << 10) - 1, 7)]
+        {
+            let bodies = vec![vec![Bytes::from(vec![0; length])], Vec::new()];
+            let mut record = Record { key: vec![b'k'; key].into(), bodies, ..Record::default() };
+            record.align();
+            let front = Front::of(&mut record, Sums::new(9));
+            let (after, is_large) = (10_001, length >= 256 << 10);
+            let start = front.start(after);
+            assert!(start.is_multiple_of(UNIT) && (after..after + 4096).contains(&start));
+            assert_eq!((start + front.len() as u64).is_multiple_of(4096), is_large, "{length}");
+        }
+    }
 
     #[test]
     fn fronts_are_read_back_at_their_place_alone() {

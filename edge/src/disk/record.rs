@@ -5,7 +5,7 @@
 //!
 //! # Invariants
 //! - A record of [`VERSION`] is read for good: another format gets another number, and a fixture of
-//!   this one stays in the tests.
+//!   this one stays in the tests. Zeros may follow it.
 //! - The age of a response goes on while it is on disk: by the boot clock, or by the time of day if
 //!   the machine was started again. If the time of day contradicts that, the response is stale.
 
@@ -457,7 +457,7 @@ pub(super) mod tests {
             let written = (text.to_vec(), bodies.to_vec());
             futures_now(again(&written, &epochs, moment(now, 0))).is_some()
         };
-        assert!(reads(&text, &bodies));
+        assert!(reads(&text, &bodies) && reads(&[&text[..], &[0; 63]].concat(), &bodies));
         assert!(!reads(&text, &[]) && !reads(&text, &[vec![Bytes::from_static(b"short")]]));
         assert!(!reads(&[&[VERSION + 1], &text[1..]].concat(), &bodies));
         for end in 0..text.len() {
