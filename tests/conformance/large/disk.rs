@@ -235,6 +235,47 @@ fn numbered(length: usize) -> Bytes {
 }
 
 #[tokio::test]
+async fn a_full_store_takes_back_only_what_is_requested_again_or_needs_it() {
+    let (origin, mut edge, _folder) = start(|edge| {
+        edge.cache.capacity = ByteSize::mib(1);
+        edge.cache.max_body = ByteSize::kib(32);
+    })
+    .await;
+    let paths = ["/again", "/text", "/confirmed", "/removed"];
+    for path in paths {
+        let kind = if path == "/text" { "text/plain" } else { "image/png" };
+        origin.script(path, lasting(vec![b'a'; 5_000]).header("content-type", kind));
+    }
+    keep(&edge, &paths).await;
+    edge.restart(Signal::TERM).await;
+    known(&edge, paths.len()).await;
+    for path in (0..50).map(|number| format!("/fills/{number}")) {
+        origin.script(&path, lasting(numbered(30_000)));
+        edge.get(&path).await;
+    }
+    let in_memory = async |path: &str| {
+        let explained = Client::get(&format!("{}/v1/explain?url={path}", edge.admin())).await;
+        explained.json()["disk"]["in_memory"] == true
+    };
+    for is_taken in [false, true] {
+        let hit = edge.get("/again").await;
+        assert!(hit.body.len() == 5_000 && hit.cache_status().ends_with("; detail=disk"));
+        assert_eq!(in_memory("/again").await, is_taken);
+    }
+    ask(&edge, Method::GET, "/text", &[("accept-encoding", "gzip")]).await;
+    assert!(in_memory("/text").await, "its encoding would be made for each request");
+    for (path, is_soft) in [("/confirmed", true), ("/removed", false)] {
+        let purge = format!(r#"{{"selectors": [{{"url": "{path}"}}], "soft": {is_soft}}}"#);
+        let purges = format!("{}/v1/purges", edge.admin());
+        assert!(
+            Client::request(Method::POST, &purges, &[], purge.into()).await.status.is_success()
+        );
+        let status = edge.get(path).await.cache_status().to_owned();
+        assert!(status.contains(if is_soft { "fwd=stale" } else { "fwd=uri-miss" }), "{status}");
+    }
+}
+
+#[tokio::test]
 async fn large_bodies_are_sent_from_disk() {
     let (origin, mut edge, _folder) = start(|_| {}).await;
     let bodies = [("/0", 65_537), ("/1", 1 << 20), ("/2", (12 << 20) + 4_095)];
