@@ -133,9 +133,11 @@ fn a_key_is_known_while_it_goes_from_the_queue_to_the_index() {
     for number in 0..2_000 {
         let key = number.to_string();
         write(&content, &key, &[1]);
-        while content.totals().objects <= number {
+        let is_committed = (0..10_000_000).any(|_| {
             assert!((0..50).all(|_| content.has(key.as_bytes())), "{key} is lost");
-        }
+            content.totals().objects > number
+        });
+        assert!(is_committed, "{key} is not written");
     }
 }
 
