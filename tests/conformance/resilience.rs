@@ -153,7 +153,7 @@ async fn operators_can_set_the_breaker() {
 }
 
 #[tokio::test]
-async fn setting_a_breaker_beyond_loopback_needs_a_token() {
+async fn changes_beyond_loopback_need_a_token() {
     let home = tempfile::tempdir().unwrap();
     let token = |name: &str, secret: &str, scope| {
         let file = home.path().join(name);
@@ -177,6 +177,15 @@ async fn setting_a_breaker_beyond_loopback_needs_a_token() {
         assert_eq!(breaker(&edge).await, if want == 200 { "open" } else { "closed" });
     }
     assert_eq!(Client::get_with(&url, &[("host", "any.example")]).await.status, 200);
+
+    let purger = format!("Bearer {purger}");
+    for order in ["reload", "upgrade"] {
+        let url = format!("{}/v1/{order}", edge.admin());
+        for (fields, want) in [(&[][..], 401), (&[("authorization", purger.as_str())], 403)] {
+            let reply = Client::request(Method::POST, &url, fields, "".into()).await;
+            assert_eq!(reply.status, want, "{order}");
+        }
+    }
 
     // Rules of a site may hold secrets for origins.
     let url = format!("{}/v1/sites/default", edge.admin());
