@@ -9,14 +9,14 @@ use std::io;
 use std::sync::Arc;
 use std::time::Duration;
 
-use bytes::{Buf, Bytes};
+use bytes::Bytes;
+use h2::Reason;
+use h2::client::{Builder, SendRequest};
 use http::header::{HeaderValue, USER_AGENT};
 use http::uri::{Authority, PathAndQuery, Scheme};
 use http::{Request, StatusCode, Uri};
-use http_body_util::{BodyExt, Empty};
-use hyper::client::conn::http2;
 use hyper::rt::Executor;
-use hyper_util::rt::{TokioExecutor, TokioIo};
+use hyper_util::rt::TokioExecutor;
 use meridian_control_node::stream::Stream;
 use meridian_control_node::sys;
 use tokio::sync::Mutex;
@@ -27,6 +27,9 @@ use crate::http1::{Broken, Connection, Head};
 
 /// Time limit for connecting; within a region it takes far less.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// Bytes that a server may send ahead over HTTP/2, on a stream and on a connection.
+const WINDOWS: [u32; 2] = [2 << 20, 5 << 20];
 
 /// A complete answer.
 #[derive(Debug, PartialEq, Eq)]
@@ -78,7 +81,7 @@ struct Own {
 
 /// An HTTP/2 connection shared by several clients; opened by the first that needs it.
 #[derive(Clone, Default)]
-pub(crate) struct Shared(Arc<Mutex<Option<http2::SendRequest<Empty<Bytes>>>>>);
+pub(crate) struct Shared(Arc<Mutex<Option<SendRequest<Bytes>>>>);
 
 impl Client {
     /// A client that sends `host` in its requests; it connects on demand.
@@ -127,7 +130,7 @@ impl Client {
                 let sender = connection.sender(&self.server).await?;
                 match over_http2(sender, target.clone()).await {
                     // The server takes no more requests on this connection (RFC 9113 §6.8), and has not got this one.
-                    Err(error) if error.is_canceled() || error.is_closed() => {
+                    Err(error) if is_refusal(&error) => {
                         let sender = connection.sender(&self.server).await?;
                         let answer = over_http2(sender, target).await.map_err(broken)?;
                         Ok(Answer { retried: true, ..answer })
@@ -206,43 +209,50 @@ impl Answer {
 
 impl Shared {
     /// The open connection, or a new one.
-    async fn sender(&self, server: &Endpoint) -> Result<http2::SendRequest<Empty<Bytes>>, Failure> {
+    async fn sender(&self, server: &Endpoint) -> Result<SendRequest<Bytes>, Failure> {
         let mut open = self.0.lock().await; // others wait for the same connection
-        if let Some(sender) = open.as_ref().filter(|sender| !sender.is_closed()) {
-            return Ok(sender.clone());
+        if let Some(sender) = open.clone()
+            && let Ok(sender) = sender.ready().await
+        {
+            return Ok(sender);
         }
         let stream = self::open(server, Offer::Http2).await.map_err(Failure::Connect)?;
-        let executor = TokioExecutor::new();
-        let shaken = http2::handshake(executor.clone(), TokioIo::new(stream)).await;
-        let (sender, driver) = shaken.map_err(broken)?;
+        let (mut builder, [of_stream, of_all]) = (Builder::new(), WINDOWS);
+        builder.initial_window_size(of_stream).initial_connection_window_size(of_all);
+        // As many streams as servers usually allow, until this one has said it.
+        builder.enable_push(false).initial_max_send_streams(100);
+        let (sender, driver) = builder.handshake(stream).await.map_err(broken)?;
         // Ends when the last sender is dropped; requests see its errors.
-        executor.execute(async move { drop(driver.await) });
+        TokioExecutor::new().execute(async move { drop(driver.await) });
         *open = Some(sender.clone());
         Ok(sender)
     }
 }
 
-async fn over_http2(
-    mut sender: http2::SendRequest<Empty<Bytes>>,
-    target: Uri,
-) -> hyper::Result<Answer> {
-    let mut request = Request::new(Empty::new());
+/// Uses h2 itself: hyper would add a channel and a task to each request.
+async fn over_http2(mut sender: SendRequest<Bytes>, target: Uri) -> Result<Answer, h2::Error> {
+    let mut request = Request::new(());
     *request.uri_mut() = target;
     request.headers_mut().insert(USER_AGENT, HeaderValue::from_static(AGENT));
-    sender.ready().await?;
-    let response = sender.send_request(request).await?;
-    let (head, mut body) = response.into_parts();
+    let (response, _) = sender.send_request(request, true)?;
+    let (head, mut body) = response.await?.into_parts();
     let mut bytes = 0;
-    while let Some(frame) = body.frame().await {
-        let frame = frame?;
-        bytes += frame.data_ref().map_or(0, |data| data.remaining() as u64);
+    while let Some(data) = body.data().await {
+        let length = data?.len();
+        body.flow_control().release_capacity(length)?;
+        bytes += length as u64;
     }
     let values =
         |name: &str| head.headers.get_all(name).into_iter().filter_map(|value| value.to_str().ok());
     Ok(Answer::new(head.status, Claimed::of(head.status, values), bytes, false))
 }
 
-fn broken(error: hyper::Error) -> Failure {
+fn is_refusal(error: &h2::Error) -> bool {
+    let reason = if error.is_go_away() { Reason::NO_ERROR } else { Reason::REFUSED_STREAM };
+    error.reason() == Some(reason)
+}
+
+fn broken(error: h2::Error) -> Failure {
     Failure::Broken(io::Error::other(error))
 }
 
