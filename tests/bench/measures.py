@@ -3,6 +3,7 @@
 Each returns its `figure`, and may add `more`: further figures, by the words that follow them in the report.
 """
 
+import contextlib
 import json
 import os
 import resource
@@ -205,12 +206,25 @@ def store_large_files(server, options):
     large_files(server, options)  # the edge checks each body when it reads it for the first time
 
 
-@cost
+def from_memory_of_system(ask):
+    """Reads the files of the server before each round: a machine may take back pages that were not used for a while."""
+    def measured(server, options):
+        room = bytearray(1 << 20)
+        for folder, _, names in os.walk(server.folder):
+            for name in names:
+                with contextlib.suppress(FileNotFoundError), open(f"{folder}/{name}", "rb", buffering=0) as file:
+                    while file.readinto(room):
+                        pass
+        return cost(ask)(server, options)
+    return measured
+
+
+@from_memory_of_system
 def small_files(server, options):
     return wrk(server, options.seconds, "/", "sizes", options.objects)
 
 
-@cost
+@from_memory_of_system
 def large_files(server, options):
     return wrk(server, options.seconds, f"/{1 << 20}", "any", options.objects // 200)
 

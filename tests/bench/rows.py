@@ -67,6 +67,7 @@ ROWS = {
     "idle": Row("an idle connection, bytes", measures.idle("http1"), EVERY, once=True),
     **{label: Row(f"hit, {label}, us", measures.hits(f"/{size}"), EVERY, prepare=warm(size))
        for label, size in SIZES.items()},
+    "floor": Row("hit, 1KiB, next to the floor, us", measures.hits(), (BARE,), "floor", smoke=False),
     "open-loop": Row("hits at 70 % load, open loop: p99.9, ms", measures.open_loop, EVERY, prepare=stored),
     "stored": Row("a stored 1 KiB response beyond it, bytes", measures.store_many, CACHES, "many", once=True),
     "any": Row("hits on many objects of 1 KiB, us", measures.hits_on_many, EVERY, "many", many),

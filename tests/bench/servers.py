@@ -66,7 +66,7 @@ class Server:
     def __init__(self, name, command, address=None, http2=None, core=SERVER_CORE, https=None, certificate=None,
                  admin=None, log=None):
         self.name, self.https, self.certificate, self.admin, self.log = name, https, certificate, admin, log
-        self.origin, self.twin, self.has_many = None, None, False
+        self.origin, self.folder, self.twin, self.has_many = None, None, None, False
         self.said = tempfile.TemporaryFile("w+")  # a pipe that is not read would stop it
         self.command = ["taskset", "-c", core, *map(str, command)]
         self.begin(subprocess.PIPE if address is None else subprocess.DEVNULL)
@@ -276,6 +276,13 @@ def find(program):
 
 def bare(binaries, core=SERVER_CORE, name="bare hyper", arguments=()):
     return Server(name, [binaries / "examples" / "bare", *arguments], core=core)
+
+
+def floor(folder, way):
+    """A server that only reads and writes, by `way`: epoll or io_uring."""
+    source, program = pathlib.Path(__file__).with_name("floor.c"), folder / "floor"
+    subprocess.run(["cc", "-O2", "-o", program, source, "-luring"], check=True, capture_output=True, text=True)
+    return Server(f"floor, {way}", [program, way])
 
 
 def meridian(program, folder, origin, name="Meridian", certificate=None, on_disk=False, decides=None, logs=False,
