@@ -63,7 +63,13 @@ async function refuses (place) {
   const { claim, read } = place
   const screen = await enter(place, 'lab')
   await screen.press('Start')
-  claim('a value is everywhere', await said(screen, 'v1 is everywhere', STARTS), await screen.text())
+  // On a busy machine the replicas may just elect a leader: the page says so, and a presenter starts again.
+  const hasStarted = await eventually(async () => {
+    if (await said(screen, 'v1 is everywhere', 5_000)) return true
+    if ((await screen.text()).includes('takes no value')) await screen.press('Start')
+    return false
+  }, STARTS)
+  claim('a value is everywhere', hasStarted, await screen.text())
   await screen.press('Cut ')
   claim('a replica is cut off', await said(screen, 'no byte passes'), await screen.text())
   await screen.press('Write v2')
