@@ -251,6 +251,7 @@ def survive(server, options):
         after = [server.metrics("edge_requests_total", cache) for cache in ('cache="hit"', "")]
         hits, all_of_them = (late - early for early, late in zip(before, after))
         return hits / all_of_them * 100
+    wait_until(server.disk)  # it listens for operators a moment after clients
     ratio()  # from an empty store on
     before = ratio()
     server.crash()
