@@ -156,25 +156,32 @@ fn answers(answer: &RawAnswer) -> Option<&str> {
     answer.value("x-answers")
 }
 
-/// Escapes what clients leave unescaped, and normalises percent-encodings, like the edge (RFC 3986 §6.2.2.1).
-fn spelled(bytes: &[u8]) -> Vec<u8> {
+/// Escapes what clients leave unescaped, and normalises percent-encodings and `/./`, like the edge (RFC 3986 §6.2.2).
+fn spelled(mut bytes: &[u8]) -> Vec<u8> {
     let mut spelled = Vec::with_capacity(bytes.len());
-    for byte in bytes {
-        match byte {
-            b'"' => spelled.extend(b"%22"),
-            b'<' => spelled.extend(b"%3C"),
-            b'>' => spelled.extend(b"%3E"),
-            _ => spelled.push(*byte),
+    while let Some((&byte, rest)) = bytes.split_first() {
+        let digits = rest.get(..2).filter(|digits| digits.iter().all(u8::is_ascii_hexdigit));
+        let digits = digits.filter(|_| byte == b'%').and_then(|digits| str::from_utf8(digits).ok());
+        let encoded = digits.and_then(|digits| u8::from_str_radix(digits, 16).ok());
+        match (encoded, byte) {
+            (Some(plain), _) if plain.is_ascii_alphanumeric() || b"-._~".contains(&plain) => {
+                spelled.push(plain);
+            }
+            (Some(byte), _) | (None, byte @ (b'"' | b'<' | b'>')) => {
+                spelled.extend(format!("%{byte:02X}").bytes());
+            }
+            (None, b'/') if spelled.ends_with(b"/.") => drop(spelled.pop()),
+            (None, _) => spelled.push(byte),
         }
-    }
-    for at in 0..spelled.len() {
-        if let Some([b'%', digits @ ..]) = spelled.get_mut(at..at + 3)
-            && digits.iter().all(u8::is_ascii_hexdigit)
-        {
-            digits.make_ascii_uppercase();
-        }
+        bytes = rest.get(if encoded.is_some() { 2 } else { 0 }..).unwrap_or_default();
     }
     spelled
+}
+
+#[test]
+fn expects_targets_as_the_origin_gets_them() {
+    let said = spelled(b"/case%657/./%2f<%6 HTTP");
+    assert_eq!(String::from_utf8_lossy(&said), "/casee7/%2F%3C%6 HTTP");
 }
 
 /// The first error in the answers to `said`.
