@@ -86,7 +86,8 @@ fn got(reply: &Reply) -> (String, Option<String>) {
 
 #[tokio::test]
 async fn explain_matches_the_next_request() {
-    let seed: u64 = rand::random();
+    let seed = std::env::var("MERIDIAN_FUZZ_SEED");
+    let seed: u64 = seed.map_or_else(|_| rand::random(), |seed| seed.parse().unwrap());
     let mut random = StdRng::seed_from_u64(seed);
     let origin = ScriptedOrigin::start().await;
     let edge = EdgeProcess::start(&origin, configure).await;
