@@ -100,9 +100,7 @@ impl QuicConnection for Connection {
     }
 
     async fn retired(&self) {
-        if !self.is_retiring() {
-            self.retire.raised().await;
-        }
+        self.retires().await;
     }
 
     async fn cut(&self) {

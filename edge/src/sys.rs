@@ -2,9 +2,17 @@
 //!
 //! - [`clock`] · [`net`] sockets and threads, real or simulated · [`latch`] wakes one task
 //! - [`memory_file`] bodies that the kernel sends without copying · [`process_metrics`]
+//! - [`silent`] sockets that wait without a task
 
 pub mod clock;
 pub(crate) mod latch;
 pub(crate) mod memory_file;
 pub(crate) mod net;
+#[cfg(feature = "simulation")]
+pub(crate) mod never_silent;
 pub(crate) mod process_metrics;
+#[cfg(not(feature = "simulation"))]
+pub(crate) mod silent;
+
+#[cfg(feature = "simulation")]
+pub(crate) use never_silent as silent;

@@ -25,8 +25,8 @@ const HITS: usize = 2_000;
 const STORED: usize = 12_000;
 const CONNECTIONS: usize = 1_000;
 /// The most bytes that an idle connection takes.
-const IDLE: f64 = 500.0;
-const IDLE_HTTP2: f64 = 1_100.0;
+const IDLE: f64 = 200.0;
+const IDLE_HTTP2: f64 = 800.0;
 /// Looks whether the edge has noticed that they are idle.
 const LOOKS: u32 = 6_000;
 const LOOK: Duration = Duration::from_millis(10);

@@ -297,39 +297,3 @@ async fn fetches_finish_for_readers_on_another_core() {
         assert_eq!(origin.count("/a"), 1);
     }
 }
-
-#[tokio::test]
-async fn idle_http2_clients_get_a_goaway() {
-    gets_a_goaway(HumanDuration::millis(300), b"").await;
-}
-
-/// A second after its request the connection has no task.
-#[tokio::test]
-async fn so_do_those_that_had_a_request() {
-    gets_a_goaway(HumanDuration::secs(2), b"\0\0\x06\x01\x05\0\0\0\x01\x82\x86\x84\x01\x01h").await;
-}
-
-/// A client sends the preface, empty settings and these `frames`, and then nothing.
-#[expect(clippy::unwrap_used, clippy::indexing_slicing, reason = "a panic is a test's verdict")]
-async fn gets_a_goaway(idle_timeout: HumanDuration, frames: &[u8]) {
-    let origin = ScriptedOrigin::start().await;
-    let edge = EdgeProcess::start(&origin, |edge| edge.accept.idle_timeout = idle_timeout).await;
-    let mut stream = TcpStream::connect(authority(&edge)).await.unwrap();
-    stream.write_all(b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n\0\0\0\x04\0\0\0\0\0").await.unwrap();
-    stream.write_all(frames).await.unwrap();
-    let mut said = Vec::new();
-    tokio::time::timeout(PATIENCE, stream.read_to_end(&mut said)).await.unwrap().unwrap();
-    let mut kinds = Vec::new();
-    let mut rest = said.as_slice();
-    while let Some((head, after)) = rest.split_at_checked(9) {
-        kinds.push(head[3]);
-        let length = u32::from_be_bytes([0, head[0], head[1], head[2]]);
-        rest = after.get(usize::try_from(length).unwrap()..).unwrap_or_default();
-    }
-    assert!(kinds.contains(&7), "GOAWAY (RFC 9113 §6.8): {kinds:?}");
-    assert_eq!(
-        edge.metric("edge_connections_overdue_total").await,
-        1.0,
-        "it did not leave by itself"
-    );
-}

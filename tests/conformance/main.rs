@@ -26,7 +26,7 @@
 //!   [`leading`] redirects and rewritten paths · [`guarding`] who may ask, and what responses say
 //! - [`functions`] code that handles requests
 //! - [`explaining`] predictions of `explain` · [`access_log`] lines for tools
-//! - [`limits`], [`least_rate`], [`uploading`] limits for clients
+//! - [`limits`], [`idle`], [`least_rate`], [`uploading`] limits for clients
 //! - [`resilience`], [`resilience::patience`], [`covered`] slow, failing, flapping and dead origins ·
 //!   [`dripping`] their bodies · [`adaptive`] the adaptive limit
 //!
@@ -49,6 +49,7 @@ mod explaining;
 mod file;
 mod forwarding;
 mod functions;
+mod idle;
 mod interim;
 mod invalidating;
 mod large;

@@ -119,6 +119,7 @@ const fn in_static_table(name: &[u8]) -> usize {
 }
 
 /// A number in the last `bits` of a byte that begins with `flags`, and in further bytes (§5.1).
+#[inline]
 fn number(into: &mut Vec<u8>, flags: u8, bits: u32, number: usize) {
     let [low, ..] = number.to_le_bytes();
     let full = u8::MAX >> (8 - bits);

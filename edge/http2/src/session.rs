@@ -239,10 +239,12 @@ impl Session {
     fn close(&mut self, id: u32) -> bool {
         let Some(stream) = self.streams.remove(&id) else { return false };
         self.give_back(stream.window.held());
-        if self.streams.is_empty() {
-            self.streams.shrink_to_fit(); // most connections are idle
-        }
         true
+    }
+
+    /// Frees the room for streams that have ended.
+    pub fn trim(&mut self) {
+        self.streams.shrink_to_fit();
     }
 
     /// So many bytes of a request's content have left the memory: the client may send more.

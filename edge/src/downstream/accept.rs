@@ -14,21 +14,22 @@ use meridian_config::edge::Accept;
 use meridian_control_node::listener::proxy_header::client_behind;
 use meridian_control_node::sys::{Reserved, TcpStream, handover};
 use tokio::sync::Semaphore;
-use tokio::task::{JoinError, JoinSet};
+use tokio::task::{JoinError, JoinSet, yield_now};
 use tokio::time::{MissedTickBehavior, interval, timeout};
 use tokio_util::sync::CancellationToken;
 use tracing::{debug, warn};
 
 use crate::downstream::arrivals::{absorb, accept};
 use crate::downstream::connection::{Connection, Load, Overdue, Patience};
-use crate::downstream::conversation::{Answering, Handler, Speaks, converse, of_node, secured};
+use crate::downstream::conversation::{Answering, Handler, Speaks, converse, secured};
 use crate::downstream::handshake::Handshakes;
-use crate::downstream::idle::{Idle, IdleConnections};
+use crate::downstream::idle::{Idle, Waiting};
 use crate::downstream::node_handshakes::NodeHandshakes;
 use crate::error::RunError;
 use crate::http::least_rate::LeastRate;
 use crate::site::settings::SharedSettings;
 use crate::sys::clock::SharedClock;
+use crate::sys::silent::Silent;
 
 /// Interval of the check for overdue connections; a limit is exceeded by no more than this.
 pub(crate) const SWEEP: Duration = Duration::from_millis(500);
@@ -73,7 +74,7 @@ impl<H: Handler> Listener<H> {
     pub(crate) async fn run(self, socket: Reserved, stop: CancellationToken) -> io::Result<()> {
         let socket = socket.open().await?;
         let open: Open = Arc::default();
-        let (mut tasks, mut idle) = (JoinSet::new(), IdleConnections::default());
+        let (mut tasks, mut idle) = (JoinSet::new(), Silent::new()?);
         let mut sweep = interval(SWEEP);
         sweep.set_missed_tick_behavior(MissedTickBehavior::Delay);
         let mut number = 0_u64;
@@ -86,9 +87,9 @@ impl<H: Handler> Listener<H> {
                     self.sweep_idle(&mut idle);
                 }
                 Some(ended) = tasks.join_next() => self.keep(ended, &mut idle),
-                Some(awake) = idle.next() => {
-                    self.handler.connections(-1);
-                    if !awake.is_over || awake.http2.is_some() {
+                awake = idle.next() => {
+                    let (stream, known) = awake?;
+                    if let Some(awake) = self.woken(stream, known) {
                         number += 1;
                         tasks.spawn(self.conversation(awake, number, &open, stop.clone()));
                     }
@@ -97,8 +98,7 @@ impl<H: Handler> Listener<H> {
                     Ok((stream, client, permit)) => {
                         number += 1;
                         self.handler.accepted();
-                        let (served, is_over, since) = (0, false, self.clock.millis());
-                        let new = Idle { stream, client, permit, since, served, is_over, http2: None };
+                        let new = Waiting { stream, idle: Idle::new(client, permit, self.clock.millis()) };
                         if let Some(older) = lock(&open).get(&number.wrapping_sub(NEWER)) {
                             older.rest_if_silent(0);
                         }
@@ -113,11 +113,17 @@ impl<H: Handler> Listener<H> {
             self.keep(ended, &mut idle);
         }
         // A request may just have come on one of them.
-        for silent in idle.into_all() {
-            self.handler.connections(-1);
+        idle.wake_if(|_| true);
+        while let Some((stream, known)) = idle.next_awake() {
             number += 1;
-            tasks.spawn(self.conversation(silent, number, &open, stop.clone()));
+            if let Some(awake) = self.woken(stream, known) {
+                tasks.spawn(self.conversation(awake, number, &open, stop.clone()));
+            }
+            if number.is_multiple_of(NEWER) {
+                yield_now().await; // the runtime looks at a limited number of sockets in one turn
+            }
         }
+        yield_now().await;
         let mut patience = self.limits().drain_timeout.get();
         if handover::is_replaced() {
             see_off(&open, &mut tasks).await;
@@ -165,19 +171,31 @@ impl<H: Handler> Listener<H> {
     }
 
     /// Keeps the connection of a task that has ended because its client is silent.
-    fn keep(&self, ended: Result<Option<Idle>, JoinError>, idle: &mut IdleConnections) {
-        if let Ok(Some(silent)) = ended {
-            self.handler.connections(1);
-            idle.add(silent);
+    fn keep(&self, ended: Result<Option<Waiting>, JoinError>, idle: &mut Silent<Idle>) {
+        let Ok(Some(silent)) = ended else { return };
+        match idle.add(silent.stream, silent.idle) {
+            Ok(()) => self.handler.connections(1),
+            Err(error) => warn!(%error, "closed an idle connection that cannot be watched"),
         }
     }
 
-    /// The same for those without a task.
-    fn sweep_idle(&self, idle: &mut IdleConnections) {
+    /// A connection that waits no more, if it goes on.
+    fn woken(&self, stream: io::Result<TcpStream>, idle: Idle) -> Option<Waiting> {
+        self.handler.connections(-1);
+        if idle.ends_at_once() {
+            self.handler.overdue(Overdue::Idle);
+            return None;
+        }
+        let unwatched = |error: &_| warn!(%error, "closed a connection that cannot be watched");
+        Some(Waiting { stream: stream.inspect_err(unwatched).ok()?, idle })
+    }
+
+    /// Ends the wait of connections without a task that are idle for too long.
+    fn sweep_idle(&self, idle: &mut Silent<Idle>) {
         let longest =
             u64::try_from(self.limits().idle_timeout.get().as_millis()).unwrap_or(u64::MAX);
-        let ended = idle.end_before(self.clock.millis().saturating_sub(longest));
-        (0..ended).for_each(|_| self.handler.overdue(Overdue::Idle));
+        let time = self.clock.millis().saturating_sub(longest);
+        idle.wake_if(|idle| idle.ends_before(time));
     }
 
     /// Adds a connection to those that are swept, until the entry is dropped.
@@ -195,70 +213,66 @@ impl<H: Handler> Listener<H> {
     /// Serves one connection to its end, or until its client is silent.
     fn conversation(
         &self,
-        from: Idle,
+        from: Waiting,
         number: u64,
         open: &Open,
         stop: CancellationToken,
-    ) -> impl Future<Output = Option<Idle>> + Send + 'static {
-        let Idle { mut stream, client: peer, permit, served, since, http2, .. } = from;
+    ) -> impl Future<Output = Option<Waiting>> + Send + 'static {
+        let Waiting { mut stream, idle } = from;
+        let Idle { client: peer, permit, served, since, http2, .. } = idle;
         let (connection, entry) = self.enter(number, open);
         connection.go_on_after(served);
         let is_new = served == 0;
         let speaks =
             if is_new { Speaks::Unknown } else { Speaks::again(http2, since, &connection) };
         let (limits, handshakes) = (self.limits(), self.handshakes.clone());
-        let nodes = self.nodes.clone();
+        let nodes = self.nodes.clone().filter(|_| handshakes.is_none() && is_new);
         async move {
+            let serving = async {
+                let mut early = BytesMut::new();
+                let peer = if is_new {
+                    let client = client_of(&mut stream, &limits, peer, &mut early);
+                    connection.unless_retired(client).await??
+                } else {
+                    peer
+                };
+                let handler = entry.handler.clone();
+                let service = Answering { handler, connection: Arc::clone(&connection), peer };
+                let mut node = nodes.as_deref();
+                if let Some(nodes) = node {
+                    let begun = nodes.begin(&mut stream, &mut early);
+                    node = connection.unless_retired(begun).await?.then_some(nodes);
+                }
+                match (handshakes, node) {
+                    (None, None) => {
+                        let silent = converse(stream, early, speaks, &limits, service).await;
+                        if let Some(silent) = silent {
+                            return Some((silent, peer));
+                        }
+                    }
+                    // Boxed, so that connections in clear text need no memory for it.
+                    (None, Some(nodes)) => {
+                        let handshake = Box::pin(nodes.secure(stream, early, &connection));
+                        Box::pin(secured(handshake, &limits, service)).await;
+                    }
+                    (Some(handshakes), _) => {
+                        let handshake = Box::pin(handshakes.secure(stream, early, &connection));
+                        Box::pin(secured(handshake, &limits, service)).await;
+                    }
+                }
+                connection.become_tunnel()?.run(&stop).await;
+                None
+            };
             let silent = tokio::select! {
                 biased; // poll the connection before the shutdown
-                silent = async {
-                    let mut early = BytesMut::new();
-                    let peer = if is_new {
-                        tokio::select! {
-                            biased; // what a proxy has sent already is read
-                            client = client_of(&mut stream, &limits, peer, &mut early) => client?,
-                            () = connection.retire.raised() => return None,
-                        }
-                    } else {
-                        peer
-                    };
-                    let handler = entry.handler.clone();
-                    let service = Answering { handler, connection: Arc::clone(&connection), peer };
-                    let mut node = nodes.filter(|_| handshakes.is_none() && is_new);
-                    if let Some(nodes) = &node {
-                        let is_secured = tokio::select! {
-                            biased; // answer a request that has already arrived
-                            is_secured = nodes.begin(&mut stream, &mut early) => is_secured,
-                            () = connection.retire.raised() => return None,
-                        };
-                        node = node.filter(|_| is_secured);
-                    }
-                    match (handshakes, node) {
-                        (None, None) => {
-                            let silent = converse(stream, early, speaks, &limits, service).await;
-                            if let Some(silent) = silent {
-                                return Some((silent, peer));
-                            }
-                        }
-                        // Boxed, so that connections in clear text need no memory for it.
-                        (None, Some(nodes)) => {
-                            Box::pin(of_node(stream, early, &nodes, &limits, service)).await;
-                        }
-                        (Some(handshakes), _) => {
-                            Box::pin(secured(stream, early, &handshakes, &limits, service)).await;
-                        }
-                    }
-                    if let Some(tunnel) = connection.become_tunnel() {
-                        tunnel.run(&stop).await;
-                    }
-                    None
-                } => silent,
+                silent = serving => silent,
                 () = connection.cut.raised() => None,
             };
             drop(entry);
             let ((stream, http2), client) = silent?;
             let (since, served) = (connection.since(), connection.requests());
-            Some(Idle { stream, client, permit, since, served, is_over: false, http2 })
+            let idle = Idle { served, http2, ..Idle::new(client, permit, since) };
+            Some(Waiting { stream, idle })
         }
     }
 }
@@ -281,7 +295,7 @@ impl<H: Handler> Drop for Entry<H> {
 
 /// Clients go to the process that replaces this one as soon as they have sent a request here. An idle connection that
 /// is closed at once could lose one that is under way.
-async fn see_off(open: &Open, tasks: &mut JoinSet<Option<Idle>>) {
+async fn see_off(open: &Open, tasks: &mut JoinSet<Option<Waiting>>) {
     lock(open).values().for_each(|connection| connection.ends_soon());
     drop(timeout(LAST_REQUEST, async { while tasks.join_next().await.is_some() {} }).await);
 }

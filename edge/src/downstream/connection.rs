@@ -195,15 +195,16 @@ impl Connection {
             && self.served.load(Ordering::Relaxed) + 1 < self.max_requests
     }
 
-    /// Wakes the connection's task if it can end, because the client is silent for so many `millis` after a request in
-    /// clear text. The task looks itself whether that is still so.
+    /// Wakes the connection's task if the client is silent for so many `millis` after a request: in clear text it can
+    /// end, over HTTP/2 it has memory to free. The task looks itself whether that is still so.
     pub(crate) fn rest_if_silent(&self, millis: u64) {
         let (phase, now) = (self.phase.load(Ordering::Relaxed), self.clock.millis());
         let is_silent = phase & 3 == IDLE && (phase >> 2) + millis <= now;
         let has_served = self.requests() > 0 && self.is_at_rest() && !self.is_blocked();
         // Once: after a request with a body the task stays, and would wake at every sweep.
         let was_asked = || self.asked.swap(phase, Ordering::Relaxed) == phase;
-        if WAITS_ALONE && is_silent && has_served && !self.is_secured() && !was_asked() {
+        let pays = !self.is_secured() || self.is_http2();
+        if WAITS_ALONE && is_silent && has_served && pays && !was_asked() {
             self.retire.raise();
         }
     }
@@ -212,6 +213,15 @@ impl Connection {
     pub(crate) async fn retires(&self) {
         while !self.is_retiring() {
             self.retire.raised().await;
+        }
+    }
+
+    /// The result of a step before the first request; `None`: the connection has to close first.
+    pub(crate) async fn unless_retired<T>(&self, step: impl Future<Output = T>) -> Option<T> {
+        tokio::select! {
+            biased; // read what has already arrived
+            done = step => Some(done),
+            () = self.retire.raised() => None,
         }
     }
 

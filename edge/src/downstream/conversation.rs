@@ -18,17 +18,15 @@ use hyper::server::conn::http1;
 use hyper::service::Service;
 use hyper_util::rt::TokioIo;
 use meridian_config::edge::Accept;
-use meridian_control_node::sys::TcpStream;
 use tokio::io::{AsyncRead, AsyncReadExt};
 use tracing::debug;
 
 use crate::downstream::body::Body;
 use crate::downstream::connection::{Connection, Overdue};
-use crate::downstream::handshake::Handshakes;
 use crate::downstream::http_library::Sure;
 use crate::downstream::http1_response;
 use crate::downstream::http2::{Http2, Protocol};
-use crate::downstream::node_handshakes::NodeHandshakes;
+use crate::downstream::secured::Secured;
 use crate::downstream::socket::{AtOnce, Next, Reply, Watched, announce_end};
 use crate::http::http1_framing::Follows;
 use crate::http::request_body::ClientBody;
@@ -71,41 +69,14 @@ pub(crate) trait Handler: Clone + Send + Sync + Unpin + 'static {
     fn connections(&self, _change: i64) {}
 }
 
-/// Serves a connection of another node over TLS, from its handshake to its end.
-pub(super) async fn of_node<H: Handler>(
-    stream: TcpStream,
-    early: BytesMut,
-    nodes: &NodeHandshakes,
-    limits: &Accept,
-    service: Answering<H>,
-) {
-    let connection = Arc::clone(&service.connection);
-    let secured = tokio::select! {
-        biased;
-        secured = Box::pin(nodes.secure(stream, early, &connection)) => secured,
-        () = connection.retire.raised() => None, // no request is lost: none has arrived
-    };
-    let Some(secured) = secured else { return };
-    let chosen = Speaks::chosen(secured.speaks_http2());
-    drop(converse(secured, BytesMut::new(), chosen, limits, service).await);
-}
-
-/// Serves a connection over TLS, from its handshake to its end.
+/// Serves a connection over TLS, from its `handshake` to its end. That is boxed, so that its memory is free when it has
+/// ended.
 pub(super) async fn secured<H: Handler>(
-    stream: TcpStream,
-    early: BytesMut,
-    handshakes: &Handshakes,
+    handshake: Pin<Box<impl Future<Output = Option<Secured>>>>,
     limits: &Accept,
     service: Answering<H>,
 ) {
-    let connection = Arc::clone(&service.connection);
-    let secured = tokio::select! {
-        biased;
-        // Boxed, so that its memory is free when it has ended.
-        secured = Box::pin(handshakes.secure(stream, early, &connection)) => secured,
-        () = connection.retire.raised() => None, // no request is lost: none has arrived
-    };
-    let Some(secured) = secured else { return };
+    let Some(Some(secured)) = service.connection.unless_retired(handshake).await else { return };
     let chosen = Speaks::chosen(secured.speaks_http2());
     drop(converse(secured, BytesMut::new(), chosen, limits, service).await);
 }

@@ -2,7 +2,7 @@
 //! they have in one call. The package `meridian_edge_http2` has the protocol.
 //!
 //! # Invariants
-//! - A connection without requests has no buffers.
+//! - A connection without requests has no buffers, and after a moment of silence no room for streams.
 //! - Streams add to the output only while it is below [`FULL`], and the edge reads only while it is below twice that.
 
 mod stream;
@@ -18,7 +18,7 @@ use std::io::{self, IoSlice};
 use std::mem::{MaybeUninit, take};
 use std::pin::Pin;
 use std::sync::Arc;
-use std::task::{Context, Poll, Waker, ready};
+use std::task::{Context, Poll, ready};
 
 use bytes::Bytes;
 use foldhash::fast::RandomState;
@@ -53,8 +53,6 @@ thread_local! {
 pub(super) struct Protocol {
     session: Session,
     traffic: Traffic,
-    /// Ends the wait without a task.
-    pub(super) waker: Option<Waker>,
 }
 
 impl Protocol {
@@ -63,7 +61,7 @@ impl Protocol {
         connection.speaks_http2();
         let head_size = u32::try_from(limits.head_size.get()).unwrap_or(u32::MAX);
         let session = Session::new(Limits { streams: limits.max_streams.get(), head_size });
-        Box::new(Self { session, traffic: Traffic::default(), waker: None })
+        Box::new(Self { session, traffic: Traffic::default() })
     }
 }
 
@@ -112,8 +110,8 @@ where
         })
     }
 
-    /// Serves the connection to its end, or returns what it needs to go on when the client is silent. `ahead`: bytes
-    /// that were read already.
+    /// Serves the connection to its end, or returns what it needs to go on when a client in clear text is silent.
+    /// `ahead`: bytes that were read already.
     ///
     /// # Errors
     /// If the socket fails, or the client breaks the protocol.
@@ -136,7 +134,10 @@ where
             if connection.is_retiring() {
                 self.protocol.session.end_gracefully();
             } else if self.is_at_rest() {
-                return Ok(Some((self.socket, self.protocol)));
+                self.trim();
+                if !connection.is_secured() {
+                    return Ok(Some((self.socket, self.protocol)));
+                }
             }
         }
         self.streams.clear();
@@ -148,6 +149,12 @@ where
         self.streams.is_empty()
             && self.unread.is_empty()
             && self.protocol.session.output().is_empty()
+    }
+
+    /// Frees what only requests need. A busy connection keeps it from one to the next.
+    fn trim(&mut self) {
+        self.protocol.session.trim();
+        (self.streams, self.ready, self.starved, self.wakeups) = Default::default();
     }
 
     /// Ready when the client has left, or no request is left after a GOAWAY.
@@ -175,7 +182,7 @@ where
     /// Returns the number of bytes.
     fn poll_read(&mut self, context: &mut Context<'_>) -> Poll<io::Result<usize>> {
         ready!(self.protocol.traffic.poll_pause(context));
-        let mut room = [MaybeUninit::uninit(); ROOM];
+        let mut room = [const { MaybeUninit::uninit() }; ROOM];
         let mut into = ReadBuf::uninit(&mut room);
         ready!(Pin::new(&mut self.socket).poll_read(context, &mut into))?;
         Poll::Ready(self.came(into.filled()).map(|()| into.filled().len()))
@@ -236,9 +243,6 @@ where
     fn remove(&mut self, id: u32) {
         if self.streams.remove(&id).is_some_and(|stream| stream.is_starved) {
             self.starved.retain(|other| *other != id);
-        }
-        if self.streams.is_empty() {
-            self.streams.shrink_to_fit();
         }
     }
 

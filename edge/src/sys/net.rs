@@ -144,27 +144,6 @@ pub(crate) trait Socket: AsyncRead + AsyncWrite + Unpin {
 /// Whether connections can wait without a task. In a simulation each keeps its own.
 pub(crate) const WAITS_ALONE: bool = cfg!(not(feature = "simulation"));
 
-/// Ready when the client has sent something, or has left.
-#[cfg(not(feature = "simulation"))]
-pub(crate) fn poll_news(stream: &TcpStream, context: &mut Context<'_>) -> Poll<()> {
-    stream.poll_read_ready(context).map(drop) // an error is news, too
-}
-
-#[cfg(feature = "simulation")]
-pub(crate) fn poll_news(_: &TcpStream, _: &mut Context<'_>) -> Poll<()> {
-    Poll::Ready(())
-}
-
-/// Ends the connection without a word.
-#[cfg(not(feature = "simulation"))]
-pub(crate) fn hang_up(stream: &TcpStream) {
-    // Fails only if the client was faster.
-    drop(socket2::SockRef::from(stream).shutdown(std::net::Shutdown::Both));
-}
-
-#[cfg(feature = "simulation")]
-pub(crate) fn hang_up(_: &TcpStream) {}
-
 /// Whether the kernel sends files over connections in clear text.
 pub(crate) const SENDS_FILES: bool = cfg!(all(not(feature = "simulation"), target_os = "linux"));
 

@@ -184,6 +184,20 @@ async fn a_connection_that_retires_finishes_its_requests() {
     .await;
 }
 
+#[tokio::test]
+async fn a_silent_connection_over_tls_goes_on_in_its_task() {
+    with_client(1 << 16, [1 << 20; 2], answer, async |mut requests, connection| {
+        connection.is_secured_for(None);
+        for _ in 0..3 {
+            let response = requests.send_request(get("100000"), true).unwrap().0.await.unwrap();
+            assert_eq!(whole(response.into_body()).await.len(), 100_000);
+            connection.retire.raise(); // as the sweep does
+            tokio::task::yield_now().await;
+        }
+    })
+    .await;
+}
+
 /// The preface, settings, and a request for `/1000` on each stream.
 fn asking(streams: u32) -> Vec<u8> {
     let mut bytes = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n\0\0\0\x04\0\0\0\0\0".to_vec();
