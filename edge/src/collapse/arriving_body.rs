@@ -21,6 +21,7 @@ use std::task::{Context, Poll, Waker};
 
 use bytes::Bytes;
 use http::HeaderMap;
+use slab::Slab;
 
 use crate::error::BodyError;
 use crate::sys::memory_file::LEAST;
@@ -89,8 +90,7 @@ struct State {
     spilled: bool,
     end: Option<Result<(), BodyError>>,
     trailers: Option<HeaderMap>,
-    readers: Vec<Option<Position>>,
-    live: usize,
+    readers: Slab<Position>,
     pump: Option<Waker>,
     /// Tasks that wait for the next push.
     growing: Vec<Waker>,
@@ -170,7 +170,7 @@ impl Flow {
 
     fn poll_room(&self, context: &mut Context<'_>) -> Poll<bool> {
         let mut state = self.lock();
-        if state.live == 0 {
+        if state.readers.is_empty() {
             return Poll::Ready(false);
         }
         state.drop_read(&self.in_flight);
@@ -200,17 +200,17 @@ impl Flow {
 
     /// Current number of readers.
     pub(crate) fn readers(&self) -> usize {
-        self.lock().live
+        self.lock().readers.len()
     }
 
     /// Ends the body if it has no readers, else returns `false`. No request can join it afterwards:
     /// a later one starts a new fetch.
     pub(crate) fn abandon(&self) -> bool {
         let mut state = self.lock();
-        if state.live == 0 {
+        if state.readers.is_empty() {
             state.end.get_or_insert(Err(BodyError::Abandoned));
         }
-        state.live == 0
+        state.readers.is_empty()
     }
 
     /// Lets readers of a kept flow continue with `stored`, the same bytes in the memory of the
@@ -264,21 +264,11 @@ impl Flow {
     pub(crate) fn read(self: &Arc<Self>) -> Option<Reader> {
         let mut state = self.lock();
         let is_abandoned = state.end == Some(Err(BodyError::Abandoned));
-        let is_taken = state.spilled && state.live > 0 && state.received > 0;
+        let is_taken = state.spilled && !state.readers.is_empty() && state.received > 0;
         if state.base > 0 || is_abandoned || is_taken {
             return None;
         }
-        let slot = match state.readers.iter().position(Option::is_none) {
-            Some(free) => free,
-            None => {
-                state.readers.push(None);
-                state.readers.len() - 1
-            }
-        };
-        if let Some(position) = state.readers.get_mut(slot) {
-            *position = Some(Position::default());
-        }
-        state.live += 1;
+        let slot = state.readers.insert(Position::default());
         drop(state);
         Some(Reader { flow: Arc::clone(self), slot, next: 0 })
     }
@@ -303,7 +293,7 @@ impl State {
         if !self.spilled {
             return;
         }
-        let slowest = self.readers.iter().flatten().map(|position| position.next).min();
+        let slowest = self.readers.iter().map(|(_, position)| position.next).min();
         let Some(slowest) = slowest else { return };
         while self.base < slowest {
             let Some(chunk) = self.chunks.pop_front() else { break };
@@ -318,7 +308,7 @@ impl State {
 
 /// Wakes all readers, after releasing the lock.
 fn wake(mut state: MutexGuard<'_, State>) {
-    let readers = state.readers.iter_mut().flatten();
+    let readers = state.readers.iter_mut().map(|(_, position)| position);
     let mut waiting: Vec<Waker> = readers.filter_map(|position| position.waker.take()).collect();
     waiting.append(&mut state.growing);
     drop(state);
@@ -347,7 +337,7 @@ impl Reader {
         if let Some(chunk) = state.chunks.get(at).filter(|_| may_have).cloned() {
             self.next += 1;
             if let Some(position) = state.readers.get_mut(self.slot) {
-                *position = Some(Position { next: self.next, waker: None });
+                *position = Position { next: self.next, waker: None };
             }
             let pump = if state.spilled { state.pump.take() } else { None };
             drop(state);
@@ -360,7 +350,7 @@ impl Reader {
             Some(Ok(())) => Poll::Ready(None),
             Some(Err(error)) => Poll::Ready(Some(Err(error))),
             None => {
-                if let Some(Some(position)) = state.readers.get_mut(self.slot) {
+                if let Some(position) = state.readers.get_mut(self.slot) {
                     position.waker = Some(context.waker().clone());
                 }
                 Poll::Pending
@@ -379,10 +369,7 @@ impl Reader {
 impl Drop for Reader {
     fn drop(&mut self) {
         let mut state = self.flow.lock();
-        if let Some(position) = state.readers.get_mut(self.slot) {
-            *position = None;
-        }
-        state.live -= 1;
+        state.readers.try_remove(self.slot);
         let pump = state.pump.take();
         drop(state);
         if let Some(pump) = pump {
