@@ -220,6 +220,9 @@ impl AsyncWrite for Wire {
         context: &mut Context<'_>,
         slices: &[IoSlice<'_>],
     ) -> Poll<io::Result<usize>> {
+        if let [record] = slices {
+            return self.poll_write(context, record); // `send` passes fewer layers of the kernel than `writev`
+        }
         let wrote = Pin::new(&mut self.stream).poll_write_vectored(context, slices);
         self.wrote(wrote)
     }
