@@ -81,7 +81,7 @@ impl Connection {
             Ok(()) => {
                 poll_fn(|context| {
                     loop {
-                        let mut room = [MaybeUninit::uninit(); ROOM];
+                        let mut room = [const { MaybeUninit::uninit() }; ROOM];
                         let mut into = ReadBuf::uninit(&mut room);
                         ready!(Pin::new(&mut self.stream).poll_read(context, &mut into))?;
                         let step = match into.filled() {
@@ -231,7 +231,7 @@ impl Answer {
 
     /// The next element after the head, and the head's length; `None` if it is incomplete.
     fn read_head(&mut self, came: &[u8]) -> io::Result<Option<(At, usize)>> {
-        let mut fields = [MaybeUninit::uninit(); FIELDS];
+        let mut fields = [const { MaybeUninit::uninit() }; FIELDS];
         let mut head = Response::new(&mut []);
         let parser = ParserConfig::default();
         let parsed = parser.parse_response_with_uninit_headers(&mut head, came, &mut fields);

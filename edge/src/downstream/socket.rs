@@ -355,7 +355,7 @@ impl<S: Socket, A: AtOnce> Watched<S, A> {
             ready!(self.poll_own(context))?;
             let ahead = std::mem::take(&mut self.ahead);
             let next = if ahead.is_empty() {
-                let mut room = [MaybeUninit::uninit(); ROOM];
+                let mut room = [const { MaybeUninit::uninit() }; ROOM];
                 let mut into = ReadBuf::uninit(&mut room);
                 ready!(Pin::new(&mut self.socket).poll_read(context, &mut into))?;
                 if into.filled().is_empty() {
@@ -417,7 +417,7 @@ impl<S: Socket, A: AtOnce> Watched<S, A> {
         if !self.ahead.is_empty() {
             return Poll::Pending;
         }
-        let mut room = [MaybeUninit::uninit(); ROOM];
+        let mut room = [const { MaybeUninit::uninit() }; ROOM];
         let mut into = ReadBuf::uninit(&mut room);
         match ready!(Pin::new(&mut self.socket).poll_read(context, &mut into)) {
             Ok(()) if into.filled().is_empty() => self.poll_gone(context),
