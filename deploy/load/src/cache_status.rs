@@ -47,16 +47,16 @@ pub enum Fwd {
 }
 
 impl Fwd {
-    fn of(token: &str) -> Self {
+    fn of(token: &[u8]) -> Self {
         match token {
-            "bypass" => Self::Bypass,
-            "method" => Self::Method,
-            "uri-miss" => Self::UriMiss,
-            "vary-miss" => Self::VaryMiss,
-            "miss" => Self::Miss,
-            "request" => Self::Request,
-            "stale" => Self::Stale,
-            "partial" => Self::Partial,
+            b"bypass" => Self::Bypass,
+            b"method" => Self::Method,
+            b"uri-miss" => Self::UriMiss,
+            b"vary-miss" => Self::VaryMiss,
+            b"miss" => Self::Miss,
+            b"request" => Self::Request,
+            b"stale" => Self::Stale,
+            b"partial" => Self::Partial,
             _ => Self::Other,
         }
     }
@@ -78,7 +78,8 @@ impl Claimed {
         status: StatusCode,
         values: impl Fn(&'static str) -> I,
     ) -> Self {
-        let mut said = claim(values("cache-status"));
+        let member = Member::last_of(values("cache-status"));
+        let mut said = member.map_or(Claim::Nothing, Member::claim);
         if said == Claim::Nothing {
             let old = values("x-cache-status").next().or_else(|| values("x-cache").next());
             let old = old.map(old_claim);
@@ -89,43 +90,80 @@ impl Claimed {
         let relayed = is_error
             && match said {
                 Claim::Hit | Claim::Collapsed(_) => false,
-                Claim::Forwarded(_) | Claim::Nothing => is_relayed(status, values("cache-status")),
+                Claim::Forwarded(_) | Claim::Nothing => is_relayed(status, member),
             };
-        Self { claim: said, stale: is_stale(values("cache-status")), relayed }
+        Self { claim: said, stale: member.is_some_and(|member| member.is_stale), relayed }
     }
 }
 
 /// Whether an error came from upstream. Caches with `Cache-Status` report the received status (RFC
 /// 9211 §2.3); for others, only gateway errors count as their own.
-fn is_relayed<'a>(status: StatusCode, lines: impl Iterator<Item = &'a str>) -> bool {
+fn is_relayed(status: StatusCode, member: Option<Member>) -> bool {
     let own = [StatusCode::BAD_GATEWAY, StatusCode::GATEWAY_TIMEOUT];
-    lines.filter_map(last_member).last().map_or(!own.contains(&status), |member| {
-        split_outside_strings(member, ';').any(|one| one.trim().starts_with("fwd-status="))
-    })
+    member.map_or(!own.contains(&status), |member| member.has_fwd_status)
+}
+
+/// The parameters of a member of the list.
+#[derive(Debug, Default, Clone, Copy)]
+#[expect(clippy::struct_excessive_bools, reason = "each is a parameter of its own")]
+struct Member {
+    hit: bool,
+    collapsed: bool,
+    fwd: Option<Fwd>,
+    has_fwd_status: bool,
+    is_stale: bool,
+}
+
+impl Member {
+    /// Reads each line once, as every answer of a run has one.
+    fn last_of<'a>(lines: impl Iterator<Item = &'a str>) -> Option<Self> {
+        let mut last = None;
+        for mut rest in lines.map(str::as_bytes) {
+            let mut member = None;
+            while !rest.is_empty() {
+                let (part, after) = rest.split_at(separator(rest));
+                let ends_member = after.first() != Some(&b';');
+                match &mut member {
+                    None if ends_member && part.trim_ascii().is_empty() => {}
+                    None => member = Some(Self::default()), // the name of the cache
+                    Some(member) => member.take(part),
+                }
+                last = member.or(last);
+                member = member.filter(|_| !ends_member);
+                rest = after.get(1..).unwrap_or_default();
+            }
+        }
+        last
+    }
+
+    fn take(&mut self, parameter: &[u8]) {
+        let mut parts = parameter.splitn(2, |byte| *byte == b'=').map(<[u8]>::trim_ascii);
+        match (parts.next().unwrap_or_default(), parts.next()) {
+            (b"hit", None | Some(b"?1")) => self.hit = true,
+            (b"collapsed", None | Some(b"?1")) => self.collapsed = true,
+            (b"fwd", Some(token)) => self.fwd = Some(Fwd::of(token)),
+            (b"fwd-status", Some(_)) => self.has_fwd_status = true,
+            (b"ttl", Some([b'-', seconds @ ..])) => {
+                self.is_stale = seconds.iter().all(u8::is_ascii_digit)
+                    && seconds.iter().any(|digit| *digit != b'0');
+            }
+            _ => {}
+        }
+    }
+
+    const fn claim(self) -> Claim {
+        match (self.fwd, self.hit) {
+            (Some(fwd), _) if self.collapsed => Claim::Collapsed(fwd),
+            (Some(fwd), _) => Claim::Forwarded(fwd),
+            (None, true) => Claim::Hit,
+            (None, false) => Claim::Nothing,
+        }
+    }
 }
 
 /// Interprets the values of all `Cache-Status` lines, in order.
 pub fn claim<'a>(lines: impl Iterator<Item = &'a str>) -> Claim {
-    let Some(member) = lines.filter_map(last_member).last() else { return Claim::Nothing };
-    let (mut hit, mut collapsed, mut fwd) = (false, false, None);
-    for parameter in split_outside_strings(member, ';').skip(1) {
-        let (name, value) = match parameter.split_once('=') {
-            Some((name, value)) => (name.trim(), Some(value.trim())),
-            None => (parameter.trim(), None),
-        };
-        match (name, value) {
-            ("hit", None | Some("?1")) => hit = true,
-            ("collapsed", None | Some("?1")) => collapsed = true,
-            ("fwd", Some(token)) => fwd = Some(Fwd::of(token)),
-            _ => {}
-        }
-    }
-    match (fwd, hit) {
-        (Some(fwd), _) if collapsed => Claim::Collapsed(fwd),
-        (Some(fwd), _) => Claim::Forwarded(fwd),
-        (None, true) => Claim::Hit,
-        (None, false) => Claim::Nothing,
-    }
+    Member::last_of(lines).map_or(Claim::Nothing, Member::claim)
 }
 
 /// Interprets fields of caches without `Cache-Status`: nginx's `X-Cache-Status`, or the common
@@ -155,31 +193,21 @@ pub fn varnish_claim(value: &str) -> Claim {
 /// Whether the answer is stale: the cache nearest to the client reports a negative `ttl` (RFC 9211
 /// §2.4).
 pub fn is_stale<'a>(lines: impl Iterator<Item = &'a str>) -> bool {
-    let Some(member) = lines.filter_map(last_member).last() else { return false };
-    let mut parameters = split_outside_strings(member, ';').skip(1);
-    let ttl = parameters.find_map(|parameter| parameter.trim().strip_prefix("ttl="));
-    ttl.and_then(|ttl| ttl.trim().parse::<i64>().ok()).is_some_and(|ttl| ttl < 0)
+    Member::last_of(lines).is_some_and(|member| member.is_stale)
 }
 
-fn last_member(line: &str) -> Option<&str> {
-    split_outside_strings(line, ',').map(str::trim).filter(|member| !member.is_empty()).last()
-}
-
-/// Splits at `at` outside quoted strings (RFC 9651 §3.3.3).
-fn split_outside_strings(text: &str, at: char) -> impl Iterator<Item = &str> {
-    let (mut quoted, mut escaped) = (false, false);
-    text.split(move |next: char| {
-        if escaped {
-            escaped = false;
-        } else if quoted && next == '\\' {
-            escaped = true;
-        } else if next == '"' {
-            quoted = !quoted;
-        } else {
-            return next == at && !quoted;
+/// The place of the first `,` or `;` outside quoted strings (RFC 9651 §3.3.3), or the length.
+fn separator(text: &[u8]) -> usize {
+    let (mut quoted, mut bytes) = (false, text.iter().enumerate());
+    while let Some((at, byte)) = bytes.next() {
+        match byte {
+            b',' | b';' if !quoted => return at,
+            b'"' => quoted = !quoted,
+            b'\\' if quoted => drop(bytes.next()),
+            _ => {}
         }
-        false
-    })
+    }
+    text.len()
 }
 
 #[cfg(test)]

@@ -6,6 +6,7 @@
 //!   the server had closed it while idle (RFC 9112 §9.3.1).
 
 use std::io;
+use std::pin::Pin;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -20,6 +21,7 @@ use hyper_util::rt::TokioExecutor;
 use meridian_control_node::stream::Stream;
 use meridian_control_node::sys;
 use tokio::sync::Mutex;
+use tokio::time::{Instant, Sleep, sleep_until};
 
 use crate::cache_status::{Claim, Claimed};
 use crate::endpoint::Endpoint;
@@ -61,6 +63,8 @@ pub(crate) enum Failure {
 pub(crate) struct Client {
     server: Endpoint,
     timeout: Duration,
+    /// Kept, as it is cheaper to move a timer than to start one.
+    timer: Option<Pin<Box<Sleep>>>,
     link: Link,
 }
 
@@ -87,7 +91,7 @@ impl Client {
     /// A client that sends `host` in its requests; it connects on demand.
     pub(crate) fn new(server: &Endpoint, host: &HeaderValue, timeout: Duration) -> Self {
         let link = Link::Own(Own::new(host));
-        Self { server: server.clone(), timeout, link }
+        Self { server: server.clone(), timeout, timer: None, link }
     }
 
     /// A client that shares a connection; `None` if `host` is not a valid authority.
@@ -98,15 +102,30 @@ impl Client {
         connection: Shared,
     ) -> Option<Self> {
         let link = Link::Shared(connection, Authority::try_from(host.as_bytes()).ok()?);
-        Some(Self { server: server.clone(), timeout, link })
+        Some(Self { server: server.clone(), timeout, timer: None, link })
     }
 
     /// Requests `path` and reads the complete answer. Dropping the future cancels the request.
     pub(crate) async fn get(&mut self, path: &PathAndQuery) -> Result<Answer, Failure> {
-        match tokio::time::timeout(self.timeout, self.exchange(path)).await {
-            Ok(outcome) => outcome,
-            Err(_elapsed) => Err(Failure::Timeout),
-        }
+        self.get_since(path, Instant::now()).await
+    }
+
+    /// The same for a caller that has just read the clock.
+    pub(crate) async fn get_since(
+        &mut self,
+        path: &PathAndQuery,
+        now: Instant,
+    ) -> Result<Answer, Failure> {
+        let Some(end) = now.checked_add(self.timeout) else { return self.exchange(path).await };
+        let mut timer = self.timer.take().unwrap_or_else(|| Box::pin(sleep_until(end)));
+        timer.as_mut().reset(end);
+        let outcome = tokio::select! {
+            biased; // take an answer that has arrived
+            outcome = self.exchange(path) => outcome,
+            () = &mut timer => Err(Failure::Timeout),
+        };
+        self.timer = Some(timer);
+        outcome
     }
 
     async fn exchange(&mut self, path: &PathAndQuery) -> Result<Answer, Failure> {

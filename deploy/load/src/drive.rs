@@ -167,9 +167,7 @@ impl Worker {
     /// Sends requests until the stream ends or `stop`.
     async fn work(mut self, shift: Shift) -> Self {
         let Shift { feed, tallies, begun, stop } = shift;
-        while !stop.is_cancelled() {
-            let Some(next) = stop.run_until_cancelled(feed.next(self.region)).await else { break };
-            let Some(job) = next else { break };
+        while let Some(Some(job)) = stop.run_until_cancelled(feed.next(self.region)).await {
             let taken = Instant::now();
             let due = job.due.map(|after| begun + after);
             if let (Some(due), Some(alarm)) = (due, &mut self.alarm)
@@ -179,13 +177,13 @@ impl Worker {
                 break;
             }
             let Some(client) = self.clients.get_mut(job.edge) else { break };
-            let sent = Instant::now();
-            let outcome = client.get(&job.path).await;
-            let from = due.unwrap_or(sent);
+            let sent = if due.is_some() { Instant::now() } else { taken };
+            let outcome = client.get_since(&job.path, sent).await;
+            let (from, ended) = (due.unwrap_or(sent), Instant::now());
             let times = Times {
                 sent,
-                answered: sent.elapsed(),
-                took: from.elapsed(),
+                answered: ended - sent,
+                took: ended.saturating_duration_since(from),
                 lag: sent.saturating_duration_since(from.max(taken)),
                 queued: due.is_some_and(|due| due < taken),
             };
