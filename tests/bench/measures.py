@@ -142,12 +142,14 @@ def http2_request(address):
 def idle(protocol):
     """Opens many connections, with one request on each; memory of each."""
     def measured(server, options):
-        address = {"http1": server.address, "http2": server.http2, "tls": server.https}[protocol]
+        address = {"http1": server.address, "http2": server.http2}.get(protocol, server.https)
         host, port = address.split(":")
         request, last = f"GET {OBJECT} HTTP/1.1\r\nHost: {address}\r\n\r\n".encode(), b""
-        if protocol == "http2":
+        if protocol.endswith("http2"):
             request, last = http2_request(address)
-        trusting = protocol == "tls" and ssl.create_default_context(cafile=server.certificate.chain)
+        trusting = protocol.startswith("tls") and ssl.create_default_context(cafile=server.certificate.chain)
+        if protocol == "tls-http2":
+            trusting.set_alpn_protocols(["h2"])
         count = options.connections // (5 if trusting else 1)  # handshakes take their time
         before, open_ones = server.memory(), []
         try:

@@ -80,6 +80,8 @@ ROWS = {
     "threads": Row("hit, 1KiB, two threads, us", measures.two_threads, (), "threads", warm()),
     "site": Row("hit, 1KiB, in the front door, us", measures.hits(), (), "site", warm()),
     "idle-tls": Row("an idle connection over TLS, bytes", measures.idle("tls"), WITH_TLS, "tls", once=True),
+    # With servers of its own, which have no memory left from the row before.
+    "idle-tls-http2": Row("an idle connection, HTTP/2, TLS, bytes", measures.idle("tls-http2"), WITH_TLS, "tls-http2", once=True),
     "tls-1KiB": over_tls("hit, 1KiB, over TLS, us", measures.hits(over_tls=True)),
     "tls-1MiB": over_tls("hit, 1MiB, over TLS, us", measures.hits(f"/{1 << 20}", over_tls=True), 1 << 20),
     "tls-http2": over_tls("hit, 1KiB, HTTP/2 over TLS, us", measures.hits_over_http2_and_tls, smoke=True),
