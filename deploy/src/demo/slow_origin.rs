@@ -12,7 +12,6 @@ use std::time::Duration;
 use meridian_load::arrivals::{ClientResult, burst, unique_paths};
 use serde_json::json;
 
-use crate::demo::pulse::Pulse;
 use crate::demo::scene::{Paths, Phase, STORED, Scene, UNIQUE_SHARE};
 use crate::demo::stage::{Stage, StageRef};
 use crate::demo::story::{Bound, Second, Story, milliseconds};
@@ -104,7 +103,8 @@ struct Course {
     at_once: Crowd,
     has_closed: bool,
     after: Phase,
-    rest: Pulse,
+    /// Requests in flight or waiting when all clients have left.
+    left: u64,
 }
 
 /// Runs the demo.
@@ -155,7 +155,7 @@ pub(crate) async fn play(running: Option<&Stage>, story: &mut Story) -> Result<(
     let after = scene.watch(story, seconds.div_ceil(2)).await?;
     scene.end().await?;
     let edges = stage.cluster.edges.len() as u64;
-    let rest = stage.pulse().await;
+    let left = left_over(&stage).await;
     let course = Course {
         bounds,
         clients,
@@ -167,7 +167,7 @@ pub(crate) async fn play(running: Option<&Stage>, story: &mut Story) -> Result<(
         at_once,
         has_closed,
         after,
-        rest,
+        left,
     };
     course.show(story)?;
     course.judge(story);
@@ -209,6 +209,20 @@ async fn back(
     stage.faults(&json!([])).await?;
     story.narrate("back", "The origin is fast again. Probes succeed, and the breakers close.")?;
     Ok(scene.watch_until(story, CLOSES_WITHIN, |phase| phase.end.all_closed()).await?.1)
+}
+
+/// Requests in flight or waiting, after up to a second: an edge may count one for a moment after its client has left.
+async fn left_over(stage: &Stage) -> u64 {
+    let mut looks = 10;
+    loop {
+        let rest = stage.pulse().await;
+        let left = rest.in_flight + rest.queue + rest.clients;
+        if left == 0 || looks == 0 {
+            return left;
+        }
+        looks -= 1;
+        tokio::time::sleep(Duration::from_millis(100)).await;
+    }
 }
 
 /// Reads one resource from a measurement.
@@ -253,7 +267,7 @@ impl Course {
     }
 
     fn judge(&self, story: &mut Story) {
-        let Self { normal, spread, at_once, after, rest, .. } = self;
+        let Self { normal, spread, at_once, after, left, .. } = self;
         let none = Bound::Exactly(0.0);
         let errors = spread.phase.seen.stored.errors + at_once.phase.seen.stored.errors;
         story.count("slow: errors on stored paths", errors as f64, "", none);
@@ -270,8 +284,7 @@ impl Course {
         story.count("after: all breakers are closed", closed, "", Bound::Exactly(1.0));
         let errors = after.seen.all().errors as f64;
         story.count("after: failed requests", errors, "", none);
-        let left = (rest.in_flight + rest.queue + rest.clients) as f64;
-        story.count("after: requests in flight or waiting", left, "", none);
+        story.count("after: requests in flight or waiting", *left as f64, "", none);
         let most = self.most_connections() - self.clients as f64;
         let connections = after.end.connections as f64;
         story.count("after: client connections", connections, "", Bound::AtMost(most));
