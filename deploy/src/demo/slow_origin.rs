@@ -213,7 +213,9 @@ async fn back(
 
 /// Requests in flight or waiting, after up to a second: an edge may count one for a moment after its client has left.
 async fn left_over(stage: &Stage) -> u64 {
-    let mut looks = 10;
+    const MORE_LOOKS: u32 = 10;
+    const PAUSE: Duration = Duration::from_millis(100);
+    let mut looks = MORE_LOOKS;
     loop {
         let rest = stage.pulse().await;
         let left = rest.in_flight + rest.queue + rest.clients;
@@ -221,7 +223,7 @@ async fn left_over(stage: &Stage) -> u64 {
             return left;
         }
         looks -= 1;
-        tokio::time::sleep(Duration::from_millis(100)).await;
+        tokio::time::sleep(PAUSE).await;
     }
 }
 
