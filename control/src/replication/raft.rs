@@ -9,10 +9,12 @@
 //! - `raft/doubt.rs`: whether this replica may vote, as its files may be an older copy.
 //!   `raft/mark.rs` recognises copies, `raft/recall.rs` asks the others
 //! - `raft/proposer.rs`: gathers commands into batches. `raft/store.rs`: the store, with its
-//!   consistency levels. `raft/members.rs`: membership. `raft/engine.rs`: start, end and status
+//!   consistency levels. `raft/members.rs`: membership. `raft/engine.rs`: start, end and status.
+//!   `raft/leadership.rs`: whether this replica leads
 
 mod doubt;
 pub(crate) mod engine;
+mod leadership;
 mod listener;
 mod log;
 mod log_jobs;

@@ -26,6 +26,7 @@ use tokio_util::sync::CancellationToken;
 
 use crate::replication::command::{Batch, Bounds, Command, Outcome};
 use crate::replication::disk::room::Room;
+use crate::replication::raft::leadership::leadership;
 use crate::replication::raft::network::PeerClient;
 use crate::replication::raft::state::Raft;
 use crate::replication::raft::types::TypeConfig;
@@ -125,15 +126,15 @@ fn size_of(order: &Command) -> usize {
 impl Proposer {
     /// Proposes until `stop`, or until all senders are gone; then refuses waiting commands.
     pub(crate) async fn run(mut self, stop: CancellationToken) {
-        let mut leadership = self.raft.server_metrics();
+        let mut changes = self.raft.server_metrics();
         let mut batch = Vec::new();
         loop {
             // Cancel safe: commands stay in the queue until they are taken.
-            let looks = self.raft.as_leader().is_ok() && self.agreed_version() < VERSION;
+            let looks = leadership(&self.raft).is_some() && self.agreed_version() < VERSION;
             let first = tokio::select! {
                 () = stop.cancelled() => break,
                 first = self.inbox.recv() => first,
-                changed = leadership.changed() => {
+                changed = changes.changed() => {
                     if changed.is_err() {
                         break;
                     }
@@ -167,7 +168,7 @@ impl Proposer {
 
     /// Begins an incarnation after this replica has won an election.
     async fn begin(&mut self) {
-        if let Ok(leader) = self.raft.as_leader()
+        if let Some(leader) = leadership(&self.raft)
             && self.begun != Some(leader.to_committed_leader_id())
         {
             self.propose(Vec::new()).await;
@@ -246,7 +247,7 @@ impl Proposer {
         mut orders: Vec<Command>,
         deadline: Instant,
     ) -> Result<Vec<Outcome>, Denied> {
-        let leader = self.raft.as_leader().map_err(|_forward| Denied::NotLeader)?;
+        let leader = leadership(&self.raft).ok_or(Denied::NotLeader)?;
         let leadership = leader.to_committed_leader_id();
         self.confirm(leader.last_quorum_acked().map(|at| at.elapsed()), deadline).await?;
         let begins = self.begun != Some(leadership);

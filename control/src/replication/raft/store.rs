@@ -28,6 +28,7 @@ use crate::replication::command::{
 };
 use crate::replication::disk::room::Room;
 use crate::replication::machine::Machine;
+use crate::replication::raft::leadership::leadership;
 use crate::replication::raft::listener::{Listener, option};
 use crate::replication::raft::network::PeerClient;
 use crate::replication::raft::proposer::Inbox;
@@ -59,7 +60,7 @@ pub(crate) struct RaftStore {
 impl RaftStore {
     /// Whether this replica believes that it is the leader.
     pub(crate) fn leads_now(&self) -> bool {
-        self.raft.as_leader().is_ok()
+        leadership(&self.raft).is_some()
     }
 
     /// The leader known to this replica.
@@ -161,7 +162,7 @@ impl RaftStore {
         let seen = *self.seen.lock().unwrap_or_else(PoisonError::into_inner);
         let seen = seen.map(|at| now.saturating_duration_since(at));
         // A leader has all entries up to the last time when a majority followed it.
-        let led = self.raft.as_leader().ok().and_then(|leader| leader.last_quorum_acked());
+        let led = leadership(&self.raft).and_then(|leader| leader.last_quorum_acked());
         let led = led.map(|at| at.elapsed());
         match (seen, led) {
             (Some(seen), Some(led)) => Some(seen.min(led)),
@@ -312,7 +313,7 @@ impl ControlStore for RaftStore {
     }
 
     fn leads(&self) -> Option<u64> {
-        let leader = self.raft.as_leader().ok()?;
+        let leader = leadership(&self.raft)?;
         Some(leader.to_committed_leader_id().term)
     }
 

@@ -39,12 +39,12 @@ impl Default for Replica {
     }
 }
 
-fn log_on(disk: &dyn Disk) -> Option<(RaftLog, JoinHandle<()>)> {
+pub(super) fn log_on(disk: &dyn Disk) -> Option<(RaftLog, JoinHandle<()>)> {
     let (log, writer) = RaftLog::open(disk, 7).ok()?;
     Some((log, std::thread::spawn(move || writer.run())))
 }
 
-fn state_in(folder: &Path) -> StateMachine {
+pub(super) fn state_in(folder: &Path) -> StateMachine {
     let disk = Folder::new(folder.to_owned(), &Journal::default());
     let machine = Machine::open(&disk, Engine::Raft, Arc::new(Unwatched)).unwrap();
     let (log, _writer) = RaftLog::open(&Memory::default(), 7).unwrap();
@@ -69,7 +69,7 @@ async fn passes_the_test_suite_of_openraft() {
     Suite::test_all(Stores).await.unwrap();
 }
 
-fn id(term: u64, index: u64) -> LogId {
+pub(super) fn id(term: u64, index: u64) -> LogId {
     let leader = openraft::impls::leader_id_adv::LeaderId { term, node_id: 1 };
     LogId { leader_id: leader, index }
 }
@@ -90,7 +90,7 @@ async fn a_log_keeps_its_member() {
     assert_eq!(log.node(), 7);
 }
 
-async fn append(log: &mut RaftLog, entries: Vec<Entry>) {
+pub(super) async fn append(log: &mut RaftLog, entries: Vec<Entry>) {
     let (flushed, done) = TypeConfig::oneshot();
     log.append(entries, IOFlushed::signal(flushed)).await.unwrap();
     done.await.unwrap().unwrap();
