@@ -5,7 +5,7 @@
 //!
 //! # Invariants
 //! - A register only changes from the revision that was read.
-//! - The private key of a certificate is stored before the CA hears of the order.
+//! - The private key of a certificate is stored before the CA hears of the order, and by the same leader.
 //! - A proof is at all connected edges before the CA looks, or [`SPREAD`] has passed.
 //! - Another CA is asked only if a majority of the replicas names it. Two majorities have a replica in common, so
 //!   leaders with different files do not take turns in ordering everything again.
@@ -287,10 +287,12 @@ impl<B: Board> Tender<B> {
         let url = match open.url.clone() {
             Some(url) => url,
             None => {
+                // Without a majority it could not store the URL, and would open one order after the other.
+                let seen = self.put_order(name, &site.order, site.ordered_at).await?;
                 let url = self.ca.open(&client, &site.names, replaced(site)).await?;
                 let open = Some(Open { url: Some(url.clone()), ..open.clone() });
                 let order = Order { open, ..site.order.clone() };
-                self.keep_order(name, &order, site.ordered_at).await?;
+                self.keep_order(name, &order, Some(seen)).await?;
                 url
             }
         };

@@ -47,7 +47,9 @@ struct Memory {
     fuse: Arc<Fuse>,
     /// Whether most replicas have the same CA in their files as the leader.
     agrees: AtomicBool,
-    /// How often the replicas do not take the URL of a new order.
+    /// How many changes of orders the replicas take before they lose their majority.
+    takes: AtomicU64,
+    /// How many they refuse then.
     short: AtomicU64,
 }
 
@@ -95,13 +97,11 @@ impl Board for Arc<Memory> {
         Box::pin(async move {
             self.fuse.step().await;
             self.judge(&change.key, &change.condition)?;
-            // The first change of this register is before the CA hears of the order.
-            let is_url =
-                change.key.starts_with("tls/order/") && self.registers(&change.key).len() == 1;
-            let one_less = |left: u64| left.checked_sub(1);
-            if is_url
-                && self.short.fetch_update(Ordering::Relaxed, Ordering::Relaxed, one_less).is_ok()
-            {
+            let uses = |count: &AtomicU64| {
+                let one_less = |left: u64| left.checked_sub(1);
+                count.fetch_update(Ordering::Relaxed, Ordering::Relaxed, one_less).is_ok()
+            };
+            if change.key.starts_with("tls/order/") && !uses(&self.takes) && uses(&self.short) {
                 return Err(Denied::NoQuorum);
             }
             let revision = self.set(&change.key, change.value);
@@ -174,6 +174,7 @@ impl World {
             is_over: Notify::new(),
             fuse: Arc::clone(&fuse),
             agrees: AtomicBool::new(true),
+            takes: AtomicU64::new(0),
             short: AtomicU64::new(0),
         });
         let (edge, clock, known) = (Arc::clone(&board), Arc::clone(&board), Arc::clone(&seals));
@@ -287,10 +288,25 @@ async fn a_killed_leader_costs_no_certificate() {
 #[tokio::test]
 async fn an_order_is_kept_until_there_is_a_majority() {
     let world = World::new(true, |_| ());
+    world.board.takes.store(2, Ordering::Relaxed); // the next one has the URL
     world.board.short.store(5, Ordering::Relaxed);
     world.pass(600).await;
     assert_eq!(world.board.short.load(Ordering::Relaxed), 0);
-    assert_eq!(world.ca.orders().len(), 1, "none was abandoned");
+    assert_eq!(world.ordered_at(), [0], "none was abandoned");
+}
+
+#[tokio::test]
+async fn a_leader_without_a_majority_opens_no_order() {
+    let world = World::new(true, |_| ());
+    world.board.takes.store(1, Ordering::Relaxed); // the key
+    world.board.short.store(u64::MAX, Ordering::Relaxed);
+    world.pass(HOUR).await;
+    assert!(world.order().open.is_some());
+    assert_eq!(world.ca.orders().len(), 0);
+    world.board.short.store(0, Ordering::Relaxed);
+    world.pass(600).await;
+    assert_eq!(world.ca.issued(), 1);
+    assert_eq!(world.ca.orders().len(), 1);
 }
 
 #[tokio::test]
