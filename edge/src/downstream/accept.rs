@@ -71,13 +71,16 @@ pub(crate) type Open = Arc<Mutex<HashMap<u64, Arc<Connection>>>>;
 impl<H: Handler> Listener<H> {
     /// Accepts until `stop`, then drains: each connection closes after its current request, and
     /// those left after `drain_timeout` are cut.
+    ///
+    /// # Errors
+    /// If the poller of idle connections fails. The connections are drained then, too.
     pub(crate) async fn run(self, socket: Reserved, stop: CancellationToken) -> io::Result<()> {
         let socket = socket.open().await?;
         let open: Open = Arc::default();
         let (mut tasks, mut idle) = (JoinSet::new(), Silent::new()?);
         let mut sweep = interval(SWEEP);
         sweep.set_missed_tick_behavior(MissedTickBehavior::Delay);
-        let mut number = 0_u64;
+        let (mut number, mut outcome) = (0_u64, Ok(()));
         loop {
             tokio::select! {
                 () = stop.cancelled() => break,
@@ -88,7 +91,7 @@ impl<H: Handler> Listener<H> {
                 }
                 Some(ended) = tasks.join_next() => self.keep(ended, &mut idle),
                 awake = idle.next() => {
-                    let (stream, known) = awake?;
+                    let Ok((stream, known)) = awake.map_err(|error| outcome = Err(error)) else { break };
                     if let Some(awake) = self.woken(stream, known) {
                         number += 1;
                         tasks.spawn(self.conversation(awake, number, &open, stop.clone()));
@@ -124,19 +127,24 @@ impl<H: Handler> Listener<H> {
             }
         }
         yield_now().await;
+        self.drain(&open, tasks).await;
+        outcome
+    }
+
+    /// Lets each connection finish its current requests, within `drain_timeout`.
+    async fn drain(&self, open: &Open, mut tasks: JoinSet<Option<Waiting>>) {
         let mut patience = self.limits().drain_timeout.get();
         if handover::is_replaced() {
-            see_off(&open, &mut tasks).await;
+            see_off(open, &mut tasks).await;
             // The disk needs the time after the drain, which counts from the stop.
             patience = patience.saturating_sub(LAST_REQUEST).max(patience.min(LAST_REQUEST));
         }
-        retire(&open);
+        retire(open);
         let drained = timeout(patience, async { while tasks.join_next().await.is_some() {} });
         if drained.await.is_err() {
             warn!(connections = tasks.len(), "drain timeout exceeded; connections cut");
             tasks.shutdown().await;
         }
-        Ok(())
     }
 
     /// The limits for clients that count now.
@@ -175,7 +183,7 @@ impl<H: Handler> Listener<H> {
         let Ok(Some(silent)) = ended else { return };
         match idle.add(silent.stream, silent.idle) {
             Ok(()) => self.handler.connections(1),
-            Err(error) => warn!(%error, "closed an idle connection that cannot be watched"),
+            Err(error) => unwatched(&error),
         }
     }
 
@@ -186,7 +194,6 @@ impl<H: Handler> Listener<H> {
             self.handler.overdue(Overdue::Idle);
             return None;
         }
-        let unwatched = |error: &_| warn!(%error, "closed a connection that cannot be watched");
         Some(Waiting { stream: stream.inspect_err(unwatched).ok()?, idle })
     }
 
@@ -298,6 +305,10 @@ impl<H: Handler> Drop for Entry<H> {
 async fn see_off(open: &Open, tasks: &mut JoinSet<Option<Waiting>>) {
     lock(open).values().for_each(|connection| connection.ends_soon());
     drop(timeout(LAST_REQUEST, async { while tasks.join_next().await.is_some() {} }).await);
+}
+
+fn unwatched(error: &io::Error) {
+    warn!(%error, "closed a connection that cannot be watched: raise fs.epoll.max_user_watches, or free memory");
 }
 
 /// Closes each connection after its current requests.
