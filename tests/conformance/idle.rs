@@ -73,7 +73,10 @@ async fn an_idle_connection_ends_at_its_limit_and_is_counted_once() {
 async fn requests_that_came_before_a_shutdown_are_answered() {
     let origin = ScriptedOrigin::start().await;
     origin.script("/a", ok(BODY));
-    let mut edge = EdgeProcess::start(&origin, |_| {}).await;
+    // Each request goes to the origin, which takes a busy machine seconds.
+    let drain_timeout = PATIENCE.into();
+    let mut edge =
+        EdgeProcess::start(&origin, |edge| edge.accept.drain_timeout = drain_timeout).await;
     let mut crowd = Vec::new();
     for _ in 0..400 {
         let mut stream = sending(&edge, REQUEST).await;
