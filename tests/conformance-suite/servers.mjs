@@ -62,6 +62,8 @@ admin = "127.0.0.1:${admin}"
 origin-1 = "127.0.0.1:${origin}"
 [[origin]]
 name = "origin-1"
+[origin.breaker]
+enabled = false # some tests cut connections: if these fall together, all others would be refused
 [[site]]
 name = "suite"
 default = true
