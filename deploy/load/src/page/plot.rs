@@ -134,7 +134,7 @@ impl Plot<'_> {
 
     /// The height of a value, which stays within the plot.
     fn y(&self, value: f64, frame: &Frame) -> f64 {
-        frame.base - self.up.0.share(value).clamp(0.0, 1.0) * (frame.base - frame.top)
+        frame.base - self.up.0.share(value) * (frame.base - frame.top)
     }
 
     fn frame(&self) -> Frame {

@@ -42,7 +42,7 @@ impl Scale {
             ((value.max(f64::MIN_POSITIVE).log(base) - from) / (to - from)).clamp(0.0, 1.0)
         };
         match self {
-            Self::Even(top) => value / top,
+            Self::Even(top) => (value / top).clamp(0.0, 1.0),
             Self::Powers(from, to) => between(10.0, f64::from(from), f64::from(to)),
             Self::Quadruples(from, to) => between(4.0, from, to),
         }

@@ -73,6 +73,14 @@ fn a_late_mark_stays_within_the_plot() {
 }
 
 #[test]
+fn a_point_beyond_the_axis_stays_within_the_plot() {
+    let mut plot = plot(Vec::new(), Vec::new(), Scale::Even(1.0));
+    plot.dot = Some(((600.0, 0.5), "measured".to_owned()));
+    let frame = plot.frame();
+    assert_eq!(lost(&frame, &texts(&frame)), Vec::<String>::new());
+}
+
+#[test]
 fn lines_are_interrupted_where_values_are_missing() {
     let mut gap = line("", &[0.0, 1.0, 0.0, 2.0]);
     gap.points[1].1 = None;
