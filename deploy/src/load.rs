@@ -129,8 +129,7 @@ fn ask(args: &LoadRunArgs) -> Result<(), CommandError> {
             let stop = stop.clone();
             follow_stdin(move || stop.cancel());
         }
-        let running = run(options, progress, stop.clone());
-        tokio::pin!(running);
+        let mut running = run(options, progress, stop.clone());
         let report = tokio::select! { // the load run continues after a signal, until it has stopped
             report = &mut running => report,
             _ = signals.next() => {
