@@ -149,6 +149,14 @@ proptest! {
 }
 
 #[test]
+fn a_goal_may_need_many_times_the_size_of_all_objects() {
+    let found = planned("key,size\n0,1\n20,7\n4,5\n0,1\n0,1\n0,1\n1,2\n20,7\n", |_| {});
+    let needs = found.goal.needs;
+    assert!(needs.iter().all(|need| need.memory.is_some()), "{needs:?}");
+    assert!(needs.iter().any(|need| need.memory > Some(2 * 15)), "{needs:?}");
+}
+
+#[test]
 fn parts_of_a_log_are_read_in_order_of_time() {
     let folder = tempfile::tempdir().unwrap();
     let line = |minute: u32, path: &str| {

@@ -90,10 +90,9 @@ impl Work<'_> {
             let at = |at: usize| self.memory.get(at).copied();
             let mut below = short.and_then(at).unwrap_or(0);
             // Some policies need more memory than all objects together to store everything.
-            let mut above = at(short.map_or(0, |short| short + 1)).unwrap_or(2 * everything);
-            if below >= above || !enough(above) {
-                return None;
-            }
+            let larger = [2, 32].map(|times| everything.saturating_mul(times));
+            let mut sizes = at(short.map_or(0, |short| short + 1)).into_iter().chain(larger);
+            let mut above = sizes.find(|size| *size > below && enough(*size))?;
             for _ in 0..HALVINGS {
                 let middle = below.midpoint(above);
                 *(if enough(middle) { &mut above } else { &mut below }) = middle;
