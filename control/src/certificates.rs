@@ -21,12 +21,13 @@ mod ticket_secrets;
 mod transport;
 pub(crate) mod views;
 
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 
 use arc_swap::ArcSwap;
 use instant_acme::{ChallengeType, HttpClient};
 use meridian_config::control::acme::{Acme, Challenge};
 use meridian_control_tls::seal::Seals;
+use parking_lot::Mutex;
 use tokio_util::sync::CancellationToken;
 
 use crate::certificates::ca::Ca;

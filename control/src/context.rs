@@ -1,6 +1,6 @@
 //! The shared state of a replica's API resources.
 
-use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
+use std::sync::{Arc, OnceLock};
 use std::time::Instant;
 
 use arc_swap::ArcSwap;
@@ -11,6 +11,7 @@ use meridian_control_node::identity::Identity;
 use meridian_control_node::reload::Reloads;
 use meridian_control_node::tokens::CurrentTokens;
 use meridian_control_tls::seal::Seals;
+use parking_lot::{Mutex, MutexGuard};
 
 use crate::edges::feed::Hub;
 use crate::edges::ledger::Ledger;
@@ -57,12 +58,12 @@ pub(crate) struct Context {
 impl Context {
     /// The seed tasks of the edges. Held only for short operations in memory.
     pub(crate) fn desk(&self) -> MutexGuard<'_, Desk> {
-        self.seeds.lock().unwrap_or_else(PoisonError::into_inner)
+        self.seeds.lock()
     }
 
     /// What edges have told each other of clients. Held only for short operations in memory.
     pub(crate) fn limit_board(&self) -> MutexGuard<'_, LimitBoard> {
-        self.limits.lock().unwrap_or_else(PoisonError::into_inner)
+        self.limits.lock()
     }
 
     /// The store of a class of data.

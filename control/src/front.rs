@@ -40,7 +40,7 @@ mod tether;
 mod tls;
 
 use std::net::{SocketAddr, UdpSocket};
-use std::sync::{Arc, Mutex, OnceLock};
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use arc_swap::ArcSwap;
@@ -62,6 +62,7 @@ use meridian_control_node::sys::{self, TcpListener, handover};
 use meridian_control_node::tokens::{CurrentTokens, Tokens, secret_in};
 use meridian_control_tls::node_role::NodeRole;
 use meridian_control_wire::problem::ErrorCode;
+use parking_lot::Mutex;
 use tokio::sync::{Notify, watch};
 use tokio::task::JoinSet;
 use tokio_util::sync::CancellationToken;

@@ -11,7 +11,7 @@ mod price;
 pub(crate) mod raft;
 
 use std::collections::BTreeSet;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -23,6 +23,7 @@ use meridian_control_wire::frame::ByeReason;
 use meridian_control_wire::problem::ErrorCode;
 use meridian_control_wire::replica_status::CertificateStatus;
 use meridian_control_wire::{EdgeState, EdgeView, RegionState, RegionView};
+use parking_lot::Mutex;
 use prometheus_client::encoding::EncodeLabelSet;
 use prometheus_client::encoding::text::encode;
 use prometheus_client::metrics::counter::Counter;
@@ -238,7 +239,7 @@ impl ControlMetrics {
 
     /// Updates what is known of certificates at `now`, the time since 1970.
     pub(crate) fn observe_certificates(&self, known: &[CertificateStatus], now: Duration) {
-        let mut certified = self.certified.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut certified = self.certified.lock();
         let sites: BTreeSet<String> = known.iter().map(|one| one.site.clone()).collect();
         // Only what is gone: another answer may be read from the same metrics now.
         for site in certified.difference(&sites) {

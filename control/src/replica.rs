@@ -7,7 +7,7 @@ mod reload;
 
 use std::net::SocketAddr;
 use std::num::NonZeroU32;
-use std::sync::{Arc, Mutex, OnceLock};
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use arc_swap::ArcSwap;
@@ -28,6 +28,7 @@ use meridian_control_tls::seal::Seals;
 use meridian_control_wire::EdgeState;
 use meridian_control_wire::frame::ByeReason;
 use meridian_control_wire::secret::Secret;
+use parking_lot::Mutex;
 use tokio::task::JoinSet;
 use tokio_util::sync::CancellationToken;
 

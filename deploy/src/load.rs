@@ -5,7 +5,6 @@ use std::io;
 use std::num::NonZeroUsize;
 use std::path::Path;
 use std::process;
-use std::sync::{Mutex, PoisonError};
 use std::thread;
 
 use indicatif::{ProgressBar, ProgressDrawTarget, ProgressStyle};
@@ -26,6 +25,7 @@ use meridian_load::report::{self, Report};
 use meridian_load::run::run;
 use meridian_load::table::render;
 use meridian_load::timeline::Step;
+use parking_lot::Mutex;
 use serde::Serialize;
 use tokio_util::sync::CancellationToken;
 
@@ -350,11 +350,11 @@ struct StepLine<'s> {
 
 impl Progress for Steps {
     fn advance(&self, done: u64, _failed: u64, total: u64) {
-        *self.0.lock().unwrap_or_else(PoisonError::into_inner) = (done, total);
+        *self.0.lock() = (done, total);
     }
 
     fn step(&self, step: &Step) {
-        let (sent, of) = *self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let (sent, of) = *self.0.lock();
         if let Ok(line) = serde_json::to_string(&StepLine { sent, of, step }) {
             notice(&line);
         }

@@ -17,13 +17,14 @@ pub(crate) mod shared_fetch;
 
 use std::collections::{HashMap, VecDeque};
 use std::hash::BuildHasher;
+use std::sync::Arc;
 use std::sync::atomic::AtomicU64;
 use std::sync::atomic::Ordering::Relaxed;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
 use foldhash::fast::RandomState;
 use http::HeaderMap;
+use parking_lot::{Mutex, MutexGuard};
 
 use crate::collapse::flight::{Flight, Landing, Partial, Seat, lost};
 use crate::purge::epochs::{Demand, Epochs};
@@ -143,7 +144,7 @@ impl Collapse {
     fn shard(&self, key: &CacheKey) -> MutexGuard<'_, Shard> {
         let hash = usize::try_from(self.hasher.hash_one(key) >> 32).unwrap_or_default();
         let shard = self.shards.get(hash % SHARDS).or(self.shards.first());
-        shard.expect("there is at least one shard").lock().unwrap_or_else(PoisonError::into_inner)
+        shard.expect("there is at least one shard").lock()
     }
 
     /// Joins a fetch for `key` that suits `request`, or begins one. `tried` lists the flights whose
@@ -362,7 +363,7 @@ mod tests {
         drop(third);
         lead(ask(at(1_002)));
         assert_eq!(collapse.flights(), 0);
-        assert!(collapse.shards.iter().all(|shard| shard.lock().unwrap().flights.is_empty()));
+        assert!(collapse.shards.iter().all(|shard| shard.lock().flights.is_empty()));
     }
 
     #[test]

@@ -25,7 +25,7 @@ use std::collections::HashSet;
 use std::fmt;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::mpsc::{SendError, sync_channel};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
+use std::sync::{Arc, Weak};
 use std::thread;
 use std::time::{Duration, Instant};
 
@@ -35,6 +35,7 @@ use futures_util::FutureExt as _;
 use meridian_config::edge::Edge as EdgeConfig;
 use meridian_edge_disk::{Content, Kept, KeptBody, Record, Totals};
 use meridian_edge_rules::language::Reading;
+use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::oneshot;
 use tokio::time::sleep;
 use tokio_util::sync::CancellationToken;
@@ -464,7 +465,7 @@ impl Disk {
     }
 
     fn missed(&self) -> MutexGuard<'_, Missed> {
-        self.missed.lock().unwrap_or_else(PoisonError::into_inner)
+        self.missed.lock()
     }
 
     /// Its content. If there is none yet, what another process has of `key` counts as out of date.
@@ -482,7 +483,7 @@ impl Disk {
     }
 
     fn large(&self) -> MutexGuard<'_, Vec<Weak<DiskBody>>> {
-        self.large.lock().unwrap_or_else(PoisonError::into_inner)
+        self.large.lock()
     }
 
     /// Lets files go that were given up: until then they take room.

@@ -5,7 +5,7 @@ use std::net::{SocketAddr, UdpSocket};
 use std::num::{NonZeroU32, NonZeroUsize};
 use std::path::PathBuf;
 use std::pin::Pin;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::thread;
 use std::time::Duration;
 
@@ -24,6 +24,7 @@ use meridian_control_tls::node_role::NodeRole;
 use meridian_control_tls::shared_secrets::SharedSecrets;
 use meridian_control_wire::Registration;
 use meridian_control_wire::base_url::BaseUrl;
+use parking_lot::Mutex;
 use tokio::runtime::Handle;
 use tokio::sync::{Semaphore, oneshot};
 use tokio::task::JoinSet;

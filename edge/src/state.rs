@@ -6,8 +6,8 @@ pub(crate) mod seed_queue;
 
 use std::collections::BTreeSet;
 use std::net::IpAddr;
+use std::sync::Arc;
 use std::sync::atomic::Ordering;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
 use arc_swap::{ArcSwap, Guard};
@@ -19,6 +19,7 @@ use meridian_control_tls::shared_secrets::{News, SharedSecrets};
 use meridian_control_wire::edge_admin::EdgePurgeReceipt;
 use meridian_control_wire::purge::PurgeOrder;
 use meridian_edge_rules::time::Now;
+use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::Semaphore;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
@@ -139,7 +140,7 @@ impl Edge {
 
     /// The age of its purge state.
     pub(crate) fn staleness(&self) -> MutexGuard<'_, Staleness> {
-        self.staleness.lock().unwrap_or_else(PoisonError::into_inner)
+        self.staleness.lock()
     }
 
     /// Whether it has received the purges, or has waited long enough: an edge also serves without

@@ -22,7 +22,39 @@ mod purge {
 
     pub(crate) mod sync {
         pub(crate) use loom::sync::atomic::{AtomicU64, Ordering};
-        pub(crate) use loom::sync::{Mutex, MutexGuard, RwLock};
+        use loom::sync::{MutexGuard, RwLockReadGuard, RwLockWriteGuard};
+
+        /// The mutex of loom with the interface of `parking_lot`.
+        #[derive(Debug, Default)]
+        pub(crate) struct Mutex<T>(loom::sync::Mutex<T>);
+
+        impl<T> Mutex<T> {
+            pub(crate) fn new(value: T) -> Self {
+                Self(loom::sync::Mutex::new(value))
+            }
+
+            pub(crate) fn lock(&self) -> MutexGuard<'_, T> {
+                self.0.lock().expect("a panic ends the model")
+            }
+        }
+
+        /// The read-write lock of loom with the interface of `parking_lot`.
+        #[derive(Debug, Default)]
+        pub(crate) struct RwLock<T>(loom::sync::RwLock<T>);
+
+        impl<T> RwLock<T> {
+            pub(crate) fn new(value: T) -> Self {
+                Self(loom::sync::RwLock::new(value))
+            }
+
+            pub(crate) fn read(&self) -> RwLockReadGuard<'_, T> {
+                self.0.read().expect("a panic ends the model")
+            }
+
+            pub(crate) fn write(&self) -> RwLockWriteGuard<'_, T> {
+                self.0.write().expect("a panic ends the model")
+            }
+        }
     }
 }
 

@@ -8,11 +8,12 @@
 
 use std::collections::{BTreeMap, HashMap};
 use std::ops::Bound;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, PoisonError};
 
 use http::HeaderMap;
 use http::header::VIA;
+use parking_lot::Mutex;
 use serde::Serialize;
 
 /// Clients without `Via`.
@@ -99,7 +100,7 @@ impl Counts {
     /// Counts a request for `target`, a path with its query, and returns the counter for its bytes.
     pub(crate) fn asked(&self, target: &str, headers: &HeaderMap) -> Arc<Tally> {
         let by = last_pseudonym(headers).unwrap_or(DIRECT);
-        let mut table = self.table.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut table = self.table.lock();
         let (edge, total) = table.edge(by, self.max_edges);
         let tally = table.path(target, self.max_paths).map(|by_edge| {
             let known = by_edge.iter().find(|(index, _)| *index == edge);
@@ -119,7 +120,7 @@ impl Counts {
     /// Counts for `path`: exactly, if it has a query, else for all its queries; without `path`, for
     /// everything.
     pub(crate) fn report(&self, path: Option<&str>) -> Result<Report, Uncounted> {
-        let table = self.table.lock().unwrap_or_else(PoisonError::into_inner);
+        let table = self.table.lock();
         let mut report = Report { path: path.map(str::to_owned), ..Report::default() };
         let Some(path) = path else {
             for (name, tally) in &table.edges {

@@ -6,12 +6,13 @@
 
 use std::fmt;
 use std::str::FromStr;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, PoisonError, RwLock};
 
 use http::{Method, StatusCode};
 use meridian_config::pattern::PathPattern;
 use meridian_config::units::{HumanDuration, Ratio};
+use parking_lot::{Mutex, RwLock};
 use rand::{Rng, RngExt};
 use serde::{Deserialize, Deserializer, Serialize, Serializer, de};
 
@@ -177,18 +178,17 @@ impl Faults {
     pub(crate) fn replace(&self, list: &FaultList) {
         let active =
             |fault: &Fault| Active { fault: Arc::new(fault.clone()), matched: AtomicU64::new(0) };
-        *self.list.write().unwrap_or_else(PoisonError::into_inner) =
-            list.faults.iter().map(active).collect();
+        *self.list.write() = list.faults.iter().map(active).collect();
     }
 
     pub(crate) fn list(&self) -> FaultList {
-        let list = self.list.read().unwrap_or_else(PoisonError::into_inner);
+        let list = self.list.read();
         FaultList { faults: list.iter().map(|active| Fault::clone(&active.fault)).collect() }
     }
 
     /// The fault for a request, if any.
     pub(crate) fn meet(&self, method: &Method, path: &str) -> Option<Arc<Fault>> {
-        let list = self.list.read().unwrap_or_else(PoisonError::into_inner);
+        let list = self.list.read();
         let fires = |active: &&Active| {
             let Fault { first, share, .. } = &*active.fault;
             active.fault.matches(method, path)
@@ -200,7 +200,7 @@ impl Faults {
 
     /// From 0 to below 1: a share of 0 never applies, a share of 1 always.
     fn draw(&self) -> f64 {
-        self.rng.lock().unwrap_or_else(PoisonError::into_inner).random()
+        self.rng.lock().random()
     }
 }
 

@@ -6,7 +6,8 @@ use std::fs::File;
 use std::io;
 use std::os::unix::fs::FileExt;
 use std::path::PathBuf;
-use std::sync::{Mutex, PoisonError};
+
+use parking_lot::Mutex;
 
 /// The beginnings of files that hold keys and certificates as text.
 const ARMOUR: [&str; 3] = ["-----BEGIN ", "Bag Attributes", "PuTTY-User-Key-File-"];
@@ -63,7 +64,7 @@ pub(crate) struct Told(Mutex<Vec<PathBuf>>);
 impl Told {
     /// Names `path` in the log, once.
     pub(crate) fn tell(&self, path: PathBuf) {
-        let mut told = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut told = self.0.lock();
         if told.len() < MOST_TOLD && !told.contains(&path) {
             tracing::warn!(?path, "left out a private key of the folder");
             told.push(path);

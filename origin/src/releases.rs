@@ -19,12 +19,13 @@ use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::fs::File;
 use std::io;
 use std::path::Path;
-use std::sync::{Arc, Mutex, PoisonError, RwLock};
+use std::sync::Arc;
 
 use http::header::HeaderValue;
 use meridian_config::origin::Releases as ReleasesConfig;
 use meridian_control_node::problem::{Code, Problem};
 use meridian_edge_rules::validate::{EntityTag, Validators};
+use parking_lot::{Mutex, RwLock};
 use serde::Serialize;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio::task::spawn_blocking;
@@ -162,7 +163,7 @@ impl Releases {
     }
 
     fn serving(&self) -> Arc<Serving> {
-        Arc::clone(&self.serving.read().unwrap_or_else(PoisonError::into_inner))
+        Arc::clone(&self.serving.read())
     }
 
     /// The content of a path; `None` if no release has it because none is current.

@@ -1,6 +1,8 @@
 //! What a changed configuration replaces while the origin runs: content, header fields and tokens.
 
-use std::sync::{Arc, PoisonError, RwLock};
+use std::sync::Arc;
+
+use parking_lot::RwLock;
 
 use meridian_config::origin;
 use meridian_control_node::tokens::Tokens;
@@ -82,10 +84,10 @@ impl Current {
     }
 
     pub(crate) fn get(&self) -> Arc<Settings> {
-        Arc::clone(&self.0.read().unwrap_or_else(PoisonError::into_inner))
+        Arc::clone(&self.0.read())
     }
 
     pub(crate) fn replace(&self, settings: Settings) {
-        *self.0.write().unwrap_or_else(PoisonError::into_inner) = Arc::new(settings);
+        *self.0.write() = Arc::new(settings);
     }
 }

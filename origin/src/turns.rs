@@ -4,8 +4,9 @@
 //! - A key is released when its turn is dropped, however the request ended.
 
 use std::collections::HashMap;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 
+use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::watch;
 
 /// Keys that are in use.
@@ -21,7 +22,7 @@ pub(crate) struct Turn {
 
 impl Turns {
     fn held(&self) -> MutexGuard<'_, HashMap<String, watch::Sender<()>>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.lock()
     }
 
     /// Takes the key, or returns a receiver that ends when it is released.

@@ -15,8 +15,10 @@ use std::io;
 use std::net::IpAddr;
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::{Duration, Instant};
+
+use parking_lot::{Mutex, MutexGuard};
 
 use meridian_config::identity::Identity as Config;
 use meridian_control_tls::certificate::Certificate;
@@ -232,11 +234,11 @@ impl Identity {
 impl Own {
     fn files(&self) -> MutexGuard<'_, Files> {
         // Each change is one assignment, so a panic leaves it whole.
-        self.files.lock().unwrap_or_else(PoisonError::into_inner)
+        self.files.lock()
     }
 
     fn clear_text(&self) -> MutexGuard<'_, BTreeMap<String, Instant>> {
-        self.clear_text.lock().unwrap_or_else(PoisonError::into_inner)
+        self.clear_text.lock()
     }
 
     fn answered_in_clear_text(&self, address: &str) -> bool {

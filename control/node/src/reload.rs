@@ -6,7 +6,7 @@
 
 use std::fmt;
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 
 use bytes::Bytes;
 use http::header::{CACHE_CONTROL, CONTENT_TYPE};
@@ -15,6 +15,7 @@ use meridian_config::load::{check, load};
 use meridian_config::reload::{Changes, changes};
 use meridian_config::role::Role;
 use meridian_config::violation::Violations;
+use parking_lot::{Mutex, MutexGuard};
 use serde::Serialize;
 use tracing::{info, warn};
 
@@ -83,7 +84,7 @@ impl<C: Role + Clone + Send + 'static> Reloads<C> {
     }
 
     fn state(&self) -> MutexGuard<'_, State<C>> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+        self.state.lock()
     }
 
     /// The file.
@@ -98,7 +99,7 @@ impl<C: Role + Clone + Send + 'static> Reloads<C> {
 
     /// Something of the configuration that counts now; `None` while another one is taken over.
     pub fn look<T>(&self, at: impl FnOnce(&C) -> T) -> Option<T> {
-        self.state.try_lock().ok().map(|state| at(&state.running))
+        self.state.try_lock().map(|state| at(&state.running))
     }
 
     /// `node` takes each configuration from now on.
@@ -234,10 +235,11 @@ fn listed(keys: &[String]) -> String {
 mod tests {
     use std::fs;
     use std::path::Path;
-    use std::sync::{Arc, Mutex};
+    use std::sync::Arc;
 
     use meridian_config::load::load;
     use meridian_config::origin::Origin;
+    use parking_lot::Mutex;
 
     use super::{ReloadError, Reloads};
 
@@ -262,7 +264,7 @@ mod tests {
             if config.content.folder.is_some() {
                 return Err("no such folder".to_owned());
             }
-            seen.lock().unwrap().push(config.clone());
+            seen.lock().push(config.clone());
             Ok(())
         });
         let reload = |more: &str| {
@@ -275,7 +277,7 @@ mod tests {
         let unusable = reload("[content]\nfolder = 'f'").unwrap_err();
         assert_eq!(unusable.to_string(), "no such folder");
         assert_eq!(reloads.running(), first);
-        assert!(taken.lock().unwrap().is_empty());
+        assert!(taken.lock().is_empty());
 
         let rule = "[[rule]]\npath = '/*'\ncache_control = 'no-store'\n";
         let limits = "[limits]\nmax_held = 7\n";
@@ -283,6 +285,6 @@ mod tests {
         assert_eq!((reloaded.applied, reloaded.restart.len()), (vec!["rule".to_owned()], 1));
         let now = reloads.running();
         assert_eq!((now.rule.len(), &now.limits), (1, &first.limits));
-        assert_eq!(*taken.lock().unwrap(), [now]);
+        assert_eq!(*taken.lock(), [now]);
     }
 }

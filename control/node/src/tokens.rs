@@ -6,12 +6,13 @@
 //! - Secrets never appear in logs or messages.
 
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, PoisonError, RwLock};
+use std::sync::Arc;
 
 use http::header::AUTHORIZATION;
 use http::{HeaderMap, HeaderValue};
 use meridian_config::shared::{Scope, Token};
 use meridian_config::text::{TextError, text_in};
+use parking_lot::RwLock;
 use serde::{Deserialize, Serialize};
 use sha2::{Digest, Sha256};
 use subtle::ConstantTimeEq;
@@ -58,7 +59,7 @@ impl CurrentTokens {
 
     /// Accepts these from now on, and no others.
     pub fn replace(&self, tokens: Tokens) {
-        *self.0.write().unwrap_or_else(PoisonError::into_inner) = Arc::new(tokens);
+        *self.0.write() = Arc::new(tokens);
     }
 
     /// Like [`Tokens::authorize`].
@@ -66,7 +67,7 @@ impl CurrentTokens {
     /// # Errors
     /// Why the request is not allowed.
     pub fn authorize(&self, headers: &HeaderMap, scope: Scope) -> Result<String, Denied> {
-        let tokens = Arc::clone(&self.0.read().unwrap_or_else(PoisonError::into_inner));
+        let tokens = Arc::clone(&self.0.read());
         tokens.authorize(headers, scope).map(ToOwned::to_owned)
     }
 }

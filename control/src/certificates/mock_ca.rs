@@ -2,7 +2,7 @@
 //! but no signatures. A [`Fuse`] stops whatever asks it, before or after an answer.
 
 use std::pin::Pin;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 
 use base64::Engine;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
@@ -12,6 +12,7 @@ use http_body_util::{BodyExt, Full};
 use instant_acme::{BodyWrapper, BytesResponse, Error, HttpClient};
 use meridian_control_tls::authority::{Authority, Scope};
 use meridian_control_tls::site_tls::Proof;
+use parking_lot::{Mutex, MutexGuard};
 use rcgen::{CertificateSigningRequestParams, Issuer, KeyPair};
 use serde_json::{Value, json};
 use tokio::sync::Notify;
@@ -31,7 +32,7 @@ pub(crate) struct Fuse {
 impl Fuse {
     /// Never returns once the fuse has blown.
     pub(crate) async fn step(&self) {
-        let has_blown = match &mut *self.left.lock().unwrap() {
+        let has_blown = match &mut *self.left.lock() {
             None => false,
             Some(0) => true,
             Some(left) => {
@@ -101,7 +102,7 @@ impl MockCa {
     }
 
     pub(crate) fn orders(&self) -> MutexGuard<'_, Vec<CaOrder>> {
-        self.orders.lock().unwrap_or_else(PoisonError::into_inner)
+        self.orders.lock()
     }
 
     /// How many certificates it has issued.
@@ -180,7 +181,7 @@ impl MockCa {
     fn look(&self, number: usize) -> Response<Full<Bytes>> {
         let token = format!("token-{number}");
         let proof = (self.fetch)(&token);
-        let refuses = *self.refuses.lock().unwrap();
+        let refuses = *self.refuses.lock();
         let mut orders = self.orders();
         let order = &mut orders[number];
         let host = (self.challenge == "tls-alpn-01").then(|| order.names[0].clone());

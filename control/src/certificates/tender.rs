@@ -11,7 +11,7 @@
 //!   leaders with different files do not take turns in ordering everything again.
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use arc_swap::ArcSwap;
@@ -25,6 +25,7 @@ use meridian_control_tls::seal::Seals;
 use meridian_control_tls::site_tls::{
     CERTIFICATE, PREFIX, PROOF, Private, Proof, SiteCertificate, TICKETS, TicketSecrets,
 };
+use parking_lot::{Mutex, MutexGuard};
 use serde::Serialize;
 use serde_json::Value;
 use tokio::task::JoinSet;
@@ -432,7 +433,7 @@ impl<B: Board> Tender<B> {
     }
 
     fn lock(&self) -> MutexGuard<'_, Option<Client>> {
-        self.client.lock().unwrap_or_else(PoisonError::into_inner)
+        self.client.lock()
     }
 
     /// Removes proofs that no order needs, turns ticket secrets, and seals old values anew. Returns when

@@ -3,8 +3,8 @@
 use std::collections::BTreeMap;
 use std::fs::{self, Permissions};
 use std::os::unix::fs::PermissionsExt;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use arc_swap::ArcSwap;
@@ -12,6 +12,7 @@ use instant_acme::{ChallengeType, HttpClient};
 use meridian_control_tls::authority::new_key;
 use meridian_control_tls::seal::Seals;
 use meridian_control_tls::site_tls::{Private, Proof, SiteCertificate, TicketSecrets};
+use parking_lot::Mutex;
 use serde::de::DeserializeOwned;
 use serde_json::{Value, json};
 use tempfile::TempDir;
@@ -59,7 +60,7 @@ impl Memory {
     }
 
     fn judge(&self, key: &str, condition: &Condition) -> Result<(), Refused> {
-        let found = self.registers.lock().unwrap().get(key).map(|revision| revision.seq);
+        let found = self.registers.lock().get(key).map(|revision| revision.seq);
         let holds = match (condition, found) {
             (Condition::Any, _) | (Condition::Absent, None) => true,
             (Condition::Revisions(seen), Some(found)) => seen.contains(&found),
@@ -71,7 +72,7 @@ impl Memory {
     fn set(&self, key: &str, value: Option<Value>) -> Arc<Revision> {
         let seq = *self.last.borrow() + 1;
         let revision = Arc::new(Revision { value, seq });
-        let mut registers = self.registers.lock().unwrap();
+        let mut registers = self.registers.lock();
         match revision.value {
             Some(_) => registers.insert(key.to_owned(), Arc::clone(&revision)),
             None => registers.remove(key),
@@ -88,7 +89,7 @@ impl Board for Arc<Memory> {
     }
 
     fn registers(&self, prefix: &str) -> Registers {
-        let registers = self.registers.lock().unwrap();
+        let registers = self.registers.lock();
         let found = registers.iter().filter(|(key, _)| key.starts_with(prefix));
         found.map(|(key, held)| (key.clone(), Arc::clone(held))).collect()
     }
@@ -238,9 +239,9 @@ impl World {
 
     /// A new leader works for so many seconds, unless it is killed after so many steps. Returns whether it was.
     async fn work_for(&self, steps: u32, seconds: Seconds) -> bool {
-        *self.fuse.left.lock().unwrap() = Some(steps);
+        *self.fuse.left.lock() = Some(steps);
         let has_died = self.work(self.leader(&self.seals), seconds).await;
-        *self.fuse.left.lock().unwrap() = None;
+        *self.fuse.left.lock() = None;
         has_died
     }
 
@@ -381,13 +382,13 @@ async fn certificates_that_cannot_be_used_count_for_the_limit() {
 
 #[tokio::test]
 async fn failures_wait_longer_each_time() {
-    let world = World::new(true, |ca| *ca.refuses.lock().unwrap() = Some("dns"));
+    let world = World::new(true, |ca| *ca.refuses.lock() = Some("dns"));
     world.pass(2 * DAY).await;
     let orders = world.ordered_at();
     let pauses: Vec<_> = orders.windows(2).map(|pair| (pair[1] - pair[0]) / 60).collect();
     assert_eq!(pauses, [1, 10, 60, 360, 1_440], "{orders:?}");
     assert!(world.order().failure.unwrap().why.contains("check its DNS records"));
-    *world.ca.refuses.lock().unwrap() = None;
+    *world.ca.refuses.lock() = None;
     world.put("site/shop", json!({"certificate": "acme", "hosts": ["c.example"]}));
     world.pass(60).await;
     assert_eq!(world.ca.issued(), 1, "other names are tried at once");

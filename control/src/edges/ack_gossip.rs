@@ -8,8 +8,10 @@
 //!   while.
 
 use std::collections::{BTreeMap, VecDeque};
-use std::sync::{Arc, Mutex, PoisonError, Weak};
+use std::sync::{Arc, Weak};
 use std::time::{Duration, Instant};
+
+use parking_lot::Mutex;
 
 use meridian_config::units::NodeName;
 use meridian_control_node::sys;
@@ -80,8 +82,7 @@ impl AckExchange for Gossip {
 
     fn receive(&self, received: Vec<EdgeAck>) {
         let Some(hub) = self.hub.upgrade() else { return };
-        let (mut early, now) =
-            (self.early.lock().unwrap_or_else(PoisonError::into_inner), sys::now());
+        let (mut early, now) = (self.early.lock(), sys::now());
         early.extend(received.into_iter().map(|received| (now, received)));
         early.retain(|(since, received)| {
             !self.counts(&hub, received, now) && now.saturating_duration_since(*since) < KEPT
@@ -148,6 +149,6 @@ mod tests {
         ledger.happened(vec![enrolled], 1);
         gossip.receive(Vec::new());
         assert_eq!(hub.progress().all(), [(edge.clone(), 0)].into());
-        assert_eq!(gossip.early.lock().unwrap().len(), 1, "what was said by an older life waits");
+        assert_eq!(gossip.early.lock().len(), 1, "what was said by an older life waits");
     }
 }

@@ -15,7 +15,7 @@ mod leasing;
 mod tests;
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
+use std::sync::{Arc, OnceLock};
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
@@ -29,6 +29,7 @@ use meridian_control_node::traces::tracer;
 use meridian_control_wire::cursor::{Cursor, Position};
 use meridian_control_wire::frame::{Bye, ByeReason, Frame, Hello};
 use meridian_control_wire::wait::Wait;
+use parking_lot::{Mutex, MutexGuard};
 use serde_json::Value;
 use tokio::sync::{mpsc, oneshot, watch};
 use tokio_util::sync::CancellationToken;
@@ -110,7 +111,7 @@ impl Hub {
 
     /// Locks the positions of the edges. Never held across an await.
     pub(crate) fn progress(&self) -> MutexGuard<'_, Progress> {
-        self.progress.lock().unwrap_or_else(PoisonError::into_inner)
+        self.progress.lock()
     }
 
     /// Forgets the positions of all edges, because entries were renumbered.
@@ -124,7 +125,7 @@ impl Hub {
     }
 
     fn streams(&self) -> MutexGuard<'_, BTreeMap<NodeName, oneshot::Sender<ByeReason>>> {
-        self.streams.lock().unwrap_or_else(PoisonError::into_inner)
+        self.streams.lock()
     }
 
     /// Forgets an edge that registered again or was removed, and ends its stream.

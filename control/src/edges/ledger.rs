@@ -8,7 +8,9 @@
 //! - A change that has begun continues, even if its client leaves.
 
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError, Weak};
+use std::sync::{Arc, OnceLock, Weak};
+
+use parking_lot::{Mutex, MutexGuard};
 
 use meridian_config::control::Control;
 use meridian_config::places::place;
@@ -65,7 +67,7 @@ impl Ledger {
     /// Locks the register. Never held across an await.
     pub(crate) fn register(&self) -> MutexGuard<'_, Register> {
         // Each change is complete before the lock is released, so a panic leaves it consistent.
-        self.register.lock().unwrap_or_else(PoisonError::into_inner)
+        self.register.lock()
     }
 
     /// Number of durable changes so far.

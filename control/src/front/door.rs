@@ -9,7 +9,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
 use std::num::NonZeroU16;
-use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
+use std::sync::{Arc, OnceLock};
 use std::time::{Duration, Instant};
 
 use arc_swap::ArcSwap;
@@ -27,6 +27,7 @@ use meridian_control_node::tokens::CurrentTokens;
 use meridian_control_wire::base_url::BaseUrl;
 use meridian_control_wire::problem::ErrorCode;
 use meridian_control_wire::{EdgeState, EdgeView, Edges, Intent};
+use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::{Notify, watch};
 
 use crate::front::ordered::Ordered;
@@ -127,7 +128,7 @@ impl Door {
 
     fn doubts(&self) -> MutexGuard<'_, Doubts> {
         // Only inserts and removes names, so the set is valid even after a panic.
-        self.doubts.lock().unwrap_or_else(PoisonError::into_inner)
+        self.doubts.lock()
     }
 
     /// Records whether an edge refuses connections.
@@ -196,7 +197,7 @@ impl Door {
     /// Recent numbers of clients per edge. Held only while choosing an edge.
     pub(super) fn loads(&self) -> MutexGuard<'_, Loads> {
         // Only counters, so they are valid even after a panic.
-        let mut loads = self.loads.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut loads = self.loads.lock();
         loads.age(sys::now());
         loads
     }

@@ -18,8 +18,10 @@ use std::io::{self, IoSlice};
 use std::mem::MaybeUninit;
 use std::os::fd::{AsFd, OwnedFd};
 use std::path::Path;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
+
+use parking_lot::Mutex;
 
 use meridian_control_node::sys;
 use rustix::cmsg_space;
@@ -115,7 +117,7 @@ fn wanted(held: &Held, wish: &str) -> io::Result<OwnedFd> {
         return Ok(sys::shared_datagram_socket(address)?.into());
     }
     // A change is a single insertion, so the table is valid even after a panic.
-    let mut held = held.lock().unwrap_or_else(PoisonError::into_inner);
+    let mut held = held.lock();
     if let Some(socket) = held.get(wish) {
         return socket.try_clone();
     }
@@ -156,6 +158,6 @@ mod tests {
         let address = first.local_addr().unwrap();
         let second: UdpSocket = wanted(&held, &format!("quic {address}")).unwrap().into();
         assert_eq!(second.local_addr().unwrap(), address);
-        assert!(held.lock().unwrap().is_empty(), "one that is kept would get datagrams, too");
+        assert!(held.lock().is_empty(), "one that is kept would get datagrams, too");
     }
 }

@@ -1,6 +1,8 @@
 //! A front door whose configuration may change while it runs.
 
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
+
+use parking_lot::Mutex;
 
 use meridian_config::control::Front;
 use meridian_config::tls::CertificateFiles;
@@ -33,7 +35,7 @@ impl Bound {
         let certificates = Mutex::new(self.door.config.certificate.clone());
         reloads.taken_by(move |config| {
             let door = door.upgrade().ok_or("the front door has stopped")?;
-            let mut certificates = certificates.lock().unwrap_or_else(PoisonError::into_inner);
+            let mut certificates = certificates.lock();
             take(&door, config, &mut certificates).map_err(|error| error.to_string())
         });
         let _only_once = self.door.reloads.set(reloads);

@@ -10,12 +10,12 @@
 //! - Recent: older samples weigh less. A row halves its samples each time it has [`MOST_SAMPLES`].
 
 use std::collections::BTreeMap;
-use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use hdrhistogram::Histogram;
 use meridian_config::control::consistency::Engine;
 use meridian_control_wire::pacelc::{Condition, CostRow};
+use parking_lot::{Mutex, MutexGuard};
 
 /// Limit for combinations of operation, level, engine and condition; more would be a defect.
 const MOST_ROWS: usize = 256;
@@ -103,7 +103,7 @@ struct Row {
 impl Pacelc {
     fn rows(&self) -> MutexGuard<'_, BTreeMap<Case, Row>> {
         // Only counters: after a panic they are off by one at most.
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.lock()
     }
 
     /// Records an answer.

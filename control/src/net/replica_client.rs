@@ -10,7 +10,6 @@
 
 use std::collections::BTreeMap;
 use std::io;
-use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
@@ -21,6 +20,7 @@ use meridian_control_node::client::{self, Connection};
 use meridian_control_node::identity::Identity;
 use meridian_control_node::sys;
 use meridian_control_tls::node_role::NodeRole;
+use parking_lot::{Mutex, MutexGuard};
 
 /// Idle connections per replica.
 const MOST_KEPT: usize = 32;
@@ -75,7 +75,7 @@ impl Peers {
     }
 
     fn kept(&self) -> MutexGuard<'_, BTreeMap<NodeName, Vec<Kept>>> {
-        self.kept.lock().unwrap_or_else(PoisonError::into_inner)
+        self.kept.lock()
     }
 
     /// Whether `name` has an address.

@@ -4,7 +4,8 @@
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicU8, Ordering};
-use std::sync::{Mutex, MutexGuard, PoisonError};
+
+use parking_lot::{Mutex, MutexGuard};
 
 use crate::replication::command::{Accepted, PurgeRequest};
 use crate::replication::store::Denied;
@@ -50,7 +51,7 @@ pub(crate) fn is(what: Broken) -> bool {
 }
 
 fn keys() -> MutexGuard<'static, BTreeMap<(u64, [u8; 32]), Accepted>> {
-    KEYS.lock().unwrap_or_else(PoisonError::into_inner)
+    KEYS.lock()
 }
 
 /// Executes a purge. With [`Broken::KeysBeside`] only `node` remembers its key.

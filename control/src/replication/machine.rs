@@ -27,13 +27,14 @@ pub(crate) mod tables;
 pub(crate) mod tests;
 
 use std::io::{self, Read, Write};
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use bytes::Bytes;
 use meridian_control_node::sys;
 use meridian_control_wire::cursor::Cursor;
 use meridian_control_wire::frame::Frame;
+use parking_lot::{Mutex, MutexGuard};
 use redb::Durability;
 use serde_json::Value;
 use tokio::sync::watch;
@@ -136,11 +137,11 @@ impl Machine {
 
     fn state_of(&self) -> MutexGuard<'_, State> {
         // Each change is complete before the lock is released, so a panic leaves it consistent.
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+        self.state.lock()
     }
 
     fn one_at_a_time(&self) -> MutexGuard<'_, ()> {
-        self.writer.lock().unwrap_or_else(PoisonError::into_inner)
+        self.writer.lock()
     }
 
     /// Applies `batches` in one transaction, with the engine's notes, and returns their results.
@@ -311,7 +312,7 @@ impl Machine {
 
     /// Whether no writer is using it now.
     pub(crate) fn is_idle(&self) -> bool {
-        self.writer.try_lock().is_ok()
+        self.writer.try_lock().is_some()
     }
 
     /// Waits until everything applied is on disk. Blocks.

@@ -14,13 +14,13 @@
 //! - A replica does not open, and does not receive, changes of a later version than its own.
 
 use std::collections::BTreeMap;
-use std::sync::{Mutex, PoisonError};
 
 use http::{HeaderMap, HeaderName};
 use meridian_config::site_secrets::has_sealed;
 use meridian_config::units::{CODE, NodeName};
 use meridian_control_tls::site_tls::is_for_edges;
 use meridian_control_wire::selector::Selector;
+use parking_lot::Mutex;
 use serde_json::Value;
 
 /// The newest version that this program reads.
@@ -76,12 +76,12 @@ pub(crate) struct Stated(Mutex<BTreeMap<u64, u64>>);
 
 impl Stated {
     pub(crate) fn record(&self, node: u64, version: u64) {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner).insert(node, version);
+        self.0.lock().insert(node, version);
     }
 
     /// `None` before its first answer.
     pub(crate) fn of(&self, node: u64) -> Option<u64> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner).get(&node).copied()
+        self.0.lock().get(&node).copied()
     }
 }
 

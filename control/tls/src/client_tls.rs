@@ -6,8 +6,10 @@
 
 use std::collections::BTreeSet;
 use std::path::Path;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
+
+use parking_lot::{Mutex, MutexGuard};
 
 use meridian_config::tls::{CertificateFiles, Tls as Config, TlsVersion};
 use rustls::ServerConfig;
@@ -95,14 +97,14 @@ impl ClientTls {
 
     /// Shows the certificates of `files` from now on, in the place of those from other files.
     pub fn show(&self, files: Files) {
-        let mut shown = self.files.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut shown = self.files.lock();
         *shown = files;
         self.names.replace_from(FILES, shown.certificates());
     }
 
     /// Takes over renewed certificates, and turns the secrets of tickets when that is due. Reads files.
     pub fn renew(&self, now: Duration) {
-        let mut files = self.files.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut files = self.files.lock();
         for (chain, news) in files.look(now) {
             let chain = chain.display();
             match news {
@@ -149,7 +151,7 @@ impl ClientTls {
     }
 
     fn kept(&self) -> MutexGuard<'_, Kept> {
-        self.kept.lock().unwrap_or_else(PoisonError::into_inner)
+        self.kept.lock()
     }
 
     /// Seals session tickets with `secrets` from now on. All new ones go through here, from any source.

@@ -8,10 +8,11 @@
 use std::collections::{BTreeSet, HashMap};
 use std::fmt;
 use std::path::Path;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use arc_swap::ArcSwap;
+use parking_lot::Mutex;
 
 use crate::authority::Authority;
 use crate::certificate::{Certificate, read, read_secret};
@@ -63,7 +64,7 @@ impl Local {
         let (hosts, others): (BTreeSet<_>, BTreeSet<_>) =
             wanted.into_iter().partition(|host| self.authority.covers(host));
         self.hosts.store(Arc::new(hosts));
-        let mut refused = self.refused.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut refused = self.refused.lock();
         let new = others.difference(&refused).cloned().collect();
         *refused = others;
         new
@@ -85,7 +86,7 @@ impl Local {
             return None;
         }
         let now = (self.clock)();
-        let mut made = self.made.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut made = self.made.lock();
         if let Some(known) = made.get(&host).filter(|known| known.expires > now + RENEWED) {
             return Some(known.clone());
         }

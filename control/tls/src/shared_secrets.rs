@@ -13,11 +13,12 @@ use std::fs::{self, OpenOptions};
 use std::io::{self, Write};
 use std::os::unix::fs::OpenOptionsExt;
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use arc_swap::ArcSwap;
 use bytes::Bytes;
+use parking_lot::{Mutex, MutexGuard};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
@@ -115,7 +116,7 @@ impl SharedSecrets {
     }
 
     fn sealed(&self) -> MutexGuard<'_, BTreeMap<String, String>> {
-        self.sealed.lock().unwrap_or_else(PoisonError::into_inner)
+        self.sealed.lock()
     }
 
     /// Applies a change of the control plane; `None`: the value was removed.
@@ -217,7 +218,7 @@ impl SharedSecrets {
     /// Passes certificates and secrets of tickets to `take`, if they have changed since the last call. Blocks.
     pub fn take_news(&self, take: impl FnOnce(News)) {
         // An older state must not come after a newer one.
-        let _one_at_a_time = self.taking.lock().unwrap_or_else(PoisonError::into_inner);
+        let _one_at_a_time = self.taking.lock();
         if self.has_news.swap(false, Ordering::Relaxed) {
             take(self.news());
         }
@@ -226,7 +227,7 @@ impl SharedSecrets {
     /// What clients get. Also stores it for the next start.
     fn news(&self) -> News {
         let sealed = self.sealed();
-        let mut shown = self.shown.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut shown = self.shown.lock();
         let usable = sealed.iter().filter_map(|(key, value)| {
             let last_good = || {
                 let (site, last) = shown.get_key_value(key.strip_prefix(CERTIFICATE)?)?;

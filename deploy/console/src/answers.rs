@@ -7,9 +7,10 @@
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex, PoisonError, Weak};
+use std::sync::{Arc, Weak};
 use std::time::Duration;
 
+use parking_lot::Mutex;
 use serde::Serialize;
 use serde_json::Value;
 use tokio::sync::watch;
@@ -89,7 +90,7 @@ impl Answers {
         F: Future<Output = Told> + Send,
     {
         let name = name(path, caller);
-        let mut watched = self.watched.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut watched = self.watched.lock();
         watched.retain(|_, one| one.topic.strong_count() > 0);
         let known = watched.get(&name);
         if let Some((topic, known)) = known.and_then(|known| Some((known.topic.upgrade()?, known)))

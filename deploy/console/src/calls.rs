@@ -5,7 +5,6 @@
 //! - At most [`MOST_KEPT`] idle connections are kept, one for each listener.
 
 use std::collections::BTreeMap;
-use std::sync::{Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
@@ -15,6 +14,7 @@ use meridian_control_node::client::{CallError, Connection, Trusted};
 use meridian_control_node::sys;
 use meridian_control_tls::node_role::NodeRole;
 use meridian_control_wire::base_url::BaseUrl;
+use parking_lot::Mutex;
 use serde::de::DeserializeOwned;
 
 use crate::cluster::Role;
@@ -151,12 +151,12 @@ impl Calls {
     }
 
     fn take(&self, url: &str) -> Option<Connection> {
-        let mut kept = self.kept.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut kept = self.kept.lock();
         kept.remove(url).filter(Connection::is_open)
     }
 
     fn keep(&self, url: &str, connection: Connection) {
-        let mut kept = self.kept.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut kept = self.kept.lock();
         if kept.len() < MOST_KEPT && connection.is_open() {
             kept.insert(url.to_owned(), connection);
         } else {

@@ -23,8 +23,10 @@ pub(crate) mod stage;
 use std::collections::{BTreeMap, BTreeSet};
 use std::env;
 use std::path::PathBuf;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::{Duration, Instant};
+
+use parking_lot::{Mutex, MutexGuard};
 
 use meridian_control_node::problem::{Code, Problem};
 use meridian_control_node::sys;
@@ -169,7 +171,7 @@ impl Lab {
     }
 
     fn state(&self) -> MutexGuard<'_, State> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+        self.state.lock()
     }
 
     /// What the running experiment has broken in the cluster of the console.

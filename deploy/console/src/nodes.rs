@@ -7,7 +7,7 @@
 //! - Callers without the key get what the nodes tell everyone: the token is not used for them.
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, PoisonError, RwLock};
+use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -22,6 +22,7 @@ use meridian_control_node::sys;
 use meridian_control_node::tokens::bearer_of;
 use meridian_control_wire::EdgeView;
 use meridian_control_wire::uncounted::UncountedMark;
+use parking_lot::RwLock;
 
 use crate::access::{Caller, no_key};
 use crate::calls::{Calls, Failure, State, UNCOUNTED};
@@ -112,12 +113,12 @@ impl Nodes {
 
     /// Replaces what is known.
     pub(crate) fn know(&self, known: Known) {
-        *self.known.write().unwrap_or_else(PoisonError::into_inner) = known;
+        *self.known.write() = known;
     }
 
     /// What is known.
     pub(crate) fn known(&self) -> Known {
-        self.known.read().unwrap_or_else(PoisonError::into_inner).clone()
+        self.known.read().clone()
     }
 
     /// The cluster.

@@ -4,9 +4,9 @@
 //! - Reads no clock. The rate is never exceeded over any period; idle time is not saved up.
 
 use std::num::NonZeroU64;
-use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
 
+use parking_lot::Mutex;
 use tokio::time::Instant;
 
 /// When the next bytes may pass.
@@ -16,7 +16,7 @@ pub(crate) struct Pace(Mutex<Option<Instant>>);
 impl Pace {
     /// Reserves time for `bytes` at `rate` per second, and returns its end.
     pub(crate) fn book(&self, now: Instant, bytes: usize, rate: NonZeroU64) -> Instant {
-        let mut free = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut free = self.0.lock();
         let begin = free.map_or(now, |free| free.max(now));
         let end = begin + time_for(bytes, rate);
         *free = Some(end);
@@ -25,7 +25,7 @@ impl Pace {
 
     /// Clears reservations after the rate has changed.
     pub(crate) fn clear(&self) {
-        *self.0.lock().unwrap_or_else(PoisonError::into_inner) = None;
+        *self.0.lock() = None;
     }
 }
 

@@ -1,7 +1,9 @@
 //! All links, for reading and changing.
 
 use std::collections::BTreeSet;
-use std::sync::{Arc, PoisonError, RwLock};
+use std::sync::Arc;
+
+use parking_lot::RwLock;
 
 use meridian_config::units::NodeName;
 use meridian_control_node::problem::{Code, Problem};
@@ -26,12 +28,12 @@ struct Laid {
 
 impl Table {
     fn laid(&self) -> Laid {
-        self.0.read().unwrap_or_else(PoisonError::into_inner).clone()
+        self.0.read().clone()
     }
 
     /// Adds nodes, and links to and from them.
     pub(crate) fn add(&self, nodes: Vec<Node>, links: Vec<(Arc<Link>, AbortHandle)>) {
-        let mut laid = self.0.write().unwrap_or_else(PoisonError::into_inner);
+        let mut laid = self.0.write();
         laid.nodes.extend(nodes);
         laid.links.extend(links);
         laid.links.sort_by_key(|(link, _)| (link.from.name.clone(), link.to.name.clone()));
@@ -39,7 +41,7 @@ impl Table {
 
     /// Removes nodes and their links.
     pub(crate) fn remove(&self, names: &BTreeSet<NodeName>) {
-        let mut laid = self.0.write().unwrap_or_else(PoisonError::into_inner);
+        let mut laid = self.0.write();
         laid.nodes.retain(|node| !names.contains(&node.name));
         laid.links.retain(|(link, task)| {
             let stays = !names.contains(&link.from.name) && !names.contains(&link.to.name);

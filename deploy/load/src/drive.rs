@@ -7,10 +7,10 @@
 
 use std::collections::HashMap;
 use std::sync::Arc;
-use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
 
 use http::header::HeaderValue;
+use parking_lot::Mutex;
 use rand::rngs::ChaCha8Rng;
 use rand::{RngExt, SeedableRng};
 use tokio::task::JoinSet;
@@ -58,12 +58,12 @@ impl Tallies {
         act: impl FnOnce(&mut Tally) -> T,
     ) -> Option<T> {
         let tally = self.0.get(region)?.get(edge)?;
-        Some(act(&mut tally.lock().unwrap_or_else(PoisonError::into_inner)))
+        Some(act(&mut tally.lock()))
     }
 
     fn all(&self, mut act: impl FnMut(&mut Tally)) {
         for tally in self.0.iter().flatten() {
-            act(&mut tally.lock().unwrap_or_else(PoisonError::into_inner));
+            act(&mut tally.lock());
         }
     }
 

@@ -6,8 +6,8 @@
 //!   that the order is kept.
 
 use std::collections::VecDeque;
-use std::sync::{Mutex, MutexGuard, PoisonError};
 
+use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::Notify;
 
 use crate::error::LoadError;
@@ -88,7 +88,7 @@ impl Feed {
 
     fn state(&self) -> MutexGuard<'_, State> {
         // A panic ends the run anyway, through its task.
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+        self.state.lock()
     }
 }
 

@@ -4,10 +4,10 @@
 //! - Every sent request is counted once, at its end.
 
 use std::collections::BTreeMap;
-use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use hdrhistogram::Histogram;
+use parking_lot::{Mutex, MutexGuard};
 
 use crate::cache_status::Claim;
 use crate::client::{Answer, Failure};
@@ -171,7 +171,7 @@ impl Board {
     }
 
     pub(crate) fn lock(&self) -> MutexGuard<'_, Seen> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.lock()
     }
 }
 

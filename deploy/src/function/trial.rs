@@ -5,7 +5,7 @@
 use std::collections::BTreeMap;
 use std::fmt::Write;
 use std::net::Ipv4Addr;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -14,6 +14,7 @@ use http::{HeaderMap, HeaderName, HeaderValue, Method, StatusCode};
 use meridian_edge_function::call::{Call, CallBody, Failure, Host, Later, Level, Outcome, Reply};
 use meridian_edge_function::limits::Limits;
 use meridian_edge_function::pool::{Functions, Options};
+use parking_lot::Mutex;
 
 use crate::cli::function::FunctionTestArgs;
 use crate::client::Client;
@@ -92,7 +93,7 @@ struct Around {
 
 impl Around {
     fn body(&self, number: u32) -> Option<Bytes> {
-        self.bodies.lock().unwrap_or_else(PoisonError::into_inner).get(&number).cloned()
+        self.bodies.lock().get(&number).cloned()
     }
 
     /// Keeps a body, which the function may pass on.
@@ -100,7 +101,7 @@ impl Around {
         if body.is_empty() {
             return CallBody::Empty;
         }
-        let mut bodies = self.bodies.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut bodies = self.bodies.lock();
         let number = u32::try_from(bodies.len()).unwrap_or(u32::MAX);
         bodies.insert(number, body);
         CallBody::Passed(number)

@@ -2,12 +2,13 @@
 
 use std::convert::Infallible;
 use std::io::{self, ErrorKind};
+use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::sync::mpsc::{Receiver, RecvTimeoutError, Sender, channel};
-use std::sync::{Arc, Mutex, PoisonError};
 use std::thread;
 use std::time::Duration;
 
+use parking_lot::Mutex;
 use tracing::{debug, warn};
 
 use crate::folder::{Folder, OpenError, Options, failed};
@@ -262,7 +263,7 @@ impl Content {
     pub fn close(&self) {
         self.queue.end();
         self.readers.close();
-        let threads = self.threads.lock().unwrap_or_else(PoisonError::into_inner);
+        let threads = self.threads.lock();
         if threads.recv_timeout(CLOSING) == Err(RecvTimeoutError::Timeout) {
             let folder = self.stock.folder.path().display();
             warn!(%folder, "left the disk tier before all was written: the disk does not answer");

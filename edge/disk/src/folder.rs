@@ -13,8 +13,9 @@ use std::hash::{BuildHasher as _, RandomState};
 use std::io;
 use std::os::unix::fs::OpenOptionsExt as _;
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 
+use parking_lot::{Mutex, MutexGuard};
 use tracing::{info, warn};
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
@@ -255,7 +256,7 @@ impl Folder {
 
 impl Opened {
     fn use_of(&self) -> MutexGuard<'_, Use> {
-        self.use_of.lock().unwrap_or_else(PoisonError::into_inner)
+        self.use_of.lock()
     }
 
     /// Notes how it ended, and lets another process have the folder.

@@ -9,7 +9,8 @@
 #![expect(clippy::indexing_slicing, reason = "all positions come from searches in the same table")]
 
 use std::fmt;
-use std::sync::{Mutex, MutexGuard, PoisonError};
+
+use parking_lot::{Mutex, MutexGuard};
 
 const SHARDS: usize = 256;
 /// Slots after the last home, for keys whose slot is taken.
@@ -108,11 +109,11 @@ impl Index {
 
     fn shard(&self, hash: u64) -> MutexGuard<'_, Shard> {
         let shard = &self.shards[usize::from(hash.to_be_bytes()[0])];
-        shard.lock().unwrap_or_else(PoisonError::into_inner)
+        shard.lock()
     }
 
     fn all(&self) -> impl Iterator<Item = MutexGuard<'_, Shard>> {
-        self.shards.iter().map(|shard| shard.lock().unwrap_or_else(PoisonError::into_inner))
+        self.shards.iter().map(|shard| shard.lock())
     }
 
     /// The place of a record; dropped keys have none.

@@ -23,11 +23,12 @@ use std::fmt;
 use std::fs::{self, File};
 use std::io;
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 use std::sync::mpsc::{Receiver, RecvTimeoutError, channel};
-use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
 use std::thread::{self, ThreadId};
 use std::time::Duration;
 
+use parking_lot::{Condvar, Mutex, MutexGuard};
 use tracing::{info, warn};
 
 use crate::files::{read_whole, unlink};
@@ -126,7 +127,7 @@ struct Shared {
 
 impl Shared {
     fn queue(&self) -> MutexGuard<'_, Queue> {
-        self.queue.lock().unwrap_or_else(PoisonError::into_inner)
+        self.queue.lock()
     }
 }
 
@@ -220,7 +221,7 @@ impl Journal {
 
     /// Blocks until the first snapshot is on disk, or was refused.
     pub fn wait(&self) {
-        let begun = self.begun.lock().unwrap_or_else(PoisonError::into_inner);
+        let begun = self.begun.lock();
         begun.recv().ok(); // the sender is dropped
     }
 
@@ -268,7 +269,7 @@ impl Journal {
         self.shared.queue().is_closing = true;
         self.shared.changed.notify_one();
         // The thread itself may hold the last reference to what has this journal.
-        let thread = self.thread.lock().unwrap_or_else(PoisonError::into_inner).take();
+        let thread = self.thread.lock().take();
         if let Some((_, ended)) = thread.filter(|(id, _)| *id != thread::current().id())
             && ended.recv_timeout(CLOSING) == Err(RecvTimeoutError::Timeout)
         {
@@ -327,14 +328,14 @@ impl<S: Source> Writer<S> {
 
     /// Waits for something to do.
     fn next(&self) -> (Queue, bool) {
-        let (changed, queue) = (&self.shared.changed, self.shared.queue());
-        let mut queue = if self.now.is_some() {
+        let changed = &self.shared.changed;
+        let mut queue = self.shared.queue();
+        if self.now.is_some() {
             let is_idle = |queue: &mut Queue| queue.records.is_empty() && !queue.is_urgent();
-            changed.wait_while(queue, is_idle).unwrap_or_else(PoisonError::into_inner)
+            changed.wait_while(&mut queue, is_idle);
         } else {
-            let waited = changed.wait_timeout_while(queue, RETRY, |queue| !queue.is_urgent());
-            waited.unwrap_or_else(PoisonError::into_inner).0
-        };
+            changed.wait_while_for(&mut queue, |queue| !queue.is_urgent(), RETRY);
+        }
         let (is_closing, is_off) = (queue.is_closing, queue.is_off);
         let rest = Queue { is_closing, is_off, ..Queue::default() };
         (std::mem::replace(&mut queue, rest), is_closing)

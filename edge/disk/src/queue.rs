@@ -8,8 +8,9 @@
 use std::collections::{HashMap, VecDeque};
 use std::io;
 use std::sync::mpsc::Sender;
-use std::sync::{Condvar, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
+
+use parking_lot::{Condvar, Mutex, MutexGuard};
 
 use crate::index::{Index, Place};
 use crate::list::Entry;
@@ -124,7 +125,7 @@ impl State {
 
 impl Queue {
     fn lock(&self) -> MutexGuard<'_, State> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+        self.state.lock()
     }
 
     /// Leaves a record to the writer, unless too much waits. From now on the older one of its key does
@@ -261,7 +262,7 @@ impl Queue {
             if state.is_ending {
                 return Step::End;
             }
-            state = self.wake.wait(state).unwrap_or_else(PoisonError::into_inner);
+            self.wake.wait(&mut state);
         }
     }
 
@@ -304,8 +305,9 @@ impl Queue {
 
     /// Waits for `time`, or until the end; then returns `false`.
     pub(crate) fn rest(&self, time: Duration) -> bool {
-        let waited = self.end.wait_timeout_while(self.lock(), time, |state| !state.is_ending);
-        !waited.unwrap_or_else(PoisonError::into_inner).0.is_ending
+        let mut state = self.lock();
+        self.end.wait_while_for(&mut state, |state| !state.is_ending, time);
+        !state.is_ending
     }
 
     pub(crate) fn is_ending(&self) -> bool {

@@ -3,8 +3,8 @@
 use std::collections::VecDeque;
 use std::fmt;
 use std::panic::{AssertUnwindSafe, catch_unwind};
-use std::sync::{Condvar, Mutex, MutexGuard, PoisonError};
 
+use parking_lot::{Condvar, Mutex, MutexGuard};
 use tracing::error;
 
 /// With `false` it has to answer at once that nothing was read.
@@ -31,7 +31,7 @@ impl fmt::Debug for Readers {
 
 impl Readers {
     fn lock(&self) -> MutexGuard<'_, Line> {
-        self.line.lock().unwrap_or_else(PoisonError::into_inner)
+        self.line.lock()
     }
 
     /// Leaves a job to a thread, unless `most` others wait already.
@@ -57,8 +57,9 @@ impl Readers {
 
     fn next(&self) -> Option<Job> {
         let is_idle = |line: &mut Line| line.jobs.is_empty() && !line.is_closed;
-        let line = self.wake.wait_while(self.lock(), is_idle);
-        line.unwrap_or_else(PoisonError::into_inner).jobs.pop_front()
+        let mut line = self.lock();
+        self.wake.wait_while(&mut line, is_idle);
+        line.jobs.pop_front()
     }
 
     /// Ends the threads; those that wait are told to give up.

@@ -11,10 +11,11 @@ use std::collections::BTreeSet;
 use std::fs::File;
 use std::io::{self, ErrorKind};
 use std::path::PathBuf;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU32, AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, PoisonError};
 
 use bytes::Bytes;
+use parking_lot::Mutex;
 
 use crate::files::{Files, fill};
 use crate::folder::Folder;
@@ -130,11 +131,11 @@ impl Segment {
 
     /// From now on the record at `offset` cannot be read.
     pub(crate) fn spoil(&self, offset: u32) {
-        self.bad.lock().unwrap_or_else(PoisonError::into_inner).insert(offset);
+        self.bad.lock().insert(offset);
     }
 
     pub(crate) fn is_spoiled(&self, offset: u32) -> bool {
-        self.bad.lock().unwrap_or_else(PoisonError::into_inner).contains(&offset)
+        self.bad.lock().contains(&offset)
     }
 
     /// Up to `len` bytes; fewer at the end of the file.

@@ -7,9 +7,10 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
 use std::io::{self, ErrorKind};
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU32, AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError, RwLock};
 
+use parking_lot::{Mutex, MutexGuard, RwLock};
 use rustix::io::Errno;
 use tracing::warn;
 
@@ -55,7 +56,7 @@ pub(crate) struct Counts {
 
 impl Counts {
     pub(crate) fn trouble(&self) -> MutexGuard<'_, Option<String>> {
-        self.trouble.lock().unwrap_or_else(PoisonError::into_inner)
+        self.trouble.lock()
     }
 }
 
@@ -129,7 +130,7 @@ impl Stock {
     }
 
     fn stamps(&self) -> MutexGuard<'_, BTreeMap<u32, u64>> {
-        self.stamps.lock().unwrap_or_else(PoisonError::into_inner)
+        self.stamps.lock()
     }
 
     /// A number for a new segment, whose files may exist from now on.
@@ -145,7 +146,7 @@ impl Stock {
     pub(crate) fn add(&self, segment: Arc<Segment>, least: u64) {
         let number = segment.number;
         // First, as files of unknown segments are removed.
-        self.segments.write().unwrap_or_else(PoisonError::into_inner).insert(number, segment);
+        self.segments.write().insert(number, segment);
         self.stamps().insert(number, least);
     }
 
@@ -176,31 +177,31 @@ impl Stock {
     /// The segment of a place, if it is still there.
     pub(crate) fn segment(&self, place: Place) -> Option<Arc<Segment>> {
         let number = place.segment(self.newest.load(Ordering::Relaxed));
-        let segments = self.segments.read().unwrap_or_else(PoisonError::into_inner);
+        let segments = self.segments.read();
         segments.get(&number).map(Arc::clone)
     }
 
     /// All of them, the oldest first.
     pub(crate) fn segments(&self) -> Vec<Arc<Segment>> {
-        let segments = self.segments.read().unwrap_or_else(PoisonError::into_inner);
+        let segments = self.segments.read();
         segments.values().map(Arc::clone).collect()
     }
 
     /// Number of segments.
     pub(crate) fn len(&self) -> usize {
-        self.segments.read().unwrap_or_else(PoisonError::into_inner).len()
+        self.segments.read().len()
     }
 
     /// Bytes of the segments that are in use, and of those as well that have gone but are read.
     pub(crate) fn bytes(&self) -> (u64, u64) {
-        let segments = self.segments.read().unwrap_or_else(PoisonError::into_inner);
+        let segments = self.segments.read();
         let live = segments.values().map(|segment| segment.bytes()).sum();
         (live, self.held.load(Ordering::Relaxed).max(live))
     }
 
     /// Gives up a segment, with all records that have not moved.
     pub(crate) fn discard(&self, number: u32) {
-        let mut segments = self.segments.write().unwrap_or_else(PoisonError::into_inner);
+        let mut segments = self.segments.write();
         let gone = segments.remove(&number);
         drop(segments);
         if let Some(segment) = gone {
@@ -228,7 +229,7 @@ impl Stock {
     /// Notes in the next older list that all keys of this one were dropped: the newest records of
     /// them are in newer segments, or go with this one.
     fn pass_notes(&self, number: u32) -> io::Result<()> {
-        let segments = self.segments.read().unwrap_or_else(PoisonError::into_inner);
+        let segments = self.segments.read();
         let older = segments.range(..number).next_back().map(|(_, older)| Arc::clone(older));
         drop(segments);
         let Some(older) = older else { return Ok(()) };
@@ -249,7 +250,7 @@ impl Stock {
     pub(crate) fn discard_all(&self) -> io::Result<()> {
         let (files, folder) = (self.folder.files(), self.folder.path());
         let noted = replace(&**files, folder, CLEARED, &[]);
-        let mut segments = self.segments.write().unwrap_or_else(PoisonError::into_inner);
+        let mut segments = self.segments.write();
         let gone = std::mem::take(&mut *segments);
         drop(segments);
         gone.values().for_each(|segment| segment.set_gone());
@@ -263,7 +264,7 @@ impl Stock {
     /// Removes the files of segments that were given up.
     pub(crate) fn unlink_gone(&self) -> io::Result<()> {
         let mut gone: Vec<u32> = self.stamps().keys().copied().collect();
-        let segments = self.segments.read().unwrap_or_else(PoisonError::into_inner);
+        let segments = self.segments.read();
         gone.retain(|number| !segments.contains_key(number));
         drop(segments);
         if gone.is_empty() {

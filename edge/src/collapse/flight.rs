@@ -7,7 +7,7 @@
 
 use std::ops::Deref;
 use std::sync::atomic::{AtomicUsize, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
+use std::sync::{Arc, OnceLock};
 use std::time::Instant;
 
 use http::{HeaderMap, Response, StatusCode};
@@ -15,6 +15,7 @@ use meridian_edge_rules::decide::Forward;
 use meridian_edge_rules::partial::ContentRange;
 use meridian_edge_rules::stored::StoredHead;
 use meridian_edge_rules::vary::Vary;
+use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::Notify;
 
 use crate::collapse::arriving_body::Flow;
@@ -154,7 +155,7 @@ impl Flight {
     }
 
     pub(crate) fn landing(&self) -> MutexGuard<'_, Option<Landing>> {
-        self.landing.lock().unwrap_or_else(PoisonError::into_inner)
+        self.landing.lock()
     }
 
     /// Sets the result, and wakes the first waiting request.
@@ -165,12 +166,12 @@ impl Flight {
 
     /// Stores `response` for the leader.
     pub(crate) fn leave(&self, response: Response<UpstreamBody>) {
-        *self.private.lock().unwrap_or_else(PoisonError::into_inner) = Some(response);
+        *self.private.lock() = Some(response);
     }
 
     /// Takes the response that only the leader gets.
     pub(crate) fn take(&self) -> Option<Response<UpstreamBody>> {
-        self.private.lock().unwrap_or_else(PoisonError::into_inner).take()
+        self.private.lock().take()
     }
 
     /// Waits for the result. The deadline of the fetch limits the wait.

@@ -10,7 +10,8 @@
 //! - A batch counts once, whatever replicas it comes from.
 
 use std::collections::{BTreeMap, HashMap, VecDeque};
-use std::sync::{Mutex, PoisonError};
+
+use parking_lot::Mutex;
 
 use meridian_config::units::NodeName;
 use meridian_control_wire::limits::{Heard, LimitBatch, LimitNews, LimitReport, MAX_BYTES};
@@ -110,7 +111,7 @@ impl LimitExchange {
                 batch.counts.insert(name, untold);
             }
         }
-        let mut state = self.state.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut state = self.state.lock();
         if !batch.counts.is_empty() {
             state.last += 1;
             batch.number = state.last;
@@ -142,7 +143,7 @@ impl LimitExchange {
         let now = edge.clock.mono().saturating_duration_since(edge.began);
         for batch in news.told {
             let is_new = {
-                let mut state = self.state.lock().unwrap_or_else(PoisonError::into_inner);
+                let mut state = self.state.lock();
                 if state.received.len() >= MOST_EDGES && !state.received.contains_key(&batch.edge) {
                     state.received.clear();
                 }

@@ -19,8 +19,8 @@
 use std::collections::BTreeSet;
 use std::convert::Infallible;
 use std::future::pending;
+use std::sync::Arc;
 use std::sync::atomic::Ordering;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
@@ -30,6 +30,7 @@ use meridian_control_node::sys;
 use meridian_control_wire::cursor::Cursor;
 use meridian_control_wire::frame::{Bye, ByeReason, Frame, FrameDecoder, Mode};
 use meridian_control_wire::operation::{Ack, Pong};
+use parking_lot::{Mutex, MutexGuard};
 use rand::RngExt;
 use rand::seq::IndexedRandom;
 use tokio::sync::{Notify, watch};
@@ -120,7 +121,7 @@ impl Stream {
     }
 
     fn progress(&self) -> MutexGuard<'_, Progress> {
-        self.progress.lock().unwrap_or_else(PoisonError::into_inner)
+        self.progress.lock()
     }
 
     /// The replica has answered a ping that the edge sent at `asked`, with `told` as the state of

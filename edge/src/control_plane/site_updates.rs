@@ -19,8 +19,8 @@ mod reload;
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::path::PathBuf;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use arc_swap::ArcSwap;
 use meridian_config::control_loss::ControlLoss;
@@ -34,6 +34,7 @@ use meridian_config::violation::Violations;
 use meridian_control_tls::error::SealError;
 use meridian_control_tls::seal::Seals;
 use meridian_control_wire::FailClosed;
+use parking_lot::Mutex;
 use serde_json::Value;
 use tracing::{info, warn};
 use xxhash_rust::xxh3::xxh3_64;
@@ -129,7 +130,7 @@ impl SiteBook {
             .map(|named| (load::check(&book.with(&named), FILE), named))
         {
             Ok((Ok(()), named)) => {
-                *book.named.lock().unwrap_or_else(PoisonError::into_inner) = named;
+                *book.named.lock() = named;
             }
             Ok((Err(violations), _)) => {
                 warn!(path = %path.display(), %violations, "the stored sites do not fit the configuration");
@@ -147,15 +148,15 @@ impl SiteBook {
     /// # Errors
     /// If a site names an unknown origin.
     pub(crate) fn first(&self, upstreams: &[Arc<Upstream>]) -> Result<Sites, RunError> {
-        let named = self.named.lock().unwrap_or_else(PoisonError::into_inner);
+        let named = self.named.lock();
         let config = self.with(&named);
-        lock(&self.declared).fail_closed = fail_closed(&config.site);
+        self.declared.lock().fail_closed = fail_closed(&config.site);
         self.ready(&config, upstreams, None, false)
     }
 
     /// The state of the routes for the next ping.
     pub(crate) fn to_declare(&self) -> Declared {
-        *lock(&self.declared)
+        *self.declared.lock()
     }
 
     /// The control plane has received `told`, and relies on nothing else from now on.
@@ -163,8 +164,8 @@ impl SiteBook {
         if !self.to_declare().held {
             return;
         }
-        let named = self.named.lock().unwrap_or_else(PoisonError::into_inner);
-        let mut declared = lock(&self.declared);
+        let named = self.named.lock();
+        let mut declared = self.declared.lock();
         if declared.version != reported.version {
             return;
         }
@@ -246,7 +247,7 @@ impl SiteBook {
         let Some(seals) = edge.secrets.seals() else { return };
         let Some(closed) = self.sealed.after_change(seals) else { return };
         closed.iter().for_each(|(key, value)| self.apply_change(edge, key, Some(value)));
-        let named = self.named.lock().unwrap_or_else(PoisonError::into_inner);
+        let named = self.named.lock();
         self.keep(&named, Some(seals));
     }
 
@@ -271,7 +272,7 @@ impl SiteBook {
         key: &str,
         change: impl FnOnce(&mut BTreeMap<String, SiteConfig>) -> Result<(), Refusal>,
     ) -> Result<(), Refusal> {
-        let mut named = self.named.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut named = self.named.lock();
         let mut next = named.clone();
         let (before, changed) = (self.with(&named), change(&mut next));
         if changed.is_ok() && next == *named {
@@ -307,7 +308,7 @@ impl SiteBook {
         function_updates::check(&self.shelf, before, after)?;
         // The control plane may rely on all routes being closed: declare the change before it takes
         // effect.
-        let mut declared = lock(&self.declared);
+        let mut declared = self.declared.lock();
         let (was, will) = (declared.fail_closed, fail_closed(&after.site));
         let held = will != FailClosed::All && (declared.held || was == FailClosed::All);
         let sites = self.ready(after, upstreams, Some(&edge.sites.load()), held)?;
@@ -333,7 +334,7 @@ impl SiteBook {
     /// Purges the sites that wrote their keys differently before the restart. Call it once the sites are known.
     pub(crate) fn end_resuming(&self, edge: &Edge) {
         self.is_resuming.store(false, Ordering::Relaxed);
-        let named = self.named.lock().unwrap_or_else(PoisonError::into_inner);
+        let named = self.named.lock();
         self.note_keys(edge, &self.with(&named).site);
     }
 
@@ -437,10 +438,6 @@ fn in_keys(rules: &[SiteRule]) -> impl Iterator<Item = &SiteRule> {
             || rule.origin.is_some()
             || lists.iter().any(|list| !list.is_empty())
     })
-}
-
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 /// Which of the routes are `fail_closed`.

@@ -8,8 +8,10 @@
 //! - Bounded: beyond [`MOST_WAITING`] responses stay out. They are offered again when they are evicted.
 
 use std::collections::{HashMap, VecDeque};
-use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::{Duration, Instant};
+
+use parking_lot::{Condvar, Mutex, MutexGuard};
 
 use crate::purge::epochs::Stamp;
 use crate::store::Stored;
@@ -102,7 +104,7 @@ pub(super) struct Keeper {
 
 impl Keeper {
     fn state(&self) -> MutexGuard<'_, State> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+        self.state.lock()
     }
 
     /// Bytes that the disk does not have yet.
@@ -201,14 +203,11 @@ impl Keeper {
             if state.is_closed {
                 return None;
             }
-            let pause = if growing > 0 { LOOK } else { Duration::MAX };
-            state = match pause {
-                Duration::MAX => self.more.wait(state).unwrap_or_else(PoisonError::into_inner),
-                pause => {
-                    let waited = self.more.wait_timeout(state, pause);
-                    waited.unwrap_or_else(PoisonError::into_inner).0
-                }
-            };
+            if growing > 0 {
+                self.more.wait_for(&mut state, LOOK);
+            } else {
+                self.more.wait(&mut state);
+            }
         }
     }
 
@@ -252,12 +251,12 @@ mod tests {
                 meanwhile(key);
                 let (all, record) = (Arc::clone(&all), format!("{key}={}", text(offer)));
                 Some(Box::new(move || {
-                    all.lock().unwrap().push(record);
+                    all.lock().push(record);
                     Copied::Yes
                 }))
             },
         );
-        let all = all.lock().unwrap();
+        let all = all.lock();
         all.clone()
     }
 

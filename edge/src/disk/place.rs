@@ -2,9 +2,11 @@
 
 use std::fs;
 use std::path::Path;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, PoisonError};
 use std::time::SystemTime;
+
+use parking_lot::Mutex;
 
 use meridian_config::edge::Edge as EdgeConfig;
 use meridian_config::edge::disk::Disk as Config;
@@ -109,13 +111,13 @@ impl Place {
             && let Err(error) = before.mark()
         {
             warn!(%error, "{UNUSABLE}");
-            *self.waiting.lock().unwrap_or_else(PoisonError::into_inner) = None;
+            *self.waiting.lock() = None;
         }
     }
 
     /// Looks at the folder as another process has it, once.
     fn wait(&self) {
-        let mut waiting = self.waiting.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut waiting = self.waiting.lock();
         if waiting.is_none() {
             match Waiting::begin(&self.options(), &self.owner, self.boot) {
                 Ok(begun) => *waiting = begun.map(Arc::new),
@@ -126,13 +128,13 @@ impl Place {
 
     /// The folder as another process has it, if it is that of this edge.
     pub(crate) fn before(&self) -> Option<Arc<Waiting>> {
-        self.waiting.lock().unwrap_or_else(PoisonError::into_inner).clone()
+        self.waiting.lock().clone()
     }
 
     /// This process has the folder now, and its journal.
     pub(super) fn has_taken(&self, taken: Taken) {
         let Taken { folder, before, .. } = taken;
-        *self.waiting.lock().unwrap_or_else(PoisonError::into_inner) = None;
+        *self.waiting.lock() = None;
         drop(before); // the last one gives the mark free
         folder.forget_passing_over();
     }

@@ -3,9 +3,10 @@
 use std::collections::HashMap;
 use std::collections::hash_map::Entry;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
+use std::sync::{Arc, OnceLock};
 
 use foldhash::fast::RandomState;
+use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::Semaphore;
 
 use crate::store::Stored;
@@ -48,7 +49,7 @@ pub(super) struct Recalls(Mutex<HashMap<CacheKey, Arc<Recall>, RandomState>>);
 
 impl Recalls {
     fn running(&self) -> MutexGuard<'_, HashMap<CacheKey, Arc<Recall>, RandomState>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.lock()
     }
 
     /// The read for `key`, and whether it has to be started.

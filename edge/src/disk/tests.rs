@@ -4,11 +4,11 @@ use std::fs::{self, File};
 use std::io::{self, ErrorKind};
 use std::path::Path;
 use std::process::Command;
-use std::sync::Condvar;
 use std::time::Duration;
 
 use meridian_edge_disk::{Files, Folder, SystemFiles};
 use meridian_edge_rules::policy::Policy;
+use parking_lot::Condvar;
 
 use super::*;
 use crate::disk::record::tests::stored;
@@ -38,15 +38,17 @@ struct Faulty {
 
 impl Faulty {
     fn set(&self, fault: Fault) {
-        *self.fault.lock().unwrap() = fault;
+        *self.fault.lock() = fault;
         self.changed.notify_all();
     }
 }
 
 impl Files for Faulty {
     fn read_at(&self, file: &File, into: &mut [u8], at: u64) -> io::Result<usize> {
-        let fault = self.fault.lock().unwrap();
-        let fault = *self.changed.wait_while(fault, |fault| *fault == Fault::Hangs).unwrap();
+        let mut guard = self.fault.lock();
+        self.changed.wait_while(&mut guard, |fault| *fault == Fault::Hangs);
+        let fault = *guard;
+        drop(guard);
         if fault == Fault::Reads {
             return Err(io::Error::other("a bad sector"));
         }
@@ -59,7 +61,7 @@ impl Files for Faulty {
     }
 
     fn write_at(&self, file: &File, bytes: &[u8], at: u64) -> io::Result<()> {
-        if *self.fault.lock().unwrap() == Fault::Full {
+        if *self.fault.lock() == Fault::Full {
             return Err(ErrorKind::StorageFull.into());
         }
         SystemFiles.write_at(file, bytes, at)

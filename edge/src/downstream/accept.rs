@@ -6,13 +6,14 @@
 use std::collections::HashMap;
 use std::io;
 use std::net::SocketAddr;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::BytesMut;
 use meridian_config::edge::Accept;
 use meridian_control_node::listener::proxy_header::client_behind;
 use meridian_control_node::sys::{Reserved, TcpStream, handover};
+use parking_lot::Mutex;
 use tokio::sync::Semaphore;
 use tokio::task::{JoinError, JoinSet, yield_now};
 use tokio::time::{MissedTickBehavior, interval, timeout};
@@ -102,7 +103,7 @@ impl<H: Handler> Listener<H> {
                         number += 1;
                         self.handler.accepted();
                         let new = Waiting { stream, idle: Idle::new(client, permit, self.clock.millis()) };
-                        if let Some(older) = lock(&open).get(&number.wrapping_sub(NEWER)) {
+                        if let Some(older) = open.lock().get(&number.wrapping_sub(NEWER)) {
                             older.rest_if_silent(0);
                         }
                         tasks.spawn(self.conversation(new, number, &open, stop.clone()));
@@ -165,7 +166,7 @@ impl<H: Handler> Listener<H> {
                 grace: limits.rate_grace.get(),
             },
         };
-        for connection in lock(open).values() {
+        for connection in open.lock().values() {
             if let Some(limit) = connection.overdue(&patience) {
                 if limit == Overdue::Idle && connection.send_goaway() {
                     continue;
@@ -212,7 +213,7 @@ impl<H: Handler> Listener<H> {
             Arc::clone(&self.load),
             self.settings.load().accept.max_requests.get(),
         );
-        lock(open).insert(number, Arc::clone(&connection));
+        open.lock().insert(number, Arc::clone(&connection));
         self.handler.connections(1);
         (connection, Entry { open: Arc::clone(open), number, handler: self.handler.clone() })
     }
@@ -293,7 +294,7 @@ pub(crate) struct Entry<H: Handler> {
 
 impl<H: Handler> Drop for Entry<H> {
     fn drop(&mut self) {
-        if let Some(connection) = lock(&self.open).remove(&self.number) {
+        if let Some(connection) = self.open.lock().remove(&self.number) {
             connection.release_places(); // a fetch that goes on may keep the connection
         }
         self.handler.connections(-1);
@@ -303,7 +304,7 @@ impl<H: Handler> Drop for Entry<H> {
 /// Clients go to the process that replaces this one as soon as they have sent a request here. An idle connection that
 /// is closed at once could lose one that is under way.
 async fn see_off(open: &Open, tasks: &mut JoinSet<Option<Waiting>>) {
-    lock(open).values().for_each(|connection| connection.ends_soon());
+    open.lock().values().for_each(|connection| connection.ends_soon());
     drop(timeout(LAST_REQUEST, async { while tasks.join_next().await.is_some() {} }).await);
 }
 
@@ -313,13 +314,9 @@ fn unwatched(error: &io::Error) {
 
 /// Closes each connection after its current requests.
 pub(crate) fn retire(open: &Open) {
-    for connection in lock(open).values() {
+    for connection in open.lock().values() {
         connection.shutdown_gracefully();
     }
-}
-
-fn lock(open: &Open) -> std::sync::MutexGuard<'_, HashMap<u64, Arc<Connection>>> {
-    open.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 /// The address of the client on a connection from `peer`: what a trusted proxy says, if it does. `None`: the

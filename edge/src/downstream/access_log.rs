@@ -17,8 +17,8 @@ mod output;
 mod queue;
 mod writer;
 
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::thread;
 use std::time::Duration;
 
@@ -26,6 +26,7 @@ use arc_swap::ArcSwap;
 use meridian_config::edge::access_log::AccessLog as Config;
 use meridian_config::edge::{Edge, Site};
 use meridian_config::shared::Log;
+use parking_lot::{Mutex, MutexGuard};
 use tokio::time::timeout;
 use tracing::warn;
 
@@ -76,7 +77,7 @@ impl AccessLog {
     }
 
     fn config(&self) -> MutexGuard<'_, Option<Config>> {
-        self.config.lock().unwrap_or_else(PoisonError::into_inner)
+        self.config.lock()
     }
 
     /// Follows this configuration from now on. Blocks.
@@ -112,7 +113,7 @@ impl AccessLog {
     }
 
     fn follow(&self, plan: Plan) {
-        *self.desk.next.lock().unwrap_or_else(PoisonError::into_inner) = Some(plan);
+        *self.desk.next.lock() = Some(plan);
         self.desk.shared.wake();
     }
 

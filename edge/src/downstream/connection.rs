@@ -13,9 +13,11 @@
 
 use std::mem::take;
 use std::sync::atomic::{AtomicBool, AtomicU8, AtomicU32, AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, OnceLock, PoisonError};
+use std::sync::{Arc, OnceLock};
 use std::task::Poll;
 use std::time::{Duration, Instant, SystemTime};
+
+use parking_lot::Mutex;
 
 use meridian_control_node::http2_frames::Motion;
 use meridian_control_node::stream::Handshake;
@@ -258,7 +260,7 @@ impl Connection {
     /// Gives back what ended responses hold: they are sent, or the client has left.
     pub(crate) fn release_places(&self) {
         if self.has_places.swap(false, Ordering::Relaxed) {
-            drop(take(&mut *self.places.lock().unwrap_or_else(PoisonError::into_inner)));
+            drop(take(&mut *self.places.lock()));
         }
     }
 
@@ -380,12 +382,12 @@ impl Connection {
     /// Starts `tunnel` after the response that announces it.
     pub(crate) fn will_become(&self, tunnel: Tunnel) {
         self.is_followed_by(Follows::Tunnel);
-        *self.tunnel.lock().unwrap_or_else(PoisonError::into_inner) = Some(tunnel);
+        *self.tunnel.lock() = Some(tunnel);
     }
 
     /// The tunnel to start now, if any. A tunnel has its own time limits.
     pub(crate) fn become_tunnel(&self) -> Option<Tunnel> {
-        let tunnel = self.tunnel.lock().unwrap_or_else(PoisonError::into_inner).take()?;
+        let tunnel = self.tunnel.lock().take()?;
         self.enter(APART);
         Some(tunnel)
     }
@@ -538,7 +540,7 @@ impl Drop for Busy {
         }
         // Over HTTP/1 a response may have ended long before a slow client has got it.
         if !self.places.is_empty() && !connection.is_http2() {
-            let mut places = connection.places.lock().unwrap_or_else(PoisonError::into_inner);
+            let mut places = connection.places.lock();
             places.append(take(&mut self.places));
             connection.has_places.store(true, Ordering::Relaxed);
         }

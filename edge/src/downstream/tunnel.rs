@@ -11,8 +11,8 @@
 
 use std::fmt;
 use std::pin::Pin;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, PoisonError};
 use std::task::{Context, Poll};
 use std::time::Duration;
 
@@ -21,6 +21,7 @@ use http_body::Body as _;
 use hyper::upgrade::OnUpgrade;
 use hyper_util::rt::TokioIo;
 use meridian_edge_access::limit::in_flight::Places;
+use parking_lot::Mutex;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf, copy_bidirectional};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio::time::sleep;
@@ -107,7 +108,7 @@ impl Far {
         place: OwnedSemaphorePermit,
         tunnels: &Arc<Tunnels>,
     ) -> Option<Tunnel> {
-        let far = self.0.lock().unwrap_or_else(PoisonError::into_inner).take()?;
+        let far = self.0.lock().take()?;
         let tunnels = Arc::clone(tunnels);
         let ends = Ends { near, far, _place: place, tunnels, places: Places::NONE, record: None };
         Some(Tunnel(Arc::new(Mutex::new(Some(ends)))))
@@ -137,7 +138,7 @@ struct Ends {
 impl Tunnel {
     /// Keeps places in limits of requests in flight until the end.
     pub(crate) fn keep(&self, places: Places) {
-        if let Some(ends) = &mut *self.0.lock().unwrap_or_else(PoisonError::into_inner) {
+        if let Some(ends) = &mut *self.0.lock() {
             ends.places = places;
         }
     }
@@ -145,14 +146,14 @@ impl Tunnel {
     /// Keeps the record of its request until the end. The request is answered now.
     pub(crate) fn record(&self, mut record: Box<Record>) {
         record.count_now();
-        if let Some(ends) = &mut *self.0.lock().unwrap_or_else(PoisonError::into_inner) {
+        if let Some(ends) = &mut *self.0.lock() {
             ends.record = Some(record);
         }
     }
 
     /// Copies bytes in both directions until the end.
     pub(crate) async fn run(self, stop: &CancellationToken) {
-        let ends = self.0.lock().unwrap_or_else(PoisonError::into_inner).take();
+        let ends = self.0.lock().take();
         let Some(Ends { near, far, _place, tunnels, places: _places, record }) = ends else {
             return;
         };

@@ -4,8 +4,9 @@
 //! # Invariants
 //! - It has at most [`PLACES`] URLs: another one with the same place replaces the last.
 
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 
+use parking_lot::Mutex;
 use xxhash_rust::xxh3::xxh3_64;
 
 use crate::purge::seen_as::SeenAs;
@@ -53,14 +54,13 @@ impl LastFetches {
             return;
         }
         if let Some(place) = self.place(target) {
-            *place.lock().unwrap_or_else(PoisonError::into_inner) =
-                Some((target.to_owned(), fetched));
+            *place.lock() = Some((target.to_owned(), fetched));
         }
     }
 
     /// What was fetched for the last request with this path and query, if that is known.
     pub(crate) fn of(&self, target: &str) -> Option<Vec<Fetched>> {
-        let place = self.place(target)?.lock().unwrap_or_else(PoisonError::into_inner);
+        let place = self.place(target)?.lock();
         let (_known, fetched) = place.as_ref().filter(|(known, _)| known == target)?;
         Some(fetched.clone())
     }

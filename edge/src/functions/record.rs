@@ -5,9 +5,11 @@
 //! - No line has a secret of the function.
 
 use std::collections::{BTreeMap, VecDeque};
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, SystemTime};
+
+use parking_lot::Mutex;
 
 use meridian_config::units::CodeName;
 use meridian_edge_function::call::Failure;
@@ -121,14 +123,10 @@ struct Said {
 /// The oldest first.
 type Versions = VecDeque<(CodeName, Arc<Counters>)>;
 
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
-}
-
 impl Record {
     /// Adds a line.
     pub(crate) fn say(&self, version: &str, text: String, at: SystemTime) {
-        let mut said = lock(&self.said);
+        let mut said = self.said.lock();
         let line = Line { number: said.next, at, version: version.to_owned(), text };
         said.next += 1;
         said.bytes += line.text.len();
@@ -141,14 +139,14 @@ impl Record {
 
     /// The lines from this number on, and the number of the next one.
     pub(crate) fn since(&self, number: u64) -> (Vec<Line>, u64) {
-        let said = lock(&self.said);
+        let said = self.said.lock();
         let lines = said.lines.iter().filter(|line| line.number >= number);
         (lines.cloned().collect(), said.next)
     }
 
     /// The counters of a version, which go on when it comes back.
     pub(crate) fn counters(&self, name: &CodeName) -> Arc<Counters> {
-        let mut versions = lock(&self.versions);
+        let mut versions = self.versions.lock();
         let known = versions.iter().position(|(known, _)| known == name);
         let last = known.and_then(|at| versions.remove(at));
         let (name, counters) = last.unwrap_or_else(|| (name.clone(), Arc::default()));
@@ -161,7 +159,7 @@ impl Record {
 
     /// All versions with their counters, the newest last.
     pub(crate) fn versions(&self) -> Vec<(CodeName, Arc<Counters>)> {
-        lock(&self.versions).iter().cloned().collect()
+        self.versions.lock().iter().cloned().collect()
     }
 }
 

@@ -8,12 +8,13 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use std::io;
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 
 use arc_swap::ArcSwap;
 use meridian_config::text::text_in;
 use meridian_config::units::{CODE, CodeName};
 use meridian_edge_function::call::ScriptError;
+use parking_lot::Mutex;
 use serde_json::Value;
 
 use crate::functions::record::Record;
@@ -84,10 +85,6 @@ pub(crate) struct Saved {
     seen: Mutex<Option<CodeName>>,
 }
 
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
-}
-
 fn read(path: &Path) -> io::Result<Text> {
     text_in(path, LARGEST_FILE).map(|text| Text::of(&text)).map_err(io::Error::other)
 }
@@ -101,7 +98,7 @@ impl Saved {
 
     /// Why the present content of the file is not used.
     pub(crate) fn refused(&self) -> Option<(CodeName, Broken)> {
-        lock(&self.refused).clone()
+        self.refused.lock().clone()
     }
 
     /// Takes over what is in the file now, if that can be loaded. `None`: nothing has changed since the last look.
@@ -117,11 +114,11 @@ impl Saved {
             return None; // an editor is writing it
         }
         let name = text.name.clone();
-        if lock(&self.seen).replace(name.clone()).is_some_and(|last| last == name) {
+        if self.seen.lock().replace(name.clone()).is_some_and(|last| last == name) {
             return None;
         }
         let loaded = load(runtime, &text, "", &self.name()).await;
-        *lock(&self.refused) = loaded.clone().err().map(|broken| (name.clone(), broken));
+        *self.refused.lock() = loaded.clone().err().map(|broken| (name.clone(), broken));
         if loaded.is_ok() {
             self.text.store(Arc::new(text));
         }
@@ -170,7 +167,7 @@ impl Shelf {
     /// The control plane has told the value of a register; `None`: it was removed.
     pub(crate) fn tell(&self, key: &str, source: Option<&str>) {
         let Some(Ok(name)) = key.strip_prefix(CODE).map(str::parse::<CodeName>) else { return };
-        let mut known = lock(&self.known);
+        let mut known = self.known.lock();
         match source {
             Some(source) => drop(known.told.insert(name, source.into())),
             None => {
@@ -182,7 +179,7 @@ impl Shelf {
 
     /// Forgets code whose register is not in `keys`.
     pub(crate) fn keep_only(&self, keys: &BTreeSet<String>) {
-        let mut known = lock(&self.known);
+        let mut known = self.known.lock();
         let Known { told, judged, refused, .. } = &mut *known;
         told.retain(|name, _| keys.contains(&name.register()));
         judged.retain(|name, _| told.contains_key(name));
@@ -191,28 +188,28 @@ impl Shelf {
 
     /// Code that the control plane has told.
     pub(crate) fn told(&self, name: &CodeName) -> Option<Text> {
-        let source = Arc::clone(lock(&self.known).told.get(name)?);
+        let source = Arc::clone(self.known.lock().told.get(name)?);
         Some(Text { name: name.clone(), source })
     }
 
     /// Loads code that was not loaded before, so that [`Self::broken`] knows it.
     pub(crate) async fn judge(&self, site: &str, name: &CodeName, runtime: &dyn Runtime) {
         let Some(text) = self.told(name) else { return };
-        if lock(&self.known).judged.contains_key(name) {
+        if self.known.lock().judged.contains_key(name) {
             return;
         }
         let broken = load(runtime, &text, site, &format!("{site}.js")).await.err();
-        lock(&self.known).judged.insert(name.clone(), broken);
+        self.known.lock().judged.insert(name.clone(), broken);
     }
 
     /// Why code cannot be loaded, if that was tried.
     pub(crate) fn broken(&self, name: &CodeName) -> Option<Broken> {
-        lock(&self.known).judged.get(name)?.clone()
+        self.known.lock().judged.get(name)?.clone()
     }
 
     /// A change of a site does not count, or one did.
     pub(crate) fn refuse(&self, site: &str, refused: Option<Refused>) {
-        let mut known = lock(&self.known);
+        let mut known = self.known.lock();
         match refused {
             Some(refused) => drop(known.refused.insert(site.to_owned(), refused)),
             None => drop(known.refused.remove(site)),
@@ -221,12 +218,12 @@ impl Shelf {
 
     /// The last change of a site, if that does not count because of its function.
     pub(crate) fn refused(&self, site: &str) -> Option<Refused> {
-        lock(&self.known).refused.get(site).cloned()
+        self.known.lock().refused.get(site).cloned()
     }
 
     /// The sites that wait for code, with their values.
     pub(crate) fn waiting_for(&self, code: &CodeName) -> Vec<(String, Value)> {
-        let known = lock(&self.known);
+        let known = self.known.lock();
         let waits = |refused: &&Refused| refused.broken.is_none() && refused.code == *code;
         let waiting = known.refused.iter().filter(|(_, refused)| waits(refused));
         waiting.map(|(site, refused)| (site.clone(), refused.site.clone())).collect()
@@ -234,7 +231,7 @@ impl Shelf {
 
     /// What the functions of a site have said and done.
     pub(crate) fn record(&self, site: &str) -> Arc<Record> {
-        let mut known = lock(&self.known);
+        let mut known = self.known.lock();
         Arc::clone(known.records.entry(site.to_owned()).or_default())
     }
 }

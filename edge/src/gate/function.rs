@@ -20,10 +20,11 @@ mod originals;
 pub(crate) mod road;
 mod visit;
 
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 
 use http::{Request, Response, StatusCode};
 use meridian_edge_function::call::{Call, CallBody, Failure, Outcome as Ended};
+use parking_lot::Mutex;
 
 use crate::downstream::body::Body;
 use crate::downstream::client_request::Peer;

@@ -20,11 +20,11 @@
 use std::future::poll_fn;
 use std::pin::Pin;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::task::{Context, Poll, Waker};
 
 use http::{HeaderMap, StatusCode};
 use meridian_edge_rules::hop_by_hop::remove_hop_by_hop;
+use parking_lot::{Mutex, MutexGuard};
 
 use crate::http::message_writer::write_field;
 
@@ -55,7 +55,7 @@ struct State {
 
 impl Interim {
     fn lock(&self) -> MutexGuard<'_, State> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+        self.state.lock()
     }
 
     /// Accepts interim responses for the current request.

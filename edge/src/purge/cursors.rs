@@ -17,8 +17,9 @@
 //! Absent on purpose: the contents of a cursor. `meridian_control_wire` compares them.
 
 use std::collections::{HashMap, VecDeque};
-use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
+
+use parking_lot::{Mutex, MutexGuard};
 
 use meridian_control_wire::cursor::Cursor;
 use tokio::sync::watch;
@@ -82,7 +83,7 @@ impl Cursors {
     }
 
     fn table(&self) -> MutexGuard<'_, Table> {
-        self.table.lock().unwrap_or_else(PoisonError::into_inner)
+        self.table.lock()
     }
 
     /// Call it before applying the purges up to `cursor`; `applied` counts the purges so far.

@@ -21,14 +21,14 @@
 
 use std::collections::BTreeMap;
 use std::fmt;
-use std::sync::{Arc, OnceLock, PoisonError};
+use std::sync::{Arc, OnceLock};
 
 use serde::{Deserialize, Serialize};
 
 use crate::purge::prefix_lengths::Counts;
 use crate::purge::selector::{Group, Resource, Selector, Strength};
 use crate::purge::selector_table::{Entry, Newest, SelectorTable};
-use crate::purge::sync::{AtomicU64, Mutex, MutexGuard, Ordering};
+use crate::purge::sync::{AtomicU64, Mutex, Ordering};
 
 /// Replace the epoch in [`Mark`]: its soft or hard purge may be forgotten.
 const OUTDATED: u64 = u64::MAX - 1;
@@ -142,7 +142,7 @@ impl fmt::Debug for Stamp {
 
 impl Drop for Stamp {
     fn drop(&mut self) {
-        let mut alive = lock(&self.epochs.alive);
+        let mut alive = self.epochs.alive.lock();
         if let Some(count) = alive.get_mut(&self.epoch) {
             *count -= 1;
             if *count == 0 {
@@ -210,10 +210,6 @@ impl fmt::Debug for Epochs {
     }
 }
 
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
-}
-
 impl Epochs {
     /// An empty table; `seed` determines the hashes.
     pub fn new(limits: Limits, seed: u64) -> Arc<Self> {
@@ -230,7 +226,7 @@ impl Epochs {
         let first = kept.number.saturating_add(MOST_LOST);
         let epochs = Self::from_number(limits, seed, kept.number, first);
         epochs.table.raise_all(kept.all);
-        let mut writer = lock(&epochs.writer);
+        let mut writer = epochs.writer.lock();
         for (hash, entry) in kept.selectors {
             epochs.table.raise(&mut writer, hash, entry);
         }
@@ -254,7 +250,7 @@ impl Epochs {
     /// From now on, every purge also goes to the log that `begin` returns. Only the first log counts.
     pub(crate) fn log_to(&self, begin: impl FnOnce() -> Option<Box<dyn PurgeLog>>) {
         // Purges wait, so that each is in the beginning of the log, or after it.
-        let _writer = lock(&self.writer);
+        let _writer = self.writer.lock();
         if let Some(log) = begin() {
             drop(self.log.set(log));
         }
@@ -263,7 +259,7 @@ impl Epochs {
     /// What the process has purged that was there before this one, and has ended by now. What it did since this one
     /// began counts as purged now. `false`: it has given numbers that this one gave, too.
     pub(crate) fn learn(&self, last: &KeptEpochs) -> bool {
-        let mut writer = lock(&self.writer);
+        let mut writer = self.writer.lock();
         if last.number >= self.first {
             return false;
         }
@@ -335,7 +331,7 @@ impl Epochs {
         selectors: impl IntoIterator<Item = Selector<'s>>,
         strength: Strength,
     ) -> u64 {
-        let mut writer = lock(&self.writer);
+        let mut writer = self.writer.lock();
         let epoch = self.current.load(Ordering::Relaxed) + 1;
         let newest = Newest::at(epoch, strength);
         let log = self.log.get();
@@ -360,7 +356,7 @@ impl Epochs {
 
     /// Takes the stamp for a fetch. Call it before the request leaves.
     pub fn stamp(self: &Arc<Self>) -> Stamp {
-        let mut alive = lock(&self.alive);
+        let mut alive = self.alive.lock();
         // Read under the lock, so that a later sweep sees either this stamp or a number not above
         // it.
         let epoch = self.current();
@@ -373,7 +369,7 @@ impl Epochs {
     /// Keeps the selectors of all purges after `stamp` until the result is dropped: for a stored response on its
     /// way to the disk, or back. Take it before the last look at its purge state, or before reading.
     pub(crate) fn hold(self: &Arc<Self>, stamp: u64) -> Stamp {
-        *lock(&self.alive).entry(stamp).or_default() += 1;
+        *self.alive.lock().entry(stamp).or_default() += 1;
         Stamp { epoch: stamp, epochs: Arc::clone(self) }
     }
 
@@ -462,7 +458,7 @@ impl Epochs {
 
     /// Begins a sweep: then call [`Epochs::update_mark`] for every stored response.
     pub fn begin_sweep(&self) -> Sweep {
-        let alive = lock(&self.alive);
+        let alive = self.alive.lock();
         let current = self.current();
         Sweep { upto: alive.keys().next().copied().unwrap_or(current).min(current) }
     }
@@ -491,11 +487,11 @@ impl Epochs {
     /// that: selectors of later purges stay. Returns the number of forgotten selectors.
     pub fn end_sweep(&self, sweep: Sweep, oldest: Option<u64>) -> usize {
         // What was read from the disk since the beginning of the sweep may be in no file any more.
-        let held = lock(&self.alive).keys().next().copied();
+        let held = self.alive.lock().keys().next().copied();
         let upto = [oldest, held].into_iter().flatten().fold(sweep.upto, u64::min);
         let mut forgotten = 0;
         // Locked for each part separately, so that a purge waits for one part, not for all.
-        let forget = |part| self.table.forget(&mut lock(&self.writer), part, upto);
+        let forget = |part| self.table.forget(&mut self.writer.lock(), part, upto);
         for some in (0..).map_while(forget) {
             forgotten += some;
         }

@@ -13,8 +13,10 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError, Weak};
+use std::sync::{Arc, OnceLock, Weak};
 use std::time::{Duration, Instant, UNIX_EPOCH};
+
+use parking_lot::Mutex;
 
 use meridian_control_tls::site_tls::{PREFIX as SECRETS, TICKETS};
 use meridian_control_wire::DiskHistory;
@@ -96,10 +98,6 @@ struct Log {
     complete: Mutex<Option<Instant>>,
 }
 
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
-}
-
 fn millis(time: Duration) -> u64 {
     u64::try_from(time.as_millis()).unwrap_or(u64::MAX)
 }
@@ -121,7 +119,7 @@ struct Everything {
 impl Source for Everything {
     fn snapshot(&self) -> Option<Vec<Vec<u8>>> {
         // Read first: the purges up to its position are then in the table.
-        let facts = lock(&self.facts).clone();
+        let facts = self.facts.lock().clone();
         let epochs = self.epochs.upgrade()?;
         Some(Memory { seed: epochs.seed(), epochs: epochs.kept(), facts }.snapshot())
     }
@@ -280,7 +278,7 @@ impl PurgeJournal {
             return false;
         }
         {
-            let (mut facts, last) = (lock(&self.facts), last.unwrap_or_default().facts);
+            let (mut facts, last) = (self.facts.lock(), last.unwrap_or_default().facts);
             facts.starts = last.starts.saturating_add(1);
             facts.own_purges = last.own_purges;
         }
@@ -293,7 +291,7 @@ impl PurgeJournal {
     fn learn(&self, last: &Memory) -> bool {
         // This process has purged the sites that it writes differently itself.
         let keys = &last.facts.keys;
-        let are_known = *keys == self.keys_before || *keys == lock(&self.facts).keys;
+        let are_known = *keys == self.keys_before || *keys == self.facts.lock().keys;
         self.has_old
             && are_known
             && last.seed == self.epochs.seed()
@@ -301,11 +299,11 @@ impl PurgeJournal {
     }
 
     fn begin(&self, folder: &Folder) {
-        let own_settled = Arc::new(AtomicU64::new(lock(&self.facts).own_purges));
+        let own_settled = Arc::new(AtomicU64::new(self.facts.lock().own_purges));
         let (epochs, gate) = (Arc::downgrade(&self.epochs), Arc::clone(&self.gate));
         let everything = Everything { epochs, facts: Arc::clone(&self.facts), gate };
         let last = Journal::last(folder); // before the locks, for which threads that serve may wait
-        let changing = lock(&self.changing);
+        let changing = self.changing.lock();
         let start = |last| Journal::start(folder, last, everything);
         self.epochs.log_to(|| match last.and_then(start) {
             Ok(journal) => {
@@ -363,8 +361,8 @@ impl PurgeJournal {
         if !self.has_facts {
             return;
         }
-        let _changing = lock(&self.changing);
-        let record = change(&mut lock(&self.facts));
+        let _changing = self.changing.lock();
+        let record = change(&mut self.facts.lock());
         if let Some((log, record)) = self.log.get().zip(record) {
             log.journal.append(record.bytes());
         }
@@ -402,18 +400,18 @@ impl PurgeJournal {
         let is_gone = |key: &&String| {
             !keys.contains(*key) && (!key.starts_with(SECRETS) || keys.contains(TICKETS))
         };
-        let gone: Vec<String> = lock(&self.facts).told.keys().filter(is_gone).cloned().collect();
+        let gone: Vec<String> = self.facts.lock().told.keys().filter(is_gone).cloned().collect();
         gone.iter().for_each(|key| self.told(key, None));
     }
 
     /// What [`Self::writes_keys`] was told last, also before a restart.
     pub(crate) fn keys(&self) -> BTreeMap<String, u64> {
-        lock(&self.facts).keys.clone()
+        self.facts.lock().keys.clone()
     }
 
     /// The sites write their keys by these rules. Call it after the purges of those that have changed.
     pub(crate) fn writes_keys(&self, now: &BTreeMap<String, u64>) {
-        let before = lock(&self.facts).keys.clone();
+        let before = self.facts.lock().keys.clone();
         let gone = before.keys().filter(|site| !now.contains_key(*site)).map(|site| (site, None));
         let new = now.iter().filter(|(site, rules)| before.get(*site) != Some(*rules));
         for (site, rules) in gone.chain(new.map(|(site, rules)| (site, Some(*rules)))) {
@@ -430,7 +428,7 @@ impl PurgeJournal {
     /// All purges are known that were acknowledged before `at`.
     pub(crate) fn complete(&self, at: Instant, now: impl FnOnce() -> Moment) {
         let Some(log) = self.log.get() else { return };
-        let mut last = lock(&log.complete);
+        let mut last = log.complete.lock();
         if last.is_some_and(|last| at < last + COMPLETE_EVERY) {
             return;
         }
@@ -484,7 +482,7 @@ impl PurgeJournal {
     pub(crate) fn history(&self) -> Option<DiskHistory> {
         let log = self.log.get()?;
         let (starts, own_purges) =
-            (lock(&self.facts).starts, log.own_settled.load(Ordering::Relaxed));
+            (self.facts.lock().starts, log.own_settled.load(Ordering::Relaxed));
         Some(DiskHistory { starts, own_purges, run: self.run })
     }
 

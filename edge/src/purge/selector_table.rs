@@ -10,7 +10,6 @@
 
 use std::cell::OnceCell;
 use std::collections::HashMap;
-use std::sync::PoisonError;
 
 use serde::{Deserialize, Serialize};
 
@@ -113,14 +112,14 @@ impl SelectorTable {
 
     fn add_all(&self, all: &mut Vec<(u64, Entry)>) {
         for shard in &self.shards {
-            let table = shard.read().unwrap_or_else(PoisonError::into_inner);
+            let table = shard.read();
             all.extend(table.iter().map(|(hash, entry)| (*hash, *entry)));
         }
     }
 
     /// Forgets the selectors without a purge after `upto` in part `part`; `None`: there is no such part.
     pub(crate) fn forget(&self, writer: &mut Counts, part: usize, upto: u64) -> Option<usize> {
-        let mut table = self.shards.get(part)?.write().unwrap_or_else(PoisonError::into_inner);
+        let mut table = self.shards.get(part)?.write();
         let before = table.len();
         table.retain(|_, entry| {
             let stays = entry.newest.either() > upto;
@@ -207,7 +206,7 @@ impl SelectorTable {
     }
 
     fn find(&self, hash: u64) -> Newest {
-        let shard = self.shard(hash).read().unwrap_or_else(PoisonError::into_inner);
+        let shard = self.shard(hash).read();
         shard.get(&hash).map_or(Newest::default(), |entry| entry.newest)
     }
 
@@ -250,7 +249,7 @@ impl SelectorTable {
 
     /// Raises the newest purge of the selector with this hash, or adds it.
     pub(crate) fn raise(&self, writer: &mut Counts, hash: u64, new: Entry) {
-        let mut shard = self.shard(hash).write().unwrap_or_else(PoisonError::into_inner);
+        let mut shard = self.shard(hash).write();
         if let Some(entry) = shard.get_mut(&hash) {
             entry.newest.raise(new.newest);
             return;
@@ -269,7 +268,7 @@ impl SelectorTable {
     /// only everything contains them.
     fn fold(&self, writer: &mut Counts, shard: &Shard) {
         let site = Length { any_site: false, bytes: 0 };
-        let table = shard.read().unwrap_or_else(PoisonError::into_inner);
+        let table = shard.read();
         let mut oldest: Vec<(u64, Entry)> = table
             .iter()
             .filter(|(_, entry)| entry.length != Some(site))
@@ -288,7 +287,7 @@ impl SelectorTable {
             }
         }
         // Removed last, so that readers always find the selector or the one that contains it.
-        let mut table = shard.write().unwrap_or_else(PoisonError::into_inner);
+        let mut table = shard.write();
         let mut folded = 0;
         for (hash, entry) in &oldest {
             // Raising the containing selector may have folded this shard already; count each

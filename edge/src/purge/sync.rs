@@ -4,4 +4,5 @@
 //! source with them.
 
 pub(crate) use std::sync::atomic::{AtomicU64, Ordering};
-pub(crate) use std::sync::{Mutex, MutexGuard, RwLock};
+
+pub(crate) use parking_lot::{Mutex, RwLock};

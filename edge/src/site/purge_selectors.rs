@@ -9,14 +9,15 @@
 //!   that it is applied again, which only costs fetches.
 
 use std::collections::{HashSet, VecDeque};
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use http::{HeaderMap, Uri};
 use meridian_config::loopback::is_address;
 use meridian_control_wire::operation::Operation;
 use meridian_control_wire::purge::PurgeOrder;
 use meridian_control_wire::selector::Selector as WireSelector;
+use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::Mutex as AsyncMutex;
 use tracing::warn;
 
@@ -85,7 +86,7 @@ impl Purges {
     }
 
     fn known(&self) -> MutexGuard<'_, Known> {
-        self.known.lock().unwrap_or_else(PoisonError::into_inner)
+        self.known.lock()
     }
 
     /// Applies `operation`, unless it was applied before.

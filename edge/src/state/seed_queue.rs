@@ -1,13 +1,13 @@
 //! The queue of URLs to fetch before clients request them, and its counters.
 
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
 
 use bytes::Bytes;
 use http::HeaderMap;
 use meridian_control_wire::seed::{SeedOutcome, SeedTask, SeedUrl};
 use meridian_edge_rules::time::Now;
+use parking_lot::Mutex;
 use tokio::sync::{mpsc, oneshot};
 
 use crate::purge::epochs::Stamp;
@@ -91,6 +91,6 @@ impl Pulls {
 
     /// Takes the receiver; `None` after the first call.
     pub(crate) fn take(&self) -> Option<mpsc::Receiver<SeedOrder>> {
-        self.waiting.lock().unwrap_or_else(PoisonError::into_inner).take()
+        self.waiting.lock().take()
     }
 }

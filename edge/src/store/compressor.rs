@@ -10,11 +10,12 @@
 use std::collections::VecDeque;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
-use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError, Weak};
+use std::sync::{Arc, Weak};
 
 use bytes::Bytes;
 use meridian_config::edge::compression::Compressor as Config;
 use meridian_edge_rules::coding::Coding;
+use parking_lot::{Condvar, Mutex, MutexGuard};
 use sha2::{Digest, Sha256};
 use tracing::warn;
 
@@ -131,7 +132,7 @@ impl Compressor {
                 self.length.store(waiting.len(), Ordering::Relaxed);
                 return Some(job);
             }
-            waiting = self.more.wait(waiting).unwrap_or_else(PoisonError::into_inner);
+            self.more.wait(&mut waiting);
         }
     }
 
@@ -174,7 +175,7 @@ impl Compressor {
     }
 
     fn waiting(&self) -> MutexGuard<'_, VecDeque<Job>> {
-        self.waiting.lock().unwrap_or_else(PoisonError::into_inner)
+        self.waiting.lock()
     }
 }
 

@@ -13,9 +13,9 @@
 use std::collections::HashMap;
 use std::hash::BuildHasher;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Mutex, PoisonError};
 
 use foldhash::fast::RandomState;
+use parking_lot::Mutex;
 
 /// Sizes to estimate, as multiples of those of the store. The store as it is has to be one of them.
 const SIZES: [f64; 4] = [0.5, 1.0, 2.0, 4.0];
@@ -113,7 +113,7 @@ impl Ghosts {
 
     #[cold]
     fn sampled(&self, hash: u64, mask: u64, weight: u64) {
-        let Ok(mut names) = self.names.try_lock() else { return };
+        let Some(mut names) = self.names.try_lock() else { return };
         // The sample has a share of the names, so the simulated store has the same share of the
         // room.
         let (memory, disk) = (&self.memory, &self.disk);
@@ -129,7 +129,7 @@ impl Ghosts {
 
     /// `None` with too little data.
     pub(crate) fn misses(&self) -> Option<Misses> {
-        let names = self.names.lock().unwrap_or_else(PoisonError::into_inner);
+        let names = self.names.lock();
         let [by_memory, by_disk] = names.missed;
         let [_, now, ..] = by_memory;
         let relative = |missed: [f64; SIZES.len()]| {
@@ -254,7 +254,7 @@ mod tests {
     #[test]
     fn names_are_limited() {
         let ghosts = requested(1 << 30, 400_000, 2);
-        let names = ghosts.names.lock().unwrap();
+        let names = ghosts.names.lock();
         assert!(names.known.len() <= MOST && names.known.len() > MOST / 4);
         assert!(names.sums.len() <= 2 * MOST + 1);
         let weight: u64 = names.known.values().map(|name| name.weight).sum();

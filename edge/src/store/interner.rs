@@ -6,12 +6,13 @@
 //! - What came only once is not shared, so it cannot take the room of what is common.
 
 use std::hash::{BuildHasher, Hash};
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, PoisonError, RwLock, RwLockWriteGuard};
 
 use foldhash::fast::RandomState;
 use hashbrown::HashTable;
 use hashbrown::hash_table::Entry;
+use parking_lot::{RwLock, RwLockWriteGuard};
 
 /// Bytes of all shared copies.
 const ROOM: usize = 4 << 20;
@@ -54,7 +55,7 @@ impl<T: Common> Interner<T> {
     /// Replaces `own` by the shared copy, if there is one. Returns the bytes that `own` takes alone.
     pub(super) fn share(&self, own: &mut Arc<T>) -> usize {
         let hash = self.hasher.hash_one(&**own);
-        let shared = self.shared.read().unwrap_or_else(PoisonError::into_inner);
+        let shared = self.shared.read();
         let known = shared.copies.find(hash, |copy| **copy == **own).cloned();
         drop(shared);
         if let Some(known) = known {
@@ -85,7 +86,7 @@ impl<T: Common> Interner<T> {
     }
 
     fn write(&self) -> RwLockWriteGuard<'_, Shared<T>> {
-        self.shared.write().unwrap_or_else(PoisonError::into_inner)
+        self.shared.write()
     }
 
     /// Whether the last one in its place had this hash.

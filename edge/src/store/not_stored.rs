@@ -3,8 +3,9 @@
 //! A debugging aid: limited in size, cleared when full, and never blocking.
 
 use std::collections::HashMap;
-use std::sync::Mutex;
 use std::time::Instant;
+
+use parking_lot::Mutex;
 
 use crate::store::key::CacheKey;
 
@@ -37,7 +38,7 @@ pub(crate) struct NotStored(Mutex<HashMap<CacheKey, (Reason, Instant)>>);
 impl NotStored {
     /// Records why an answer for `key` was not stored.
     pub(crate) fn note(&self, key: &CacheKey, why: Reason, now: Instant) {
-        let Ok(mut known) = self.0.try_lock() else { return };
+        let Some(mut known) = self.0.try_lock() else { return };
         if known.len() >= MOST && !known.contains_key(key) {
             known.clear();
         }
@@ -46,7 +47,7 @@ impl NotStored {
 
     /// The latest reason and its time, if remembered.
     pub(crate) fn last(&self, key: &CacheKey) -> Option<(Reason, Instant)> {
-        self.0.try_lock().ok()?.get(key).copied()
+        self.0.try_lock()?.get(key).copied()
     }
 }
 
@@ -65,7 +66,7 @@ mod tests {
         assert_eq!(memory.last(&key(1)), None);
         for n in 0..MOST * 3 {
             memory.note(&key(n), Reason::MAX_BODY, now);
-            assert!(memory.0.lock().unwrap().len() <= MOST);
+            assert!(memory.0.lock().len() <= MOST);
         }
         assert!(memory.last(&key(MOST * 3 - 1)).is_some());
     }

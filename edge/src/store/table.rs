@@ -12,10 +12,10 @@
 
 use std::hash::BuildHasher;
 use std::sync::atomic::{AtomicU8, AtomicU64, Ordering};
-use std::sync::{Mutex, MutexGuard, PoisonError, RwLock, RwLockWriteGuard};
 
 use foldhash::fast::SeedableRandomState;
 use hashbrown::HashTable;
+use parking_lot::{Mutex, MutexGuard, RwLock, RwLockWriteGuard};
 
 use crate::store::eviction_queue::{Balance, Kind, Queue, Turn};
 use crate::store::eviction_score::{MOST_USES, Worth};
@@ -103,7 +103,7 @@ struct Shard<V>(RwLock<HashTable<Entry<V>>>);
 
 impl<V> Shard<V> {
     fn write(&self) -> RwLockWriteGuard<'_, HashTable<Entry<V>>> {
-        self.0.write().unwrap_or_else(PoisonError::into_inner)
+        self.0.write()
     }
 }
 
@@ -145,7 +145,7 @@ impl<V: TableValue> Table<V> {
     }
 
     fn queue(&self) -> MutexGuard<'_, Queue> {
-        self.queue.lock().unwrap_or_else(PoisonError::into_inner)
+        self.queue.lock()
     }
 
     /// The value of `key`; counts as a use.
@@ -162,7 +162,7 @@ impl<V: TableValue> Table<V> {
         popular: impl FnOnce(&V),
     ) -> Option<V> {
         let hash = self.hasher.hash_one(key.as_bytes());
-        let shard = self.shard(hash).0.read().unwrap_or_else(PoisonError::into_inner);
+        let shard = self.shard(hash).0.read();
         let entry = shard.find(hash, |entry| entry.value.key() == key.as_bytes())?;
         if entry.used(&self.balance) == popular_from {
             popular(&entry.value);
@@ -173,7 +173,7 @@ impl<V: TableValue> Table<V> {
     /// The value of `key`; does not count as a use.
     pub(crate) fn peek(&self, key: &str) -> Option<V> {
         let hash = self.hasher.hash_one(key.as_bytes());
-        let shard = self.shard(hash).0.read().unwrap_or_else(PoisonError::into_inner);
+        let shard = self.shard(hash).0.read();
         let entry = shard.find(hash, |entry| entry.value.key() == key.as_bytes())?;
         Some(entry.value.clone())
     }
@@ -291,7 +291,7 @@ impl<V: TableValue> Table<V> {
     /// All values; each shard is read when the iteration reaches it.
     pub(crate) fn all(&self) -> impl Iterator<Item = V> {
         self.shards.iter().flat_map(|shard| {
-            let shard = shard.0.read().unwrap_or_else(PoisonError::into_inner);
+            let shard = shard.0.read();
             shard.iter().map(|entry| entry.value.clone()).collect::<Vec<_>>()
         })
     }
@@ -299,7 +299,7 @@ impl<V: TableValue> Table<V> {
     /// All values that were used at least this often, like [`Table::all`].
     pub(crate) fn popular(&self, from: u8) -> impl Iterator<Item = V> {
         self.shards.iter().flat_map(move |shard| {
-            let shard = shard.0.read().unwrap_or_else(PoisonError::into_inner);
+            let shard = shard.0.read();
             let is_popular = |entry: &&Entry<V>| entry.uses.load(Ordering::Relaxed) >= from;
             shard.iter().filter(is_popular).map(|entry| entry.value.clone()).collect::<Vec<_>>()
         })

@@ -8,7 +8,9 @@
 
 use std::fmt;
 use std::fs;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
+
+use parking_lot::Mutex;
 
 use meridian_control_wire::edge_status::ProcessStatus;
 use prometheus_client::collector::Collector;
@@ -25,12 +27,12 @@ pub(crate) struct Runtimes(Mutex<Vec<Handle>>);
 impl Runtimes {
     /// Adds the runtime of a core.
     pub(crate) fn add(&self, runtime: &Handle) {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner).push(runtime.clone());
+        self.0.lock().push(runtime.clone());
     }
 
     /// Number of tasks that have not ended.
     fn tasks(&self) -> usize {
-        let runtimes = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let runtimes = self.0.lock();
         runtimes.iter().map(|runtime| runtime.metrics().num_alive_tasks()).sum()
     }
 }

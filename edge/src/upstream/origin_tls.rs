@@ -6,7 +6,7 @@
 //! - The same problem is reported once.
 
 use std::path::PathBuf;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use arc_swap::ArcSwap;
@@ -17,6 +17,7 @@ use meridian_control_tls::connect::Connector;
 use meridian_control_tls::error::TlsError;
 use meridian_control_tls::files::fingerprint;
 use meridian_control_tls::roots;
+use parking_lot::Mutex;
 use tracing::{error, info};
 
 use crate::error::RunError;
@@ -69,7 +70,7 @@ impl OriginTls {
 
     /// Takes over changed files, and returns whether there were any. `now` counts since 1970. Reads files.
     pub(crate) fn renew(&self, now: Duration) -> bool {
-        let mut seen = self.seen.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut seen = self.seen.lock();
         let problem = match self.look(&mut seen, now) {
             Ok(is_new) => {
                 seen.reported = None;
@@ -169,7 +170,7 @@ mod tests {
             let before = tls.connector();
             let is_new = tls.renew(now);
             assert_eq!(is_new, !Arc::ptr_eq(&before, &tls.connector()));
-            let problem = tls.seen.lock().unwrap().reported.clone().unwrap_or_default();
+            let problem = tls.seen.lock().reported.clone().unwrap_or_default();
             (is_new, problem)
         };
         assert_eq!(look(NOW), (false, String::new()));

@@ -6,10 +6,10 @@
 //!   an earlier end: a request must not reach a closing connection.
 //! - A connection gets no request after [`LONGEST_USE`], and ends between two of them.
 
-use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
 use http::{HeaderMap, HeaderName};
+use parking_lot::{Mutex, MutexGuard};
 
 use crate::upstream::http1::connection::Wire;
 
@@ -43,7 +43,7 @@ impl Pools {
     }
 
     fn of(&self, core: usize) -> Option<MutexGuard<'_, Vec<Idle>>> {
-        Some(self.cores.get(core)?.lock().unwrap_or_else(PoisonError::into_inner))
+        Some(self.cores.get(core)?.lock())
     }
 
     /// Takes an idle connection.

@@ -10,10 +10,11 @@ use std::fs::File;
 use std::io;
 use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 
 use http::header::HeaderValue;
 use meridian_edge_rules::validate::EntityTag;
+use parking_lot::Mutex;
 use sha2::{Digest, Sha256};
 use tokio::sync::{OnceCell, Semaphore};
 use tokio::task::spawn_blocking;
@@ -91,7 +92,7 @@ impl Hashes {
     }
 
     fn cell(&self, path: &Path, version: Version) -> Cell {
-        let mut known = self.known.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut known = self.known.lock();
         if let Some((of, cell)) = known.facts.get_mut(path) {
             if *of != version {
                 (*of, *cell) = (version, Cell::default());

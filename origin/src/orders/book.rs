@@ -11,8 +11,8 @@
 
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Mutex, PoisonError};
 
+use parking_lot::Mutex;
 use redb::{Database, ReadTransaction, ReadableTable, ReadableTableMetadata};
 use redb::{TableDefinition, WriteTransaction};
 use serde::{Deserialize, Serialize};
@@ -204,7 +204,7 @@ impl Book {
 
     /// Adds the order, unless its key was used before. It is on disk when this returns.
     pub(crate) fn place(&self, wish: Wish) -> Result<Placed, BookError> {
-        let _one_at_a_time = self.writer.lock().unwrap_or_else(PoisonError::into_inner);
+        let _one_at_a_time = self.writer.lock();
         let now_ms = wish.now_ms;
         // The clock may have been set back since.
         if now_ms.abs_diff(self.full_ms.load(Ordering::Relaxed)) < REFUSED_MS {
@@ -337,8 +337,9 @@ fn before(
 mod tests {
     use std::collections::BTreeSet;
     use std::io;
-    use std::sync::{Arc, Mutex};
+    use std::sync::Arc;
 
+    use parking_lot::Mutex;
     use redb::{Database, StorageBackend};
     use tempfile::TempDir;
 
@@ -432,17 +433,17 @@ mod tests {
 
     impl StorageBackend for Disk {
         fn len(&self) -> Result<u64, io::Error> {
-            Ok(self.0.lock().unwrap().bytes.len() as u64)
+            Ok(self.0.lock().bytes.len() as u64)
         }
 
         fn read(&self, offset: u64, out: &mut [u8]) -> Result<(), io::Error> {
             let offset = usize::try_from(offset).unwrap();
-            out.copy_from_slice(&self.0.lock().unwrap().bytes[offset..offset + out.len()]);
+            out.copy_from_slice(&self.0.lock().bytes[offset..offset + out.len()]);
             Ok(())
         }
 
         fn set_len(&self, length: u64) -> Result<(), io::Error> {
-            self.0.lock().unwrap().bytes.resize(usize::try_from(length).unwrap(), 0);
+            self.0.lock().bytes.resize(usize::try_from(length).unwrap(), 0);
             Ok(())
         }
 
@@ -451,7 +452,7 @@ mod tests {
         }
 
         fn write(&self, offset: u64, bytes: &[u8]) -> Result<(), io::Error> {
-            let mut disk = self.0.lock().unwrap();
+            let mut disk = self.0.lock();
             let blocks = offset / 4_096..(offset + bytes.len() as u64).div_ceil(4_096);
             if disk.is_full && blocks.clone().any(|block| !disk.used.contains(&block)) {
                 return Err(io::ErrorKind::StorageFull.into());
@@ -473,7 +474,7 @@ mod tests {
         let mut placed = 0;
         for n in 0..60_u64 {
             let (is_full, now) = (n % 3 == 1, n * 2 * REFUSED_MS);
-            disk.0.lock().unwrap().is_full = is_full;
+            disk.0.lock().is_full = is_full;
             for order in [wish(&format!("k{n}"), &large, now), wish("", &large, now + 1)] {
                 match book.place(Wish { key_lasts_ms: u64::MAX, ..order }) {
                     Ok(Placed::Now(order)) => {
@@ -487,7 +488,7 @@ mod tests {
             assert_eq!(book.list(0, 1).unwrap().0, placed, "readers go on");
         }
         assert!((80..120).contains(&placed), "{placed} orders: was the disk ever full?");
-        disk.0.lock().unwrap().is_full = false;
+        disk.0.lock().is_full = false;
         let again = book.place(wish("k0", &large, 1 << 40)).unwrap();
         assert!(matches!(again, Placed::Before(order) if order.number == 1));
     }

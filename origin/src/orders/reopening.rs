@@ -1,8 +1,8 @@
 //! A database that is opened anew after an error of the disk: until then redb refuses everything.
 
 use std::fmt;
-use std::sync::{PoisonError, RwLock};
 
+use parking_lot::RwLock;
 use redb::{
     Database, DatabaseError, ReadTransaction, ReadableDatabase, StorageError, TransactionError,
     WriteTransaction,
@@ -35,14 +35,14 @@ impl Reopening {
         &self,
         begin: impl Fn(&Database) -> Result<T, TransactionError>,
     ) -> Result<T, redb::Error> {
-        let first = match &*self.database.read().unwrap_or_else(PoisonError::into_inner) {
+        let first = match &*self.database.read() {
             Some(database) => begin(database),
             None => Err(StorageError::PreviousIo.into()),
         };
         match first {
             Err(TransactionError::Storage(StorageError::PreviousIo)) => {
                 self.reopen()?;
-                match &*self.database.read().unwrap_or_else(PoisonError::into_inner) {
+                match &*self.database.read() {
                     Some(database) => Ok(begin(database)?),
                     None => Err(redb::Error::PreviousIo),
                 }
@@ -62,7 +62,7 @@ impl Reopening {
 
     /// Opens it anew. There is no write transaction.
     pub(crate) fn reopen(&self) -> Result<(), DatabaseError> {
-        let mut database = self.database.write().unwrap_or_else(PoisonError::into_inner);
+        let mut database = self.database.write();
         drop(database.take()); // it holds the lock of the file
         *database = Some((self.opener)()?);
         Ok(())

@@ -16,7 +16,7 @@
 
 use std::collections::BTreeMap;
 use std::io;
-use std::sync::{Arc, PoisonError};
+use std::sync::Arc;
 
 use bytes::Bytes;
 use http::header::CONTENT_RANGE;
@@ -221,7 +221,7 @@ impl Releases {
         let (shelf, history) = (Arc::clone(&self.shelf), Arc::clone(&self.history));
         let (serving, keep) = (Arc::clone(&self.serving), keep(&self.config));
         let done = spawn_blocking(move || {
-            let mut held = history.lock().unwrap_or_else(PoisonError::into_inner);
+            let mut held = history.lock();
             let mut next = held.clone();
             let done = work(&mut Ordering { shelf: &shelf, history: &mut next, keep })?;
             if next != *held {
@@ -229,7 +229,7 @@ impl Releases {
                 shelf.write_history(&next).map_err(|e| failed(&e))?; // takes effect here
                 sweep(&shelf, &next, &read, keep);
                 *held = next;
-                *serving.write().unwrap_or_else(PoisonError::into_inner) = Arc::new(read);
+                *serving.write() = Arc::new(read);
             }
             Ok(done)
         });

@@ -6,8 +6,8 @@
 use std::collections::{BTreeSet, HashMap};
 use std::fs::File;
 use std::io::{self, ErrorKind, Read, Seek};
-use std::sync::{Mutex, MutexGuard, PoisonError};
 
+use parking_lot::{Mutex, MutexGuard};
 use sha2::{Digest, Sha256};
 
 use crate::hex::hex;
@@ -22,7 +22,7 @@ pub(crate) struct Intact(Mutex<HashMap<String, (Version, bool)>>);
 
 impl Intact {
     fn known(&self) -> MutexGuard<'_, HashMap<String, (Version, bool)>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.lock()
     }
 
     /// Whether the file was hashed before.

@@ -4,9 +4,9 @@ use std::collections::HashMap;
 use std::fs::File;
 use std::io::{self, ErrorKind};
 use std::os::unix::fs::FileExt;
-use std::sync::{Mutex, PoisonError};
 
 use http::header::HeaderValue;
+use parking_lot::Mutex;
 
 use crate::charset::Probe;
 use crate::media::{content_type, is_text};
@@ -24,7 +24,7 @@ impl Types {
         if !is_text(path) {
             return Ok(content_type(path, &Probe::default()));
         }
-        let known = || self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let known = || self.0.lock();
         if let Some(found) = known().get(path) {
             return Ok(found.clone());
         }

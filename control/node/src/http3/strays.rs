@@ -12,11 +12,12 @@ use std::fmt;
 use std::io::{self, IoSliceMut};
 use std::net::SocketAddr;
 use std::pin::Pin;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex, PoisonError};
 use std::task::{Context, Poll};
 use std::time::Duration;
 
+use parking_lot::Mutex;
 use quinn::udp::{RecvMeta, Transmit};
 use quinn::{AsyncUdpSocket, ConnectionId, ConnectionIdGenerator, UdpPoller};
 use tokio::sync::mpsc;
@@ -134,7 +135,7 @@ impl CoreSocket {
         let Some(strays) = self.strays.from.get(usize::from(self.core)) else {
             return Poll::Pending;
         };
-        let mut strays = strays.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut strays = strays.lock();
         let mut took = 0;
         for (buffer, meta) in buffers.iter_mut().zip(metas) {
             let Poll::Ready(Some((datagram, of))) = strays.poll_recv(context) else { break };

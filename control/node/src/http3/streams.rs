@@ -9,8 +9,8 @@
 //! - Unsent bytes of a connection are limited by what its network takes.
 
 use std::pin::{Pin, pin};
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, PoisonError};
 use std::task::{Context, Poll, ready};
 
 use bytes::{Buf as _, Bytes};
@@ -19,6 +19,7 @@ use h3::quic::{
     BidiStream, Connection as QuicConnection, ConnectionErrorIncoming, OpenStreams, RecvStream,
     SendStream, StreamErrorIncoming, StreamId, WriteBuf,
 };
+use parking_lot::Mutex;
 use quinn::{ConnectionError, ReadError, VarInt, WriteError};
 
 use crate::http3::connection::Connection;
@@ -55,7 +56,7 @@ pub(super) struct Requests {
 impl Requests {
     /// For the last request that h3 got.
     pub(super) fn over(&self) -> Option<Over> {
-        self.over.lock().unwrap_or_else(PoisonError::into_inner).take()
+        self.over.lock().take()
     }
 
     /// Refuses further requests after `more`, which clients may then repeat elsewhere.
@@ -154,7 +155,7 @@ impl<C: Connection> QuicConnection<Bytes> for Streams<C> {
             self.requests.next.store(number + NEXT, Ordering::Relaxed);
             let stopped = both.sending.stream.stopped();
             let over: Over = Box::pin(async move { drop(stopped.await) });
-            *self.requests.over.lock().unwrap_or_else(PoisonError::into_inner) = Some(over);
+            *self.requests.over.lock() = Some(over);
             return Poll::Ready(Ok(both));
         }
     }

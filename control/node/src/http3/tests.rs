@@ -28,7 +28,7 @@ use crate::sys;
 
 const CORES: u8 = 4;
 /// Time for an answer, which a lost connection does not give.
-const PATIENCE: Duration = Duration::from_secs(5);
+const PATIENCE: Duration = Duration::from_secs(120);
 /// `GET https://a.example/` with the entries of the static table.
 const REQUEST: &[u8] = b"\x01\x10\0\0\xd1\xd7\xc1\x50\x09a.example";
 

@@ -13,9 +13,10 @@ use std::fmt;
 use std::net::IpAddr;
 use std::pin::Pin;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
+use std::sync::{Arc, OnceLock};
 use std::time::Instant;
 
+use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::Notify;
 use tokio::time::sleep_until;
 
@@ -139,12 +140,12 @@ impl Connection {
     /// dropped when the listener ends what is idle.
     pub fn becomes(&self, tunnel: impl Future<Output = ()> + Send + 'static) {
         let tunnel = Tunnel(Box::pin(tunnel));
-        *self.tunnel.lock().unwrap_or_else(PoisonError::into_inner) = Some(tunnel);
+        *self.tunnel.lock() = Some(tunnel);
     }
 
     /// What it has become, if anything: then it is never idle again.
     pub(super) fn tunnel(&self) -> Option<Pin<Box<dyn Future<Output = ()> + Send>>> {
-        let tunnel = self.tunnel.lock().unwrap_or_else(PoisonError::into_inner).take()?;
+        let tunnel = self.tunnel.lock().take()?;
         self.is_asked_to_end();
         Some(tunnel.0)
     }
@@ -168,7 +169,7 @@ impl Connection {
 
     fn state(&self) -> MutexGuard<'_, State> {
         // Only counters and times, so a panic leaves them usable.
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+        self.state.lock()
     }
 
     /// Removes it from the idle connections.
@@ -355,7 +356,7 @@ impl Connection {
 
 impl Drop for Connection {
     fn drop(&mut self) {
-        let state = self.state.get_mut().unwrap_or_else(PoisonError::into_inner);
+        let state = self.state.get_mut();
         if let Some(entry) = state.entry.take() {
             self.idle.remove(entry);
         }

@@ -6,10 +6,11 @@
 //!   connections would be closed before their requests arrive.
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
+use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::{Notify, OwnedSemaphorePermit, Semaphore};
 use tokio::time::sleep_until;
 
@@ -50,7 +51,7 @@ enum Next {
 impl IdleConnections {
     fn entries(&self) -> MutexGuard<'_, BTreeMap<Entry, Arc<Notify>>> {
         // Each change is a single insertion or removal, so a panic leaves the list consistent.
-        self.entries.lock().unwrap_or_else(PoisonError::into_inner)
+        self.entries.lock()
     }
 
     /// Adds a connection that may be closed from `from` on.

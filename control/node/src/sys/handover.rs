@@ -17,8 +17,9 @@ use std::io;
 use std::net::{SocketAddr, UdpSocket};
 use std::os::fd::{AsFd, OwnedFd};
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{LazyLock, Mutex, MutexGuard, OnceLock, PoisonError};
+use std::sync::{LazyLock, OnceLock};
 
+use parking_lot::Mutex;
 use socket2::{SockRef, Type};
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
@@ -104,10 +105,6 @@ impl Inherited {
     }
 }
 
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
-}
-
 /// Offers a socket to the next process until it is dropped.
 #[derive(Debug)]
 pub struct Offer(u64);
@@ -120,14 +117,14 @@ impl Offer {
     pub fn of(socket: &impl AsFd) -> io::Result<Self> {
         let copy = socket.as_fd().try_clone_to_owned()?;
         let number = NEXT.fetch_add(1, Ordering::Relaxed);
-        lock(&OFFERED).insert(number, copy);
+        OFFERED.lock().insert(number, copy);
         Ok(Self(number))
     }
 }
 
 impl Drop for Offer {
     fn drop(&mut self) {
-        lock(&OFFERED).remove(&self.0);
+        OFFERED.lock().remove(&self.0);
     }
 }
 
@@ -136,7 +133,7 @@ impl Drop for Offer {
 /// # Errors
 /// If no file descriptor is left.
 pub fn offered() -> io::Result<Vec<OwnedFd>> {
-    lock(&OFFERED).values().map(OwnedFd::try_clone).collect()
+    OFFERED.lock().values().map(OwnedFd::try_clone).collect()
 }
 
 /// This process replaces the one that had these sockets. To be called before it opens any.
@@ -162,11 +159,11 @@ pub fn is_preparing() -> bool {
 /// How many listeners the process before has at `address`, until this one is ready. Each needs one here: a
 /// client that waits at a closed listener is lost.
 pub fn listeners_at(address: SocketAddr) -> usize {
-    SUCCESSION.get().map_or(0, |before| lock(&before.sockets).listeners_at(address))
+    SUCCESSION.get().map_or(0, |before| before.sockets.lock().listeners_at(address))
 }
 
 fn inherited(address: SocketAddr, kind: Type) -> Option<io::Result<OwnedFd>> {
-    lock(&SUCCESSION.get()?.sockets).next(address, kind)
+    SUCCESSION.get()?.sockets.lock().next(address, kind)
 }
 
 /// A listener of the process before.
@@ -184,7 +181,7 @@ pub(super) fn datagrams(address: SocketAddr) -> Option<io::Result<UdpSocket>> {
 pub fn reach(step: Step) {
     let Some(succession) = SUCCESSION.get() else { return };
     if step == Step::Ready {
-        lock(&succession.sockets).0.clear();
+        succession.sockets.lock().0.clear();
     }
     succession.step(step).cancel();
 }

@@ -3,7 +3,7 @@
 use std::error::Error;
 use std::fmt::Write;
 use std::pin::Pin;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
@@ -15,6 +15,7 @@ use meridian_control_tls::connect::Connector;
 use meridian_control_tls::error::TlsError;
 use meridian_control_tls::roots;
 use opentelemetry_http::{HttpClient, HttpError};
+use parking_lot::{Mutex, MutexGuard};
 
 use crate::client::{CallError, Connection};
 use crate::sys;
@@ -74,7 +75,7 @@ impl Collector {
     }
 
     fn kept(&self) -> MutexGuard<'_, Option<Connection>> {
-        self.kept.lock().unwrap_or_else(PoisonError::into_inner)
+        self.kept.lock()
     }
 
     /// The request of the library with the fields of this client.
@@ -162,7 +163,7 @@ impl HttpClient for Collector {
         Box::pin(async move {
             let outcome = self.exchange(self.request(request)).await;
             let failure = self.failure_of(&outcome);
-            *self.failure.lock().unwrap_or_else(PoisonError::into_inner) = failure;
+            *self.failure.lock() = failure;
             Ok(outcome?)
         })
     }

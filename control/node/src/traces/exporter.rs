@@ -8,9 +8,9 @@
 use std::convert::Infallible;
 use std::io;
 use std::pin::pin;
+use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::sync::mpsc::{Receiver, RecvTimeoutError, sync_channel};
-use std::sync::{Arc, Mutex, PoisonError};
 use std::thread;
 use std::time::Duration;
 
@@ -18,6 +18,7 @@ use opentelemetry_otlp::{
     Protocol, RetryPolicy, SpanExporter, WithExportConfig as _, WithHttpConfig as _,
 };
 use opentelemetry_sdk::trace::{SpanData, SpanExporter as _};
+use parking_lot::Mutex;
 use tokio::runtime::Builder;
 use tokio::sync::mpsc;
 use tokio::time::sleep;
@@ -103,7 +104,7 @@ impl Exporter {
     /// Sends what waits, for at most `limit`; later spans are lost. Returns whether none was. Blocks.
     pub(super) fn finish(&self, limit: Duration) -> bool {
         self.ending.cancel();
-        let ended = self.ended.lock().unwrap_or_else(PoisonError::into_inner);
+        let ended = self.ended.lock();
         if ended.recv_timeout(limit) == Err(RecvTimeoutError::Timeout) {
             tracing::warn!("the last traces are lost: the collector takes too long");
             return false;
@@ -191,7 +192,7 @@ impl Worker {
 
     async fn export(&mut self, batch: Vec<SpanData>) -> Result<(), Failure> {
         let exported = self.exporter.export(batch).await;
-        let failure = self.last_failure.lock().unwrap_or_else(PoisonError::into_inner).take();
+        let failure = self.last_failure.lock().take();
         let Err(error) = exported else {
             if std::mem::take(&mut self.is_failing) {
                 tracing::info!(collector = self.url, "the collector takes traces again");

@@ -8,8 +8,9 @@
 
 use std::collections::BTreeMap;
 use std::future::pending;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 
+use parking_lot::Mutex;
 use serde_json::Value;
 use tokio::sync::watch;
 
@@ -52,7 +53,7 @@ impl Beside {
     fn now(&self) -> Arc<Sites> {
         // The position is read first: newer data is then read again later.
         let at = (self.store.numbering(), self.store.state().last);
-        let mut known = self.known.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut known = self.known.lock();
         if known.at != Some(at) {
             let sites: Sites = self.store.sites(at.1).into_iter().collect();
             if *known.sites != sites {

@@ -1,8 +1,9 @@
 //! Leases of edges together with their positions: which edges a purge waits for, and how long.
 
 use std::future::pending;
-use std::sync::{MutexGuard, PoisonError};
 use std::time::Duration;
+
+use parking_lot::MutexGuard;
 
 use meridian_config::units::NodeName;
 use meridian_control_node::sys;
@@ -22,7 +23,7 @@ impl Hub {
     /// The leases granted by this replica, if it leads.
     pub(crate) fn leases(&self) -> MutexGuard<'_, Leases> {
         let term = self.store.leads();
-        let mut leases = self.leases.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut leases = self.leases.lock();
         // Checked at each access, so that nothing remains of an earlier leadership.
         if !leases.are_of(term) {
             leases.begin(term, sys::random_u64(), sys::now());

@@ -5,7 +5,7 @@
 
 use std::io;
 use std::pin::Pin;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::task::{Context, Poll};
 use std::time::{Duration, Instant};
 
@@ -15,6 +15,7 @@ use hyper::body::{Body, Frame, Incoming, SizeHint};
 use meridian_control_node::http3::content::Content;
 use meridian_control_node::listener::quic::Conveyed;
 use meridian_control_node::sys;
+use parking_lot::{Mutex, MutexGuard};
 use tokio::time::sleep_until;
 
 type Failure = Box<dyn std::error::Error + Send + Sync>;
@@ -40,7 +41,7 @@ struct State<B> {
 
 fn locked<B>(state: &Mutex<State<B>>) -> MutexGuard<'_, State<B>> {
     // Each change is one assignment: what a panic left behind is whole.
-    state.lock().unwrap_or_else(PoisonError::into_inner)
+    state.lock()
 }
 
 impl<B: Body> Upload<B> {

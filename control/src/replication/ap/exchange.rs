@@ -12,7 +12,7 @@
 
 use std::collections::BTreeMap;
 use std::fmt::Debug;
-use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
+use std::sync::{Arc, OnceLock};
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
@@ -23,6 +23,7 @@ use meridian_config::units::NodeName;
 use meridian_control_node::sys;
 use meridian_control_node::tokens::{Fingerprint, bearer_of};
 use meridian_control_wire::secret::Secret;
+use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::watch;
 use tokio::task::JoinSet;
 use tokio_util::sync::CancellationToken;
@@ -148,7 +149,7 @@ impl Exchange {
 
     /// What is known about other replicas. Never held across an await.
     pub(crate) fn reach(&self) -> MutexGuard<'_, Reach> {
-        self.reach.lock().unwrap_or_else(PoisonError::into_inner)
+        self.reach.lock()
     }
 
     /// What all replicas read.

@@ -10,13 +10,14 @@
 //! - After an error of the disk the file is opened anew, which shows whether the write had an effect.
 
 use std::io::{self, Read, Write};
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use bytes::Bytes;
 use meridian_control_node::sys;
 use meridian_control_node::sys::millis;
 use meridian_control_wire::cursor::{At, Cursor, Point};
+use parking_lot::{Mutex, MutexGuard};
 use redb::Durability;
 use serde_json::Value;
 use tokio::sync::watch;
@@ -134,11 +135,11 @@ impl Log {
 
     fn state_of(&self) -> MutexGuard<'_, State> {
         // Each change is complete before the lock is released, so a panic leaves it consistent.
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+        self.state.lock()
     }
 
     fn one_at_a_time(&self) -> MutexGuard<'_, ()> {
-        self.writer.lock().unwrap_or_else(PoisonError::into_inner)
+        self.writer.lock()
     }
 
     /// The current state, and the parameters for changes.

@@ -5,9 +5,10 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::path::Path;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Mutex};
 
+use parking_lot::Mutex;
 use redb::{Builder, Database, StorageBackend};
 
 use crate::error::StoreError;
@@ -92,7 +93,7 @@ impl LyingDisk {
 
     /// Fills the disk, or makes room; `short` if that can be seen before a write fails.
     pub(crate) fn set_full(&self, full: bool, short: bool) {
-        let mut power = self.power.lock().unwrap();
+        let mut power = self.power.lock();
         (power.full, power.short) = (full, short);
     }
 
@@ -101,11 +102,11 @@ impl LyingDisk {
     pub(crate) fn after_the_crash(&self, mut luck: u64) -> Self {
         let after = Self::default();
         {
-            let (before, mut after) = (self.power.lock().unwrap(), after.power.lock().unwrap());
+            let (before, mut after) = (self.power.lock(), after.power.lock());
             (after.lies, after.full, after.short) = (before.lies, before.full, before.short);
         }
-        for (name, platter) in self.files.lock().unwrap().iter() {
-            let before = platter.0.lock().unwrap();
+        for (name, platter) in self.files.lock().iter() {
+            let before = platter.0.lock();
             let mut durable = before.durable.clone();
             for write in &before.pending {
                 if luck & 1 == 1 {
@@ -116,7 +117,7 @@ impl LyingDisk {
             let (seen, blocks, made) = (durable.clone(), before.blocks.clone(), before.made);
             let content = Content { seen, durable, pending: Vec::new(), blocks, made };
             let platter = Platter(Arc::new(Mutex::new(content)));
-            after.files.lock().unwrap().insert(name.clone(), platter);
+            after.files.lock().insert(name.clone(), platter);
         }
         after
     }
@@ -127,8 +128,8 @@ impl LyingDisk {
     pub(crate) fn copied(&self) -> Self {
         let copy = self.after_the_crash(0);
         copy.set_full(false, false);
-        for platter in copy.files.lock().unwrap().values() {
-            platter.0.lock().unwrap().made = MADE.fetch_add(1, Ordering::Relaxed) + 1;
+        for platter in copy.files.lock().values() {
+            platter.0.lock().made = MADE.fetch_add(1, Ordering::Relaxed) + 1;
         }
         copy
     }
@@ -138,18 +139,18 @@ impl LyingDisk {
 impl LyingDisk {
     /// Ignores all later writes.
     pub(crate) fn power_off(&self) {
-        self.power.lock().unwrap().off = true;
+        self.power.lock().off = true;
     }
 
     /// From now on, syncs do nothing.
     pub(crate) fn lie(&self) {
-        self.power.lock().unwrap().lies = true;
+        self.power.lock().lies = true;
     }
 }
 
 impl LyingDisk {
     fn spindle(&self, name: &str) -> Spindle {
-        let mut files = self.files.lock().unwrap();
+        let mut files = self.files.lock();
         let platter = files.entry(name.to_owned()).or_insert_with(Platter::made).clone();
         Spindle { platter, power: Arc::clone(&self.power) }
     }
@@ -166,18 +167,18 @@ impl Disk for LyingDisk {
     }
 
     fn facts(&self, name: &str) -> Option<FileFacts> {
-        let platter = self.files.lock().unwrap().get(name)?.clone();
-        let content = platter.0.lock().unwrap();
+        let platter = self.files.lock().get(name)?.clone();
+        let content = platter.0.lock();
         Some(FileFacts { size: content.seen.len() as u64, made: content.made })
     }
 
     fn make(&self, name: &str) -> Result<(), io::Error> {
-        self.files.lock().unwrap().insert(name.to_owned(), Platter::made());
+        self.files.lock().insert(name.to_owned(), Platter::made());
         Ok(())
     }
 
     fn remove(&self, name: &str) -> Result<(), io::Error> {
-        self.files.lock().unwrap().remove(name);
+        self.files.lock().remove(name);
         Ok(())
     }
 
@@ -186,7 +187,7 @@ impl Disk for LyingDisk {
     }
 
     fn is_short(&self) -> bool {
-        self.power.lock().unwrap().short
+        self.power.lock().short
     }
 
     fn trouble(&self) -> &Trouble {
@@ -206,14 +207,14 @@ struct Spindle {
 
 impl Spindle {
     fn powered(&self) -> Result<(), io::Error> {
-        let off = self.power.lock().unwrap().off;
+        let off = self.power.lock().off;
         if off { Err(io::Error::other("there is no power")) } else { Ok(()) }
     }
 
     fn write_down(&self, write: Write) -> Result<(), io::Error> {
         self.powered()?;
-        let full = self.power.lock().unwrap().full;
-        let mut content = self.platter.0.lock().unwrap();
+        let full = self.power.lock().full;
+        let mut content = self.platter.0.lock();
         if let Write::Bytes(offset, bytes) = &write {
             let blocks = offset / BLOCK..(offset + bytes.len()).div_ceil(BLOCK);
             if full && blocks.clone().any(|block| !content.blocks.contains(&block)) {
@@ -230,13 +231,13 @@ impl Spindle {
 impl StorageBackend for Spindle {
     fn len(&self) -> Result<u64, io::Error> {
         self.powered()?;
-        Ok(self.platter.0.lock().unwrap().seen.len() as u64)
+        Ok(self.platter.0.lock().seen.len() as u64)
     }
 
     fn read(&self, offset: u64, out: &mut [u8]) -> Result<(), io::Error> {
         self.powered()?;
         let offset = usize::try_from(offset).unwrap();
-        let content = self.platter.0.lock().unwrap();
+        let content = self.platter.0.lock();
         match content.seen.get(offset..offset + out.len()) {
             Some(bytes) => out.copy_from_slice(bytes),
             None => return Err(io::ErrorKind::UnexpectedEof.into()),
@@ -250,7 +251,7 @@ impl StorageBackend for Spindle {
 
     fn sync_data(&self) -> Result<(), io::Error> {
         self.powered()?;
-        let mut power = self.power.lock().unwrap();
+        let mut power = self.power.lock();
         if let Some(left) = &mut power.syncs_left {
             match left.checked_sub(1) {
                 Some(less) => *left = less,
@@ -261,7 +262,7 @@ impl StorageBackend for Spindle {
             }
         }
         if !power.lies {
-            let mut content = self.platter.0.lock().unwrap();
+            let mut content = self.platter.0.lock();
             let Content { durable, pending, .. } = &mut *content;
             pending.drain(..).for_each(|write| write.done(durable));
         }

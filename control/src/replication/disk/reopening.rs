@@ -6,8 +6,9 @@
 //! - What was not on disk is lost, as in a crash: the caller repeats it, or reports it.
 
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, PoisonError, RwLock, RwLockReadGuard};
+use std::sync::Arc;
 
+use parking_lot::{RwLock, RwLockReadGuard};
 use redb::{
     Database, ReadTransaction, ReadableDatabase, StorageError, TransactionError, WriteTransaction,
 };
@@ -38,7 +39,7 @@ impl Reopening {
     }
 
     fn now(&self) -> RwLockReadGuard<'_, Option<Database>> {
-        self.database.read().unwrap_or_else(PoisonError::into_inner)
+        self.database.read()
     }
 
     pub(crate) fn begin_read(&self) -> Result<ReadTransaction, TransactionError> {
@@ -57,7 +58,7 @@ impl Reopening {
 
     /// Opens it anew. The caller has no write transaction left. Blocks.
     pub(crate) fn reopen(&self) -> Result<(), StoreError> {
-        let mut database = self.database.write().unwrap_or_else(PoisonError::into_inner);
+        let mut database = self.database.write();
         #[cfg(feature = "simulation")]
         if crate::replication::fault_injection::is(
             crate::replication::fault_injection::Broken::NeverReopened,

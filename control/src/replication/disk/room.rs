@@ -9,9 +9,11 @@
 
 use std::error::Error;
 use std::io;
+use std::sync::Arc;
 use std::sync::atomic::Ordering;
-use std::sync::{Arc, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
+
+use parking_lot::MutexGuard;
 
 use meridian_control_node::sys;
 
@@ -35,7 +37,7 @@ impl Room {
     }
 
     fn full(&self) -> MutexGuard<'_, Option<Instant>> {
-        self.0.trouble().full.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.trouble().full.lock()
     }
 
     /// Whether changes are refused at `now`. Logs when that changes.

@@ -5,8 +5,9 @@
 use std::collections::BTreeMap;
 use std::io;
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 
+use parking_lot::{Mutex, MutexGuard};
 use redb::{Builder, Database, StorageBackend};
 
 use crate::error::StoreError;
@@ -17,7 +18,7 @@ use crate::replication::disk::{Disk, FileFacts};
 static DISKS: Mutex<BTreeMap<PathBuf, Arc<LyingDisk>>> = Mutex::new(BTreeMap::new());
 
 fn disks() -> MutexGuard<'static, BTreeMap<PathBuf, Arc<LyingDisk>>> {
-    DISKS.lock().unwrap_or_else(PoisonError::into_inner)
+    DISKS.lock()
 }
 
 /// A disk and its folder.

@@ -1,6 +1,7 @@
 //! What the handles of a disk share about its latest writes. `room.rs` reads and changes it.
 
-use std::sync::Mutex;
+use parking_lot::Mutex;
+
 use std::sync::atomic::AtomicBool;
 use std::time::Instant;
 

@@ -1,8 +1,9 @@
 //! State shared by the tasks of this engine.
 
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::sync::{Mutex, PoisonError};
 use std::time::{Duration, Instant};
+
+use parking_lot::Mutex;
 
 use meridian_config::units::NodeName;
 use tokio::sync::watch;
@@ -75,22 +76,22 @@ impl Shared {
     }
 
     pub(crate) fn note_observer(&self, name: NodeName, now: Instant) {
-        *self.observer.lock().unwrap_or_else(PoisonError::into_inner) = Some((name, now));
+        *self.observer.lock() = Some((name, now));
     }
 
     /// The observer, and when it was read.
     pub(crate) fn observer(&self) -> Option<(NodeName, Instant)> {
-        self.observer.lock().unwrap_or_else(PoisonError::into_inner).clone()
+        self.observer.lock().clone()
     }
 
     pub(crate) fn note_seen(&self, begun: Instant) {
-        let mut seen = self.seen.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut seen = self.seen.lock();
         *seen = (*seen).max(Some(begun));
     }
 
     /// Upper bound for the age of changes that may be missing here.
     pub(crate) fn staleness(&self, now: Instant) -> Option<Duration> {
-        let seen = *self.seen.lock().unwrap_or_else(PoisonError::into_inner);
+        let seen = *self.seen.lock();
         seen.map(|at| now.saturating_duration_since(at))
     }
 

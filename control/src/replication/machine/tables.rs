@@ -13,8 +13,9 @@
 
 use std::path::PathBuf;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::{fmt, io};
+
+use parking_lot::{Mutex, MutexGuard};
 
 use meridian_config::units::Region;
 use meridian_control_wire::Intent;
@@ -191,7 +192,7 @@ impl Tables {
 
     fn open_one(&self) -> MutexGuard<'_, Option<WriteTransaction>> {
         // After a panic this is still a transaction or `None`.
-        self.open.lock().unwrap_or_else(PoisonError::into_inner)
+        self.open.lock()
     }
 
     /// A read transaction that includes everything written so far.

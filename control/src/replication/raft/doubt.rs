@@ -11,7 +11,8 @@
 //! `recall` asks the others.
 
 use std::collections::BTreeMap;
-use std::sync::{Mutex, MutexGuard, PoisonError};
+
+use parking_lot::{Mutex, MutexGuard};
 
 use meridian_config::units::NodeName;
 use openraft::alias::{LogIdOf, VoteOf};
@@ -123,7 +124,7 @@ impl Doubts {
     }
 
     fn doubt(&self) -> MutexGuard<'_, Doubt> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.lock()
     }
 
     pub(super) fn set(&self, doubt: Doubt) {

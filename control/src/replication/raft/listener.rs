@@ -8,7 +8,7 @@
 use std::net::IpAddr;
 use std::path::PathBuf;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex, Once, PoisonError};
+use std::sync::{Arc, Once};
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
@@ -27,6 +27,7 @@ use openraft::raft::{
     TransferLeaderResponse, VoteRequest,
 };
 use openraft::{LinearizerOption, ReadPolicy};
+use parking_lot::Mutex;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 use tokio_util::sync::CancellationToken;
@@ -82,7 +83,7 @@ pub(crate) struct Receiving {
 impl Listener {
     /// Time since the last message of the leader `node`.
     pub(crate) fn heard_ago(&self, node: u64, now: Instant) -> Option<Duration> {
-        let received = *self.leader_seen.lock().unwrap_or_else(PoisonError::into_inner);
+        let received = *self.leader_seen.lock();
         let (_, at) = received.filter(|(leader, _)| *leader == node)?;
         Some(now.saturating_duration_since(at))
     }
@@ -209,7 +210,7 @@ impl Listener {
             && !matches!(appended, AppendEntriesResponse::HigherVote(_))
         {
             let received = Some((sender, sys::now()));
-            *self.leader_seen.lock().unwrap_or_else(PoisonError::into_inner) = received;
+            *self.leader_seen.lock() = received;
         }
         said(appended)
     }

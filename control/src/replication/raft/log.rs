@@ -15,8 +15,10 @@ use std::fmt::Debug;
 use std::io;
 use std::ops::{Bound, RangeBounds};
 use std::path::PathBuf;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
+
+use parking_lot::{Mutex, MutexGuard};
 
 use meridian_control_node::sys;
 use openraft::alias::{EntryOf, LogIdOf, VoteOf};
@@ -199,7 +201,7 @@ fn ended<E: std::error::Error + Send + Sync + 'static>(error: E) -> io::Error {
 impl Shared {
     fn known(&self) -> MutexGuard<'_, Known> {
         // Each change is complete before the lock is released, so a panic leaves it consistent.
-        self.known.lock().unwrap_or_else(PoisonError::into_inner)
+        self.known.lock()
     }
 
     fn entries(&self, from: u64, to: u64) -> io::Result<Vec<Entry>> {

@@ -1,8 +1,10 @@
 //! Builds the Raft engine of a replica from its configuration.
 
 use std::path::Path;
+use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
-use std::sync::{Arc, Mutex};
+
+use parking_lot::Mutex;
 
 use meridian_config::control::Control;
 use meridian_control_node::sys;

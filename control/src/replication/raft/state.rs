@@ -12,13 +12,14 @@
 use std::fs;
 use std::io::{self, BufWriter, Write};
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 
 use futures_util::{FutureExt, Stream, StreamExt};
 use meridian_control_node::sys;
 use openraft::alias::{EntryOf, LogIdOf, SnapshotMetaOf, SnapshotOf, StoredMembershipOf};
 use openraft::storage::{ApplyResponder, EntryResponder, RaftStateMachine};
 use openraft::{EntryPayload, OptionalSend, RaftSnapshotBuilder};
+use parking_lot::{Mutex, MutexGuard};
 use redb::Durability;
 use serde::{Deserialize, Serialize};
 
@@ -161,7 +162,7 @@ impl StateMachine {
 impl Shared {
     fn state(&self) -> MutexGuard<'_, State> {
         // Each change is complete before the lock is released, so a panic leaves it consistent.
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+        self.state.lock()
     }
 
     fn path(&self) -> PathBuf {

@@ -8,8 +8,10 @@
 //!   reject a valid one.
 //! - After a restart, nothing is answered before all earlier entries are applied again.
 
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::{Duration, Instant};
+
+use parking_lot::Mutex;
 
 use meridian_config::control::raft::Raft as Limits;
 use meridian_config::units::NodeName;
@@ -150,7 +152,7 @@ impl RaftStore {
         let log = self.read_index(freshness, deadline).await?;
         self.applied(log, deadline).await?;
         if freshness == Freshness::ReadIndex {
-            let mut seen = self.seen.lock().unwrap_or_else(PoisonError::into_inner);
+            let mut seen = self.seen.lock();
             *seen = (*seen).max(Some(begun));
         }
         Ok(())
@@ -159,7 +161,7 @@ impl RaftStore {
     /// Upper bound for the age of changes that may be missing here.
     fn staleness(&self) -> Option<Duration> {
         let now = sys::now();
-        let seen = *self.seen.lock().unwrap_or_else(PoisonError::into_inner);
+        let seen = *self.seen.lock();
         let seen = seen.map(|at| now.saturating_duration_since(at));
         // A leader has all entries up to the last time when a majority followed it.
         let led = leadership(&self.raft).and_then(|leader| leader.last_quorum_acked());

@@ -5,8 +5,10 @@
 //! - Each change is told to all pages at once.
 //! - Rows are only added, up to [`MOST_ROWS`]; then the oldest leave.
 
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::{Duration, Instant};
+
+use parking_lot::{Mutex, MutexGuard};
 
 use meridian_control_node::sys;
 use schemars::JsonSchema;
@@ -180,7 +182,7 @@ impl Record {
     }
 
     fn lock(&self) -> MutexGuard<'_, LabView> {
-        self.view.lock().unwrap_or_else(PoisonError::into_inner)
+        self.view.lock()
     }
 
     pub(crate) fn view(&self) -> LabView {

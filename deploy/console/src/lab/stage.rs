@@ -7,7 +7,7 @@ use std::env;
 use std::io;
 use std::path::{Path, PathBuf};
 use std::process::Stdio;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -15,6 +15,7 @@ use http::{HeaderName, HeaderValue, Method, Request};
 use meridian_config::places::named_place;
 use meridian_control_node::problem::{Code, Problem};
 use meridian_control_node::sys;
+use parking_lot::{Mutex, MutexGuard};
 use serde_json::Value;
 use tokio::process::{Child, Command};
 use tokio::time::{sleep, timeout};
@@ -158,7 +159,7 @@ impl Stage {
     }
 
     fn held(&self) -> MutexGuard<'_, Option<Own>> {
-        self.own.lock().unwrap_or_else(PoisonError::into_inner)
+        self.own.lock()
     }
 
     pub(crate) fn is_own(&self) -> bool {

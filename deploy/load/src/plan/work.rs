@@ -2,8 +2,9 @@
 
 use std::num::NonZeroUsize;
 use std::sync::atomic::{AtomicUsize, Ordering};
-use std::sync::{Mutex, PoisonError};
 use std::thread;
+
+use parking_lot::Mutex;
 
 use crate::curves::{Keeper, Store};
 use crate::plan::outlook::{
@@ -166,12 +167,12 @@ fn on_all_processors<T: Sync, R: Send>(jobs: &[T], work: impl Fn(&T) -> R + Sync
                     let at = next.fetch_add(1, Ordering::Relaxed);
                     let Some(job) = jobs.get(at) else { return };
                     let result = work(job);
-                    done.lock().unwrap_or_else(PoisonError::into_inner).push((at, result));
+                    done.lock().push((at, result));
                 }
             });
         }
     });
-    let mut done = done.into_inner().unwrap_or_else(PoisonError::into_inner);
+    let mut done = done.into_inner();
     done.sort_unstable_by_key(|(at, _)| *at);
     done.into_iter().map(|(_, result)| result).collect()
 }

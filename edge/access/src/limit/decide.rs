@@ -7,12 +7,13 @@
 //!   address together get no more than `per_address` times the limit.
 
 use std::net::IpAddr;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use http::header::{COOKIE, HeaderMap};
 use meridian_config::site_rule::limits::{By, Limit as Config};
+use parking_lot::Mutex;
 use sha2::{Digest, Sha256};
 
 use crate::limit::counters::{Counted, Counters, LEAST_IDLE, Who};
@@ -305,8 +306,8 @@ impl Limit {
         }
     }
 
-    fn to_tell(&self) -> std::sync::MutexGuard<'_, Vec<Who>> {
-        self.counts.to_tell.lock().unwrap_or_else(PoisonError::into_inner)
+    fn to_tell(&self) -> parking_lot::MutexGuard<'_, Vec<Who>> {
+        self.counts.to_tell.lock()
     }
 }
 

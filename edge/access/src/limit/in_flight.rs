@@ -9,10 +9,11 @@
 //! however long that takes.
 
 use std::hash::{BuildHasher, RandomState};
+use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use hashbrown::HashMap;
+use parking_lot::{Mutex, MutexGuard};
 
 use crate::limit::counters::Who;
 
@@ -106,7 +107,7 @@ impl InFlight {
         let hash = self.hasher.hash_one(who);
         let shard = usize::try_from(hash >> 56).unwrap_or_default() % SHARDS;
         let shard = self.shards.get(shard).unwrap_or(&self.shards[0]);
-        shard.lock().unwrap_or_else(PoisonError::into_inner)
+        shard.lock()
     }
 }
 

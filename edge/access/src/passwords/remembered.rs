@@ -6,10 +6,10 @@
 //! - The number of entries is limited. Of a full table, the one that was idle for longest leaves.
 
 use std::collections::HashMap;
-use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use aws_lc_rs::hmac::{self, HMAC_SHA256};
+use parking_lot::{Mutex, MutexGuard};
 
 use crate::passwords::Credentials;
 
@@ -78,7 +78,7 @@ impl Remembered {
     fn shard(&self, Mark([first, ..]): &Mark) -> MutexGuard<'_, HashMap<Mark, Duration>> {
         let [zeroth, ..] = &self.shards;
         let shard = self.shards.get(usize::from(*first) % SHARDS).unwrap_or(zeroth);
-        shard.lock().unwrap_or_else(PoisonError::into_inner)
+        shard.lock()
     }
 }
 
@@ -127,7 +127,7 @@ mod tests {
         for (moment, mark) in marks.iter().enumerate() {
             table.keep(*mark, began + Duration::from_micros(moment as u64));
         }
-        let held: usize = (0..SHARDS).map(|at| table.shards[at].lock().unwrap().len()).sum();
+        let held: usize = (0..SHARDS).map(|at| table.shards[at].lock().len()).sum();
         assert!(held <= most, "{held}");
         assert!(table.knows(marks.last().unwrap(), began + Duration::from_secs(1)));
         assert!(!table.knows(&marks[0], began + Duration::from_secs(1)));

@@ -1,8 +1,8 @@
 //! How much of a core a function may use: what it saves up within a second, it may use at once.
 
-use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
 
+use parking_lot::Mutex;
 use tokio::time::Instant;
 
 /// See the module.
@@ -23,7 +23,7 @@ impl Share {
     }
 
     fn change(&self, now: Instant, used: Duration) -> f64 {
-        let mut saved = self.saved.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut saved = self.saved.lock();
         let more = now.saturating_duration_since(saved.at).as_secs_f64() * self.share;
         saved.seconds = (saved.seconds + more).min(self.share) - used.as_secs_f64();
         saved.at = now;

@@ -8,7 +8,7 @@ use std::sync::Arc;
 use meridian_config::edge::Edge as EdgeConfig;
 use meridian_control_tls::client_tls::ClientTls;
 
-use crate::control_plane::site_updates::{Refusal, SiteBook, function_files, lock};
+use crate::control_plane::site_updates::{Refusal, SiteBook, function_files};
 use crate::error::RunError;
 use crate::state::Edge;
 
@@ -36,7 +36,7 @@ impl SiteBook {
             Some(_) | None => None,
         };
         edge.access.apply(&file.log, file.access_log.as_ref())?;
-        let named = lock(&self.named);
+        let named = self.named.lock();
         let before = self.with(&named);
         self.shelf.name_files(function_files(file));
         self.file.store(Arc::new(file.clone()));

@@ -60,7 +60,7 @@ fn hosts(kept: Option<&BTreeMap<String, SiteConfig>>) -> Vec<String> {
     let config = config(state.path());
     let lag = Arc::new(ControlLag::new(start()));
     let book = SiteBook::open(&config, 1, &lag);
-    let named = book.named.lock().unwrap();
+    let named = book.named.lock();
     let mut hosts: Vec<String> =
         book.with(&named).site.iter().flat_map(|s| &s.hosts).map(ToString::to_string).collect();
     hosts.sort();

@@ -5,9 +5,10 @@
 //! - What does not fit is counted.
 
 use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
-use std::sync::{Arc, Mutex, OnceLock, PoisonError};
+use std::sync::{Arc, OnceLock};
 use std::thread::{self, Thread};
 
+use parking_lot::Mutex;
 use tokio_util::sync::CancellationToken;
 
 use crate::downstream::access_log::entry::{Batch, Entry};
@@ -69,14 +70,14 @@ impl Lane {
     }
 
     fn is_empty(&self) -> bool {
-        self.batch.lock().unwrap_or_else(PoisonError::into_inner).is_empty()
+        self.batch.lock().is_empty()
     }
 
     /// Adds an entry, if there is room.
     pub(super) fn push(&self, entry: Entry, texts: &[u8]) {
         let room = self.shared.room.load(Ordering::Relaxed);
         let filled = {
-            let mut batch = self.batch.lock().unwrap_or_else(PoisonError::into_inner);
+            let mut batch = self.batch.lock();
             let filled = batch.size() + size_of::<Entry>() + texts.len();
             if filled <= room {
                 batch.push(entry, texts);
@@ -94,7 +95,7 @@ impl Lane {
 
     /// Exchanges its entries for an empty batch.
     pub(super) fn take(&self, empty: &mut Batch) {
-        let mut batch = self.batch.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut batch = self.batch.lock();
         std::mem::swap(&mut *batch, empty);
     }
 }

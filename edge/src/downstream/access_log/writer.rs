@@ -2,13 +2,14 @@
 
 use std::io;
 use std::mem;
+use std::sync::Arc;
 use std::sync::atomic::Ordering;
-use std::sync::{Arc, Mutex, PoisonError};
 use std::thread;
 use std::time::Duration;
 
 use arc_swap::ArcSwap;
 use meridian_config::edge::access_log::AccessLog as Config;
+use parking_lot::Mutex;
 use tracing::{info, warn};
 
 use crate::downstream::access_log::entry::Batch;
@@ -82,7 +83,7 @@ impl Writer {
         let _ended = shared.ended.clone().drop_guard();
         loop {
             let is_ending = shared.is_ending.load(Ordering::SeqCst); // before the last look
-            let next = desk.next.lock().unwrap_or_else(PoisonError::into_inner).take();
+            let next = desk.next.lock().take();
             let has_written = self.write_all();
             if let Some(next) = next {
                 self.plan = next; // what came before it was written as before

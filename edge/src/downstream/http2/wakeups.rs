@@ -1,9 +1,11 @@
 //! Which streams of a connection were woken. Without that, each event would poll all of them.
 
 use std::mem::take;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex, PoisonError};
 use std::task::{Wake, Waker};
+
+use parking_lot::Mutex;
 
 /// Those of one connection.
 #[derive(Debug, Clone)]
@@ -23,7 +25,7 @@ impl Wakeups {
 
     /// The streams that were woken since the last call.
     pub(super) fn take(&self) -> Vec<u32> {
-        take(&mut self.0.streams.lock().unwrap_or_else(PoisonError::into_inner))
+        take(&mut self.0.streams.lock())
     }
 
     pub(super) fn for_stream(&self, id: u32) -> Arc<Wakeup> {
@@ -56,7 +58,7 @@ impl Wake for Wakeup {
     fn wake_by_ref(self: &Arc<Self>) {
         if !self.is_woken.swap(true, Ordering::AcqRel) {
             let Woken { streams, task } = &*self.all.0;
-            streams.lock().unwrap_or_else(PoisonError::into_inner).push(self.id);
+            streams.lock().push(self.id);
             task.wake_by_ref();
         }
     }

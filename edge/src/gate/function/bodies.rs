@@ -5,7 +5,6 @@
 //! - A worker counts as hostile: it gets no body but those of its own request.
 
 use std::collections::BTreeMap;
-use std::sync::{Mutex, MutexGuard, PoisonError};
 
 use bytes::{Bytes, BytesMut};
 use http::HeaderMap;
@@ -13,6 +12,7 @@ use http::header::CONTENT_ENCODING;
 use http_body::Body as _;
 use http_body_util::{BodyExt, Full};
 use meridian_edge_function::call::CallBody;
+use parking_lot::{Mutex, MutexGuard};
 
 use crate::downstream::body::Body;
 use crate::error::BodyError;
@@ -75,7 +75,7 @@ impl Bodies {
     }
 
     fn lock(&self) -> MutexGuard<'_, State> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.lock()
     }
 
     /// Keeps the body of a response with these fields.

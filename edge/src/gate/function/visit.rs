@@ -1,6 +1,6 @@
 //! One request at a function: what it asks for while it runs.
 
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -8,6 +8,7 @@ use http::header::{HOST, HeaderMap, HeaderValue};
 use http::{Method, Request, Response, Uri};
 use meridian_config::site_function::KeyUrl;
 use meridian_edge_function::call::{Call, CallBody, Failure, Host, Later, Level, Reply};
+use parking_lot::{Mutex, MutexGuard};
 
 use crate::downstream::body::Body;
 use crate::downstream::client_request::{KeptPeer, Peer};
@@ -75,7 +76,7 @@ impl Visit {
     }
 
     fn got(&self) -> MutexGuard<'_, Got> {
-        self.got.lock().unwrap_or_else(PoisonError::into_inner)
+        self.got.lock()
     }
 
     /// Whether the function has made a request.

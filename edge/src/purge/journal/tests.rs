@@ -44,12 +44,12 @@ struct Forgetful(Mutex<HashMap<u64, u64>>, Mutex<()>, AtomicBool);
 
 impl Files for Forgetful {
     fn sync(&self, file: &File) -> io::Result<()> {
-        let _answers = lock(&self.1);
+        let _answers = self.1.lock();
         if self.2.load(Ordering::Relaxed) {
             return Ok(());
         }
         let facts = file.metadata()?;
-        lock(&self.0).insert(facts.ino(), facts.len());
+        self.0.lock().insert(facts.ino(), facts.len());
         Ok(())
     }
 
@@ -238,7 +238,7 @@ impl World {
                 && entry.path().extension().is_some_and(|kind| kind == "journal")
             {
                 let inode = entry.metadata().unwrap().ino();
-                let synced = lock(&self.files.0).get(&inode).copied().unwrap_or(0);
+                let synced = self.files.0.lock().get(&inode).copied().unwrap_or(0);
                 let rest = (bytes.len() as u64).saturating_sub(synced);
                 bytes.truncate(usize::try_from(synced + rest * share / 1_000).unwrap());
             }
@@ -540,7 +540,7 @@ fn only_the_first_answers_wait_for_a_disk_that_hangs() {
     let journal = PurgeJournal::open(&opened, LIMITS, None, &moment());
     let (runtime, log) = (runtime(), Arc::clone(journal.log.get().unwrap()));
     let hangs = || log.hangs.load(Ordering::Relaxed);
-    let hanging = lock(&files.1);
+    let hanging = files.1.lock();
     for purges in 1..=3 {
         runtime.block_on(journal.keep_own());
         assert!(hangs());

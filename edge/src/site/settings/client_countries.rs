@@ -4,7 +4,6 @@
 
 use std::net::IpAddr;
 use std::path::PathBuf;
-use std::sync::{Mutex, PoisonError};
 use std::time::SystemTime;
 
 use arc_swap::ArcSwap;
@@ -13,6 +12,7 @@ use http::header::HeaderName;
 use meridian_config::edge::countries::Countries as Config;
 use meridian_config::text::text_in;
 use meridian_edge_access::countries::{Countries, Country};
+use parking_lot::Mutex;
 use tracing::{info, warn};
 
 use crate::error::RunError;
@@ -69,7 +69,7 @@ impl ClientCountries {
         let Some(file) = &self.file else { return Ok(false) };
         let found = file.metadata().map_err(|error| error.to_string())?;
         let found = found.modified().ok().map(|changed| (changed, found.len()));
-        let mut seen = self.seen.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut seen = self.seen.lock();
         if found.is_some() && *seen == found {
             return Ok(false);
         }

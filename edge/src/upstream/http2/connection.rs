@@ -9,7 +9,7 @@ use std::future::poll_fn;
 use std::io::{self, IoSlice};
 use std::pin::{Pin, pin};
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
-use std::sync::{Arc, Mutex, OnceLock, PoisonError};
+use std::sync::{Arc, OnceLock};
 use std::task::{Context, Poll};
 use std::time::{Duration, Instant};
 
@@ -18,6 +18,7 @@ use hyper::rt::{Executor, Read, ReadBufCursor, Write};
 use hyper_util::rt::TokioIo;
 use meridian_control_node::stream::Stream;
 use meridian_control_tls::handshake::HandshakeError;
+use parking_lot::Mutex;
 use tokio::select;
 use tokio::sync::{Notify, watch};
 use tokio_util::sync::{CancellationToken, DropGuard};
@@ -155,7 +156,7 @@ impl Connection {
         if !self.is_idle() {
             return Duration::ZERO;
         }
-        let since = *self.0.rests_since.lock().unwrap_or_else(PoisonError::into_inner);
+        let since = *self.0.rests_since.lock();
         now.saturating_duration_since(since)
     }
 
@@ -194,7 +195,7 @@ impl Drop for Carried {
     fn drop(&mut self) {
         let shared = &self.0.0;
         let now = shared.clock.mono();
-        *shared.rests_since.lock().unwrap_or_else(PoisonError::into_inner) = now;
+        *shared.rests_since.lock() = now;
         shared.streams.fetch_sub(1, Ordering::Relaxed);
     }
 }

@@ -1,9 +1,10 @@
 //! The open HTTP/2 connections to an origin, per core.
 
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
+use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::Semaphore;
 
 use crate::upstream::http2::connection::{Carried, Connection, MOST_STREAMS};
@@ -109,6 +110,6 @@ impl Connections {
 
 impl OfCore {
     fn open(&self) -> MutexGuard<'_, Vec<Connection>> {
-        self.open.lock().unwrap_or_else(PoisonError::into_inner)
+        self.open.lock()
     }
 }

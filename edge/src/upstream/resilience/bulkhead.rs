@@ -11,10 +11,11 @@
 //! - At most `max_requests` minus the reserve are background work.
 //! - At most the upload share are uploads, but one is always allowed.
 
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Instant;
 
+use parking_lot::Mutex;
 use tokio::sync::{Notify, OwnedSemaphorePermit, Semaphore, TryAcquireError};
 
 use crate::upstream::resilience::permit::{Permit, Seen};
@@ -138,14 +139,14 @@ impl Bulkhead {
     /// Reports that a body waits for its client.
     pub(crate) fn rests(&self, place: &Permit, now: Instant) {
         if let Some(seen) = place.rests(now) {
-            lock(&self.bodies).push(seen);
+            self.bodies.lock().push(seen);
         }
     }
 
     /// Moves requests with slow clients to the margin, as far as it has room.
     pub(crate) fn relieve(&self, now: Instant) {
         let margin = || Arc::clone(&self.margin).try_acquire_owned().ok();
-        lock(&self.bodies).retain(|body| !body.exchange(margin, now));
+        self.bodies.lock().retain(|body| !body.exchange(margin, now));
     }
 
     /// Waits until a request waits for a permit.
@@ -160,7 +161,7 @@ impl Bulkhead {
     /// Limits the concurrent requests to `limit`, as far as permits are free; the rest follows with
     /// the next call.
     pub(crate) fn adapt(&self, limit: u32) {
-        let mut withheld = lock(&self.withheld);
+        let mut withheld = self.withheld.lock();
         let wanted = self.max_requests.saturating_sub(limit.max(1)) as usize;
         withheld.truncate(wanted);
         while withheld.len() < wanted
@@ -171,7 +172,7 @@ impl Bulkhead {
     }
 
     fn withheld(&self) -> u32 {
-        u32::try_from(lock(&self.withheld).len()).unwrap_or(u32::MAX)
+        u32::try_from(self.withheld.lock().len()).unwrap_or(u32::MAX)
     }
 
     pub(crate) fn in_flight(&self) -> u32 {
@@ -187,10 +188,6 @@ impl Bulkhead {
     pub(crate) fn limits(&self) -> (u32, u32) {
         (self.max_requests.saturating_sub(self.withheld()), self.max_queue)
     }
-}
-
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 /// A share of `whole`, rounded up.

@@ -5,13 +5,14 @@
 //! locks only briefly, never across an await, and logs their transitions.
 
 use std::hash::{BuildHasher as _, Hash, RandomState};
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant, SystemTime};
 
 use http::{HeaderMap, StatusCode};
 use meridian_config::edge::Upstream as Config;
 use meridian_config::edge::resilience::FirstByte;
+use parking_lot::Mutex;
 use tracing::{info, warn};
 
 use crate::error::FetchError;
@@ -97,10 +98,6 @@ fn chance() -> f64 {
     rand::random()
 }
 
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
-}
-
 impl Guard {
     /// For a shield (`is_shield`), every response is a success: errors and delays are caused by the
     /// origin behind it, which the shield itself handles. Otherwise an overloaded origin would look
@@ -133,7 +130,7 @@ impl Guard {
         };
         let most = config.max_requests.get();
         let mut breakers = Breakers::new(settings(breaker), now);
-        if let Some(forced) = known.map(|known| lock(&known.breakers).forced()) {
+        if let Some(forced) = known.map(|known| known.breakers.lock().forced()) {
             breakers.force(forced, now);
         }
         Arc::new(Self {
@@ -184,7 +181,7 @@ impl Guard {
         is_timed: bool,
         now: Instant,
     ) -> Result<Call, FetchError> {
-        let mut breakers = lock(&self.breakers);
+        let mut breakers = self.breakers.lock();
         // A state forced by an operator applies to every site.
         if !self.has_breaker(is_resilient) && breakers.forced() == Forced::Auto {
             drop(breakers);
@@ -210,19 +207,19 @@ impl Guard {
 
     /// Applies a state forced by an operator.
     pub(crate) fn force(&self, forced: Forced, now: Instant) {
-        let change = lock(&self.breakers).force(forced, now);
+        let change = self.breakers.lock().force(forced, now);
         self.tell(change);
     }
 
     /// Applies transitions that depend only on time.
     pub(crate) fn tick(&self, now: Instant) {
-        let changes = lock(&self.breakers).tick(now, chance());
+        let changes = self.breakers.lock().tick(now, chance());
         self.tell(changes);
     }
 
     /// The state of its breakers.
     pub(crate) fn breaker(&self, now: Instant) -> View {
-        lock(&self.breakers).view(now)
+        self.breakers.lock().view(now)
     }
 
     fn tell(&self, changes: impl IntoIterator<Item = Change>) {
@@ -248,12 +245,12 @@ impl Guard {
     /// Records a new request, which metrics count if `is_counted`.
     pub(crate) fn first(&self, is_counted: bool, now: Instant) {
         self.counters.asked.fetch_add(is_counted.into(), Ordering::Relaxed);
-        lock(&self.budget).earn(now);
+        self.budget.lock().earn(now);
     }
 
     /// Whether the budget grants a retry, which metrics count if `is_counted`.
     pub(crate) fn once_more(&self, is_counted: bool, now: Instant) -> bool {
-        let granted = lock(&self.budget).spend(now);
+        let granted = self.budget.lock().spend(now);
         let counters = &self.counters;
         let counter = if granted { &counters.retried } else { &counters.unbudgeted };
         counter.fetch_add(is_counted.into(), Ordering::Relaxed);
@@ -264,17 +261,17 @@ impl Guard {
     pub(crate) fn first_byte(&self, now: Instant) -> Duration {
         match &self.first_byte {
             Deadline::Fixed(time) => *time,
-            Deadline::Adaptive(adaptive) => adaptive.deadline(&lock(&self.latency), now),
+            Deadline::Adaptive(adaptive) => adaptive.deadline(&self.latency.lock(), now),
         }
     }
 
     /// A quantile of the measured latencies.
     pub(crate) fn latency(&self, share: f64) -> Option<Duration> {
-        lock(&self.latency).quantile(share)
+        self.latency.lock().quantile(share)
     }
 
     pub(crate) fn is_up(&self, now: Instant) -> bool {
-        lock(&self.health).is_up(now)
+        self.health.lock().is_up(now)
     }
 
     pub(crate) fn slow_call(&self) -> Duration {
@@ -286,7 +283,7 @@ impl Guard {
         if sign == Sign::CheckFailed {
             self.counters.checks_failed.fetch_add(1, Ordering::Relaxed);
         }
-        let changed = lock(&self.health).see(sign, now);
+        let changed = self.health.lock().see(sign, now);
         self.looks(changed);
     }
 
@@ -302,7 +299,7 @@ impl Guard {
 
     /// The limit of concurrent requests that the latency suggests, if it is adaptive.
     pub(crate) fn adapted(&self, took: Duration, in_flight: u32) -> Option<u32> {
-        self.gradient.as_ref().map(|gradient| lock(gradient).add(took, in_flight))
+        self.gradient.as_ref().map(|gradient| gradient.lock().add(took, in_flight))
     }
 }
 
@@ -354,7 +351,7 @@ impl Call {
         now: Instant,
     ) -> Option<Self> {
         if let Some(took) = took {
-            lock(&self.guard.latency).add(took, now);
+            self.guard.latency.lock().add(took, now);
         }
         if self.guard.failures.contains(&status.as_u16()) {
             self.broke_off(now);
@@ -384,7 +381,7 @@ impl Call {
     /// Reports an invalid or incomplete response.
     pub(crate) fn broke_off(mut self, now: Instant) {
         let path = self.is_connected.then_some(self.asked.path);
-        let changed = lock(&self.guard.health).fail(path, now);
+        let changed = self.guard.health.lock().fail(path, now);
         self.guard.looks(changed);
         self.ended = true;
         self.report(Outcome::Failure, now);
@@ -398,7 +395,7 @@ impl Call {
         if let FetchError::HttpResponseTimeout { limit, .. } = error {
             // Adds the timeout as a sample. Otherwise an adaptive deadline would never learn that
             // the origin became slower.
-            lock(&self.guard.latency).add(*limit, now);
+            self.guard.latency.lock().add(*limit, now);
         }
         self.is_connected = !error.is_of_connection();
         self.broke_off(now);
@@ -406,7 +403,7 @@ impl Call {
 
     fn report(&mut self, outcome: Outcome, now: Instant) {
         let Some(permit) = &mut self.permit else { return };
-        let mut breakers = lock(&self.guard.breakers);
+        let mut breakers = self.guard.breakers.lock();
         let change = breakers.report(permit, outcome, self.is_connected, now, chance());
         drop(breakers);
         self.guard.tell(change);
@@ -419,7 +416,7 @@ impl Drop for Call {
             && let Some(permit) = &self.permit
         {
             // Its permit is released at once, whatever the clock says.
-            lock(&self.guard.breakers).abandon(permit);
+            self.guard.breakers.lock().abandon(permit);
         }
     }
 }
