@@ -6,9 +6,10 @@ use std::alloc::System;
 use std::io::{Read, Write};
 use std::net::{SocketAddr, TcpListener, TcpStream};
 use std::path::Path;
-use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::thread;
 use std::time::Duration;
+
+use parking_lot::{Mutex, MutexGuard};
 
 use meridian_config::edge::Edge;
 use meridian_config::load::parse;
@@ -34,7 +35,7 @@ const LOOK: Duration = Duration::from_millis(10);
 /// Tests in one process take turns: each counts what all threads allocate.
 fn alone() -> MutexGuard<'static, ()> {
     static ALONE: Mutex<()> = Mutex::new(());
-    ALONE.lock().unwrap_or_else(PoisonError::into_inner)
+    ALONE.lock()
 }
 
 /// Answers every request with the same response, which has these fields.

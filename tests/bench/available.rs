@@ -1,7 +1,7 @@
 //! Throughput of AP replicas, and how soon they are equal after a cut.
 //!
 //! ```text
-//! cargo build --profile dist && cargo run --profile dist -p meridian-tests --example available
+//! cargo build --profile dist && cargo run --profile dist -p meridian-tests --example bench available
 //! ```
 //!
 //! Replicas and clients share this machine. The only assertions are that every purge is accepted
@@ -32,8 +32,7 @@ const EACH: usize = 400;
 /// Purges on each side of a cut.
 const APART: usize = 10_240;
 
-#[tokio::main(flavor = "current_thread")]
-async fn main() -> std::io::Result<()> {
+pub(crate) async fn run() -> std::io::Result<()> {
     let cluster = Cluster::start(&["--regions", "fra", "--consistency", "ap"]).await;
     let controls = Control::all(&cluster);
     let mut out = std::io::stdout();

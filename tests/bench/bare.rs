@@ -21,9 +21,8 @@ use tokio::task::JoinSet;
 /// The largest answer.
 const LARGEST: usize = 64 << 20;
 
-#[tokio::main(flavor = "current_thread")]
-async fn main() -> std::io::Result<()> {
-    let speaks_http2 = std::env::args().nth(1).is_some_and(|argument| argument == "--http2");
+pub(crate) async fn run(arguments: &[String]) -> std::io::Result<()> {
+    let speaks_http2 = arguments.first().is_some_and(|argument| argument == "--http2");
     let listener = TcpListener::bind("127.0.0.1:0").await?;
     writeln!(std::io::stdout(), "{}", listener.local_addr()?)?;
     let filler = Bytes::from(vec![b'x'; LARGEST]);

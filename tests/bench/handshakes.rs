@@ -26,10 +26,8 @@ const CLIENTS: usize = 16;
 /// The end of every answer.
 const BODY: [u8; 1024] = [b'x'; 1024];
 
-#[tokio::main(flavor = "current_thread")]
-async fn main() -> io::Result<()> {
-    let arguments: Vec<String> = std::env::args().skip(1).collect();
-    let [address, path, certificate, seconds, kind] = &arguments[..] else {
+pub(crate) async fn run(arguments: &[String]) -> io::Result<()> {
+    let [address, path, certificate, seconds, kind] = arguments else {
         return Err(io::ErrorKind::InvalidInput.into());
     };
     let roots = roots::only(&std::fs::read(certificate)?).map_err(io::Error::other)?;

@@ -65,7 +65,7 @@ def decided(decision):
 
 def handshakes(kind):
     return cost(lambda server, options: json.loads(clients.on_client_core(
-        options.binaries / "examples" / "handshakes", server.https, OBJECT, server.certificate.chain,
+        options.binaries / "examples" / "bench", "handshakes", server.https, OBJECT, server.certificate.chain,
         options.seconds, kind)))
 
 

@@ -2,7 +2,7 @@
 //! twenty edges, and during the failure of a leader.
 //!
 //! ```text
-//! cargo build --profile dist && cargo run --profile dist -p meridian-tests --example purges
+//! cargo build --profile dist && cargo run --profile dist -p meridian-tests --example bench purges
 //! ```
 //!
 //! Replicas and clients share this machine, and each accepted purge is on the disks of a majority.
@@ -37,8 +37,7 @@ const EDGES: &str = "20";
 /// Writes to the disk.
 const SYNCS: usize = 500;
 
-#[tokio::main(flavor = "current_thread")]
-async fn main() -> std::io::Result<()> {
+pub(crate) async fn run() -> std::io::Result<()> {
     let cluster = Cluster::start(&["--regions", "fra", "--edges", EDGES, "--direct"]).await;
     let mut out = std::io::stdout();
     writeln!(

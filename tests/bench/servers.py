@@ -275,7 +275,7 @@ def find(program):
 
 
 def bare(binaries, core=SERVER_CORE, name="bare hyper", arguments=()):
-    return Server(name, [binaries / "examples" / "bare", *arguments], core=core)
+    return Server(name, [binaries / "examples" / "bench", "bare", *arguments], core=core)
 
 
 def floor(folder, way):

@@ -11,7 +11,7 @@ use meridian_tests::wait::{PATIENCE, eventually};
 use serde_json::{Value, json};
 use tokio::task::JoinSet;
 
-use crate::purging::{Followed, follow, followed};
+use crate::conformance::purging::{Followed, follow, followed};
 
 /// Sets the behaviour of the default site after this time.
 fn on_loss(loss: &'static str, max_lag: &'static str) -> impl FnOnce(&mut Edge) {

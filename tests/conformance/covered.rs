@@ -16,7 +16,7 @@ use meridian_tests::origin::{Gate, ScriptedOrigin, ok};
 use meridian_tests::wait::{PATIENCE, eventually, pause};
 use tokio::task::JoinSet;
 
-use crate::file::{File, bytes};
+use crate::conformance::file::{File, bytes};
 
 const CROWD: usize = 12;
 const WAITS: Duration = Duration::from_secs(3);

@@ -9,7 +9,7 @@ use meridian_tests::origin::{Gate, ScriptedOrigin, Seen, ok};
 use meridian_tests::wait::{PATIENCE, eventually};
 use tempfile::NamedTempFile;
 
-use crate::site_rules::rules;
+use crate::conformance::site_rules::rules;
 
 /// A file with a function.
 #[expect(clippy::unwrap_used, reason = "a panic is a test's verdict")]

@@ -13,7 +13,7 @@ use meridian_tests::origin::{ScriptedOrigin, ok, status};
 use meridian_tests::wait::{PATIENCE, eventually};
 use rustix::process::Signal;
 
-use crate::site_rules::rules;
+use crate::conformance::site_rules::rules;
 
 async fn ask(edge: &EdgeProcess, method: Method, path: &str, fields: &[(&str, &str)]) -> Reply {
     Client::request(method, &format!("{}{path}", edge.url()), fields, "".into()).await

@@ -12,9 +12,9 @@ use meridian_tests::origin::{ScriptedOrigin, Seen, ok, status};
 use meridian_tests::process::Signal;
 use meridian_tests::wait::{PATIENCE, eventually};
 
-use crate::purging::{Followed, followed};
-use crate::shield::{statuses, tiers};
-use crate::site_rules::rules;
+use crate::conformance::purging::{Followed, followed};
+use crate::conformance::shield::{statuses, tiers};
+use crate::conformance::site_rules::rules;
 
 /// What clients see below `/a/` is below `/b/` at the origin.
 const REWRITE: &str = "[[rule]]\nname = 'move'\nrewrite = '/b/$1'\nwhen = { path = ['/a/*'] }";

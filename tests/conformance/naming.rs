@@ -9,8 +9,8 @@ use meridian_tests::client::{Client, Reply};
 use meridian_tests::edge::EdgeProcess;
 use meridian_tests::origin::{ScriptedOrigin, Seen, ok, status};
 
-use crate::coding::{coded, page};
-use crate::site_rules::rules;
+use crate::conformance::coding::{coded, page};
+use crate::conformance::site_rules::rules;
 
 /// Without the store: the origin evaluates each condition.
 const PAST: &str = "[[rule]]\nname = 'past'\nbypass = true";

@@ -15,7 +15,7 @@ use meridian_tests::origin::{Gate, ScriptedOrigin, Seen, ok, status};
 use meridian_tests::wait::{PATIENCE, eventually};
 use tempfile::TempDir;
 
-use crate::replica::Replica;
+use crate::conformance::replica::Replica;
 
 /// An edge with a control replica and an origin.
 pub(crate) struct Followed {

@@ -12,8 +12,8 @@ use meridian_tests::edge::EdgeProcess;
 use meridian_tests::origin::{Gate, ScriptedOrigin, ok, status};
 use meridian_tests::wait::{PATIENCE, eventually};
 
-use crate::file::{File, bytes};
-use crate::purging::{Followed, followed};
+use crate::conformance::file::{File, bytes};
+use crate::conformance::purging::{Followed, followed};
 
 async fn ask(edge: &EdgeProcess, path: &str, fields: &[(&str, &str)]) -> Reply {
     Client::get_with(&format!("{}{path}", edge.url()), fields).await

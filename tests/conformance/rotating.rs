@@ -8,8 +8,8 @@ use meridian_tests::wait::{PATIENCE, eventually};
 use serde_json::json;
 use tempfile::TempDir;
 
-use crate::purging::follow;
-use crate::replica::Replica;
+use crate::conformance::purging::follow;
+use crate::conformance::replica::Replica;
 
 /// An edge with several replicas of one log.
 struct Rotating {

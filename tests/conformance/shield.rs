@@ -20,8 +20,8 @@ use meridian_tests::wait::{PATIENCE, eventually};
 use tempfile::TempDir;
 use tokio::task::JoinSet;
 
-use crate::file::{File, bytes};
-use crate::replica::Replica;
+use crate::conformance::file::{File, bytes};
+use crate::conformance::replica::Replica;
 
 const SECRET: &str = "a-secret-of-all-the-nodes";
 

@@ -12,8 +12,8 @@ use meridian_tests::edge::EdgeProcess;
 use meridian_tests::origin::{Gate, ScriptedOrigin, Seen, status};
 use meridian_tests::wait::{PATIENCE, eventually};
 
-use crate::file::{File, bytes};
-use crate::purging::{Followed, followed};
+use crate::conformance::file::{File, bytes};
+use crate::conformance::purging::{Followed, followed};
 
 const SLICE: usize = 64 * 1024;
 

@@ -10,9 +10,9 @@ use meridian_tests::edge::EdgeProcess;
 use meridian_tests::origin::{ScriptedOrigin, ok};
 use serde_json::{Value, json};
 
-use crate::file::{File, bytes};
-use crate::purging::{Followed, followed};
-use crate::shield::{Tiers, tiers};
+use crate::conformance::file::{File, bytes};
+use crate::conformance::purging::{Followed, followed};
+use crate::conformance::shield::{Tiers, tiers};
 
 /// Whether the asked edge had the response; a shield adds its own member.
 fn is_hit(reply: &Reply) -> bool {

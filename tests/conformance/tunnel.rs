@@ -21,8 +21,8 @@ use tokio::sync::mpsc;
 use tokio::task::JoinSet;
 use tokio::time::timeout;
 
-use crate::access_log;
-use crate::site_rules::rules;
+use crate::conformance::access_log;
+use crate::conformance::site_rules::rules;
 
 const ASK: &str = "GET /chat HTTP/1.1\r\nHost: h\r\nConnection: Upgrade\r\nUpgrade: WebSocket\r\n\
                    Sec-WebSocket-Key: abc\r\n\r\n";

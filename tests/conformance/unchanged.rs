@@ -10,8 +10,8 @@ use meridian_tests::client::{Client, Reply};
 use meridian_tests::edge::EdgeProcess;
 use meridian_tests::origin::{ScriptedOrigin, Seen, ok, status};
 
-use crate::shield::tiers;
-use crate::site_rules::rules;
+use crate::conformance::shield::tiers;
+use crate::conformance::site_rules::rules;
 
 const SIGNED: &str =
     "AWS4-HMAC-SHA256 Credential=a/b, SignedHeaders=accept-encoding;host, Signature=c";

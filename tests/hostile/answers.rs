@@ -11,7 +11,7 @@ use meridian_tests::edge::{EdgeProcess, Way};
 use meridian_tests::raw_client::{Next, RawAnswer};
 use meridian_tests::raw_origin::{Bytes, RawOrigin, close, keep, plain};
 
-use crate::client::Client;
+use crate::hostile::client::Client;
 
 /// What a client may get.
 #[derive(Debug, Clone, Copy)]

@@ -6,7 +6,7 @@ use meridian_tests::hpack::NO_TABLE;
 use meridian_tests::raw_client::{Next, RawClient};
 use meridian_tests::raw_h2::RawH2;
 
-/// What HTTP/2 has no words for (RFC 9113 §8.2.2). [`crate::downgrade`] says it all the same.
+/// What HTTP/2 has no words for (RFC 9113 §8.2.2). [`crate::hostile::downgrade`] says it all the same.
 const OF_CONNECTIONS: [&[u8]; 5] =
     [b"connection", b"keep-alive", b"proxy-connection", b"transfer-encoding", b"upgrade"];
 

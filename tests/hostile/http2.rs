@@ -1,13 +1,13 @@
-//! The tables of [`smuggling`](crate::smuggling) over HTTP/2, as far as that has words for their rows: the same
+//! The tables of [`smuggling`](crate::hostile::smuggling) over HTTP/2, as far as that has words for their rows: the same
 //! requests reach the origin, and the same are refused. A refusal concerns its own stream, or ends the connection.
 
 use meridian_tests::edge::{EdgeProcess, Way};
 use meridian_tests::raw_client::Next;
 use meridian_tests::raw_origin::RawOrigin;
 
-use crate::client::{Client, said};
-use crate::shapes::{CHUNKS, CODINGS, LENGTHS, LINES, PLACES, Want};
-use crate::smuggling::{echo, placed, reported};
+use crate::hostile::client::{Client, said};
+use crate::hostile::shapes::{CHUNKS, CODINGS, LENGTHS, LINES, PLACES, Want};
+use crate::hostile::smuggling::{echo, placed, reported};
 
 /// A request as the origin has seen it: the rest of its target, and its body.
 type Seen = (String, String);

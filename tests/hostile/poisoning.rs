@@ -14,7 +14,7 @@ use meridian_tests::raw_client::{Next, RawAnswer};
 use meridian_tests::raw_origin::{RawOrigin, keep, plain};
 use meridian_tests::wait::{PATIENCE, eventually};
 
-use crate::client::{Client, is_sayable};
+use crate::hostile::client::{Client, is_sayable};
 
 /// How the edge handles an attack.
 #[derive(Debug, Clone, Copy, PartialEq)]

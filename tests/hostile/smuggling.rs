@@ -24,7 +24,7 @@ use meridian_tests::edge::{EdgeProcess, Way};
 use meridian_tests::raw_client::{Next, RawAnswer, RawClient};
 use meridian_tests::raw_origin::{RawOrigin, plain};
 
-use crate::shapes::{CHUNKS, CODINGS, LENGTHS, LINES, PLACES, Shape, Want};
+use crate::hostile::shapes::{CHUNKS, CODINGS, LENGTHS, LINES, PLACES, Shape, Want};
 
 /// When to send the request after an attempt on the same connection.
 #[derive(Debug, Clone, Copy, PartialEq)]

@@ -20,7 +20,7 @@ use tokio::net::TcpStream;
 use tokio::task::JoinSet;
 use tokio::time::timeout;
 
-use crate::clients::{LOCAL, open};
+use crate::https::clients::{LOCAL, open};
 
 /// The first message of a client.
 fn greeting() -> Vec<u8> {

@@ -16,7 +16,7 @@ use rustls::{ClientConfig, HandshakeKind, SupportedProtocolVersion};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 
-use crate::clients::{LOCAL, ask, open};
+use crate::https::clients::{LOCAL, ask, open};
 
 /// Settings for one version of TLS.
 fn only(version: &'static SupportedProtocolVersion, protocols: &[&[u8]]) -> ClientConfig {

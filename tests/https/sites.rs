@@ -9,7 +9,7 @@ use meridian_tests::edge::EdgeProcess;
 use meridian_tests::origin::{ScriptedOrigin, Seen, ok, status};
 use meridian_tests::tls::settings;
 
-use crate::clients::{LOCAL, ask, open};
+use crate::https::clients::{LOCAL, ask, open};
 
 fn demand(https: ClearText) -> impl FnOnce(&mut Edge) {
     move |edge| {

@@ -9,7 +9,7 @@ use meridian_tests::tls::{secured, settings};
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream};
 
-use crate::clients::{LOCAL, open};
+use crate::https::clients::{LOCAL, open};
 
 #[tokio::test]
 async fn bodies_of_all_sizes_arrive_complete() {

@@ -3,7 +3,7 @@
 //! Reads token by token (CSS Syntax 3), so that all other bytes stay unchanged, even in new or
 //! invalid rules.
 
-use cssparser::{ParseError, Parser, Token, serialize_string};
+use cssparser::{ParseError, Parser, ParserInput, Token, serialize_string};
 
 use crate::mention::{Edits, Mention, Role, Visit};
 
@@ -20,7 +20,7 @@ enum Strings {
 /// Passes the URLs of a style sheet or of declarations in `text` to `visit`.
 pub(crate) fn read(base: &str, text: &str, visit: &mut Visit<'_>) -> Option<String> {
     let mut reader = Reader { base, text, visit, edits: Edits::default() };
-    reader.block(&mut Parser::new(text), Strings::Text);
+    reader.block(&mut Parser::new(&mut ParserInput::new(text)), Strings::Text);
     reader.edits.apply(text)
 }
 
@@ -33,7 +33,7 @@ struct Reader<'r, 'v> {
 
 impl Reader<'_, '_> {
     /// Reads the rest of the current block.
-    fn block(&mut self, parser: &mut Parser<'_>, strings: Strings) {
+    fn block(&mut self, parser: &mut Parser<'_, '_>, strings: Strings) {
         // The prelude of an at-rule, up to a semicolon or block, has its own rules.
         let mut prelude: Option<AtRule> = None;
         loop {
@@ -81,8 +81,8 @@ impl Reader<'_, '_> {
         }
     }
 
-    fn nested(&mut self, parser: &mut Parser<'_>, strings: Strings) {
-        let inside: Result<(), ParseError<()>> = parser.parse_nested_block(|parser| {
+    fn nested(&mut self, parser: &mut Parser<'_, '_>, strings: Strings) {
+        let inside: Result<(), ParseError<'_, ()>> = parser.parse_nested_block(|parser| {
             self.block(parser, strings);
             Ok(())
         });

@@ -206,8 +206,8 @@ async fn slices_outlive_restarts() {
         }
     })
     .await;
-    let content = crate::file::bytes(300_000, 1);
-    crate::file::File::at(&origin, "/a", content.clone(), "\"v1\"");
+    let content = crate::conformance::file::bytes(300_000, 1);
+    crate::conformance::file::File::at(&origin, "/a", content.clone(), "\"v1\"");
     for _ in 0..3 {
         assert_eq!(edge.get("/a").await.body, content);
     }
@@ -369,7 +369,7 @@ async fn disk_faults_cause_no_errors() {
 async fn with_damaged_end() -> (ScriptedOrigin, EdgeProcess, TempDir, Bytes) {
     let (origin, mut edge, folder) = start(|_| {}).await;
     let content = numbered((10 << 20) + 200_000);
-    let file = crate::file::File::at(&origin, "/a", content.clone(), "\"v1\"");
+    let file = crate::conformance::file::File::at(&origin, "/a", content.clone(), "\"v1\"");
     file.says("cache-control", "max-age=3600");
     file.says("content-type", "image/png");
     damage_end(&mut edge, &folder).await;

@@ -11,7 +11,7 @@ use meridian_tests::{raw, tls};
 use serde_json::json;
 use tempfile::TempDir;
 
-use crate::purging::followed;
+use crate::conformance::purging::followed;
 
 const PURGER: &str = "Bearer a-token-of-scope-purge";
 const PUBLISHER: &str = "Bearer a-token-of-scope-publish";

@@ -6,9 +6,9 @@ use meridian_tests::client::Client;
 use meridian_tests::edge::EdgeProcess;
 use meridian_tests::origin::{ScriptedOrigin, ok};
 
-use crate::rows::Demand::{Optimal, Required};
-use crate::rows::Second::{Asked, Reused};
-use crate::rows::{Row, all_hold};
+use crate::conformance::rows::Demand::{Optimal, Required};
+use crate::conformance::rows::Second::{Asked, Reused};
+use crate::conformance::rows::{Row, all_hold};
 
 const HOUR: (&str, &str) = ("cache-control", "max-age=3600");
 

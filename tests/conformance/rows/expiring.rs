@@ -1,8 +1,8 @@
 //! `Expires` (RFC 9111 §5.3) in the three date formats (RFC 9110 §5.6.7).
 
-use crate::rows::Demand::{Optimal, Required};
-use crate::rows::Second::{Asked, Reused};
-use crate::rows::{Row, all_hold};
+use crate::conformance::rows::Demand::{Optimal, Required};
+use crate::conformance::rows::Second::{Asked, Reused};
+use crate::conformance::rows::{Row, all_hold};
 
 #[tokio::test]
 async fn reads_all_three_date_formats() {

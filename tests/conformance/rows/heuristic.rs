@@ -4,8 +4,8 @@
 use meridian_config::edge::Profile;
 use meridian_tests::origin::{Script, status};
 
-use crate::rows::Second::{self, Asked, Reused};
-use crate::rows::hold;
+use crate::conformance::rows::Second::{self, Asked, Reused};
+use crate::conformance::rows::hold;
 
 fn rows(codes: &[u16], fields: &[(&str, &str)], want: Second) -> Vec<(String, Script, Second)> {
     let row = |code: &u16| {

@@ -2,9 +2,9 @@
 //!
 //! No row waits: a response can arrive stale because of its `Age`.
 
-use crate::rows::Demand::{Optimal, Required};
-use crate::rows::Second::{Asked, Reused};
-use crate::rows::{Row, all_hold};
+use crate::conformance::rows::Demand::{Optimal, Required};
+use crate::conformance::rows::Second::{Asked, Reused};
+use crate::conformance::rows::{Row, all_hold};
 
 const SEVENTY: (&str, &str) = ("age", "70");
 

@@ -3,9 +3,9 @@
 use meridian_config::edge::Profile;
 use meridian_tests::origin::ok;
 
-use crate::rows::Demand::{Optimal, Required};
-use crate::rows::Second::{Asked, Reused};
-use crate::rows::{Row, all_hold, hold};
+use crate::conformance::rows::Demand::{Optimal, Required};
+use crate::conformance::rows::Second::{Asked, Reused};
+use crate::conformance::rows::{Row, all_hold, hold};
 
 const PAST: (&str, &str) = ("expires", "Thu, 01 Jan 1970 00:00:00 GMT");
 const FUTURE: (&str, &str) = ("expires", "Fri, 01 Jan 2100 00:00:00 GMT");

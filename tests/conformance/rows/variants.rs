@@ -1,8 +1,8 @@
 //! Spellings of `Vary` (RFC 9111 §4.1, RFC 9110 §12.5.5).
 
-use crate::rows::Demand::{Optimal, Required};
-use crate::rows::Second::{Asked, Reused};
-use crate::rows::{Row, all_hold};
+use crate::conformance::rows::Demand::{Optimal, Required};
+use crate::conformance::rows::Second::{Asked, Reused};
+use crate::conformance::rows::{Row, all_hold};
 
 const MINUTE: (&str, &str) = ("cache-control", "max-age=60");
 

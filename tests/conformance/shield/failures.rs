@@ -11,7 +11,7 @@ use meridian_tests::client::{Client, Reply};
 use meridian_tests::edge::EdgeProcess;
 use meridian_tests::origin::{Gate, ok, status};
 
-use crate::shield::tiers;
+use crate::conformance::shield::tiers;
 
 const MISSES: usize = 30;
 

@@ -19,8 +19,8 @@ use rand::seq::IndexedRandom;
 use rand::{RngExt, SeedableRng};
 use tokio::task::JoinSet;
 
-use crate::replica::Replica;
-use crate::shield::{Tiers, tiers};
+use crate::conformance::replica::Replica;
+use crate::conformance::shield::{Tiers, tiers};
 
 const PATHS: [&str; 6] = ["/p/0", "/p/1", "/p/2", "/q/0", "/q/1", "/q/2"];
 const TAGS: [&str; 6] = ["a", "b", "a b", "b", "c", "a c"];

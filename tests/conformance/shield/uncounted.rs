@@ -6,7 +6,7 @@ use meridian_tests::client::Client;
 use meridian_tests::edge::EdgeProcess;
 use meridian_tests::origin::{ScriptedOrigin, ok};
 
-use crate::shield::tiers;
+use crate::conformance::shield::tiers;
 
 /// What keeps a request out of the figures of an edge.
 async fn mark(edge: &EdgeProcess) -> String {

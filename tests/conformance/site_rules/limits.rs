@@ -14,8 +14,8 @@ use meridian_tests::raw_client::RawClient;
 use meridian_tests::wait::{PATIENCE, eventually};
 use tokio::task::JoinSet;
 
-use crate::shield::tiers;
-use crate::site_rules::rules;
+use crate::conformance::shield::tiers;
+use crate::conformance::site_rules::rules;
 
 const PAGE: &str = "/page";
 const REFUSALS: &str = "edge_limit_refusals_total";

@@ -16,7 +16,7 @@ use meridian_config::tls::CertificateFiles;
 use meridian_config::units::{ByteSize, HumanDuration};
 use meridian_config::{control, origin};
 
-use crate::full_edge::{full_identity, full_tls, full_traces, tokens};
+use crate::examples::full_edge::{full_identity, full_tls, full_traces, tokens};
 
 pub(crate) fn full_origin() -> Origin {
     Origin {

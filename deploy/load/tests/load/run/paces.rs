@@ -10,8 +10,8 @@ use meridian_load::policies::Policy;
 use meridian_load::predict::{Cause, Part};
 use meridian_load::report::page::page;
 
-use crate::server::Server;
-use crate::setting::{finish, numbered, options, region, trace};
+use crate::run::server::Server;
+use crate::run::setting::{finish, numbered, options, region, trace};
 
 #[tokio::test]
 async fn open_loops_keep_their_schedule() {

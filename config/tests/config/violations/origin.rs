@@ -2,7 +2,7 @@
 
 use meridian_config::origin::Origin;
 
-use crate::rows::check;
+use crate::violations::rows::check;
 
 pub(crate) const ORIGIN: &str = r#"
 name = "origin-1"

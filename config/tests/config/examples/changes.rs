@@ -6,8 +6,8 @@ use meridian_config::reload::changes;
 use meridian_config::role::Role;
 use serde_json::{Value, json};
 
-use crate::full_edge::full_edge;
-use crate::other_roles::{full_control, full_front, full_origin};
+use crate::examples::full_edge::full_edge;
+use crate::examples::other_roles::{full_control, full_front, full_origin};
 
 /// Texts that some key takes, of all kinds.
 const TEXTS: &[&str] = &[

@@ -10,11 +10,11 @@ use meridian_config::origin::Origin;
 use meridian_config::together::check_together;
 use meridian_config::units::ByteSize;
 
-use crate::control::CONTROL;
-use crate::edge::EDGE;
-use crate::front::FRONT;
-use crate::origin::ORIGIN;
-use crate::rows;
+use crate::violations::control::CONTROL;
+use crate::violations::edge::EDGE;
+use crate::violations::front::FRONT;
+use crate::violations::origin::ORIGIN;
+use crate::violations::rows;
 
 #[test]
 fn wrong_types_name_the_expected_value() {

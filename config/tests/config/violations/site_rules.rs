@@ -2,8 +2,8 @@
 
 use meridian_config::edge::Edge;
 
-use crate::edge::EDGE;
-use crate::rows::{check, violations};
+use crate::violations::edge::EDGE;
+use crate::violations::rows::{check, violations};
 
 /// Settings of the first rule, joined by `&`, each without `site[0].rule[0].`.
 fn rule(settings: &str) -> String {

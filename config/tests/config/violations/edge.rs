@@ -2,7 +2,7 @@
 
 use meridian_config::edge::Edge;
 
-use crate::rows::{check, violations};
+use crate::violations::rows::{check, violations};
 
 pub(crate) const EDGE: &str = r#"
 name = "fra-1"

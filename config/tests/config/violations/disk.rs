@@ -2,8 +2,8 @@
 
 use meridian_config::edge::Edge;
 
-use crate::edge::EDGE;
-use crate::rows::check;
+use crate::violations::edge::EDGE;
+use crate::violations::rows::check;
 
 #[test]
 fn checks_disks() {

@@ -30,7 +30,7 @@ use meridian_config::site_rule::{FieldTest, SetCookie, SiteRule, When};
 use meridian_config::tls::{CertificateFiles, CertificateSource, ClearText, Tls, TlsVersion};
 use meridian_config::units::{ByteSize, HumanDuration, Ratio};
 
-use crate::site_function;
+use crate::examples::site_function;
 
 pub(crate) fn some(n: u32) -> NonZeroU32 {
     NonZeroU32::new(n).unwrap()

@@ -7,7 +7,7 @@ use meridian_config::edge::Site;
 use meridian_config::site_secrets::{SECRETS, replace_secrets};
 use serde_json::{Value, json};
 
-use crate::full_edge::full_site;
+use crate::examples::full_edge::full_site;
 
 /// Texts that others may know: names, conditions, what clients get, and what they are asked for.
 ///

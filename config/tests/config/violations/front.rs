@@ -2,7 +2,7 @@
 
 use meridian_config::control::Front;
 
-use crate::rows::check;
+use crate::violations::rows::check;
 
 pub(crate) const FRONT: &str = r#"
 name = "front-1"

@@ -19,20 +19,15 @@ use meridian_config::origin::Origin;
 use meridian_config::role::Role;
 use toml::{Table, Value};
 
-#[path = "examples/changes.rs"]
 mod changes;
-#[path = "examples/full_edge.rs"]
 mod full_edge;
-#[path = "examples/other_roles.rs"]
 mod other_roles;
-#[path = "examples/site_function.rs"]
 mod site_function;
 
-#[path = "examples/site_secrets.rs"]
 mod site_secrets;
 
-use crate::full_edge::full_edge;
-use crate::other_roles::{full_control, full_front, full_origin};
+use crate::examples::full_edge::full_edge;
+use crate::examples::other_roles::{full_control, full_front, full_origin};
 
 fn path(name: &str) -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).join("examples").join(name)

@@ -16,8 +16,8 @@ use meridian_load::run::run;
 use meridian_load::table::render;
 use tokio_util::sync::CancellationToken;
 
-use crate::server::Server;
-use crate::setting::{finish, numbered, options, region, trace};
+use crate::run::server::Server;
+use crate::run::setting::{finish, numbered, options, region, trace};
 
 mod paces;
 mod server;

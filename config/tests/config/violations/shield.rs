@@ -2,8 +2,8 @@
 
 use meridian_config::edge::Edge;
 
-use crate::edge::EDGE;
-use crate::rows::{check, violations};
+use crate::violations::edge::EDGE;
+use crate::violations::rows::{check, violations};
 
 #[test]
 fn shields_are_other_edges_with_addresses() {

@@ -2,7 +2,7 @@
 
 use meridian_config::control::Control;
 
-use crate::rows::{check, violations};
+use crate::violations::rows::{check, violations};
 
 pub(crate) const CONTROL: &str = r#"
 name = "control-1"

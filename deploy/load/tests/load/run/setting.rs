@@ -15,7 +15,7 @@ use meridian_load::spread::Shares;
 use meridian_load::table::render;
 use tokio_util::sync::CancellationToken;
 
-use crate::server::Server;
+use crate::run::server::Server;
 
 fn edge(server: &Server) -> EdgeTarget {
     let name = server.name.parse().unwrap();

@@ -5,8 +5,8 @@ use std::path::Path;
 use meridian_config::edge::Edge;
 use meridian_config::load::parse;
 
-use crate::edge::EDGE;
-use crate::rows::{check, violations};
+use crate::violations::edge::EDGE;
+use crate::violations::rows::{check, violations};
 
 const LISTENS: &str = "tls = { listen = '127.0.0.1:8443' }";
 const SHOWS: &str = "certificate = [{ chain = 'a.pem', key = 'a.key' }]";

@@ -1,0 +1,22 @@
+//! The servers and clients of the benchmarks, as subcommands of one program.
+
+mod available;
+mod bare;
+mod crowd;
+mod handshakes;
+mod purges;
+
+use std::io;
+
+#[tokio::main(flavor = "current_thread")]
+async fn main() -> io::Result<()> {
+    let arguments: Vec<String> = std::env::args().skip(1).collect();
+    match arguments.split_first().map(|(command, rest)| (command.as_str(), rest)) {
+        Some(("available", [])) => available::run().await,
+        Some(("bare", rest)) => bare::run(rest).await,
+        Some(("crowd", [])) => crowd::run().await,
+        Some(("handshakes", rest)) => handshakes::run(rest).await,
+        Some(("purges", [])) => purges::run().await,
+        _ => Err(io::Error::other("usage: bench available | bare | crowd | handshakes | purges")),
+    }
+}

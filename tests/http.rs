@@ -1,0 +1,6 @@
+//! Real edge processes over the wire. One test binary, because each binary is linked separately.
+
+mod access;
+mod conformance;
+mod hostile;
+mod https;
