@@ -71,7 +71,7 @@ async fn signers_of_other_languages_agree() {
     for Language { name, program, file, line } in LANGUAGES {
         let needs_openssl = name == "sh" && !is_installed("openssl", "version").await;
         if needs_openssl || !is_installed(program, "--version").await {
-            eprintln!("not installed, so not tested: {program}");
+            eprintln!("skipped: the signer in {name}, {program} is not installed");
             continue;
         }
         let (mut text, mut want) = (signer(&page, name), String::new());

@@ -13,7 +13,7 @@ use meridian_config::units::{ByteSize, HumanDuration};
 use meridian_tests::client::{Client, Reply};
 use meridian_tests::edge::EdgeProcess;
 use meridian_tests::origin::{Gate, ScriptedOrigin, ok};
-use meridian_tests::wait::{PATIENCE, eventually, pause};
+use meridian_tests::wait::{PATIENCE, eventually, pause, scaled, timer};
 use tokio::task::JoinSet;
 
 use crate::conformance::file::{File, bytes};
@@ -22,13 +22,14 @@ const CROWD: usize = 12;
 const WAITS: Duration = Duration::from_secs(3);
 
 /// An edge with stale responses, whose origin hangs from now on.
-async fn hanging(origin: &ScriptedOrigin) -> (EdgeProcess, Gate) {
+async fn hanging(origin: &ScriptedOrigin, change: impl FnOnce(&mut Edge)) -> (EdgeProcess, Gate) {
     let edge = EdgeProcess::start(origin, |edge| {
-        edge.site[0].stale_patience = Some(HumanDuration::secs(3));
+        edge.site[0].stale_patience = Some(scaled(WAITS).into());
+        change(edge);
     })
     .await;
     let gate = Gate::closed();
-    for n in 0..=CROWD {
+    for n in 0..CROWD {
         let path = format!("/{n}");
         origin.script(&path, ok("old").header("cache-control", "max-age=0"));
         assert_eq!(edge.get(&path).await.text(), "old");
@@ -51,15 +52,25 @@ async fn ask(edge: &EdgeProcess, count: usize) -> Vec<(Reply, Duration)> {
 #[tokio::test]
 async fn many_timeouts_shorten_the_wait_for_others() {
     let origin = ScriptedOrigin::start().await;
-    let (edge, gate) = hanging(&origin).await;
-    for (reply, took) in ask(&edge, CROWD).await {
+    // Without the shorter wait the origin's timeout would fire first, and be the reported cause.
+    let (edge, gate) = hanging(&origin, |edge| {
+        edge.origin[0].first_byte_timeout = Some(FirstByte::Fixed(timer(7_000)));
+        edge.site[0].stale_patience = Some(timer(8_000));
+        let other = "name = 'b'\nhosts = ['b']\norigins = ['origin-1']\nstale_patience = '10m'";
+        edge.site.push(toml::from_str(other).unwrap());
+    })
+    .await;
+    let get_other = async || Client::get_with(&format!("{}/b", edge.url()), &[("host", "b")]).await;
+    origin.script("/b", ok("old").header("cache-control", "max-age=0"));
+    assert_eq!(get_other().await.text(), "old");
+    origin.script("/b", ok("new").behind(&gate));
+    let mut replies: Vec<_> = ask(&edge, CROWD).await.into_iter().map(|(reply, _)| reply).collect();
+    // The origin is now known to be silent, which shortens even the ten minutes of the other site.
+    replies.push(get_other().await);
+    for reply in replies {
         assert_eq!((reply.status.as_u16(), reply.text()), (200, "old"));
         assert!(reply.cache_status().contains("detail=slow-upstream"), "{}", reply.cache_status());
-        assert!(took < WAITS, "{took:?}");
     }
-    let began = Instant::now();
-    assert_eq!(edge.get(&format!("/{CROWD}")).await.text(), "old");
-    assert!(began.elapsed() < WAITS / 4, "{:?}", began.elapsed());
     gate.open();
     eventually("the fetch that went on has brought the new one", PATIENCE, async || {
         (edge.get("/0").await.text() == "new").then_some(())
@@ -70,16 +81,19 @@ async fn many_timeouts_shorten_the_wait_for_others() {
 #[tokio::test]
 async fn waits_for_a_single_slow_answer_as_configured() {
     let origin = ScriptedOrigin::start().await;
-    let (edge, _gate) = hanging(&origin).await;
+    let (edge, _gate) = hanging(&origin, |_| ()).await;
     let all = ask(&edge, 1).await;
-    assert!(all.iter().all(|(reply, took)| reply.text() == "old" && *took >= WAITS), "{all:?}");
+    assert!(
+        all.iter().all(|(reply, took)| reply.text() == "old" && *took >= scaled(WAITS)),
+        "{all:?}"
+    );
 }
 
 #[tokio::test]
 async fn other_answers_prove_that_the_origin_works() {
     let origin = ScriptedOrigin::start().await;
     origin.script("/well", ok("well").header("cache-control", "no-store"));
-    let (edge, _gate) = hanging(&origin).await;
+    let (edge, _gate) = hanging(&origin, |_| ()).await;
     let well = async {
         loop {
             assert_eq!(edge.get("/well").await.text(), "well");
@@ -90,7 +104,10 @@ async fn other_answers_prove_that_the_origin_works() {
         all = ask(&edge, CROWD) => all,
         () = well => unreachable!("it never ends"),
     };
-    assert!(all.iter().all(|(reply, took)| reply.text() == "old" && *took >= WAITS), "{all:?}");
+    assert!(
+        all.iter().all(|(reply, took)| reply.text() == "old" && *took >= scaled(WAITS)),
+        "{all:?}"
+    );
 }
 
 const SLICE: usize = 64 * 1024;
@@ -109,16 +126,15 @@ async fn stale_slices_replace_a_hanging_origin() {
     let edge = EdgeProcess::start(&origin, |edge| {
         slices(edge);
         edge.site[0].stale_patience = Some(HumanDuration::millis(200));
+        // Longer than the client waits: only `stale_patience` can produce a response.
+        edge.origin[0].first_byte_timeout = Some(FirstByte::Fixed(HumanDuration::secs(600)));
     })
     .await;
     assert_eq!(edge.get("/a").await.body, content);
     let gate = Gate::closed();
     origin.script("/a", ok("late").behind(&gate));
-    let began = Instant::now();
     let reply = edge.get("/a").await;
     assert_eq!((reply.status.as_u16(), &reply.body), (200, &content));
-    let took = began.elapsed();
-    assert!(took < Duration::from_secs(5), "{took:?}: the first byte is due after 60 s");
     assert!(reply.cache_status().contains("fwd=stale"), "{}", reply.cache_status());
     gate.open();
 }
@@ -136,9 +152,9 @@ async fn waiting_for_slices_has_a_total_limit() {
     });
     let edge = EdgeProcess::start(&origin, |edge| {
         slices(edge);
-        edge.origin[0].connect_timeout = HumanDuration::secs(3);
-        edge.origin[0].first_byte_timeout = Some(FirstByte::Fixed(HumanDuration::secs(3)));
-        edge.origin[0].total_timeout = Some(HumanDuration::secs(3));
+        edge.origin[0].connect_timeout = timer(4_000);
+        edge.origin[0].first_byte_timeout = Some(FirstByte::Fixed(timer(4_000)));
+        edge.origin[0].total_timeout = Some(timer(4_000));
     })
     .await;
     let url = format!("{}/a", edge.url());
@@ -157,13 +173,21 @@ async fn waiting_for_slices_has_a_total_limit() {
     })
     .await;
     assert_eq!(origin.count("/a"), 1);
-    pause(Duration::from_secs(2)).await;
-    first.open();
-    let mut ended = clients.join_all().await;
+    pause(scaled(Duration::from_secs(2))).await;
+    // This request begins before the second fetch, so it would end first if that had a new timeout.
+    origin.script("/later", ok("never").behind(&never));
+    let mut ended = tokio::select! {
+        biased;
+        ended = async {
+            eventually("the later request waits", PATIENCE, async || (origin.count("/later") > 0).then_some(())).await;
+            first.open();
+            clients.join_all().await
+        } => ended,
+        later = edge.get("/later") => panic!("the timeout began again: {later:?}"),
+    };
     ended.sort_by_key(|(_, took)| *took);
     assert_eq!(ended[0].0.status, 206);
-    let (late, took) = &ended[1];
+    let (late, _) = &ended[1];
     assert_eq!((late.status.as_u16(), origin.count("/a")), (504, 2), "{late:?}");
-    assert!(*took < Duration::from_millis(4_500), "{took:?}");
     never.open();
 }

@@ -12,7 +12,7 @@ use meridian_tests::edge::EdgeProcess;
 use meridian_tests::origin::{Script, ScriptedOrigin, ok};
 use meridian_tests::raw_client::{Next, RawClient};
 use meridian_tests::raw_origin::{RawOrigin, close, plain};
-use meridian_tests::wait::{PATIENCE, eventually, pause};
+use meridian_tests::wait::{PATIENCE, eventually, pause, scaled, timer};
 use tokio::time::timeout;
 
 const EVERY: Duration = Duration::from_millis(100);
@@ -31,7 +31,7 @@ async fn edge(origin: &ScriptedOrigin, has_rate: bool) -> EdgeProcess {
         let origin = &mut edge.origin[0];
         origin.max_requests = 1.try_into().unwrap();
         origin.least_rate = ByteSize::bytes(if has_rate { 100 } else { 0 });
-        origin.rate_grace = HumanDuration::millis(500);
+        origin.rate_grace = timer(500);
         edge.accept.least_rate = ByteSize::bytes(0);
     })
     .await
@@ -100,7 +100,7 @@ async fn clients_get_the_stale_response_during_a_slow_body() {
     assert_eq!(edge.get("/a").await.text(), "kept");
     origin.script("/a", drip());
     for _ in 0..3 {
-        let reply = timeout(Duration::from_secs(10), edge.get("/a")).await.expect("it never ends");
+        let reply = timeout(scaled(PATIENCE), edge.get("/a")).await.expect("it never ends");
         assert_eq!((reply.status.as_u16(), reply.text()), (200, "kept"));
         assert!(reply.cache_status().contains("detail=slow-upstream"), "{}", reply.cache_status());
     }
@@ -119,7 +119,7 @@ async fn slow_bodies_are_streamed_without_a_stale_response() {
     assert_eq!(edge.get("/a").await.text(), "kept");
     origin.script("/a", drip());
     let mut client = asks(&edge, "/a").await;
-    timeout(PATIENCE, client.begun()).await.expect("its head comes at once");
+    timeout(scaled(PATIENCE), client.begun()).await.expect("its head comes at once");
 }
 
 #[tokio::test]
@@ -130,7 +130,7 @@ async fn slow_bodies_continue_without_a_minimum_rate() {
     for (has_rate, path) in [(false, "/a"), (true, "/events")] {
         let edge = edge(&origin, has_rate).await;
         let mut client = asks(&edge, path).await;
-        let early = timeout(Duration::from_secs(3), client.next()).await;
+        let early = timeout(scaled(Duration::from_secs(3)), client.next()).await;
         assert!(early.is_err(), "{path}: {early:?}");
         assert_eq!(edge.metric(ENDED).await, 0.0, "{path}");
         let places = edge.metric("edge_upstream_in_flight").await;
@@ -180,7 +180,7 @@ async fn slow_clients_do_not_count_against_the_origin() {
         (edge.get("/other").await.text() == "other").then_some(())
     })
     .await;
-    pause(Duration::from_secs(3)).await; // six times the grace period without reading
+    pause(scaled(Duration::from_secs(3))).await; // six times the grace period without reading
     let Next::Answer(answer) = slow.next().await else { panic!("it was ended") };
     assert_eq!(answer.body.len(), LARGE);
     assert_eq!(edge.metric(ENDED).await, 0.0);

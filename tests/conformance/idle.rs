@@ -7,7 +7,7 @@ use meridian_tests::cluster::address;
 use meridian_tests::edge::EdgeProcess;
 use meridian_tests::origin::{ScriptedOrigin, ok};
 use meridian_tests::process::Signal;
-use meridian_tests::wait::{PATIENCE, eventually};
+use meridian_tests::wait::{PATIENCE, eventually, scaled};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 use tokio::time::timeout;
@@ -33,7 +33,8 @@ async fn sending(edge: &EdgeProcess, bytes: &[u8]) -> TcpStream {
 async fn is_answered(stream: &mut TcpStream) -> bool {
     let mut said = Vec::new();
     while !said.ends_with(BODY.as_bytes()) {
-        if !matches!(timeout(PATIENCE, stream.read_buf(&mut said)).await.unwrap(), Ok(1..)) {
+        if !matches!(timeout(scaled(PATIENCE), stream.read_buf(&mut said)).await.unwrap(), Ok(1..))
+        {
             return false;
         }
     }
@@ -60,7 +61,7 @@ async fn an_idle_connection_ends_at_its_limit_and_is_counted_once() {
     let edge = EdgeProcess::start(&origin, |edge| edge.accept.idle_timeout = idle_timeout).await;
     let mut stream = sending(&edge, REQUEST).await;
     assert!(is_answered(&mut stream).await);
-    assert_eq!(timeout(PATIENCE, stream.read(&mut [0])).await.unwrap().unwrap(), 0);
+    assert_eq!(timeout(scaled(PATIENCE), stream.read(&mut [0])).await.unwrap().unwrap(), 0);
     eventually("it is counted", PATIENCE, async || {
         let overdue = edge.metric("edge_connections_overdue_total").await;
         (overdue == 1.0 && edge.metric("edge_connections").await == 0.0).then_some(())
@@ -110,7 +111,7 @@ async fn gets_a_goaway(idle_timeout: HumanDuration, frames: &[u8]) {
     let origin = ScriptedOrigin::start().await;
     let edge = EdgeProcess::start(&origin, |edge| edge.accept.idle_timeout = idle_timeout).await;
     let (mut stream, mut said) = (sending(&edge, &[PREFACE, frames].concat()).await, Vec::new());
-    timeout(PATIENCE, stream.read_to_end(&mut said)).await.unwrap().unwrap();
+    timeout(scaled(PATIENCE), stream.read_to_end(&mut said)).await.unwrap().unwrap();
     assert!(kinds(&said).contains(&GOAWAY), "RFC 9113 §6.8: {:?}", kinds(&said));
     let overdue = edge.metric("edge_connections_overdue_total").await;
     assert_eq!(overdue, 1.0, "it did not leave by itself");

@@ -10,7 +10,7 @@ use meridian_tests::client::Client;
 use meridian_tests::cluster::address;
 use meridian_tests::edge::EdgeProcess;
 use meridian_tests::origin::ScriptedOrigin;
-use meridian_tests::wait::PATIENCE;
+use meridian_tests::wait::{PATIENCE, scaled};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::Notify;
@@ -99,7 +99,7 @@ async fn read_to(stream: &mut TcpStream, end: &str) -> String {
             assert!(n > 0, "it ended before {end:?}: {}", String::from_utf8_lossy(shown));
         }
     };
-    timeout(PATIENCE, reading).await.expect("it comes in time");
+    timeout(scaled(PATIENCE), reading).await.expect("it comes in time");
     String::from_utf8(read).unwrap()
 }
 

@@ -13,7 +13,7 @@ use meridian_tests::client::{Client, get};
 use meridian_tests::edge::EdgeProcess;
 use meridian_tests::origin::{ScriptedOrigin, ok};
 use meridian_tests::raw_client::{Next, RawClient};
-use meridian_tests::wait::{PATIENCE, eventually};
+use meridian_tests::wait::{PATIENCE, eventually, timer};
 use rustix::process::Signal;
 
 /// Larger than the socket buffers between edge and client.
@@ -127,9 +127,9 @@ async fn cuts_clients_that_read_nothing() {
     for limit in ["send_timeout", "least_rate"] {
         let edge = EdgeProcess::start(&origin, |edge| {
             if limit == "least_rate" {
-                edge.accept.rate_grace = HumanDuration::millis(500);
+                edge.accept.rate_grace = timer(500);
             } else {
-                edge.accept.send_timeout = HumanDuration::millis(500);
+                edge.accept.send_timeout = timer(500);
             }
         })
         .await;

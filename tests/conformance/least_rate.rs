@@ -3,13 +3,13 @@
 use std::time::Duration;
 
 use meridian_config::edge::resilience::FirstByte;
-use meridian_config::units::{ByteSize, HumanDuration};
+use meridian_config::units::ByteSize;
 use meridian_tests::client::{Client, get};
 use meridian_tests::cluster::address;
 use meridian_tests::edge::EdgeProcess;
 use meridian_tests::origin::{Gate, ScriptedOrigin, ok};
 use meridian_tests::raw_h2::{Outcome, RawH2};
-use meridian_tests::wait::{PATIENCE, eventually, pause};
+use meridian_tests::wait::{PATIENCE, eventually, pause, timer};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 
@@ -21,7 +21,7 @@ const LARGE: usize = 32 << 20;
 async fn edge(origin: &ScriptedOrigin, least_rate: ByteSize) -> EdgeProcess {
     EdgeProcess::start(origin, |edge| {
         edge.accept.least_rate = least_rate;
-        edge.accept.rate_grace = HumanDuration::millis(500);
+        edge.accept.rate_grace = timer(500);
     })
     .await
 }
@@ -108,12 +108,12 @@ async fn pings_do_not_count_as_reading() {
     // Even without a minimum rate, and for stored responses, which occupy only a connection.
     let edge = EdgeProcess::start(&origin, |edge| {
         edge.accept.least_rate = ByteSize::bytes(0);
-        edge.accept.send_timeout = HumanDuration::millis(200);
+        edge.accept.send_timeout = timer(400);
         let origin = &mut edge.origin[0];
-        origin.connect_timeout = HumanDuration::millis(200);
-        origin.first_byte_timeout = Some(FirstByte::Fixed(HumanDuration::millis(200)));
-        origin.between_bytes_timeout = HumanDuration::millis(200);
-        origin.total_timeout = Some(HumanDuration::millis(200));
+        origin.connect_timeout = timer(400);
+        origin.first_byte_timeout = Some(FirstByte::Fixed(timer(400)));
+        origin.between_bytes_timeout = timer(400);
+        origin.total_timeout = Some(timer(400));
     })
     .await;
     assert_eq!(edge.get("/kept").await.text(), "kept");

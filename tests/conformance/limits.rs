@@ -10,7 +10,7 @@ use meridian_tests::edge::EdgeProcess;
 use meridian_tests::origin::{Gate, ScriptedOrigin, ok};
 use meridian_tests::process::Signal;
 use meridian_tests::raw;
-use meridian_tests::wait::{PATIENCE, eventually};
+use meridian_tests::wait::{PATIENCE, eventually, scaled, timer};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 
@@ -122,7 +122,7 @@ async fn cuts_clients_with_slow_heads() {
     let origin = ScriptedOrigin::start().await;
     origin.script("/a", ok("a"));
     let edge = EdgeProcess::start(&origin, |edge| {
-        edge.accept.head_timeout = HumanDuration::millis(300);
+        edge.accept.head_timeout = timer(300);
         edge.accept.idle_timeout = HumanDuration::secs(60);
     })
     .await;
@@ -135,7 +135,7 @@ async fn cuts_clients_with_slow_heads() {
     let mut idle = TcpStream::connect(authority(&edge)).await.unwrap();
     for mut stream in slow {
         let mut rest = Vec::new();
-        let ended = tokio::time::timeout(PATIENCE, stream.read_to_end(&mut rest)).await;
+        let ended = tokio::time::timeout(scaled(PATIENCE), stream.read_to_end(&mut rest)).await;
         assert!(ended.is_ok(), "the edge ends it");
     }
     idle.write_all(b"GET /a HTTP/1.1\r\nHost: h\r\n\r\n").await.unwrap();

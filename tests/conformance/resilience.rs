@@ -12,7 +12,6 @@ mod patience;
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
-use std::time::Duration;
 
 use http::Method;
 use meridian_config::edge::resilience::FirstByte;
@@ -22,7 +21,7 @@ use meridian_config::units::{HumanDuration, Ratio};
 use meridian_tests::client::{Client, Reply};
 use meridian_tests::edge::EdgeProcess;
 use meridian_tests::origin::{Gate, ScriptedOrigin, ok, status};
-use meridian_tests::wait::{PATIENCE, eventually};
+use meridian_tests::wait::{PATIENCE, eventually, scaled};
 use serde_json::json;
 
 /// A breaker that opens and closes quickly.
@@ -546,7 +545,7 @@ async fn repeats_cut_fetches_and_reports_dead_origins_quickly() {
     drop(origin);
     let mut codes = Vec::new();
     for n in 0..20 {
-        let reply = tokio::time::timeout(Duration::from_secs(5), edge.get(&format!("/{n}"))).await;
+        let reply = tokio::time::timeout(scaled(PATIENCE), edge.get(&format!("/{n}"))).await;
         codes.push(reply.unwrap().code());
     }
     assert_eq!(codes[0], "upstream_connection_refused");

@@ -14,7 +14,7 @@ use meridian_tests::cluster::address;
 use meridian_tests::edge::EdgeProcess;
 use meridian_tests::origin::ScriptedOrigin;
 use meridian_tests::process::Signal;
-use meridian_tests::wait::{PATIENCE, eventually};
+use meridian_tests::wait::{PATIENCE, eventually, scaled, timer};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::mpsc;
@@ -81,7 +81,7 @@ async fn read_to(stream: &mut TcpStream, end: &str) -> String {
             assert!(n > 0, "it ended before {end:?}: {}", String::from_utf8_lossy(&read));
         }
     };
-    timeout(PATIENCE, reading).await.expect("it comes in time");
+    timeout(scaled(PATIENCE), reading).await.expect("it comes in time");
     String::from_utf8(read).unwrap()
 }
 
@@ -95,20 +95,20 @@ async fn open(edge: &EdgeProcess) -> (TcpStream, String) {
             assert!(stream.read_buf(&mut head).await.unwrap() > 0, "it ended before its head");
         }
     };
-    timeout(PATIENCE, reading).await.expect("it comes in time");
+    timeout(scaled(PATIENCE), reading).await.expect("it comes in time");
     (stream, String::from_utf8(head).unwrap())
 }
 
 async fn ends(stream: &mut TcpStream) {
     let mut rest = Vec::new();
-    let ended = timeout(PATIENCE, stream.read_to_end(&mut rest)).await;
+    let ended = timeout(scaled(PATIENCE), stream.read_to_end(&mut rest)).await;
     assert!(ended.is_ok(), "the tunnel ends");
 }
 
 #[tokio::test]
 async fn allowed_protocols_pass_in_both_directions() {
     let (origin, mut received, _serving) = echoing(SWITCHED).await;
-    let edge = edge(origin, |edge| edge.accept.idle_timeout = HumanDuration::millis(500)).await;
+    let edge = edge(origin, |edge| edge.accept.idle_timeout = timer(500)).await;
     let (mut stream, head) = open(&edge).await;
     assert!(head.starts_with("HTTP/1.1 101 Switching Protocols\r\n"), "{head}");
     for line in ["connection: upgrade", "upgrade: websocket", "sec-websocket-accept: xyz"] {
@@ -124,7 +124,7 @@ async fn allowed_protocols_pass_in_both_directions() {
     }
     assert_eq!(edge.metric("edge_tunnels").await, 1.0);
     // The timeout for connections without a request does not apply.
-    timeout(Duration::from_millis(1500), stream.read_u8()).await.unwrap_err();
+    timeout(scaled(Duration::from_millis(1500)), stream.read_u8()).await.unwrap_err();
     stream.write_all(b"three").await.unwrap();
     assert_eq!(read_to(&mut stream, "three").await, ">three");
     stream.shutdown().await.unwrap();
@@ -187,7 +187,7 @@ async fn limits_number_and_idle_time_of_tunnels() {
     let (origin, _heard, _serving) = echoing(SWITCHED).await;
     let edge = edge(origin, |edge| {
         edge.accept.max_tunnels = 1.try_into().unwrap();
-        edge.accept.tunnel_idle_timeout = HumanDuration::millis(400);
+        edge.accept.tunnel_idle_timeout = timer(1_000);
     })
     .await;
     let (mut first, head) = open(&edge).await;

@@ -14,7 +14,7 @@ use meridian_tests::cluster::address;
 use meridian_tests::edge::EdgeProcess;
 use meridian_tests::origin::{ScriptedOrigin, ok};
 use meridian_tests::raw_h2::{Outcome, RawH2};
-use meridian_tests::wait::{PATIENCE, eventually, pause};
+use meridian_tests::wait::{PATIENCE, eventually, pause, timer};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::task::JoinSet;
@@ -161,7 +161,7 @@ async fn slow_origins_get_the_complete_upload() {
     let length = 12 << 20; // much more than the kernel buffers for it
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let edge = EdgeProcess::before(&listener.local_addr().unwrap().to_string(), |edge| {
-        edge.origin[0].between_bytes_timeout = HumanDuration::millis(400);
+        edge.origin[0].between_bytes_timeout = timer(600);
     })
     .await;
     let (mut answers, mut client) = slow(&edge, length, 0).await.into_split();
@@ -224,7 +224,7 @@ async fn answering(listener: &TcpListener, read: &[u8], answer: &str) -> TcpStre
 async fn interrupted_uploads_look_incomplete() {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let edge = EdgeProcess::before(&listener.local_addr().unwrap().to_string(), |edge| {
-        edge.origin[0].between_bytes_timeout = HumanDuration::secs(1); // it never ends its answers
+        edge.origin[0].between_bytes_timeout = timer(1_000); // it never ends its answers
     })
     .await;
     let early = "HTTP/1.1 202 Accepted\r\nContent-Length: 6\r\n\r\nearly"; // one byte is missing

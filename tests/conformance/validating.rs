@@ -1,16 +1,13 @@
 //! Validation (RFC 9111 §4.3), and stale responses instead of errors (RFC 5861).
 
-use std::time::Duration;
-
 use http::Method;
 use http_body_util::BodyExt;
 use meridian_config::edge::resilience::FirstByte;
-use meridian_config::units::HumanDuration;
 use meridian_tests::client::{Client, get};
 use meridian_tests::edge::{EdgeProcess, has_http2_origins};
 use meridian_tests::origin::{Gate, ScriptedOrigin, Seen, ok, status};
 use meridian_tests::raw;
-use meridian_tests::wait::{PATIENCE, eventually};
+use meridian_tests::wait::{PATIENCE, eventually, scaled, timer};
 
 #[tokio::test]
 async fn a_304_freshens_a_stale_response() {
@@ -116,10 +113,10 @@ async fn hanging_origins_cost_at_most_the_deadline() {
     let gate = Gate::closed();
     origin.script("/a", ok("late").behind(&gate));
     let edge = EdgeProcess::start(&origin, |edge| {
-        edge.origin[0].first_byte_timeout = Some(FirstByte::Fixed(HumanDuration::millis(200)));
+        edge.origin[0].first_byte_timeout = Some(FirstByte::Fixed(timer(1_000)));
     })
     .await;
-    let reply = tokio::time::timeout(Duration::from_secs(5), edge.get("/a")).await.unwrap();
+    let reply = tokio::time::timeout(scaled(PATIENCE), edge.get("/a")).await.unwrap();
     assert_eq!(reply.status, 504);
     assert_eq!(reply.code(), "upstream_http_response_timeout");
     assert_eq!(

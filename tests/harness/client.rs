@@ -1,6 +1,6 @@
 //! Requests over HTTP/1.1 and HTTP/2, to `http://` and `https://` URLs.
 
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use http::{HeaderMap, Method, Request, Response, StatusCode};
@@ -13,6 +13,7 @@ use tokio::task::JoinSet;
 use tokio::time::timeout;
 
 use crate::tls::{self, Stream};
+use crate::wait::{PATIENCE, pause, scaled};
 
 /// Time limit of an exchange, including the body.
 const EXCHANGE_PATIENCE: Duration = Duration::from_secs(60);
@@ -69,9 +70,32 @@ impl Reply {
         self.json().get("code").and_then(|code| code.as_str()).unwrap().to_owned()
     }
 
+    /// Whether a control replica could not decide in time. The request may then be repeated, a write
+    /// with the same idempotency key.
+    pub fn is_undecided(&self) -> bool {
+        let is_problem = self.header("content-type") == Some("application/problem+json");
+        is_problem && ["no_quorum", "outcome_unknown", "durability_short"].contains(&&*self.code())
+    }
+
     /// The `Cache-Status`, or an empty text.
     pub fn cache_status(&self) -> &str {
         self.header("cache-status").unwrap_or_default()
+    }
+}
+
+/// Sends a request to a control replica until its outcome is known.
+pub(crate) async fn repeat_until_decided<F>(mut send: impl FnMut() -> F) -> Reply
+where
+    F: Future<Output = Reply>,
+{
+    let end = Instant::now() + scaled(PATIENCE);
+    loop {
+        let reply = send().await;
+        if !reply.is_undecided() {
+            return reply;
+        }
+        assert!(Instant::now() < end, "the control plane does not decide: {reply:?}");
+        pause(Duration::from_millis(50)).await;
     }
 }
 
@@ -125,7 +149,7 @@ impl Client {
     /// Sends a request and reads the complete answer. Its URI is a path; `Host` is added unless it
     /// is there.
     pub async fn send(&mut self, request: Request<Bytes>) -> Result<Reply, Failure> {
-        timeout(EXCHANGE_PATIENCE, async {
+        timeout(scaled(EXCHANGE_PATIENCE), async {
             let (head, body) = self.open(request).await?.into_parts();
             let body = body.collect().await?.to_bytes();
             Ok(Reply { status: head.status, headers: head.headers, body })
@@ -182,7 +206,8 @@ impl Client {
         let bearer = token.map(|token| format!("Bearer {token}"));
         let mut headers = vec![("content-type", "application/json")];
         headers.extend(bearer.as_deref().map(|bearer| ("authorization", bearer)));
-        Self::request(Method::PUT, url, &headers, Bytes::copy_from_slice(body.as_bytes())).await
+        let body = Bytes::copy_from_slice(body.as_bytes());
+        repeat_until_decided(|| Self::request(Method::PUT, url, &headers, body.clone())).await
     }
 
     /// Sends any request over a new connection.
@@ -244,5 +269,5 @@ fn scheme(url: &str) -> &'static str {
 async fn connect(url: &str, protocol: &[u8]) -> Result<Box<dyn Stream>, Failure> {
     let (authority, _) = split(url);
     let server = format!("{}://{authority}", scheme(url));
-    Ok(timeout(EXCHANGE_PATIENCE, tls::connect(&server, &[protocol])).await??)
+    Ok(timeout(scaled(EXCHANGE_PATIENCE), tls::connect(&server, &[protocol])).await??)
 }

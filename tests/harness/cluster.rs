@@ -1,7 +1,6 @@
 //! A complete cluster: `meridian up` as a process, and its `cluster.json`.
 
 use std::path::{Path, PathBuf};
-use std::time::Duration;
 
 use serde::Deserialize;
 use tempfile::TempDir;
@@ -9,9 +8,6 @@ use tempfile::TempDir;
 use crate::client::{Client, Reply};
 use crate::process::{Ended, Process, Signal, all_gone, children, runs_meridian, send};
 use crate::wait::{PATIENCE, eventually, soon};
-
-/// Time limit for the start of a cluster, generous because the machine may be busy.
-const START_PATIENCE: Duration = Duration::from_secs(30);
 
 /// A running cluster. Dropping it stops it; the test fails if a process remains.
 #[derive(Debug)]
@@ -95,7 +91,7 @@ impl Node {
     /// what it has stored.
     async fn caught_up(&self) {
         let status = format!("{}/v1/status", self.admin());
-        eventually(format!("{} knows the purges", self.name), START_PATIENCE, async || {
+        eventually(format!("{} knows the purges", self.name), PATIENCE, async || {
             let reply = Client::try_get(&status).await.ok()?;
             reply.json().pointer("/control/staleness_seconds")?.as_f64()
         })
@@ -105,14 +101,19 @@ impl Node {
 
 impl Cluster {
     /// Starts `meridian up --port 0` in a temporary folder with additional `arguments`, and waits
-    /// until it is ready.
+    /// until it is ready. It has one region (`fra`) and one replica unless `arguments` say otherwise.
     pub async fn start(arguments: &[&str]) -> Self {
         Self::start_in(tempfile::tempdir().unwrap(), arguments).await
     }
 
-    /// The same with these variables in the environment of all nodes.
+    /// Starts the cluster that a user gets from `meridian up` without options.
+    pub async fn with_defaults_of_up() -> Self {
+        Self::begin(&[], tempfile::tempdir().unwrap(), &[]).await
+    }
+
+    /// Like [`Self::start`], with these variables in the environment of all nodes.
     pub async fn with_variables(variables: &[(&str, &str)], arguments: &[&str]) -> Self {
-        Self::begin(variables, tempfile::tempdir().unwrap(), arguments).await
+        Self::begin(variables, tempfile::tempdir().unwrap(), &add_smallest_size(arguments)).await
     }
 
     /// The same with keys of `[[origin]]` for all edges.
@@ -127,7 +128,7 @@ impl Cluster {
 
     /// The same with the folder `meridian` in `home`, whose data is used if there is any.
     pub async fn start_in(home: TempDir, arguments: &[&str]) -> Self {
-        Self::begin(&[], home, arguments).await
+        Self::begin(&[], home, &add_smallest_size(arguments)).await
     }
 
     async fn begin(variables: &[(&str, &str)], home: TempDir, arguments: &[&str]) -> Self {
@@ -139,7 +140,7 @@ impl Cluster {
     }
 
     async fn ready(&mut self) {
-        let file = eventually("cluster.json is there", START_PATIENCE, async || {
+        let file = eventually("cluster.json is there", PATIENCE, async || {
             assert!(self.up.runs(), "`meridian up` has ended:\n{}", self.up.stderr());
             read(&self.dir.join("cluster.json"))
         })
@@ -265,7 +266,7 @@ impl Cluster {
         self.up.end().await;
         all_gone(&self.seen).await;
         std::fs::remove_file(self.dir.join("cluster.json")).unwrap(); // so that only a new one counts
-        self.up = up(&[], self.home.path(), &self.dir, arguments);
+        self.up = up(&[], self.home.path(), &self.dir, &add_smallest_size(arguments));
         self.ready().await;
     }
 
@@ -278,6 +279,14 @@ impl Cluster {
         all_gone(&self.seen).await;
         file.nobody_listens().await;
     }
+}
+
+/// Adds one region and one replica where `arguments` name none: every further process costs CPU,
+/// and replicas have elections, which depend on timers.
+fn add_smallest_size<'a>(arguments: &[&'a str]) -> Vec<&'a str> {
+    let smallest = [["--regions", "fra"], ["--replicas", "1"]];
+    let missing = smallest.into_iter().filter(|[option, _]| !arguments.contains(option));
+    arguments.iter().copied().chain(missing.flatten()).collect()
 }
 
 /// Starts `up` with files in `home`.

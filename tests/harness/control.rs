@@ -1,14 +1,17 @@
 //! A client of the control API.
 
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use bytes::Bytes;
 use http::{Method, Request};
 use serde_json::Value;
 
-use crate::client::{Client, Failure, Reply};
+use crate::client::{Client, Failure, Reply, repeat_until_decided};
 use crate::cluster::Cluster;
 use crate::wait::eventually;
+
+const JSON: [(&str, &str); 1] = [("content-type", "application/json")];
 
 /// A control replica and a token of all scopes.
 #[derive(Debug, Clone)]
@@ -64,29 +67,47 @@ impl Control {
         Client::try_request(method, &format!("{}{target}", self.url), &all, body.into()).await
     }
 
-    /// Sends a purge with this `query` string.
+    /// Sends a request until the replica decides it, as a real client does. A `POST` gets an
+    /// idempotency key unless it has one, so that it takes effect once.
+    pub async fn call(
+        &self,
+        method: Method,
+        target: &str,
+        headers: &[(&str, &str)],
+        body: impl Into<Bytes>,
+    ) -> Reply {
+        let (key, body) = (generate_key(), body.into());
+        let mut headers = headers.to_vec();
+        if method == Method::POST && headers.iter().all(|(name, _)| *name != "idempotency-key") {
+            headers.push(("idempotency-key", &key));
+        }
+        let send = || self.send(method.clone(), target, &headers, body.clone());
+        repeat_until_decided(|| async { send().await.unwrap() }).await
+    }
+
+    /// Sends a purge once, with this `query` string.
     pub async fn try_purge(
         &self,
         order: &Value,
         query: &str,
         key: Option<&str>,
     ) -> Result<Reply, Failure> {
-        let mut headers = vec![("content-type", "application/json")];
+        let mut headers = JSON.to_vec();
         headers.extend(key.map(|key| ("idempotency-key", key)));
         self.send(Method::POST, &format!("/v1/purges?{query}"), &headers, order.to_string()).await
     }
 
     /// Sends a purge, which must be accepted, and returns the answer.
     pub async fn purge(&self, order: &Value, query: &str) -> Value {
-        let reply = self.try_purge(order, query, None).await;
-        let reply = reply.unwrap_or_else(|error| panic!("{order}: {error:?}"));
+        let reply =
+            self.call(Method::POST, &format!("/v1/purges?{query}"), &JSON, order.to_string()).await;
         assert_eq!(reply.status, 202, "{order}: {}", reply.text());
         reply.json()
     }
 
     /// Sends a purge, and waits until every edge has applied it.
     pub async fn purge_everywhere(&self, order: &Value) -> Value {
-        let receipt = self.purge(order, "ack=effective&timeout=10s").await;
+        let receipt = self.purge(order, "ack=effective&timeout=40s").await;
         let edges = receipt.get("edges").unwrap();
         assert_eq!(edges.get("pending"), Some(&Value::Array(Vec::new())), "{receipt}");
         assert_eq!(edges.get("acked"), edges.get("total"), "{receipt}");
@@ -98,15 +119,22 @@ impl Control {
         let mut client = Client::http1(&self.url).await.unwrap();
         for order in orders {
             let request = Request::post("/v1/purges").header("authorization", &self.bearer);
-            let request = request.header("content-type", "application/json");
-            let reply = client.send(request.body(order.to_string().into()).unwrap()).await;
-            assert_eq!(reply.unwrap().status, 202, "{order}");
+            let key = generate_key();
+            let request =
+                request.header("content-type", "application/json").header("idempotency-key", &key);
+            let mut reply =
+                client.send(request.body(order.to_string().into()).unwrap()).await.unwrap();
+            if reply.is_undecided() {
+                let headers = [("content-type", "application/json"), ("idempotency-key", &key)];
+                reply = self.call(Method::POST, "/v1/purges", &headers, order.to_string()).await;
+            }
+            assert_eq!(reply.status, 202, "{order}");
         }
     }
 
     /// One purge with its delivery.
     pub async fn purge_view(&self, id: &str) -> Value {
-        let reply = self.send(Method::GET, &format!("/v1/purges/{id}"), &[], "").await.unwrap();
+        let reply = self.call(Method::GET, &format!("/v1/purges/{id}"), &[], "").await;
         assert_eq!(reply.status, 200, "{}", reply.text());
         reply.json()
     }
@@ -127,7 +155,7 @@ impl Control {
         let mut query = String::new();
         loop {
             let target = format!("/v1/purges{query}");
-            let page = self.send(Method::GET, &target, &[], "").await.unwrap();
+            let page = self.call(Method::GET, &target, &[], "").await;
             assert_eq!(page.status, 200, "{}", page.text());
             let page = page.json();
             all.extend(page.get("purges").unwrap().as_array().unwrap().clone());
@@ -137,4 +165,10 @@ impl Control {
             }
         }
     }
+}
+
+/// An idempotency key that no other request of this process has.
+fn generate_key() -> String {
+    static NEXT: AtomicU64 = AtomicU64::new(0);
+    format!("test-{}", NEXT.fetch_add(1, Ordering::Relaxed))
 }

@@ -6,7 +6,6 @@ use std::path::Path;
 use meridian_config::edge::origin_tls::OriginTls;
 use meridian_config::edge::{Edge, Site, Upstream};
 use meridian_config::tls::CertificateFiles;
-use meridian_config::units::HumanDuration;
 use rustix::process::Signal;
 use socket2::{Domain, Socket, Type};
 use tempfile::TempDir;
@@ -17,7 +16,7 @@ use crate::origin::ScriptedOrigin;
 use crate::process::Process;
 use crate::tls;
 use crate::tls_relay::{Ending, TestAuthority, TlsRelay, with_http2};
-use crate::wait::{PATIENCE, eventually};
+use crate::wait::{PATIENCE, eventually, timer};
 
 /// If this variable is set, clients of tests that name no [`Way`] use HTTPS.
 const OVER_TLS: &str = "MERIDIAN_TEST_HTTPS";
@@ -237,7 +236,7 @@ fn configuration(listen: SocketAddr, admin: SocketAddr, origin: &str) -> Edge {
     let site = "name = \"default\"\ndefault = true\norigins = [\"origin-1\"]";
     edge.site.push(toml::from_str::<Site>(site).unwrap());
     // A test that waits for the end of its edge does not drive its HTTP/2 connections meanwhile.
-    edge.accept.drain_timeout = HumanDuration::secs(1);
+    edge.accept.drain_timeout = timer(1_000);
     edge
 }
 

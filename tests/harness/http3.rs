@@ -18,9 +18,7 @@ use tokio::time::timeout;
 use crate::client::{Failure, Reply};
 use crate::cluster::address;
 use crate::tls::settings;
-
-/// Time limit of an exchange, including the body.
-const PATIENCE: Duration = Duration::from_secs(60);
+use crate::wait::{PATIENCE, scaled};
 
 /// A request whose response has not been read yet.
 pub type Asked = RequestStream<BidiStream<Bytes>, Bytes>;
@@ -77,7 +75,7 @@ async fn connect_by(
     name: &str,
 ) -> Result<(Endpoint, quinn::Connection), Failure> {
     let connecting = endpoint.connect(address(url).parse()?, name)?;
-    let quic = timeout(PATIENCE, connecting).await??;
+    let quic = timeout(scaled(PATIENCE), connecting).await??;
     Ok((endpoint, quic))
 }
 
@@ -136,7 +134,7 @@ impl Http3 {
 impl Requests {
     /// Sends a request and reads the complete answer. Its URI is a path.
     pub async fn send(&mut self, request: Request<Bytes>) -> Result<Reply, Failure> {
-        timeout(PATIENCE, async {
+        timeout(scaled(PATIENCE), async {
             let (head, body) = request.into_parts();
             let (mut sending, mut receiving) =
                 self.ask(Request::from_parts(head, ())).await?.split();

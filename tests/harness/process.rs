@@ -12,8 +12,6 @@ pub use rustix::process::Signal;
 use crate::binary::meridian;
 use crate::wait::{PATIENCE, eventually, soon};
 
-/// Time for a process to stop before it is killed.
-const END_PATIENCE: Duration = Duration::from_secs(20);
 /// Time limit for a command that works: a replayed day of requests takes long on a busy machine.
 const RUN_PATIENCE: Duration = Duration::from_secs(90);
 
@@ -116,7 +114,7 @@ impl Process {
 
     /// Waits for its end.
     pub async fn end(&mut self) -> Ended {
-        self.end_within(END_PATIENCE).await
+        self.end_within(PATIENCE).await
     }
 
     async fn end_within(&mut self, limit: Duration) -> Ended {
@@ -145,14 +143,14 @@ impl Drop for Process {
             return;
         }
         send(self.pid(), Signal::TERM);
-        if soon(END_PATIENCE, || !self.runs()) {
+        if soon(PATIENCE, || !self.runs()) {
             return;
         }
         // The last resort; if this fails, the message below explains more.
         drop(self.child.kill());
         drop(self.child.wait());
         if !std::thread::panicking() {
-            panic!("process {} did not end within {END_PATIENCE:?} of SIGTERM", self.pid());
+            panic!("process {} did not end within {PATIENCE:?} of SIGTERM", self.pid());
         }
     }
 }

@@ -1,7 +1,6 @@
 //! Sends arbitrary bytes over a plain connection.
 
 use std::net::SocketAddr;
-use std::time::Duration;
 
 use meridian_control_tls::config::HTTP11;
 use tokio::io::{AsyncReadExt, AsyncWriteExt, split};
@@ -10,9 +9,7 @@ use tokio::task::JoinSet;
 use tokio::time::timeout;
 
 use crate::tls;
-
-/// Time limit for an answer.
-const ANSWER_PATIENCE: Duration = Duration::from_secs(20);
+use crate::wait::{PATIENCE, scaled};
 
 /// Sends `bytes` to the server at `url`, and reads until it closes the connection or `enough`
 /// accepts the received text.
@@ -37,7 +34,7 @@ pub async fn exchange(url: &str, bytes: &[u8], enough: impl Fn(&str) -> bool) ->
         drop(to.flush().await);
     };
     let both = async { tokio::join!(read, write) };
-    timeout(ANSWER_PATIENCE, both).await.expect("the server answers or closes in time");
+    timeout(scaled(PATIENCE), both).await.expect("the server answers or closes in time");
     String::from_utf8_lossy(&answer).into_owned()
 }
 

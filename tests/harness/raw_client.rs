@@ -8,9 +8,7 @@ use tokio::time::timeout;
 
 use crate::raw_origin::{chunks, fields};
 use crate::tls::{self, Stream};
-
-/// Time limit for an answer or the end of a connection.
-const PATIENCE: Duration = Duration::from_secs(20);
+use crate::wait::{PATIENCE, scaled};
 
 /// After this time without data, the server has nothing more to send.
 const QUIET: Duration = Duration::from_millis(500);
@@ -80,7 +78,7 @@ impl RawClient {
                 assert!(matches!(read, Ok(1..)), "the connection ended before a head");
             }
         };
-        timeout(PATIENCE, begun).await.expect("the head of an answer");
+        timeout(scaled(PATIENCE), begun).await.expect("the head of an answer");
     }
 
     /// The next answer, which may have a body, or the end.
@@ -90,7 +88,7 @@ impl RawClient {
 
     /// The next answer, to a request with `method`.
     pub async fn next_to(&mut self, method: &str) -> Next {
-        timeout(PATIENCE, self.read(method)).await.unwrap_or_else(|_elapsed| {
+        timeout(scaled(PATIENCE), self.read(method)).await.unwrap_or_else(|_elapsed| {
             let so_far = String::from_utf8_lossy(&self.received);
             panic!("neither an answer nor an end within {PATIENCE:?}; so far: {so_far:?}")
         })

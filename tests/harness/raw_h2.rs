@@ -12,9 +12,8 @@ use tokio::time::timeout;
 use crate::hpack;
 use crate::raw_client::{Next, RawAnswer};
 use crate::tls::{self, Stream};
+use crate::wait::{PATIENCE, scaled};
 
-/// Time limit for an answer.
-const PATIENCE: Duration = Duration::from_secs(20);
 const PREFACE: &[u8] = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n";
 
 const DATA: u8 = 0;
@@ -140,7 +139,7 @@ impl RawH2 {
                 }
             }
         };
-        timeout(PATIENCE, begun).await.expect("the head of an answer");
+        timeout(scaled(PATIENCE), begun).await.expect("the head of an answer");
     }
 
     /// Waits for the end of a stream.
@@ -182,7 +181,7 @@ impl RawH2 {
 
     async fn whole(&mut self, id: u32) -> (Came, End) {
         let mut came = Came::default();
-        let end = timeout(PATIENCE, self.read(id, &mut came)).await;
+        let end = timeout(scaled(PATIENCE), self.read(id, &mut came)).await;
         (came, end.expect("an answer, a reset or an end"))
     }
 

@@ -3,15 +3,12 @@
 //! Writes every field as a literal without Huffman coding (RFC 9204 §4.5.6). Of answers it reads only what tests
 //! need: statuses of the static table, and data.
 
-use std::time::Duration;
-
 use quinn::{Connection, ConnectionError, Endpoint, ReadError, RecvStream, SendStream, VarInt};
 use tokio::time::timeout;
 
 use crate::http3::connect;
+use crate::wait::{PATIENCE, scaled};
 
-/// Time limit for an answer.
-const PATIENCE: Duration = Duration::from_secs(20);
 /// More than any answer has that is read here.
 const MOST: usize = 1 << 20;
 
@@ -105,7 +102,7 @@ impl RawH3 {
             }
             Ok(())
         };
-        match timeout(PATIENCE, read).await.expect("an answer, a reset or an end") {
+        match timeout(scaled(PATIENCE), read).await.expect("an answer, a reset or an end") {
             Ok(()) => answered(&answer),
             Err(ReadError::Reset(code)) => Fate::Reset(code.into_inner()),
             Err(_) => self.end().await,
@@ -114,7 +111,10 @@ impl RawH3 {
 
     /// Waits for the end of the connection.
     pub async fn end(&self) -> Fate {
-        match timeout(PATIENCE, self.quic.closed()).await.expect("the end of the connection") {
+        match timeout(scaled(PATIENCE), self.quic.closed())
+            .await
+            .expect("the end of the connection")
+        {
             ConnectionError::ApplicationClosed(close) => {
                 Fate::Closed(VarInt::into_inner(close.error_code))
             }

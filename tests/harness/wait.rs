@@ -4,24 +4,45 @@
 //! sockets and `/proc`, which cannot notify.
 
 use std::fmt::Display;
+use std::sync::LazyLock;
 use std::thread::park_timeout;
 use std::time::{Duration, Instant};
 
+use meridian_config::units::HumanDuration;
 use tokio::time::{MissedTickBehavior, interval};
 
-/// Default time limit, generous for slow and busy machines.
-pub const PATIENCE: Duration = Duration::from_secs(20);
+/// Default deadline, before scaling. It only ends a test that hangs, so it is generous.
+pub const PATIENCE: Duration = Duration::from_secs(40);
+
+/// How many times slower than usual this machine is. `tests/run` measures it.
+static TIME_SCALE: LazyLock<u32> = LazyLock::new(|| {
+    std::env::var("MERIDIAN_TEST_TIME_SCALE").map_or(1, |text| {
+        let scale = text.parse().ok().filter(|scale| *scale > 0);
+        scale.unwrap_or_else(|| panic!("MERIDIAN_TEST_TIME_SCALE={text} is not a positive integer"))
+    })
+});
+
+/// `time` multiplied by `MERIDIAN_TEST_TIME_SCALE`.
+pub fn scaled(time: Duration) -> Duration {
+    time * *TIME_SCALE
+}
+
+/// A scaled timer for the configuration of a node, for timers that must not fire early.
+pub fn timer(millis: u64) -> HumanDuration {
+    scaled(Duration::from_millis(millis)).into()
+}
 
 /// Polling interval.
 const STEP: Duration = Duration::from_millis(10);
 
-/// Polls until `condition` returns a value, and fails the test after `deadline`. `what` completes
-/// the sentence "waited in vain until ...".
+/// Polls until `condition` returns a value, and fails the test after the scaled `deadline`. `what`
+/// completes the sentence "waited in vain until ...".
 pub async fn eventually<T>(
     what: impl Display,
     deadline: Duration,
     mut condition: impl AsyncFnMut() -> Option<T>,
 ) -> T {
+    let deadline = scaled(deadline);
     let end = Instant::now() + deadline;
     let mut pace = interval(STEP);
     pace.set_missed_tick_behavior(MissedTickBehavior::Delay);
@@ -36,7 +57,7 @@ pub async fn eventually<T>(
 
 /// The same without a runtime, for destructors. Returns whether the condition became true.
 pub fn soon(deadline: Duration, mut condition: impl FnMut() -> bool) -> bool {
-    let end = Instant::now() + deadline;
+    let end = Instant::now() + scaled(deadline);
     while !condition() {
         if Instant::now() >= end {
             return false;

@@ -17,7 +17,7 @@ use meridian_tests::process::memory;
 use meridian_tests::raw_client::{Next, RawClient};
 use meridian_tests::raw_h3::{Fate, RawH3, frame, number, section};
 use meridian_tests::raw_origin::RawOrigin;
-use meridian_tests::wait::{PATIENCE, eventually};
+use meridian_tests::wait::{PATIENCE, eventually, scaled, timer};
 use tokio::time::timeout;
 
 use crate::hostile::downgrade::{Field, MALFORMED, echo, fields};
@@ -217,7 +217,7 @@ async fn half_handshakes_amplify_nothing_and_hold_up_no_client() {
     let edge = edge(&origin.address(), |edge| {
         let tls = edge.tls.as_mut().unwrap();
         tls.max_handshakes = 4.try_into().unwrap();
-        tls.handshake_timeout = HumanDuration::secs(2);
+        tls.handshake_timeout = timer(2_000);
     })
     .await;
     let mut sockets = Vec::new();
@@ -280,7 +280,7 @@ async fn endless_heads_take_no_memory() {
         }
         sent
     };
-    let sent = timeout(PATIENCE, sent).await.unwrap();
+    let sent = timeout(scaled(PATIENCE), sent).await.unwrap();
     assert!(sent < 8 << 20, "{sent} bytes until the edge refuses the rest");
     let more = memory(edge.process().pid(), "VmRSS").saturating_sub(before);
     assert!(more < 16 << 20, "{more} bytes for 100 unfinished heads");

@@ -10,7 +10,7 @@ use meridian_tests::http3::{Http3, Requests};
 use meridian_tests::origin::{Gate, ScriptedOrigin, ok};
 use meridian_tests::process::Signal;
 use meridian_tests::raw_h3::{Fate, RawH3, frame, section};
-use meridian_tests::wait::{PATIENCE, eventually};
+use meridian_tests::wait::{PATIENCE, eventually, timer};
 use tokio::task::JoinSet;
 
 /// Names of the certificate.
@@ -37,10 +37,10 @@ async fn time_limits_hold_over_http3() {
     let origin = ScriptedOrigin::start().await;
     origin.script("/large", ok(Bytes::from(vec![7; 64 << 20])));
     let edge = edge(&origin, |edge| {
-        edge.accept.head_timeout = HumanDuration::millis(300);
-        edge.accept.idle_timeout = HumanDuration::millis(600);
+        edge.accept.head_timeout = timer(300);
+        edge.accept.idle_timeout = timer(600);
         edge.accept.least_rate = ByteSize::mib(1);
-        edge.accept.rate_grace = HumanDuration::millis(500);
+        edge.accept.rate_grace = timer(500);
     })
     .await;
     let idle = RawH3::connect(edge.https(), "localhost").await;

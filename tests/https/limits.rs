@@ -1,7 +1,6 @@
 //! Handshakes that are slow, many or none, and the limits of connections over TLS.
 
 use std::io::{Read as _, Write as _};
-use std::time::Duration;
 
 use bytes::Bytes;
 use meridian_config::tls::Tls;
@@ -12,7 +11,7 @@ use meridian_tests::edge::EdgeProcess;
 use meridian_tests::origin::{Gate, ScriptedOrigin, ok};
 use meridian_tests::process::{Signal, memory, raise_open_files};
 use meridian_tests::tls::settings;
-use meridian_tests::wait::{PATIENCE, eventually};
+use meridian_tests::wait::{PATIENCE, eventually, scaled, timer};
 use rustls::ClientConnection;
 use rustls::pki_types::ServerName;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
@@ -52,7 +51,7 @@ async fn result(edge: &EdgeProcess, result: &str, want: f64) {
 /// Reads until the edge closes the connection.
 async fn rest(stream: &mut TcpStream) -> Vec<u8> {
     let mut rest = Vec::new();
-    let ended = timeout(PATIENCE, stream.read_to_end(&mut rest)).await;
+    let ended = timeout(scaled(PATIENCE), stream.read_to_end(&mut rest)).await;
     drop(ended.expect("the edge closes the connection")); // a reset is an end, too
     rest
 }
@@ -62,7 +61,7 @@ async fn unfinished_handshakes_end_and_do_not_hold_up_others() {
     let origin = ScriptedOrigin::start().await;
     origin.script("/a", ok("a"));
     let edge = edge(&origin, |tls| {
-        tls.handshake_timeout = HumanDuration::secs(8); // longer than a busy machine takes for the rest
+        tls.handshake_timeout = timer(8_000); // longer than a busy machine takes for the rest
         tls.max_handshakes = 1.try_into().unwrap();
     })
     .await;
@@ -117,7 +116,7 @@ async fn halves(places: u32, timeout: HumanDuration) -> (EdgeProcess, u64, JoinS
 #[tokio::test]
 async fn half_handshakes_take_no_more_memory_than_there_are_places() {
     let bound = u64::from(PLACES) * EACH;
-    let (mut edge, before, clients) = halves(PLACES, HumanDuration::secs(1)).await;
+    let (mut edge, before, clients) = halves(PLACES, timer(1_000)).await;
     result(&edge, "handshake_timeout", f64::from(HALVES)).await;
     let most = memory(edge.process().pid(), "VmHWM").saturating_sub(before);
     clients.join_all().await;
@@ -201,9 +200,9 @@ async fn limits_of_connections_hold_over_tls() {
     let origin = ScriptedOrigin::start().await;
     origin.script("/large", ok(Bytes::from(vec![7; 32 << 20])));
     let edge = EdgeProcess::secured(&origin, &[LOCAL], |edge| {
-        edge.accept.head_timeout = HumanDuration::millis(300);
-        edge.accept.idle_timeout = HumanDuration::millis(600);
-        edge.accept.send_timeout = HumanDuration::millis(900);
+        edge.accept.head_timeout = timer(300);
+        edge.accept.idle_timeout = timer(600);
+        edge.accept.send_timeout = timer(900);
         edge.cache.max_body = ByteSize::mib(64);
     })
     .await;
@@ -269,7 +268,7 @@ async fn a_drain_finishes_requests_and_announces_the_end() {
         .await;
         edge.process().signal(Signal::TERM);
         let mut rest = Vec::new();
-        let ended = timeout(Duration::from_secs(20), idle.read_to_end(&mut rest)).await;
+        let ended = timeout(scaled(PATIENCE), idle.read_to_end(&mut rest)).await;
         assert_eq!(ended.unwrap().unwrap(), 0, "an end with the last word of TLS");
         gate.open();
     };

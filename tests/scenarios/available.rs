@@ -1,8 +1,6 @@
 //! Three AP replicas that are cut off, killed and frozen, without losing or duplicating
 //! acknowledged changes.
 
-use std::time::Duration;
-
 use http::Method;
 use meridian_tests::cluster::Cluster;
 use meridian_tests::control::Control;
@@ -43,7 +41,9 @@ async fn accepted_purges_reach_all_replicas_once() {
 }
 
 async fn harmed() {
-    let mut cluster = Cluster::start(&["--regions", "iad,fra,nrt", "--consistency", "ap"]).await;
+    let mut cluster =
+        Cluster::start(&["--regions", "iad,fra,nrt", "--consistency", "ap", "--replicas", "3"])
+            .await;
     let controls = Control::all(&cluster);
     let writers = Writers::start(&controls, 6);
     let cuts: [&[&str]; 4] = [
@@ -99,7 +99,8 @@ async fn harmed() {
 
 #[tokio::test]
 async fn both_sides_of_a_cut_accept_and_keep_changes() {
-    let cluster = Cluster::start(&["--regions", "iad,fra", "--consistency", "ap"]).await;
+    let cluster =
+        Cluster::start(&["--regions", "iad,fra", "--consistency", "ap", "--replicas", "3"]).await;
     let controls = Control::all(&cluster);
     let (alone, other) = (&controls[1], &controls[0]);
     let first = put(alone, "a", "before", &[]).await;
@@ -195,5 +196,5 @@ async fn ap_replicas_offer_their_own_levels_and_etags() {
     let receipt = control.purge_everywhere(&json!({"tag": "x"})).await;
     let view = control.purge_view(receipt["id"].as_str().unwrap()).await;
     assert_eq!(view["selectors"][0]["tag"], "x");
-    control.applied_everywhere(receipt["id"].as_str().unwrap(), Duration::from_secs(10)).await;
+    control.applied_everywhere(receipt["id"].as_str().unwrap(), PATIENCE).await;
 }

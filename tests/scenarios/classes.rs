@@ -46,7 +46,9 @@ async fn obeyed(cluster: &Cluster, setting: &str) {
 #[tokio::test]
 async fn isolated_replicas_accept_purges_and_refuse_configuration() {
     let classes = "purges=ap,config=cp";
-    let cluster = Cluster::start(&["--regions", "iad,fra,nrt", "--consistency", classes]).await;
+    let cluster =
+        Cluster::start(&["--regions", "iad,fra,nrt", "--consistency", classes, "--replicas", "3"])
+            .await;
     assert_eq!(cluster.file().consistency, "purges=ap,config=cp,health=cp");
     let controls = Control::all(&cluster);
     let (other, alone) = (&controls[0], &controls[2]);
@@ -114,7 +116,7 @@ async fn every_mix_of_engines_accepts_all_changes() {
         "health=ap",
         "config=ap,health=ap",
     ] {
-        let words = ["--regions", "iad", "--consistency", classes];
+        let words = ["--regions", "iad", "--consistency", classes, "--replicas", "3"];
         let mut cluster = Cluster::start(&words).await;
         let before = Control::all(&cluster);
         written(&before[2], "before").await;
@@ -147,7 +149,7 @@ async fn every_mix_of_engines_accepts_all_changes() {
             .await;
         }
         let order = json!({"urls": ["/"]}).to_string();
-        let reply = controls[1].send(Method::POST, "/v1/seeds", &[], order).await.unwrap();
+        let reply = controls[1].call(Method::POST, "/v1/seeds", &[], order).await;
         if classes.contains("config=ap") {
             assert_eq!((reply.status.as_u16(), reply.code()), (501, "not_offered".to_owned()));
             continue;

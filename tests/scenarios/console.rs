@@ -8,7 +8,7 @@ use meridian_tests::client::{Client, Reply};
 use meridian_tests::cluster::Cluster;
 use meridian_tests::control::Control;
 use meridian_tests::process::{Signal, send};
-use meridian_tests::wait::{PATIENCE, eventually};
+use meridian_tests::wait::{PATIENCE, eventually, scaled};
 use serde_json::{Value, json};
 use tokio::time::timeout;
 
@@ -62,7 +62,8 @@ impl Stream {
     /// The next event: its name and its data. `None` at the end.
     async fn next(&mut self) -> Option<(String, Value)> {
         while !self.read.contains("\n\n") {
-            let frame = timeout(PATIENCE, self.body.frame()).await.expect("one each second");
+            let frame =
+                timeout(scaled(PATIENCE), self.body.frame()).await.expect("one each second");
             let data = frame?.ok()?.into_data().unwrap();
             self.read += std::str::from_utf8(&data).unwrap();
         }
@@ -83,7 +84,7 @@ impl Stream {
                 }
             }
         };
-        timeout(PATIENCE, found).await.unwrap_or_else(|_| panic!("no such event {name}"))
+        timeout(scaled(PATIENCE), found).await.unwrap_or_else(|_| panic!("no such event {name}"))
     }
 }
 
@@ -138,7 +139,7 @@ async fn only_its_own_page_may_use_the_console() {
 
 #[tokio::test]
 async fn streams_show_clients_and_survive_kills() {
-    let mut cluster = Cluster::start(&[]).await;
+    let mut cluster = Cluster::with_defaults_of_up().await;
     let console = Console::of(&cluster);
     let mut streams = Vec::new();
     for _ in 0..8 {

@@ -18,7 +18,7 @@ async fn ask(cluster: &Cluster, from: &str) -> Reply {
 
 #[tokio::test]
 async fn clients_get_the_edge_of_their_region() {
-    let cluster = Cluster::start(&[]).await;
+    let cluster = Cluster::start(&["--regions", "iad,fra,nrt"]).await;
     for region in ["iad", "fra", "nrt"] {
         let reply = ask(&cluster, region).await;
         assert_eq!(reply.status, 307, "{reply:?}");

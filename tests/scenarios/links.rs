@@ -7,13 +7,20 @@ use meridian_tests::cluster::{Cluster, Node, address};
 use meridian_tests::origin::{ScriptedOrigin, ok};
 use meridian_tests::process::{Ended, Process};
 use meridian_tests::site::Site;
-use meridian_tests::wait::{PATIENCE, eventually};
+use meridian_tests::wait::{PATIENCE, eventually, timer};
 use serde_json::Value;
 
-/// Time limit for a fetch, shorter than the default.
-const TOTAL: &str = "total_timeout = \"10s\"\n";
-/// The same, plus a margin.
-const DEADLINE: Duration = Duration::from_secs(30);
+/// Origin settings with a `total_timeout` far below the default.
+fn short_timeouts() -> String {
+    format!("connect_timeout = \"{0}\"\ntotal_timeout = \"{0}\"\n", timer(4_000))
+}
+
+/// Checks that a timeout of [`short_timeouts`] ended the request, not the default of 60 seconds.
+fn assert_short_timeout(reply: &Reply) {
+    assert_eq!(reply.status, 504, "{reply:?}");
+    let status = reply.header("proxy-status").unwrap();
+    assert!(status.contains(" within ") && !status.contains("within 60s"), "{status}");
+}
 
 /// Runs `meridian net`.
 async fn net(cluster: &Cluster, words: &str) -> Ended {
@@ -76,7 +83,7 @@ async fn is_stale(edge: &Node, path: &str) {
 async fn edges_without_an_origin_serve_stored_responses_and_fail_in_time() {
     let origin = origin().await;
     let arguments = [&*origin.url(), "--regions", "fra,iad"];
-    let cluster = Cluster::with_origin_settings(TOTAL, &arguments).await;
+    let cluster = Cluster::with_origin_settings(&short_timeouts(), &arguments).await;
     let (edge, other) = (cluster.edge("fra"), cluster.edge("iad"));
     for path in ["/fresh", "/stale"] {
         assert_eq!(get(&edge, path).await.status, 200);
@@ -85,16 +92,12 @@ async fn edges_without_an_origin_serve_stored_responses_and_fail_in_time() {
 
     let fresh = get(&edge, "/fresh").await;
     assert!(fresh.cache_status().contains("; hit"), "{fresh:?}");
-    let start = Instant::now();
     let miss = get(&edge, "/miss").await;
-    assert_eq!(miss.status, 504, "{miss:?}");
-    assert!(start.elapsed() < DEADLINE, "{:?}", start.elapsed());
+    assert_short_timeout(&miss);
     is_stale(&edge, "/stale").await;
-    let start = Instant::now();
     let stale = get(&edge, "/stale").await;
     assert_eq!((stale.status.as_u16(), stale.text()), (200, "stale"), "{stale:?}");
     assert!(stale.cache_status().contains("fwd=stale"), "{stale:?}");
-    assert!(start.elapsed() < DEADLINE, "{:?}", start.elapsed());
     assert_eq!((origin.count("/stale"), origin.count("/miss")), (1, 0), "nothing got through");
     assert_eq!(get(&other, "/other").await.status, 200, "another edge's link is whole");
 
@@ -139,17 +142,15 @@ async fn front_doors_continue_without_control() {
 #[tokio::test]
 async fn slow_origin_links_delay_only_misses() {
     let origin = origin().await;
-    let cluster = Cluster::with_origin_settings(TOTAL, &[&origin.url(), "--regions", "fra"]).await;
+    let cluster =
+        Cluster::with_origin_settings(&short_timeouts(), &[&origin.url(), "--regions", "fra"])
+            .await;
     let edge = cluster.edge("fra");
     assert_eq!(get(&edge, "/fresh").await.status, 200);
-    order(&cluster, "delay edge origin 30s").await;
-    let start = Instant::now();
+    order(&cluster, "delay edge origin 1h").await;
     assert!(get(&edge, "/fresh").await.cache_status().contains("; hit"));
-    assert!(start.elapsed() < Duration::from_secs(10), "{:?}", start.elapsed());
-    let start = Instant::now();
     let miss = get(&edge, "/miss").await;
-    assert_eq!(miss.status, 504, "{miss:?}");
-    assert!(start.elapsed() < DEADLINE, "{:?}", start.elapsed());
+    assert_short_timeout(&miss);
     order(&cluster, "heal edge origin").await;
     assert_eq!(get(&edge, "/other").await.status, 200);
 }
@@ -157,7 +158,8 @@ async fn slow_origin_links_delay_only_misses() {
 #[tokio::test]
 async fn isolated_regions_serve_stored_responses() {
     let site = Site::small();
-    let cluster = Cluster::start(&[site.argument(), "--regions", "iad,fra"]).await;
+    let cluster =
+        Cluster::start(&[site.argument(), "--regions", "iad,fra", "--replicas", "3"]).await;
     let edge = cluster.edge("fra");
     assert_eq!(get(&edge, "/style.css").await.status, 200);
     let cut = order(&cluster, "cut fra rest --json").await;
@@ -237,7 +239,8 @@ async fn direct_links_cannot_be_changed() {
 
 #[tokio::test]
 async fn distant_replicas_agree() {
-    let cluster = Cluster::start(&["--rtt", "real"]).await; // Washington, Frankfurt, Tokyo
+    let cluster =
+        Cluster::start(&["--rtt", "real", "--regions", "iad,fra,nrt", "--replicas", "3"]).await;
     for number in 0..5 {
         let url = format!("http://x/{number}");
         let dir = cluster.dir().to_str().unwrap();

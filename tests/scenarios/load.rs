@@ -70,8 +70,8 @@ async fn with_enough_memory_misses_equal_distinct_keys() {
 async fn measures_a_real_trace_correctly() {
     let name = "nasa_1995-08-01.csv";
     let folder = std::env::var_os("MERIDIAN_TRACES").map(std::path::PathBuf::from);
-    let Some(file) = folder.map(|folder| folder.join(name)).filter(|file| file.is_file()) else {
-        println!("skipped: MERIDIAN_TRACES names no folder with {name}");
+    let Some(file) = folder.map(|folder| folder.join(name)) else {
+        println!("skipped: MERIDIAN_TRACES is not set");
         return;
     };
     let file = file.to_str().unwrap();

@@ -8,7 +8,7 @@ use http::Method;
 use meridian_tests::client::{Client, Reply};
 use meridian_tests::edge::EdgeProcess;
 use meridian_tests::process::Process;
-use meridian_tests::wait::{PATIENCE, eventually};
+use meridian_tests::wait::{PATIENCE, eventually, scaled};
 use serde_json::{Value, json};
 use tempfile::TempDir;
 use tokio::task::JoinSet;
@@ -88,7 +88,7 @@ async fn order(url: String, key: Option<&'static str>) -> Vec<Reply> {
             }
         }
     };
-    timeout(ALL_PATIENCE, asking).await.expect("an answer that will not change");
+    timeout(scaled(ALL_PATIENCE), asking).await.expect("an answer that will not change");
     replies
 }
 

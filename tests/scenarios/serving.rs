@@ -6,7 +6,7 @@ use meridian_tests::site::Site;
 
 #[tokio::test]
 async fn the_second_request_is_a_hit() {
-    let cluster = Cluster::start(&[]).await;
+    let cluster = Cluster::with_defaults_of_up().await;
     let front = Client::get(&format!("{}/", cluster.file().front)).await;
     assert_eq!(front.status, 307);
     let url = front.header("location").unwrap().to_owned();

@@ -1,7 +1,5 @@
 //! A region as the shield of the others, in a complete cluster.
 
-use std::time::Duration;
-
 use meridian_tests::client::{Client, Reply};
 use meridian_tests::cluster::{Cluster, Node};
 use meridian_tests::control::Control;
@@ -68,11 +66,14 @@ async fn edges_without_the_shield_use_the_origin() {
     let cluster = Cluster::start(&[&[origin.url().as_str()], &words[..]].concat()).await;
     let edge = cluster.edge("fra");
     net(&cluster, &["cut", "fra-1", "iad-1", "--one-way"]).await;
-    let began = std::time::Instant::now();
     let reply = get(&edge, "/page").await;
     assert_eq!((reply.status.as_u16(), reply.text()), (200, "page"), "{reply:?}");
     assert!(!statuses(&reply).contains("iad-1"), "{}", statuses(&reply));
-    assert!(began.elapsed() < Duration::from_secs(10), "it waited {:?}", began.elapsed());
+    // The fallback came after the shield's own short timeout, not after that of an origin.
+    let config = std::fs::read_to_string(cluster.dir().join("nodes/fra-1.toml")).unwrap();
+    let config: meridian_config::edge::Edge = toml::from_str(&config).unwrap();
+    let [to_origin, to_shield] = &config.origin[..] else { panic!("{:?}", config.origin) };
+    assert!(to_shield.connect_timeout < to_origin.connect_timeout, "{to_shield:?}");
 }
 
 #[tokio::test]

@@ -1,16 +1,17 @@
 //! `up` never leaves anything behind.
 
-use std::time::Duration;
-
+use meridian_config::units::HumanDuration;
 use meridian_tests::client::{Client, get};
 use meridian_tests::cluster::Cluster;
+use meridian_tests::edge::EdgeProcess;
+use meridian_tests::origin::{ScriptedOrigin, ok};
 use meridian_tests::process::{Process, Signal, send};
 use meridian_tests::site::Site;
 use meridian_tests::wait::{PATIENCE, eventually};
 
 #[tokio::test]
 async fn ctrl_c_leaves_no_process_and_no_port() {
-    let ended = Cluster::start(&[]).await.stop(Signal::INT).await;
+    let ended = Cluster::with_defaults_of_up().await.stop(Signal::INT).await;
     assert_eq!(ended.status.code(), Some(0), "{ended:?}");
     for node in ["iad-1", "fra-1", "nrt-1", "origin-1", "control-1", "control-3"] {
         assert!(ended.stdout.contains(node), "{node} is not in the table: {}", ended.stdout);
@@ -74,12 +75,18 @@ async fn shutdown_finishes_requests_in_flight() {
 
 #[tokio::test]
 async fn idle_clients_do_not_delay_shutdown() {
-    let cluster = Cluster::start(&["--regions", "fra"]).await;
-    let mut idle = Client::http1(&cluster.edge("fra").url).await.unwrap();
+    let origin = ScriptedOrigin::start().await;
+    origin.script("/", ok("page"));
+    // Both are longer than the test waits: the edge ends only if it closes the connection itself.
+    let mut edge = EdgeProcess::start(&origin, |edge| {
+        edge.accept.drain_timeout = HumanDuration::secs(600);
+        edge.accept.idle_timeout = HumanDuration::secs(600);
+    })
+    .await;
+    let mut idle = Client::http1(edge.url()).await.unwrap();
     assert_eq!(idle.path("/").await.status, 200);
-    let began = std::time::Instant::now();
-    cluster.stop(Signal::TERM).await;
-    assert!(began.elapsed() < Duration::from_secs(5), "an idle connection was waited for");
+    edge.process().signal(Signal::TERM);
+    assert_eq!(edge.process().end().await.status.code(), Some(0));
 }
 
 #[tokio::test]

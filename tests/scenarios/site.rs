@@ -2,14 +2,13 @@
 
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex};
-use std::time::Duration;
 
 use bytes::Bytes;
 use http::{Method, StatusCode};
 use meridian_tests::client::Client;
 use meridian_tests::cluster::{Cluster, address};
 use meridian_tests::origin::{Gate, ScriptedOrigin, Seen, ok, status};
-use meridian_tests::wait::{PATIENCE, eventually};
+use meridian_tests::wait::{PATIENCE, eventually, scaled};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpSocket, TcpStream};
 use tokio::task::JoinSet;
@@ -90,7 +89,7 @@ async fn read_until(stream: &mut TcpStream, end: &str) {
             read.push(stream.read_u8().await.expect("more bytes"));
         }
     };
-    let in_time = timeout(PATIENCE, reading).await.is_ok();
+    let in_time = timeout(scaled(PATIENCE), reading).await.is_ok();
     assert!(in_time, "{end:?} does not come after {:?}", String::from_utf8_lossy(&read));
 }
 
@@ -126,7 +125,7 @@ async fn a_websocket_goes_through_to_the_origin() {
                    Upgrade: websocket\r\n\r\n";
         client.write_all(ask.as_bytes()).await.unwrap();
         let mut status = [0; 12];
-        timeout(PATIENCE, client.read_exact(&mut status)).await.unwrap().unwrap();
+        timeout(scaled(PATIENCE), client.read_exact(&mut status)).await.unwrap().unwrap();
         (&status == b"HTTP/1.1 101").then_some(client)
     })
     .await;
@@ -175,7 +174,7 @@ async fn clients_notice_nothing_of_an_edge_that_is_killed() {
         all_usable(&cluster).await;
     }
     ends.store(true, Ordering::Relaxed);
-    while let Some(ended) = timeout(Duration::from_secs(60), clients.join_next()).await.unwrap() {
+    while let Some(ended) = timeout(scaled(PATIENCE), clients.join_next()).await.unwrap() {
         ended.unwrap();
     }
     let failures = failures.lock().unwrap();

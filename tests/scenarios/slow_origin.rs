@@ -6,7 +6,7 @@ use meridian_tests::client::{Client, Reply, metric};
 use meridian_tests::cluster::Cluster;
 use meridian_tests::origin::{Gate, ScriptedOrigin, ok};
 use meridian_tests::process::Process;
-use meridian_tests::wait::eventually;
+use meridian_tests::wait::{eventually, scaled};
 use tokio::task::JoinSet;
 
 /// Longer than any deadline of an edge: requests that take longer are hanging.
@@ -19,7 +19,7 @@ async fn all(url: &str, paths: impl Iterator<Item = String>) -> Vec<Reply> {
     for path in paths {
         let url = format!("{url}{path}");
         asking.spawn(async move {
-            let reply = tokio::time::timeout(DEADLINE, Client::get(&url)).await;
+            let reply = tokio::time::timeout(scaled(DEADLINE), Client::get(&url)).await;
             reply.expect("no client waits longer than its deadline")
         });
     }

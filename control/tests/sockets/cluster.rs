@@ -14,7 +14,9 @@ use tokio::runtime::Runtime;
 use tokio_util::sync::CancellationToken;
 
 use crate::cable::Cable;
-use crate::kit::{Answer, Ask, CONFIGURER, PURGER, any_port, ask, control_config, eventually};
+use crate::kit::{
+    Answer, Ask, CONFIGURER, DEADLINE, PURGER, any_port, ask, control_config, eventually,
+};
 
 /// A cluster of replicas with the names `control-1` and so on; their indices start at 0.
 pub(crate) struct Cluster {
@@ -142,7 +144,7 @@ impl Cluster {
         let mut running = self.running[n].lock().unwrap().take().unwrap();
         let runtime = running.runtime.take().unwrap();
         // Waits for its threads, since they could still write to the disk.
-        let limit = std::time::Duration::from_secs(20);
+        let limit = DEADLINE;
         tokio::task::spawn_blocking(move || runtime.shutdown_timeout(limit)).await.unwrap();
     }
 
@@ -150,7 +152,7 @@ impl Cluster {
     pub(crate) async fn stop(&self, n: usize) {
         let mut running = self.running[n].lock().unwrap().take().unwrap();
         running.stop.cancel();
-        let limit = std::time::Duration::from_secs(20);
+        let limit = DEADLINE;
         tokio::time::timeout(limit, &mut running.ended).await.unwrap().unwrap();
     }
 

@@ -2,14 +2,13 @@
 
 use std::net::SocketAddr;
 use std::sync::{Arc, Mutex};
-use std::time::Duration;
 
 use serde_json::json;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpListener;
 use tokio_util::task::AbortOnDropHandle;
 
-use crate::kit::{FakeEdge, Replica, any_port, aside, ms, now, registration};
+use crate::kit::{FakeEdge, Replica, any_port, aside, registration, timer};
 
 /// An admin listener that always answers `answer`, or nothing.
 struct FakeAdmin {
@@ -57,7 +56,7 @@ fn answer(status: &str, kind: &str, body: &str) -> Option<String> {
 /// A replica and an edge that registered with `admin`.
 async fn cluster(admin: SocketAddr, peers: &[(&str, SocketAddr)]) -> (Replica, FakeEdge) {
     let replica = Replica::start_with(|config| {
-        config.limits.call_timeout = ms(1_000);
+        config.limits.call_timeout = timer(1_000);
         config.limits.body_size = meridian_config::units::ByteSize::kib(4);
         for (name, address) in peers {
             let address = address.to_string().parse().unwrap();
@@ -124,10 +123,8 @@ async fn distinguishes_failures_of_the_edge() {
     for (reported, status, code) in rows {
         let admin = FakeAdmin::start(reported.clone()).await;
         let (replica, _edge) = cluster(admin.address, &[]).await;
-        let start = now();
         let got = replica.get(TARGET).await;
         assert_eq!((got.status, got.code().as_str()), (status, code), "{reported:?}");
-        assert!(start.elapsed() < Duration::from_secs(10));
         replica.stop().await;
     }
     // No process listens there.

@@ -111,7 +111,9 @@ async fn skips_replicas_that_do_not_answer() {
         ("control-2", silent.local_addr().unwrap()),
         ("control-3", replica.address),
     ];
-    let door = Door::start(&replicas, |config| config.limits.call_timeout = ms(200)).await;
+    let door =
+        Door::start(&replicas, |config| config.limits.call_timeout = crate::kit::timer(1_000))
+            .await;
     door.until_sends("fra", &edge.url).await;
     // It keeps using the replica that answers.
     let failures = metric(door.admin, "front_poll_failures_total").await;

@@ -30,8 +30,11 @@ use tokio::task::JoinHandle;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::AbortOnDropHandle;
 
-/// Time limit of every wait.
-pub(crate) const DEADLINE: Duration = Duration::from_secs(20);
+/// Deadline of every wait. It only ends a test that hangs.
+pub(crate) const DEADLINE: Duration = Duration::from_secs(120);
+
+/// Longer than [`DEADLINE`]: for a timer that must not be the cause of a result.
+pub(crate) const NEVER: HumanDuration = HumanDuration::secs(600);
 
 /// The secrets of the tokens, each with a single scope.
 pub(crate) const OPERATOR: &str = "operator-0123456789";
@@ -182,6 +185,11 @@ pub(crate) fn ms(n: u64) -> HumanDuration {
     HumanDuration::millis(n)
 }
 
+/// `n` milliseconds times `MERIDIAN_TEST_TIME_SCALE`, for a timer that must not fire early.
+pub(crate) fn timer(n: u64) -> HumanDuration {
+    ms(n * std::env::var("MERIDIAN_TEST_TIME_SCALE").map_or(1, |text| text.parse().unwrap()))
+}
+
 pub(crate) fn count(n: u32) -> NonZeroU32 {
     NonZeroU32::new(n).unwrap()
 }
@@ -226,12 +234,18 @@ pub(crate) fn control_config(folder: &Path) -> Control {
         steering: Steering::default(),
         consistency: Consistency::default(),
         cp: Cp::default(),
-        raft: Raft::default(),
+        raft: Raft {
+            election_min: timer(1_000),
+            election_max: timer(1_600),
+            quorum_timeout: timer(1_700),
+            rpc_timeout: timer(1_000),
+            ..Raft::default()
+        },
         ap: Ap::default(),
-        etcd: Etcd::default(),
+        etcd: Etcd { quorum_timeout: timer(1_700), ..Etcd::default() },
         // Generous: on a busy machine the edges of a test must not expire by accident.
         health: Health {
-            edge_lapse: ms(2_000),
+            edge_lapse: timer(2_000),
             edge_recovery: ms(300),
             edge_expiry: ms(600_000),
             lease: ms(600),
@@ -242,7 +256,7 @@ pub(crate) fn control_config(folder: &Path) -> Control {
         seal_file: None,
         acme: None,
         identity: None,
-        limits: Limits::default(),
+        limits: Limits { call_timeout: timer(4_000), ..Limits::default() },
         token: vec![
             token("anna", OPERATOR, Scope::Operate),
             token("edges", EDGE, Scope::Edge),

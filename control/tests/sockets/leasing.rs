@@ -22,7 +22,7 @@ async fn effective(replica: &Replica, timeout: &str) -> Value {
 
 #[tokio::test]
 async fn purges_wait_for_the_lease_of_a_silent_edge() {
-    let replica = Replica::start().await;
+    let replica = Replica::start_with(|config| config.stream.max_wait = crate::kit::NEVER).await;
     let registered = register(replica.address, &registration("fra-1", "fra")).await.json();
     let secret = registered["secret"].as_str().unwrap();
     let pong = beat(&replica, secret, 1, "none", &Value::Null).send().await.json();
@@ -35,12 +35,13 @@ async fn purges_wait_for_the_lease_of_a_silent_edge() {
     let pending = json!({"total": 1, "acked": 0, "pending": ["fra-1"], "lapsed": []});
     assert_eq!(effective(&replica, "900ms").await, pending);
 
-    beat(&replica, secret, 3, "all", by).send().await;
     let start = now();
+    beat(&replica, secret, 3, "all", by).send().await;
     let lapsed = json!({"total": 1, "acked": 0, "pending": [], "lapsed": ["fra-1"]});
-    assert_eq!(effective(&replica, "20s").await, lapsed);
+    // The timeout is longer than the test waits: the end of the lease ends the request.
+    assert_eq!(effective(&replica, "5m").await, lapsed);
     let took = start.elapsed();
-    assert!((Duration::from_millis(300)..Duration::from_secs(10)).contains(&took), "{took:?}");
+    assert!(took >= Duration::from_millis(300), "{took:?}");
 
     // Pings alone do not renew the old lease.
     let id = replica.history().await.last().unwrap()["id"].clone();

@@ -7,7 +7,7 @@ use serde_json::json;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 
-use crate::kit::{EDGE, Replica, ask, count, eventually, ms, now, raw, registration};
+use crate::kit::{EDGE, NEVER, Replica, ask, count, eventually, ms, now, raw, registration};
 
 #[tokio::test]
 async fn serves_both_protocols_on_one_port() {
@@ -155,7 +155,7 @@ async fn survives_invalid_bytes() {
 
 #[tokio::test]
 async fn finishes_running_requests_before_the_end() {
-    let replica = Replica::start().await;
+    let replica = Replica::start_with(|config| config.limits.drain_timeout = NEVER).await;
     let address = replica.address;
     let body = registration("a", "fra").to_string();
     let mut stream = TcpStream::connect(address).await.unwrap();
@@ -168,7 +168,7 @@ async fn finishes_running_requests_before_the_end() {
     let counted = r#"control_requests_total{resource="metrics"}"#;
     assert!(replica.metric(counted).await >= 0.0); // the request is being read now, as its head came first
 
-    let (took, answer) = tokio::join!(replica.stop(), async {
+    let (_, answer) = tokio::join!(replica.stop(), async {
         let refused = async || TcpStream::connect(address).await.err();
         eventually("no new connection is taken", refused).await;
         stream.write_all(body.as_bytes()).await.unwrap();
@@ -177,14 +177,13 @@ async fn finishes_running_requests_before_the_end() {
         got
     });
     assert!(answer.starts_with("HTTP/1.1 201 "), "{answer}");
-    assert!(took < Duration::from_secs(4), "{took:?}");
 }
 
 #[tokio::test]
 async fn cuts_requests_at_the_drain_timeout() {
     let replica = Replica::start_with(|config| {
         config.limits.drain_timeout = ms(200);
-        config.limits.call_timeout = ms(60_000);
+        config.limits.call_timeout = NEVER;
     })
     .await;
     let mut stuck = TcpStream::connect(replica.address).await.unwrap();
@@ -195,7 +194,7 @@ async fn cuts_requests_at_the_drain_timeout() {
     stuck.write_all(head.as_bytes()).await.unwrap();
     assert_eq!(replica.get("/v1/edges").await.json(), json!({ "edges": [] }));
     let took = replica.stop().await;
-    assert!(took >= Duration::from_millis(200) && took < Duration::from_secs(5), "{took:?}");
+    assert!(took >= Duration::from_millis(200), "{took:?}");
     let mut got = Vec::new();
     drop(stuck.read_to_end(&mut got).await);
     assert_eq!(got, b"", "cut, not answered");

@@ -1,7 +1,5 @@
 //! Cluster membership, and authentication between replicas.
 
-use std::time::Duration;
-
 use serde_json::{Value, json};
 
 use crate::cluster::{Cluster, name};
@@ -139,8 +137,7 @@ async fn rejects_requests_of_other_replicas() {
         let answer = asked.header("meridian-to-node", &us).send().await;
         assert_eq!(answer.code(), "bad_request", "{rpc}");
     }
-    let patience = Duration::from_secs(5);
-    let still = tokio::time::timeout(patience, cluster.purge(1, "b").send()).await.unwrap();
+    let still = cluster.purge(1, "b").send().await;
     assert_eq!(still.status, 202);
     cluster.stop_all().await;
 }

@@ -8,18 +8,18 @@ use http::{Method, Request};
 use http_body_util::BodyExt as _;
 use meridian_config::edge::Edge;
 use meridian_config::edge::resilience::FirstByte;
-use meridian_config::units::{ByteSize, HumanDuration};
+use meridian_config::units::ByteSize;
 use meridian_tests::client::Client;
 use meridian_tests::edge::EdgeProcess;
 use meridian_tests::origin::{Gate, ScriptedOrigin, ok};
-use meridian_tests::wait::{PATIENCE, eventually, pause};
+use meridian_tests::wait::{PATIENCE, eventually, pause, scaled, timer};
 
 /// Longer than all limits of [`strict`] together, and than the edge looks for what exceeds them.
-const QUIET: Duration = Duration::from_secs(3);
+const QUIET: Duration = Duration::from_secs(4);
 
-/// Limits that end whatever stalls within two seconds.
+/// Limits that end whatever stalls.
 fn strict(edge: &mut Edge) {
-    let short = HumanDuration::millis(200);
+    let short = timer(400);
     edge.accept.send_timeout = short;
     edge.accept.rate_grace = short;
     edge.accept.least_rate = ByteSize::mib(1);
@@ -41,13 +41,14 @@ async fn outcome(
     is_http2: bool,
 ) -> Option<String> {
     let gate = Gate::closed();
-    origin.script("/a", ok("one,").header("content-type", media_type).then_behind(&gate, "two"));
+    let path = format!("/{method}/{}", media_type.len());
+    origin.script(&path, ok("one,").header("content-type", media_type).then_behind(&gate, "two"));
     let connect =
         if is_http2 { Client::http2(edge.url()).await } else { Client::http1(edge.url()).await };
     let mut client = connect.unwrap();
-    let request = Request::builder().method(method).uri("/a").body(bytes::Bytes::new()).unwrap();
+    let request = Request::builder().method(method).uri(path).body(bytes::Bytes::new()).unwrap();
     let answer = client.open(request).await.unwrap();
-    pause(QUIET).await;
+    pause(scaled(QUIET)).await;
     gate.open();
     let body = answer.into_body().collect().await.ok()?.to_bytes();
     Some(String::from_utf8(body.to_vec()).unwrap())
@@ -61,15 +62,8 @@ async fn an_event_stream_may_be_quiet_and_any_other_body_may_not() {
     let whole = Some("one,two".to_owned());
     let outcomes = tokio::join!(
         outcome(&origin, &edge, get.clone(), "text/event-stream", false),
-        async {
-            // One script at a time for the same path.
-            pause(Duration::from_millis(500)).await;
-            outcome(&origin, &edge, post, "application/x-ndjson; charset=utf-8", true).await
-        },
-        async {
-            pause(Duration::from_secs(1)).await;
-            outcome(&origin, &edge, get.clone(), "text/html", false).await
-        },
+        outcome(&origin, &edge, post, "application/x-ndjson; charset=utf-8", true),
+        outcome(&origin, &edge, get.clone(), "text/html", false),
     );
     assert_eq!(outcomes, (whole.clone(), whole, None));
 }
@@ -84,7 +78,7 @@ async fn an_event_stream_ends_with_its_last_client_and_leaves_its_place_to_other
     origin.script("/page", ok("page"));
     let edge = EdgeProcess::start(&origin, |edge| {
         edge.origin[0].max_requests = 2.try_into().unwrap();
-        edge.origin[0].between_bytes_timeout = HumanDuration::secs(1);
+        edge.origin[0].between_bytes_timeout = timer(1_000);
     })
     .await;
     let mut clients = Vec::new();

@@ -12,7 +12,7 @@ use meridian_tests::client::{Client, Reply, get};
 use meridian_tests::edge::EdgeProcess;
 use meridian_tests::origin::{Gate, ScriptedOrigin, ok, status};
 use meridian_tests::raw_origin::{RawOrigin, close};
-use meridian_tests::wait::{PATIENCE, eventually, pause};
+use meridian_tests::wait::{PATIENCE, eventually, pause, scaled, timer};
 use tokio::net::TcpListener;
 use tokio::task::JoinSet;
 
@@ -120,7 +120,7 @@ async fn waiting_requests_replace_abandoned_fetches() {
     assert_eq!(origin.count("/2"), 0);
     drop(leaving);
     let url = format!("{}/other", edge.url());
-    let other = tokio::time::timeout(Duration::from_secs(10), Client::get(&url)).await.unwrap();
+    let other = tokio::time::timeout(scaled(PATIENCE), Client::get(&url)).await.unwrap();
     assert_eq!(other.text(), "other");
     assert_eq!(edge.metric("edge_breaker_changes_total").await, 0.0, "no origin has failed");
     gate.open();
@@ -129,7 +129,6 @@ async fn waiting_requests_replace_abandoned_fetches() {
 
 #[tokio::test]
 async fn waiting_time_counts_across_fetches() {
-    let total = Duration::from_secs(3);
     let origin = ScriptedOrigin::start().await;
     let (first, never) = (Gate::closed(), Gate::closed());
     let (opened, hangs) = (first.clone(), never.clone());
@@ -139,9 +138,9 @@ async fn waiting_time_counts_across_fetches() {
         mine.behind(if asked.fetch_add(1, Ordering::SeqCst) == 0 { &opened } else { &hangs })
     });
     let edge = EdgeProcess::start(&origin, |edge| {
-        edge.origin[0].connect_timeout = HumanDuration::secs(3);
-        edge.origin[0].first_byte_timeout = Some(FirstByte::Fixed(HumanDuration::secs(3)));
-        edge.origin[0].total_timeout = Some(HumanDuration::secs(3));
+        edge.origin[0].connect_timeout = timer(4_000);
+        edge.origin[0].first_byte_timeout = Some(FirstByte::Fixed(timer(4_000)));
+        edge.origin[0].total_timeout = Some(timer(4_000));
     })
     .await;
     let url = format!("{}/a", edge.url());
@@ -155,14 +154,22 @@ async fn waiting_time_counts_across_fetches() {
         (edge.metric("edge_requests_in_flight").await == 2.0).then_some(())
     })
     .await;
-    pause(Duration::from_secs(2)).await;
-    first.open();
-    let mut ended = clients.join_all().await;
+    pause(scaled(Duration::from_secs(2))).await;
+    // This request begins before the second fetch, so it would end first if that had a new timeout.
+    origin.script("/later", ok("never").behind(&never));
+    let mut ended = tokio::select! {
+        biased;
+        ended = async {
+            eventually("the later request waits", PATIENCE, async || (origin.count("/later") > 0).then_some(())).await;
+            first.open();
+            clients.join_all().await
+        } => ended,
+        later = edge.get("/later") => panic!("the timeout began again: {later:?}"),
+    };
     ended.sort_by_key(|(_, took)| *took);
     assert_eq!(ended[0].0.text(), "mine");
-    let (late, took) = &ended[1];
+    let (late, _) = &ended[1];
     assert_eq!((late.status.as_u16(), origin.count("/a")), (504, 2), "{late:?}");
-    assert!(*took < total + Duration::from_millis(1_500), "{took:?}");
     never.open();
 }
 
@@ -196,10 +203,7 @@ async fn requests_end_when_their_clients_leave() {
         "edge_request_bodies_bytes",
     ];
     for name in names {
-        eventually(name, Duration::from_secs(5), async || {
-            (edge.metric(name).await == 0.0).then_some(())
-        })
-        .await;
+        eventually(name, PATIENCE, async || (edge.metric(name).await == 0.0).then_some(())).await;
     }
     assert_eq!(edge.metric("edge_fetch_errors_total").await, 0.0, "the origin has not failed");
     gate.open();

@@ -6,10 +6,10 @@
 use http::Method;
 use meridian_config::edge::Edge;
 use meridian_config::edge::resilience::FirstByte;
-use meridian_config::units::HumanDuration;
 use meridian_tests::client::{Client, Reply};
 use meridian_tests::edge::EdgeProcess;
 use meridian_tests::origin::{Gate, ok, status};
+use meridian_tests::wait::timer;
 
 use crate::conformance::shield::tiers;
 
@@ -53,7 +53,7 @@ async fn origin_failures_do_not_count_against_the_shield() {
 fn hurried(edge: &mut Edge) {
     edge.origin[0].deadline_field = Some("request-timeout".to_owned());
     if let Some(shield) = edge.origin.get_mut(1) {
-        shield.first_byte_timeout = Some(FirstByte::Fixed(HumanDuration::secs(2)));
+        shield.first_byte_timeout = Some(FirstByte::Fixed(timer(2_000)));
     }
 }
 

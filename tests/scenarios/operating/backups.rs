@@ -34,7 +34,7 @@ async fn cached(cluster: &Cluster, path: &str) -> String {
 async fn put(cluster: &Cluster, key: &str, value: Value) {
     let (target, body) = (format!("/v1/config/{key}"), json!({ "value": value }).to_string());
     let headers = [("content-type", "application/json")];
-    let reply = Control::of(cluster).send(Method::PUT, &target, &headers, body).await.unwrap();
+    let reply = Control::of(cluster).call(Method::PUT, &target, &headers, body).await;
     assert_eq!(reply.status, 200, "{}", reply.text());
 }
 

@@ -15,7 +15,7 @@ use meridian_tests::client::{Client, Reply, get};
 use meridian_tests::edge::{EdgeProcess, bound, port};
 use meridian_tests::origin::{Gate, ScriptedOrigin, ok};
 use meridian_tests::process::{Process, Signal};
-use meridian_tests::wait::{PATIENCE, eventually};
+use meridian_tests::wait::{PATIENCE, eventually, scaled};
 use serde_json::json;
 use tokio::net::UnixDatagram;
 use tokio::task::JoinSet;
@@ -205,7 +205,7 @@ async fn a_service_manager_hears_of_reloads() {
     let manager = UnixDatagram::bind(&socket).unwrap();
     let heard = async || {
         let mut message = [0; 512];
-        let length = timeout(PATIENCE, manager.recv(&mut message)).await.unwrap().unwrap();
+        let length = timeout(scaled(PATIENCE), manager.recv(&mut message)).await.unwrap().unwrap();
         String::from_utf8(message[..length].to_vec()).unwrap()
     };
     let arguments = ["edge", "--config", file.to_str().unwrap()];

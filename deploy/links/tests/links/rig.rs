@@ -16,7 +16,7 @@ use tokio::net::{TcpListener, TcpStream};
 use tokio::time::{MissedTickBehavior, interval, timeout};
 
 /// Time limit for anything that happens soon.
-pub(crate) const PATIENCE: Duration = Duration::from_secs(10);
+pub(crate) const PATIENCE: Duration = Duration::from_secs(120);
 
 /// Connection attempts to a local listener that take longer are hanging.
 pub(crate) const HANGS: Duration = Duration::from_millis(300);

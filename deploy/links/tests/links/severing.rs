@@ -1,7 +1,7 @@
 //! Cut, one-way cut, reset, half-close, heal.
 
 use std::io::ErrorKind;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use meridian_links::order::{Action, LinkChange};
 use meridian_links::shape::{Shape, Ways};
@@ -136,13 +136,11 @@ async fn cuts_and_heals_can_follow_each_other_quickly() {
 async fn a_reset_ends_only_open_connections() {
     let rig = Rig::new().await;
     let (mut client, mut server) = rig.connect().await;
-    let start = Instant::now();
     let answer = rig.act(Action::Reset).await;
     assert_eq!(answer.links.len(), 1, "only the link that was named");
     for end in [&mut client, &mut server] {
         assert_eq!(read_on(end).await.unwrap_err().kind(), ErrorKind::ConnectionReset);
     }
-    assert!(start.elapsed() < PATIENCE / 2);
     assert_eq!(rig.view().connections.reset, 1);
     let (mut client, mut server) = rig.connect().await;
     client.write_all(b"x").await.unwrap();

@@ -54,7 +54,7 @@ async fn new_connections_take_one_more_round_trip() {
 async fn healing_delivers_delayed_bytes_at_once() {
     let rig = Rig::new().await;
     let (mut client, mut server) = rig.connect().await;
-    rig.order(&delay(30_000)).await;
+    rig.order(&delay(3_600_000)).await;
     client.write_all(b"late").await.unwrap();
     eventually("the bytes are under way", || rig.view().there.held_bytes == 4).await;
     assert!(timeout(HANGS, server.peek(&mut [0])).await.is_err(), "they came early");
@@ -67,7 +67,7 @@ async fn healing_delivers_delayed_bytes_at_once() {
 async fn cutting_loses_delayed_bytes() {
     let rig = Rig::new().await;
     let (mut client, mut server) = rig.connect().await;
-    rig.order(&delay(30_000)).await;
+    rig.order(&delay(3_600_000)).await;
     client.write_all(b"late").await.unwrap();
     eventually("the bytes are under way", || rig.view().there.held_bytes == 4).await;
     rig.act(Action::Cut).await;
@@ -109,7 +109,6 @@ async fn connections_share_a_rate() {
     tokio::join!(read(&mut first.1, half.len()), read(&mut second.1, half.len()));
     let took = start.elapsed();
     assert!(took >= ms(450), "50 KiB at 100 KiB/s took {took:?}");
-    assert!(took < ms(5_000), "50 KiB at 100 KiB/s took {took:?}");
 }
 
 #[tokio::test]

@@ -12,11 +12,10 @@ use meridian_load::spread::Shares;
 
 fn trace(name: &str) -> Option<PathBuf> {
     let folder = std::env::var_os("MERIDIAN_TRACES").map(PathBuf::from);
-    let file = folder.map(|folder| folder.join(name)).filter(|file| file.is_file());
-    if file.is_none() {
-        eprintln!("skipped: MERIDIAN_TRACES names no folder with {name}");
+    if folder.is_none() {
+        eprintln!("skipped: MERIDIAN_TRACES is not set");
     }
-    file
+    folder.map(|folder| folder.join(name))
 }
 
 fn options(trace: PathBuf, policies: &[Policy], memory: &[u64]) -> Options {

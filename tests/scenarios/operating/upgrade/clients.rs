@@ -5,13 +5,12 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use meridian_config::units::HumanDuration;
 use meridian_tests::binary::meridian;
 use meridian_tests::client::{Client, Failure, get};
 use meridian_tests::edge::{EdgeProcess, Way};
 use meridian_tests::origin::{ScriptedOrigin, ok};
 use meridian_tests::process::{Signal, send};
-use meridian_tests::wait::{PATIENCE, eventually, pause};
+use meridian_tests::wait::{PATIENCE, eventually, pause, timer};
 use tokio::task::JoinSet;
 use tokio_util::sync::CancellationToken;
 
@@ -59,7 +58,7 @@ async fn origin() -> ScriptedOrigin {
 async fn edge(origin: &ScriptedOrigin) -> EdgeProcess {
     EdgeProcess::secured(origin, &[&["127.0.0.1"]], |edge| {
         edge.cores = Some(2.try_into().unwrap());
-        edge.accept.drain_timeout = HumanDuration::secs(10); // a busy machine answers late
+        edge.accept.drain_timeout = timer(10_000); // a busy machine answers late
         edge.disk = Some(toml::from_str("folder = \"disk\"\nkeep_free = \"0B\"").unwrap());
     })
     .await

@@ -5,14 +5,13 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 
 use http::Method;
 use meridian_config::edge::Edge;
-use meridian_config::units::HumanDuration;
 use meridian_tests::client::{Client, Reply, get};
 use meridian_tests::control::Control;
 use meridian_tests::edge::{EdgeProcess, bound, port};
 use meridian_tests::http3::Http3;
 use meridian_tests::origin::{ScriptedOrigin, ok};
 use meridian_tests::process::Process;
-use meridian_tests::wait::{PATIENCE, eventually};
+use meridian_tests::wait::{PATIENCE, eventually, timer};
 use serde_json::{Value, json};
 use tokio::task::JoinSet;
 use tokio_util::sync::CancellationToken;
@@ -23,7 +22,7 @@ use super::Service;
 const REQUESTS: usize = 3;
 
 fn with_disk(edge: &mut Edge) {
-    edge.accept.drain_timeout = HumanDuration::secs(5); // a slow disk has this time, too
+    edge.accept.drain_timeout = timer(5_000); // a slow disk has this time, too
     edge.disk = Some(toml::from_str("folder = \"disk\"\nkeep_free = \"0B\"").unwrap());
 }
 

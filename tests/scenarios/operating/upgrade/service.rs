@@ -4,7 +4,7 @@ use meridian_tests::binary::meridian;
 use meridian_tests::edge::EdgeProcess;
 use meridian_tests::origin::ScriptedOrigin;
 use meridian_tests::process::Signal;
-use meridian_tests::wait::PATIENCE;
+use meridian_tests::wait::{PATIENCE, scaled};
 use tokio::net::UnixDatagram;
 use tokio::time::timeout;
 
@@ -21,7 +21,7 @@ async fn the_new_process_becomes_the_main_one() {
     let manager = UnixDatagram::bind(&socket).unwrap();
     let heard = async || {
         let mut message = [0; 512];
-        let length = timeout(PATIENCE, manager.recv(&mut message)).await.unwrap().unwrap();
+        let length = timeout(scaled(PATIENCE), manager.recv(&mut message)).await.unwrap().unwrap();
         String::from_utf8(message[..length].to_vec()).unwrap().trim().to_owned()
     };
     // As systemd does it: the watchdog is for this process alone.
