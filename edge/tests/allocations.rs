@@ -1,4 +1,4 @@
-//! What an edge allocates: once for a hit, and little for what it keeps.
+//! What an edge allocates: once for a hit, a fixed budget for a miss, and little for what it keeps.
 
 #![expect(clippy::unwrap_used, clippy::indexing_slicing, reason = "a panic is a test's verdict")]
 
@@ -9,10 +9,9 @@ use std::path::Path;
 use std::thread;
 use std::time::Duration;
 
-use parking_lot::{Mutex, MutexGuard};
-
 use meridian_config::edge::Edge;
 use meridian_config::load::parse;
+use parking_lot::{Mutex, MutexGuard};
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 use stats_alloc::{INSTRUMENTED_SYSTEM, Region, StatsAlloc};
 use tokio::runtime::Builder;
@@ -23,6 +22,9 @@ static ALLOCATOR: &StatsAlloc<System> = &INSTRUMENTED_SYSTEM;
 
 const BODY: usize = 1_024;
 const HITS: usize = 2_000;
+const MISSES: usize = 2_000;
+/// Allocations for a miss. Lower it when a miss gets cheaper.
+const MISS_BUDGET: f64 = 60.0;
 const STORED: usize = 12_000;
 const CONNECTIONS: usize = 1_000;
 /// The most bytes that an idle connection takes.
@@ -115,6 +117,23 @@ fn a_hit_allocates_once() {
     println!("{each} allocations for a hit");
     // The periodic tasks of the edge allocate little.
     assert!(each < 1.5, "{each}");
+}
+
+#[test]
+fn a_miss_stays_within_its_budget() {
+    let _alone = alone();
+    let origin = origin("Cache-Control: max-age=600\r\nContent-Type: image/png\r\nETag: \"a\"");
+    let mut edge = TcpStream::connect(edge(origin)).unwrap();
+    let paths: Vec<String> = (0..2 * MISSES).map(|n| format!("/{n}")).collect();
+    let (warm_up, measured) = paths.split_at(MISSES);
+    assert!(!warm_up.iter().any(|path| is_hit(&mut edge, path)));
+    let counted = Region::new(ALLOCATOR);
+    assert!(!measured.iter().any(|path| is_hit(&mut edge, path)));
+    let counted = counted.change();
+    // One of them is the request of this test.
+    let each = (counted.allocations + counted.reallocations) as f64 / MISSES as f64 - 1.0;
+    println!("{each} allocations for a miss");
+    assert!(each < MISS_BUDGET, "{each}");
 }
 
 /// Memory that each of many stored responses with these fields takes, its body aside.

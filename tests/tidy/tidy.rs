@@ -8,6 +8,7 @@
 //! - [`folders`] their order and size; [`imports`] blocks, roots and cycles; [`words`] forbidden
 //!   words
 //! - [`manifests`] shared versions and forbidden dependencies
+//! - [`budgets`] what a build compiles
 //!
 //! Not here: anything that rustfmt and clippy check, and the rules of single roles, which have
 //! their own tests. Each law has a negative control: a text that violates it and must be rejected.
@@ -20,6 +21,7 @@ mod modules;
 mod source;
 mod tree;
 
+mod budgets;
 mod folders;
 mod functions;
 mod imports;
