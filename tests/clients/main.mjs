@@ -128,7 +128,7 @@ await bounded(LIMIT, async () => {
   for (const one of CHECKS.filter(({ name }) => name.includes(options.only ?? ''))) {
     const missing = one.needs.filter(need => !THERE[need])
     if (missing.length === 0) queue.push(one)
-    else console.log(`${one.name}: left out, not there: ${missing.join(', ')} (--install)`)
+    else console.log(`skipped: ${one.name}, not there: ${missing.join(', ')} (--install)`)
   }
   if (queue.length === 0) throw new Failed('nothing to check')
   const here = new Place()

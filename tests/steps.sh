@@ -1,0 +1,102 @@
+# shellcheck shell=bash
+# Runs the steps of tests/run: keeps the output and the time of each, and prints the summary.
+
+reports=${CARGO_TARGET_DIR:-target}/checks
+only=''          # if set, only steps whose name contains it run
+background=''    # the process group of `start_background`
+
+start_report() {
+    rm -rf "$reports"
+    mkdir -p "$reports"
+    touch "$reports/times.tsv" "$reports/failed"
+    trap print_summary EXIT
+}
+
+# Runs a command, and records its output, its time and whether it failed. It is never repeated.
+record_step() { # NAME COMMAND...
+    local name=$1 start=$SECONDS code
+    shift
+    # Not in a condition: there bash would ignore `set -e` inside a function.
+    set +e
+    (set -e && "$@") 2>&1 | tee "$reports/$name.log"
+    code=${PIPESTATUS[0]}
+    set -e
+    printf '%d\t%s\n' $((SECONDS - start)) "$name" >>"$reports/times.tsv"
+    if ((code == 0)); then
+        printf -- '-- %s: %d s\n' "$name" $((SECONDS - start))
+    else
+        printf -- '-- %s: FAILED with exit code %d\n' "$name" "$code"
+        echo "$name" >>"$reports/failed"
+    fi
+}
+
+# A step that the later ones need: its failure ends the run.
+require() { # NAME COMMAND...
+    printf '\n== %s\n' "$1"
+    record_step "$@"
+    ! grep -qxF "$1" "$reports/failed" || exit 1
+}
+
+# A step whose failure makes the run red, after the other steps have run.
+step() { # NAME COMMAND...
+    [[ $1 == *"$only"* ]] || return 0
+    printf '\n== %s\n' "$1"
+    record_step "$@"
+}
+
+# Runs steps at the same time. Each argument is a name, a colon and a command.
+step_together() {
+    local suite at command outputs=() pids=()
+    for suite in "$@"; do
+        read -ra command <<<"${suite#*: }"
+        outputs+=("$reports/${suite%%: *}.out")
+        step "${suite%%: *}" "${command[@]}" >"${outputs[-1]}" &
+        pids+=($!)
+    done
+    for at in "${!pids[@]}"; do
+        wait "${pids[at]}"
+        cat "${outputs[at]}"
+        rm "${outputs[at]}"
+    done
+}
+
+# Runs a function of steps at the lowest priority, on the CPU time that other steps leave unused.
+start_background() { # FUNCTION
+    set -m # a process group of its own, which an interrupted run ends as a whole
+    (renice -n 19 -p "$BASHPID" >/dev/null && "$1") >"$reports/background.out" 2>&1 &
+    background=$!
+    set +m
+}
+
+finish_background() {
+    wait "$background"
+    background=''
+    cat "$reports/background.out"
+}
+
+# A check that cannot run prints a line that starts with "skipped: ".
+list_skipped() {
+    grep -rhoE '(^|>)skipped: [^<]*' "$reports" | sed 's/^>//' | sort -u || true
+}
+
+print_summary() {
+    local code=$? skipped
+    [[ -z $background ]] || kill -- "-$background" 2>/dev/null || true
+    printf '\n== slowest steps (all are in %s)\n' "$reports/times.tsv"
+    sort -rn "$reports/times.tsv" | awk -F '\t' 'NR <= 5 { printf "%5d s  %s\n", $1, $2 }'
+    skipped=$(list_skipped)
+    [[ -z $skipped ]] || printf '\n%s\n' "$skipped"
+    # The traces are not part of the repository, so a run that is given none cannot replay them.
+    if [[ -n ${CI:-} && -n $skipped ]] && grep -qvF 'MERIDIAN_TRACES is not set' <<<"$skipped"; then
+        echo 'a check was skipped, which CI does not allow' >>"$reports/failed"
+    fi
+    if [[ -s $reports/failed ]]; then
+        printf '\nFAILED after %d s:\n' "$SECONDS" >&2
+        sed 's/^/  /' "$reports/failed" >&2
+        exit 1
+    elif ((code != 0)); then
+        printf '\nFAILED after %d s, with exit code %d\n' "$SECONDS" "$code" >&2
+        exit "$code"
+    fi
+    printf '\nall checks passed in %d s\n' "$SECONDS"
+}
