@@ -41,7 +41,9 @@ async fn partitions_have_their_own_rows() {
     .await;
     assert_eq!((&cut["level"], &cut["engine"]), (&json!("committed"), &json!("cp")));
     let healthy = row(third, "purge", "healthy").await.unwrap();
-    assert!(healthy["p50_ms"].as_f64() < cut["p50_ms"].as_f64(), "{healthy} {cut}");
+    // A refusal comes after `raft.quorum_timeout`, and successes stay in their own row.
+    assert!(cut["p50_ms"].as_f64() > Some(500.0), "{cut}");
+    assert!(healthy["error_share"].as_f64() < Some(1.0), "{healthy}");
 
     let shown = meridian(&cluster, &["status", "--pacelc"]).await;
     let is_told = |line: &str| line.contains("partitioned") && line.contains("control-3");

@@ -37,7 +37,8 @@ async fn killed_edges_are_restarted() {
 #[tokio::test]
 async fn edges_and_front_door_continue_without_control() {
     let site = Site::small();
-    let mut cluster = Cluster::start(&[site.argument(), "--regions", "fra,iad"]).await;
+    let mut cluster =
+        Cluster::start(&[site.argument(), "--regions", "fra,iad", "--replicas", "3"]).await;
     let edge = cluster.edge("fra");
     assert_eq!(get(&edge, "/style.css").await.status, 200);
 

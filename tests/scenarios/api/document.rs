@@ -134,7 +134,7 @@ impl Node {
 
 #[tokio::test]
 async fn control_replicas_match_their_document() {
-    let cluster = Cluster::start(&["--regions", "fra"]).await;
+    let cluster = Cluster::start(&["--regions", "fra", "--replicas", "3"]).await;
     let control = Control::of(&cluster);
     let replica = Node::of(control.bearer(), control.url(), "control").await;
     replica.check_routes(CONTROL).await;
