@@ -10,7 +10,8 @@
 //!   `raft/mark.rs` recognises copies, `raft/recall.rs` asks the others
 //! - `raft/proposer.rs`: gathers commands into batches. `raft/store.rs`: the store, with its
 //!   consistency levels. `raft/members.rs`: membership. `raft/engine.rs`: start, end and status.
-//!   `raft/leadership.rs`: whether this replica leads
+//!   `raft/leadership.rs`: whether this replica leads. `raft/stalls.rs`: delays elections while
+//!   the process is short of CPU
 
 mod doubt;
 pub(crate) mod engine;
@@ -30,6 +31,7 @@ mod proposer;
 mod recall;
 pub(crate) mod rpc;
 mod snapshot;
+mod stalls;
 mod state;
 pub(crate) mod store;
 #[cfg(test)]

@@ -98,6 +98,10 @@ impl Replication {
         });
         let (raft, speaker) = (self.raft.clone(), Arc::clone(&self.speaker));
         tasks.spawn(members::renew(raft, speaker, stop.clone()));
+        let (raft, speaker, stopped) = (self.raft.clone(), Arc::clone(&self.speaker), stop.clone());
+        tasks.spawn(async move {
+            stopped.run_until_cancelled(speaker.stalls.run(&raft)).await;
+        });
         if self.replicas.first() == Some(&self.listener.name) {
             let (raft, speaker) = (self.raft.clone(), Arc::clone(&self.speaker));
             tasks.spawn(members::found(raft, speaker, self.replicas.clone(), stop.clone()));

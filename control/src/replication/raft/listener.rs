@@ -189,6 +189,10 @@ impl Listener {
             Rpc::Vote | Rpc::PreVote if self.speaker.is_promised() => {
                 return not_ready(Promised.to_string());
             }
+            Rpc::PreVote => {
+                let allowed = self.speaker.stalls.check_pre_vote(sys::now());
+                allowed.or_else(|stalled| not_ready(stalled.to_string()))?;
+            }
             _ => {}
         }
         self.speaker.doubts.takes_part().or_else(|reluctance| not_ready(reluctance.to_string()))
@@ -211,6 +215,7 @@ impl Listener {
         {
             let received = Some((sender, sys::now()));
             *self.leader_seen.lock() = received;
+            self.speaker.stalls.record_contact();
         }
         said(appended)
     }

@@ -34,6 +34,7 @@ use crate::replication::machine::Machine;
 use crate::replication::raft::doubt::Doubts;
 use crate::replication::raft::rpc::{self, Envelope, Install, Rpc};
 use crate::replication::raft::snapshot::SnapshotFile;
+use crate::replication::raft::stalls::Stalls;
 use crate::replication::raft::types::{Replica, TypeConfig};
 use crate::replication::version::{self, Stated};
 
@@ -61,6 +62,7 @@ pub(crate) struct PeerClient {
     pub(crate) stated: Stated,
     /// What this replica may have forgotten.
     pub(crate) doubts: Doubts,
+    pub(crate) stalls: Stalls,
 }
 
 /// This replica does not vote yet.
@@ -318,6 +320,9 @@ impl RaftNetworkV2<TypeConfig> for Link {
         request: VoteRequest<TypeConfig>,
         option: RPCOption,
     ) -> Result<VoteResponse<TypeConfig>, Failed> {
+        if let Err(stalled) = self.speaker.stalls.check_pre_vote(sys::now()) {
+            return Err(RPCError::Unreachable(Unreachable::new(&stalled)));
+        }
         self.canvass(Rpc::PreVote, &request, option.soft_ttl()).await
     }
 

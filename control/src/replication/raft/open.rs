@@ -32,6 +32,7 @@ use crate::replication::raft::listener::Listener;
 use crate::replication::raft::log::{LogWriter, RaftLog};
 use crate::replication::raft::network::{Links, PeerClient};
 use crate::replication::raft::proposer::{Proposer, proposer};
+use crate::replication::raft::stalls::Stalls;
 use crate::replication::raft::state::{Raft, StateMachine};
 use crate::replication::raft::store::RaftStore;
 use crate::replication::raft::types::TypeConfig;
@@ -82,6 +83,7 @@ pub(crate) async fn open(
         promised,
         stated: Stated::default(),
         doubts: Doubts::new(log.is_copy()),
+        stalls: Stalls::new(limits.election_max.get()),
     });
     let settings = settings(&limits, config.replicas.len()).validate();
     let settings: Config = settings.map_err(|error| RunError::Agreement(error.to_string()))?;
