@@ -46,6 +46,7 @@ mod site;
 mod site_secrets;
 mod slow_origin;
 mod slowloris;
+mod stalls;
 mod trusting;
 mod typed_commands;
 mod upstream;

@@ -168,9 +168,9 @@ pub(super) static ROUTES: &[Route] = &[
             .returns::<Steering>(),
         resource: "steer",
         data: Data::Health,
-        answered_by: AnsweredBy::Leader,
-        levels: Levels::Edges,
-        handler: |call| Box::pin(ready(steer::steer(call.context, call.request.uri().query()))),
+        answered_by: AnsweredBy::Any,
+        levels: Levels::None, // its default level is its own
+        handler: |call| Box::pin(steer::steer(call)),
     },
     Route {
         endpoint: Endpoint::get("/v1/purges", "Lists purges, the oldest or the newest first")

@@ -2,21 +2,56 @@
 //! reasons.
 //!
 //! Front doors use the same code, but also consider recent loads, which are not known here.
+//!
+//! # Invariants
+//! - Visitors do not depend on a quorum: without a `Consistency` header, the replica answers from
+//!   its own state.
 
 use http::StatusCode;
+use meridian_config::control::consistency::Class;
 use meridian_control_node::response::{Answer, json};
 use meridian_control_node::sys;
+use meridian_control_wire::frame::Mode;
 use meridian_control_wire::problem::ErrorCode;
 use meridian_control_wire::steering::{ChosenEdge, Steering};
 
 use crate::api::input::parameter;
+use crate::api::levels::{FIELD, Level, baseless, denied, unconfirmed};
+use crate::api::route::Call;
 use crate::context::Context;
 use crate::net::refusal::Refusal;
+use crate::replication::store::{Barrier, ReadLevel};
 use crate::steering::client_location::{PlaceResult, parse_place};
 use crate::steering::nearest_edge::{Doubts, Map};
 
+/// Answers with the requested consistency, and reports the actual one.
+pub(super) async fn steer(call: Call<'_>) -> Result<Answer, Refusal> {
+    let Call { context, request, begun, .. } = call;
+    let (store, headers) = (context.store(Class::Health), request.headers());
+    let level = match store.mode() {
+        Mode::Cp if !headers.contains_key("consistency") => Level::Read(ReadLevel::Local),
+        mode => Level::read(headers, mode)?,
+    };
+    let barrier = match level {
+        Level::Read(level) if level != ReadLevel::Local => store.barrier(level).await,
+        _ => {
+            if !store.has_recovered() {
+                // Right after a restart it may know too few edges; without a quorum they must do.
+                drop(store.catch_up().await);
+            }
+            Ok(unconfirmed(store))
+        }
+    };
+    let header =
+        |barrier: &Barrier| level.field(barrier, sys::now().saturating_duration_since(begun));
+    let barrier = barrier.map_err(|error| denied(error).with(FIELD, header(&baseless(store))))?;
+    let mut answer = rank_edges(context, request.uri().query())?;
+    answer.headers_mut().insert(FIELD, header(&barrier));
+    Ok(answer)
+}
+
 /// Returns the ranking; `edge` is `null` if no edge is usable.
-pub(super) fn steer(context: &Context, query: Option<&str>) -> Result<Answer, Refusal> {
+fn rank_edges(context: &Context, query: Option<&str>) -> Result<Answer, Refusal> {
     let rule = "must be a label such as fra, lat,lon such as 50.03,8.57, or an IP address";
     let from = parameter(query, "from").ok_or_else(|| {
         Refusal::new(ErrorCode::BadRequest, format!("the parameter from is missing: it {rule}"))
