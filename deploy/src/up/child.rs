@@ -24,8 +24,11 @@ use crate::telemetry::Parsed;
 use crate::up::log::{Attention, LogFile, for_people, read_lines};
 use crate::up::plan::Kind;
 
-/// Interval between readiness checks of a starting node.
-const READY_STEP: Duration = Duration::from_millis(10);
+/// Min interval between readiness checks of a starting node.
+const MIN_READY_STEP: Duration = Duration::from_millis(10);
+
+/// The interval grows up to this: on a busy machine the checks take CPU from the nodes.
+const MAX_READY_STEP: Duration = Duration::from_millis(250);
 
 /// A restarted node that is not ready after this time is reported.
 const READY_LATE: Duration = Duration::from_secs(10);
@@ -271,11 +274,12 @@ async fn report_ready(spec: &Spec, events: &mpsc::Sender<Event>, pid: u32) {
 /// Polls until the node is ready.
 pub(super) async fn wait_ready(health: &str, target: &str) {
     let Ok(client) = Client::new(health, None) else { return };
+    let started = Instant::now();
     loop {
         if client.probe(target).await.is_ok_and(|(status, _)| status.is_success()) {
             return;
         }
-        sleep(READY_STEP).await;
+        sleep((started.elapsed() / 20).clamp(MIN_READY_STEP, MAX_READY_STEP)).await;
     }
 }
 
