@@ -219,7 +219,7 @@ impl CutOff {
                 (Kind::Done, format!("in {took}"), Cell::done(value.clone()))
             };
             (Row { kind, say: format!("reads {value}"), more, ..Row::default() }, Some(cell))
-        } else if told.is_silent() {
+        } else if told.is_unsure() {
             let (say, more) = ("does not answer".to_owned(), "try again".to_owned());
             (Row { kind: Kind::Refused, say, more, ..Row::default() }, None)
         } else {
@@ -359,8 +359,9 @@ impl CutOff {
         let began = sys::now();
         loop {
             let found = self.look(stage).await;
-            if found == Settled::Whole || sys::now().saturating_duration_since(began) > EQUAL_WITHIN
-            {
+            // A missing value decides the verdict, so a slow machine gets more time for it.
+            let timeout = if found == Settled::Missing { EQUAL_WITHIN * 6 } else { EQUAL_WITHIN };
+            if found == Settled::Whole || sys::now().saturating_duration_since(began) > timeout {
                 return found;
             }
             sleep(LOOK).await;

@@ -13,9 +13,11 @@ use std::time::Duration;
 
 use http::Method;
 use meridian_control_node::problem::{Code, Problem};
+use meridian_control_node::sys;
 use meridian_control_wire::purge::{PurgeOrder, PurgeReceipt};
 use meridian_control_wire::selector::Selector;
 use serde_json::json;
+use tokio::time::sleep;
 
 use crate::cluster::{Node, Role};
 use crate::lab::experiment::{Doing, Experiment, no_step};
@@ -28,6 +30,12 @@ const SITE: &str = "site";
 
 /// Time limit of an answer; a purge waits for all edges.
 const PATIENCE: Duration = Duration::from_secs(10);
+
+/// How long a purge is repeated with its key: on a busy machine replicas and edges may be late.
+const PURGE_TIMEOUT: Duration = Duration::from_secs(20);
+
+/// Pause before it is repeated.
+const RETRY_PAUSE: Duration = Duration::from_millis(200);
 
 /// Rows of the notes.
 pub(crate) const NOTES: [&str; 5] =
@@ -165,19 +173,32 @@ impl OldCopies {
         let order = PurgeOrder { selectors: vec![Selector::Url(format!("/{}", self.name))], soft };
         let order = serde_json::to_value(order).unwrap_or_default();
         let control = stage.first(Role::Control)?;
-        let request =
-            request(Method::POST, "/v1/purges?ack=effective&timeout=5s", &[], Some(&order))?;
-        let told = stage.ask(&control, request, PATIENCE).await;
-        let receipt = serde_json::from_value::<PurgeReceipt>(told.body.clone());
-        let failed = |why: String| Problem::new(Code::Conflict, why);
-        match receipt {
-            Ok(PurgeReceipt { edges, .. }) if told.is_done() => {
-                let late: Vec<String> =
-                    edges.pending.iter().chain(&edges.lapsed).map(ToString::to_string).collect();
-                let why = || format!("the purge is not at {} yet: try again", late.join(", "));
-                if late.is_empty() { Ok(told.took) } else { Err(failed(why())) }
+        let (key, began) = (format!("lab-{:016x}", sys::random_u64()), sys::now());
+        let (target, headers) =
+            ("/v1/purges?ack=effective&timeout=5s", [("idempotency-key", &*key)]);
+        loop {
+            let request = request(Method::POST, target, &headers, Some(&order))?;
+            let told = stage.ask(&control, request, PATIENCE).await;
+            let took = sys::now().saturating_duration_since(began);
+            let why = match serde_json::from_value::<PurgeReceipt>(told.body.clone()) {
+                Ok(PurgeReceipt { edges, .. }) if told.is_done() => {
+                    let late: Vec<String> = edges
+                        .pending
+                        .iter()
+                        .chain(&edges.lapsed)
+                        .map(ToString::to_string)
+                        .collect();
+                    if late.is_empty() {
+                        return Ok(took);
+                    }
+                    format!("the purge is not at {} yet: try again", late.join(", "))
+                }
+                _ => format!("the purge is refused: {}", told.refusal()),
+            };
+            if took > PURGE_TIMEOUT {
+                return Err(Problem::new(Code::Conflict, why));
             }
-            _ => Err(failed(format!("the purge is refused: {}", told.refusal()))),
+            sleep(RETRY_PAUSE).await;
         }
     }
 

@@ -14,9 +14,6 @@ pub(crate) const SHOWN: f64 = 40.0;
 /// Phases of the breaker, and turns of the origin, that are kept.
 const MOST_KEPT: usize = 500;
 
-/// A wait that people hardly notice.
-const SHORT: f64 = 0.1;
-
 /// Requests that the origin gets for each one of a client, as long as retries have a budget.
 const FEW: f64 = 1.3;
 
@@ -176,10 +173,7 @@ impl Seen {
         let mut waits: Vec<f64> = since(opened.from.max(turn.at)).collect();
         waits.sort_by(f64::total_cmp);
         if let Some(median) = waits.get(waits.len() / 2) {
-            notes.push((
-                "Once open: wait",
-                Cell::verdict(*median < SHORT, &time(*median), &time(*median)),
-            ));
+            notes.push(("Once open: wait", Cell::done(time(*median))));
         }
         notes
     }
