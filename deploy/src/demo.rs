@@ -2,9 +2,11 @@
 //!
 //! Shared parts: [`stage`] the cluster · [`pulse`] status of its edges · [`scene`] clients and
 //! measurements · [`story`] narration and verdicts · [`replica`] calls to control replicas ·
-//! [`page`] the report. Each other module is one demo.
+//! [`visitors`] clients that record each request · [`wait`] waits for a state · [`page`] the report.
+//! Each other module is one demo.
 //!
 //! # Invariants
+//! - No verdict depends on the speed of the machine: demos wait for states and judge counts.
 //! - When a demo ends, by success, failure or a signal, its own cluster is stopped. A cluster that
 //!   ran before gets its links restored and its faults removed.
 
@@ -27,6 +29,8 @@ mod slow_origin;
 mod stage;
 mod stale_purge;
 mod story;
+mod visitors;
+mod wait;
 
 use clap::ValueEnum;
 
@@ -49,6 +53,7 @@ pub(crate) fn demo(args: &DemoArgs) -> Result<(), CommandError> {
     let format = Format::of(args.json);
     let mut story = Story::new(name.word(), args.seconds.get(), format);
     story.about = about(name);
+    story.broken = args.broken;
     runtime(WORKERS)?.block_on(play(name, args, &mut story))?;
     let holds = story.conclude();
     if let Some(file) = &args.report {
@@ -128,6 +133,7 @@ fn verdicts(story: &Story) -> String {
         (false, failed) => format!("{failed} of {} claims failed.", story.verdicts.len()),
     };
     let measured = story.verdicts.iter().any(|verdict| verdict.verdict == Word::Measured);
-    let note = if measured { " Times are only judged in longer phases (--seconds)." } else { "" };
+    let note =
+        if measured { " Times depend on the machine: they are measured, not judged." } else { "" };
     format!("\n{table}\n{end}{note}\n")
 }

@@ -1,4 +1,4 @@
-//! The demos, in short versions: times are measured but not judged.
+//! The demos in their short versions, and each with its guarantee turned off.
 
 use std::path::Path;
 use std::time::Duration;
@@ -10,7 +10,7 @@ use meridian_tests::wait::eventually;
 use serde_json::{Value, json};
 
 /// Time limit of a demo on a busy machine.
-const DEMO_PATIENCE: Duration = Duration::from_secs(150);
+const DEMO_PATIENCE: Duration = Duration::from_secs(300);
 
 /// Runs a demo to its end.
 async fn play(arguments: &[&str]) -> Ended {
@@ -49,7 +49,7 @@ fn claims(document: &Value, word: &str) -> Vec<String> {
 
 /// Runs a demo with its own cluster, and expects that every claim holds.
 async fn holds(name: &str) -> Value {
-    let ended = play(&[name, "--seconds", "2", "--json"]).await;
+    let ended = play(&[name, "--seconds", "1", "--json"]).await;
     assert_eq!(ended.status.code(), Some(0), "{ended:?}");
     let document = document(&ended);
     assert_eq!((&document["demo"], &document["ok"]), (&json!(name), &json!(true)), "{document}");
@@ -75,12 +75,7 @@ async fn demo_slow_origin() {
 
 #[tokio::test]
 async fn demo_flapping() {
-    let document = holds("flapping").await;
-    for claim in ["errors on stored paths", "errors on other paths", "down: requests that reached"]
-    {
-        let ok = claims(&document, "ok");
-        assert!(ok.iter().any(|said| said.contains(claim)), "{claim}: {ok:?}");
-    }
+    holds("flapping").await;
 }
 
 #[tokio::test]
@@ -105,13 +100,7 @@ async fn demo_stale_purge() {
 
 #[tokio::test]
 async fn demo_consistent_partition() {
-    let document = holds("partition-cp").await;
-    let verdicts = document["verdicts"].as_array().unwrap();
-    let claim = "majority: from the cut until it accepts writes";
-    let verdict = verdicts.iter().find(|verdict| verdict["claim"] == claim).unwrap();
-    let took = verdict["measured"].as_str().unwrap().strip_suffix(" ms").unwrap();
-    // The others notice the cut after two lost heartbeats at the earliest.
-    assert!(took.parse::<f64>().unwrap() > 300.0, "an election takes longer: {verdict}");
+    holds("partition-cp").await;
 }
 
 #[tokio::test]
@@ -139,31 +128,95 @@ async fn demo_restart() {
     holds("restart").await;
 }
 
-/// Negative control: without a disk nothing answers again.
-#[tokio::test]
-async fn demo_restart_fails_without_a_disk() {
-    let cluster = Cluster::start(&["--regions", "fra", "--disk", "off"]).await;
-    let dir = cluster.dir().to_str().unwrap();
-    let ended = play(&["restart", "--seconds", "2", "--json", "--dir", dir]).await;
+/// Runs a demo with its guarantee turned off, and expects that the claim about it fails.
+async fn fails(name: &str, claim: &str) {
+    let ended = play(&[name, "--seconds", "1", "--json", "--broken"]).await;
     assert_eq!(ended.status.code(), Some(1), "{ended:?}");
     let failed = claims(&document(&ended), "FAILED");
-    assert!(failed.iter().any(|claim| claim.contains("old content")), "{failed:?}");
+    assert!(failed.iter().any(|failed| failed.starts_with(claim)), "{claim}: {failed:?}");
 }
 
-/// Negative control: the claim fails if stale responses are not served.
 #[tokio::test]
-async fn demo_outage_fails_without_stale_responses() {
+async fn broken_outage_fails() {
+    fails("outage", "outage: errors on stored paths").await;
+}
+
+#[tokio::test]
+async fn broken_slow_origin_fails() {
+    fails("slow-origin", "slow: requests in flight to the origin").await;
+}
+
+#[tokio::test]
+async fn broken_flapping_fails() {
+    fails("flapping", "down: outages that ended with only probes").await;
+}
+
+#[tokio::test]
+async fn broken_retry_storm_fails() {
+    fails("retry-storm", "budget: attempts per miss").await;
+}
+
+#[tokio::test]
+async fn broken_herd_fails() {
+    fails("herd", "cold: requests that reached the origin").await;
+}
+
+#[tokio::test]
+async fn broken_lost_reply_fails() {
+    fails("lost-reply", "with a key: new orders").await;
+}
+
+#[tokio::test]
+async fn broken_stale_purge_fails() {
+    fails("stale-purge", "in flight: purged responses in later requests").await;
+}
+
+#[tokio::test]
+async fn broken_partition_cp_fails() {
+    fails("partition-cp", "minority: a write is refused").await;
+}
+
+#[tokio::test]
+async fn broken_partition_ap_fails() {
+    fails("partition-ap", "cut: replicas that accept writes").await;
+}
+
+#[tokio::test]
+async fn broken_partition_fails() {
+    fails("partition", "cp: calls that the disconnected replica refuses").await;
+}
+
+#[tokio::test]
+async fn broken_release_fails() {
+    fails("release", "changed: old pages in later requests").await;
+}
+
+#[tokio::test]
+async fn broken_cold_region_fails() {
+    fails("cold-region", "added: first requests that were not hits").await;
+}
+
+#[tokio::test]
+async fn broken_restart_fails() {
+    fails("restart", "back: URLs whose old content").await;
+}
+
+/// On a running cluster that serves no stale responses.
+#[tokio::test]
+async fn demo_outage_reports_failures_and_heals_a_running_cluster() {
     let home = tempfile::tempdir().unwrap();
     let (settings, report) = (home.path().join("origin.toml"), home.path().join("report.html"));
     let quick =
         "first_byte_timeout = \"1s\"\n[breaker]\ncool_down_max = \"2s\"\nramp_up = \"2s\"\n";
     std::fs::write(&settings, quick).unwrap();
     let settings = settings.to_str().unwrap();
-    let cluster = Cluster::start(&["--regions", "fra", "--origin-settings", settings]).await;
+    let cluster =
+        Cluster::start(&["--regions", "fra", "--replicas", "1", "--origin-settings", settings])
+            .await;
     without_stale(&cluster).await;
 
     let (dir, file) = (cluster.dir().to_str().unwrap(), report.to_str().unwrap());
-    let arguments = ["outage", "--seconds", "2", "--json", "--dir", dir, "--report", file];
+    let arguments = ["outage", "--seconds", "1", "--json", "--dir", dir, "--report", file];
     let ended = play(&arguments).await;
     assert_eq!(ended.status.code(), Some(1), "{ended:?}");
     let failed = claims(&document(&ended), "FAILED");
@@ -205,7 +258,7 @@ async fn without_stale(cluster: &Cluster) {
 #[tokio::test]
 async fn interrupted_demos_leave_nothing_behind() {
     let logs = tempfile::tempdir().unwrap();
-    let mut demo = Process::start(logs.path(), &["demo", "outage", "--seconds", "60"]);
+    let mut demo = Process::start(logs.path(), &["demo", "slow-origin", "--seconds", "60"]);
     let up = eventually("its clients ask", DEMO_PATIENCE, async || {
         assert!(demo.runs(), "{}", demo.stderr());
         demo.stdout().contains("p99 ms").then(|| family(demo.pid()))
@@ -225,7 +278,7 @@ async fn interrupted_demos_leave_nothing_behind() {
 #[tokio::test]
 async fn killed_demos_leave_no_process() {
     let logs = tempfile::tempdir().unwrap();
-    let mut demo = Process::start(logs.path(), &["demo", "outage", "--seconds", "60"]);
+    let mut demo = Process::start(logs.path(), &["demo", "slow-origin", "--seconds", "60"]);
     let up = eventually("its clients ask", DEMO_PATIENCE, async || {
         demo.stdout().contains("p99 ms").then(|| family(demo.pid()))
     })

@@ -16,6 +16,7 @@ Exit status: 0 all claims hold, 1 a claim failed, 2 wrong usage.
 Examples:
   meridian demo outage
   meridian demo outage --dir .meridian           use a running cluster
+  meridian demo herd --broken                    the same without the protection
   meridian demo slow-origin --seconds 20 --report slow.html")]
 pub(crate) struct DemoArgs {
     /// The demo
@@ -24,9 +25,12 @@ pub(crate) struct DemoArgs {
     /// The folder of a running `meridian up` to use [default: a new cluster]
     #[arg(long)]
     pub(crate) dir: Option<PathBuf>,
-    /// Length of each phase in seconds; below 8, times are measured but not judged
+    /// Length of each phase in seconds; below 8, the cluster and the load are smaller
     #[arg(long, value_name = "N", default_value = "10")]
     pub(crate) seconds: NonZeroU32,
+    /// Turn off what the demo shows, so that its claims fail
+    #[arg(long, conflicts_with = "dir")]
+    pub(crate) broken: bool,
     /// Print one JSON document; the live lines go to standard error
     #[arg(long)]
     pub(crate) json: bool,

@@ -3,47 +3,36 @@
 
 use std::time::{Duration, Instant};
 
+use meridian_control_wire::steering::Steering;
 use meridian_load::catalogue::list_origin;
-use serde::Deserialize;
-use tokio::task::JoinSet;
-use tokio::time::sleep;
-use tokio_util::sync::CancellationToken;
 
 use crate::client::Client;
-use crate::demo::stage::Stage;
+use crate::demo::stage::{Setup, Stage};
 use crate::demo::story::{Bound, Story, milliseconds};
+use crate::demo::visitors::Visitors;
+use crate::demo::wait::connect;
 use crate::error::CommandError;
 
 /// The added region.
 const COLD: &str = "syd";
 
-/// Number of its edges.
-const EDGES: &str = "2";
-
 /// Clients in Sydney, each with one request at a time.
 const CLIENTS: usize = 4;
 
-/// Time for the last requests to other regions after Sydney gets clients.
-const SETTLED: Duration = Duration::from_millis(500);
+/// How long a removed region still answers clients that were sent there.
+const DRAIN: Duration = Duration::from_secs(1);
 
-/// One request of a client in Sydney.
-#[derive(Debug, Clone)]
-struct Visit {
-    begun: Instant,
-    /// The region that answered, if any.
-    region: Option<String>,
-}
+/// The reason in a ranking for an edge whose heartbeats are late.
+const UNHEALTHY: &str = "unhealthy";
 
-/// The part of `/v1/steer` that a client uses.
-#[derive(Debug, Deserialize)]
-struct Steered {
-    edge: Option<Chosen>,
-}
-
-#[derive(Debug, Deserialize)]
-struct Chosen {
-    url: String,
-    region: String,
+/// Where a request went.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Route {
+    /// To the added region.
+    Cold,
+    /// To another one, because the heartbeats of the added edges were late.
+    Failover,
+    Elsewhere,
 }
 
 /// Runs the demo.
@@ -53,7 +42,9 @@ pub(crate) async fn play(running: Option<&Stage>, story: &mut Story) -> Result<(
                     --warm`";
         return Err(CommandError::Usage(text.to_owned()));
     }
-    let stage = Stage::open("iad,nrt", "").await?;
+    let setup = Setup::new(story.regions(&["nrt", "iad"], 1));
+    let stage = Stage::open(&Setup { site: Some(Setup::long_ttl()), ..setup }).await?;
+    let edges = if story.is_long() { "2" } else { "1" };
     let watched = Duration::from_secs(u64::from(story.seconds)) / 2;
     let listed = list_origin(&stage.origin_admin()?).await;
     let listed = listed.map_err(|error| CommandError::Failed(error.to_string()))?;
@@ -63,44 +54,49 @@ pub(crate) async fn play(running: Option<&Stage>, story: &mut Story) -> Result<(
         paths.len()
     );
     story.narrate("without", &text)?;
-    let stop = CancellationToken::new();
-    let mut clients = crowd(&stage, &paths, &stop)?;
-    sleep(watched).await;
+    let tokyo = connect_to_tokyo(&stage)?;
+    for path in &paths {
+        tokyo.bytes(path).await?; // slow clients would not reach every path in time
+    }
+    let clients = start_clients(&stage, &paths)?;
+    clients.watch(watched).await?;
 
-    story.narrate(
-        "coming",
-        &format!("{EDGES} edges start in Sydney and fetch what Tokyo has stored."),
-    )?;
+    story.narrate("coming", "Edges start in Sydney and fetch what Tokyo has stored.")?;
     let begun = Instant::now();
-    stage.meridian(&["region", COLD, "add", "--edges", EDGES, "--warm"]).await?;
+    let mut add = vec!["region", COLD, "add", "--edges", edges];
+    add.extend((!story.broken).then_some("--warm"));
+    stage.meridian(&add).await?;
     let there = Instant::now();
     story
         .show(&format!("  the region gets clients after {:.0} ms", milliseconds(there - begun)))?;
     let (misses, others) = first_requests(&stage, &paths).await?;
-    sleep(watched).await;
+    clients.watch(watched).await?;
 
     story.narrate("going", "The region is removed.")?;
     let leaving = Instant::now();
     stage.meridian(&["region", COLD, "remove"]).await?;
-    sleep(watched).await;
-    stop.cancel();
-    let mut visits: Vec<Visit> = Vec::new();
-    while let Some(ended) = clients.join_next().await {
-        visits.extend(ended.map_err(|error| CommandError::Failed(error.to_string()))?);
-    }
+    clients.watch(watched).await?;
+    let visits = clients.stop().await;
 
     let none = Bound::Exactly(0.0);
-    let first = format!("of {} per edge, on {EDGES} edges", paths.len());
+    let first = format!("of {} per edge, on {edges} edges", paths.len());
     story.count("added: first requests that were not hits", f64::from(misses), &first, none);
     story.count("added: responses that differ from Tokyo's", f64::from(others), &first, none);
-    let settled = there + SETTLED;
-    let during = visits.iter().filter(|visits| visits.begun >= settled && visits.begun < leaving);
-    let elsewhere = during.clone().filter(|visits| visits.region.as_deref() != Some(COLD)).count();
-    let of = format!("of {}", during.count());
-    story.count("added: clients in Sydney sent to other regions", elsewhere as f64, &of, none);
-    let errors = visits.iter().filter(|visits| visits.region.is_none()).count() as f64;
+    let during = visits.iter().filter(|visit| visit.begun >= there && visit.ended < leaving);
+    let count = |route| during.clone().filter(|visit| visit.result == Some(route)).count() as f64;
+    let of = format!("of {}", during.clone().count());
+    let claim = "added: clients in Sydney sent to other regions";
+    story.count(claim, count(Route::Elsewhere), &of, none);
+    story.measure("added: failovers while heartbeats were late", count(Route::Failover), &of);
+    let errors = visits.iter().filter(|visit| visit.result.is_none()).count() as f64;
     story.count("whole demo: errors", errors, &format!("of {}", visits.len()), none);
     Ok(())
+}
+
+fn connect_to_tokyo(stage: &Stage) -> Result<Client, CommandError> {
+    let edge = stage.cluster.edges.iter().find(|edge| edge.region.as_str() == "nrt");
+    let edge = edge.ok_or_else(|| CommandError::Failed("no edge in nrt".to_owned()))?;
+    Ok(connect(&edge.url, None)?)
 }
 
 /// Requests each of `paths` from each new edge. Returns how many were not hits, and how many had a
@@ -108,11 +104,9 @@ pub(crate) async fn play(running: Option<&Stage>, story: &mut Story) -> Result<(
 async fn first_requests(stage: &Stage, paths: &[String]) -> Result<(u32, u32), CommandError> {
     let (mut misses, mut others) = (0, 0);
     let cluster = stage.cluster_now()?;
-    let next = cluster.edges.iter().find(|edge| edge.region.as_str() == "nrt");
-    let next = next.ok_or_else(|| CommandError::Failed("no edge in nrt".to_owned()))?;
-    let next = Client::new(&next.url, None)?;
+    let next = connect_to_tokyo(stage)?;
     for edge in cluster.edges.iter().filter(|edge| edge.region.as_str() == COLD) {
-        let edge = Client::new(&edge.url, None)?;
+        let edge = connect(&edge.url, None)?;
         for path in paths {
             misses += u32::from(!edge.cache_status(path).await?.contains("; hit"));
             others += u32::from(edge.bytes(path).await? != next.bytes(path).await?);
@@ -121,38 +115,38 @@ async fn first_requests(stage: &Stage, paths: &[String]) -> Result<(u32, u32), C
     Ok((misses, others))
 }
 
-/// Clients in Sydney that request one path after the other, through `/v1/steer`, until `stop`.
-fn crowd(
-    stage: &Stage,
-    paths: &[String],
-    stop: &CancellationToken,
-) -> Result<JoinSet<Vec<Visit>>, CommandError> {
+/// Starts clients in Sydney that request one path after the other, through `/v1/steer`.
+fn start_clients(stage: &Stage, paths: &[String]) -> Result<Visitors<Route>, CommandError> {
     let control = stage.cluster.controls.first();
     let control = control.ok_or_else(|| CommandError::Failed("no control replica".to_owned()))?;
-    let control = Client::new(&control.url, None)?;
-    let mut clients = JoinSet::new();
-    for _ in 0..CLIENTS {
-        let (control, paths, stop) = (control.clone(), paths.to_vec(), stop.clone());
-        clients.spawn(async move {
-            let mut visits = Vec::new();
-            for path in paths.iter().cycle() {
-                if stop.is_cancelled() {
-                    break;
-                }
-                let begun = Instant::now();
-                let region = ask(&control, path).await.ok();
-                visits.push(Visit { begun, region });
+    let (control, paths) = (connect(&control.url, None)?, paths.to_vec());
+    Ok(Visitors::start(CLIENTS, move |number| {
+        let path = paths.get(number % paths.len().max(1)).cloned().unwrap_or_default();
+        let control = control.clone();
+        async move {
+            let begun = Instant::now();
+            match visit(&control, &path).await {
+                // This client was too slow to use the answer; that is no fault of the drain.
+                Err(_) if begun.elapsed() > DRAIN => visit(&control, &path).await,
+                result => result,
             }
-            visits
-        });
-    }
-    Ok(clients)
+        }
+    }))
 }
 
-/// The region that answered.
-async fn ask(control: &Client, path: &str) -> Result<String, CommandError> {
-    let steered: Steered = control.get(&format!("/v1/steer?from={COLD}&url={path}")).await?;
-    let edge = steered.edge.ok_or_else(|| CommandError::Failed("no edge".to_owned()))?;
-    Client::new(&edge.url, None)?.bytes(path).await?;
-    Ok(edge.region)
+/// Requests `path` from the edge that the control plane chooses.
+async fn visit(control: &Client, path: &str) -> Result<Route, CommandError> {
+    let Steering { ranking, .. } =
+        control.get(&format!("/v1/steer?from={COLD}&url={path}")).await?;
+    // Like the front door, it tries an unhealthy edge if there is no other.
+    let usable = ranking.iter().find(|edge| edge.usable);
+    let edge = usable.or_else(|| ranking.iter().find(|edge| edge.reason == UNHEALTHY));
+    let edge = edge.ok_or_else(|| CommandError::Failed("no edge".to_owned()))?;
+    connect(&edge.url.to_string(), None)?.bytes(path).await?;
+    if edge.region.as_str() == COLD {
+        return Ok(Route::Cold);
+    }
+    let is_late =
+        ranking.iter().any(|edge| edge.region.as_str() == COLD && edge.reason == UNHEALTHY);
+    Ok(if is_late { Route::Failover } else { Route::Elsewhere })
 }

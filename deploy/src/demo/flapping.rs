@@ -1,28 +1,26 @@
 //! The origin fails and recovers every few seconds. A breaker that reacted to each change would
 //! alternate between full load and full rejection.
 
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use serde_json::json;
 
-use crate::demo::outage::{busiest, most_attempts};
-use crate::demo::pulse::Pulse;
+use crate::demo::outage::busiest;
 use crate::demo::scene::{Paths, Phase, STORED, Scene, UNIQUE_SHARE};
-use crate::demo::stage::Stage;
+use crate::demo::stage::{Setup, Stage};
 use crate::demo::story::{Bound, Story};
+use crate::demo::wait::TIMEOUT;
 use crate::error::CommandError;
 
 const FAILURES: u64 = 10;
 const PROBES: u64 = 2;
-/// Trips in one outage: the first may concern only the page that most requests were for.
-const TRIPS: u64 = 2;
-const CLOSES_WITHIN: u32 = 60;
-const PATIENCE: Duration = Duration::from_secs(40);
+/// Trips of an edge in one outage: the first two may each concern only one page.
+const TRIPS: u64 = 3;
 
 /// The rhythm of the failures and the breaker settings, all derived from half a period.
 #[derive(Debug, Clone, Copy)]
 struct Rhythm {
-    /// Seconds of each outage, and of each recovery.
+    /// Min seconds of each outage, and of each recovery.
     half: u32,
     flaps: u32,
     /// Requests per second.
@@ -42,44 +40,21 @@ impl Rhythm {
         self.cool_down() * 6
     }
 
-    fn settings(self) -> String {
+    fn settings(self, is_enabled: bool) -> String {
         let millis = |time: Duration| time.as_millis();
         format!(
-            "[breaker]\nconsecutive_failures = {FAILURES}\nprobes = {PROBES}\n\
+            "[breaker]\nenabled = {is_enabled}\nconsecutive_failures = {FAILURES}\nprobes = {PROBES}\n\
              cool_down = \"{}ms\"\ncool_down_max = \"{}ms\"\nramp_up = \"{}ms\"\n",
             millis(self.cool_down()),
             millis(self.cool_down_max()),
             millis(self.ramp_up()),
         )
     }
-
-    /// How often the breaker probes at most during one outage.
-    fn trials(self) -> u64 {
-        trials(self.cool_down(), self.cool_down_max(), Duration::from_secs(self.half.into()))
-    }
-
-    /// Upper limit of the requests of one edge that reach the origin during an outage: those that
-    /// trip the breaker, requests in flight then, retries of those that met a reset connection, and
-    /// probes.
-    fn in_vain(self) -> u64 {
-        (TRIPS + 3) * FAILURES + PROBES * self.trials()
-    }
-
-    /// Lower limit of the share of time in which the breaker lets requests through. In the worst
-    /// case the longest cool-down starts when the origin recovers, followed by the ramp. A tenth is
-    /// subtracted for probes in flight.
-    fn served(self) -> f64 {
-        let half = f64::from(self.half);
-        let (open, ramp) = (self.cool_down_max().as_secs_f64(), self.ramp_up().as_secs_f64());
-        let left = (half * 0.9 - open).max(0.0);
-        let ramping = left.min(ramp);
-        (ramping * ramping / ramp / 2.0 + (left - ramping)) / (2.0 * half)
-    }
 }
 
 /// How often a breaker probes at most in a time: cool-downs double up to their maximum, and jitter
 /// shortens each by up to a quarter.
-pub(crate) fn trials(cool_down: Duration, most: Duration, time: Duration) -> u64 {
+fn trials(cool_down: Duration, most: Duration, time: Duration) -> u64 {
     let (mut cool_down, mut passed, mut trials) = (cool_down, Duration::ZERO, 0);
     loop {
         passed += cool_down.mul_f64(0.75);
@@ -91,20 +66,25 @@ pub(crate) fn trials(cool_down: Duration, most: Duration, time: Duration) -> u64
     }
 }
 
-/// Results over all outages.
+/// Sums over all outages.
 #[derive(Debug, Default)]
 struct Flaps {
     /// All phases combined.
     all: Phase,
-    /// The highest rate of requests that the origin counted during an outage, without those that
-    /// only took the place of one on a connection that had closed.
+    /// Outages in which the breakers let only probes through in the end.
+    shielded: u32,
+    /// Recoveries in which they admitted requests again.
+    resumed: u32,
+    /// The highest rate of requests that the origin counted during an outage.
     in_vain: f64,
     /// The most attempts in a second after a recovery.
     return_rush: f64,
-    /// The highest counts of a single outage.
+    /// The most trips in one outage.
     trips: u64,
     changes: u64,
     probes: u64,
+    /// How often the breakers that tripped may have probed, by the real length of each outage.
+    trials: u64,
 }
 
 /// Runs the demo.
@@ -115,9 +95,11 @@ pub(crate) async fn play(running: Option<&Stage>, story: &mut Story) -> Result<(
     }
     let rhythm = match story.is_long() {
         true => Rhythm { half: 5, flaps: 5, rate: 300.0 },
-        false => Rhythm { half: 2, flaps: 3, rate: 150.0 },
+        false => Rhythm { half: 2, flaps: 2, rate: 100.0 },
     };
-    let stage = Stage::open("fra,iad", &rhythm.settings()).await?;
+    let settings = rhythm.settings(!story.broken);
+    let stage =
+        Stage::open(&Setup { settings, ..Setup::new(story.regions(&["fra", "iad"], 1)) }).await?;
     let edges = stage.cluster.edges.len() as u64;
     let paths = Paths::of(&stage).await?;
     paths.warm(&stage).await?;
@@ -125,127 +107,113 @@ pub(crate) async fn play(running: Option<&Stage>, story: &mut Story) -> Result<(
         "{edges} edges have {STORED} paths stored. {} requests arrive each second, one in five of \
          them for a path that is not stored.", rhythm.rate
     ))?;
-    let mut scene = Scene::begin(&stage, &paths, rhythm.rate, UNIQUE_SHARE, PATIENCE).await?;
+    let mut scene = Scene::begin(&stage, &paths, rhythm.rate, UNIQUE_SHARE, TIMEOUT).await?;
     let normal = scene.watch(story, story.seconds.div_ceil(2)).await?;
-    let before = stage.pulse().await;
 
     let mut flaps = Flaps::default();
     for number in 1..=rhythm.flaps {
-        flap(&stage, &mut scene, story, rhythm, number, &mut flaps).await?;
+        flap(&mut scene, story, rhythm, number, &mut flaps).await?;
+        if flaps.shielded < number {
+            break; // the verdict is clear
+        }
     }
-    let rest = stage.pulse().await;
 
+    let none = Bound::Exactly(0.0);
+    story.count("before: failed requests", normal.seen.all().errors as f64, "", none);
+    judge(story, rhythm, edges, &flaps);
+    if flaps.shielded < rhythm.flaps {
+        return Ok(());
+    }
     story.narrate("back", "The origin stays up. The breakers close.")?;
-    let (_, has_closed) =
-        scene.watch_until(story, CLOSES_WITHIN, |phase| phase.end.all_closed()).await?;
+    let (_, has_closed) = scene.watch_recovery(story).await?;
     story.narrate("after", "All breakers are closed again.")?;
     let after = scene.watch(story, story.seconds.div_ceil(2)).await?;
-    scene.end().await?;
-
-    print_outages(story, rhythm, edges, &before, &rest)?;
-    let none = Bound::Exactly(0.0);
-    let errors = normal.seen.all().errors as f64;
-    story.count("before: failed requests", errors, "", none);
-    judge(story, rhythm, edges, &flaps);
-    let closed = f64::from(u8::from(has_closed));
-    story.count("after: all breakers are closed", closed, "", Bound::Exactly(1.0));
-    story.count("after: failed requests", after.seen.all().errors as f64, "", none);
+    let errors = after.seen.all().errors + scene.end().await?.all().errors;
+    story.check("after: all breakers are closed", has_closed);
+    story.count("after: failed requests", errors as f64, "", none);
     Ok(())
 }
 
-/// One outage and one recovery.
+/// One outage and one recovery. On a slow machine each lasts until the breakers have reacted.
 async fn flap(
-    stage: &Stage,
     scene: &mut Scene<'_>,
     story: &mut Story,
     rhythm: Rhythm,
     number: u32,
     flaps: &mut Flaps,
 ) -> Result<(), CommandError> {
-    let Rhythm { half, flaps: all, .. } = rhythm;
+    let (stage, Rhythm { half, flaps: all, .. }) = (scene.stage, rhythm);
+    let has_lasted = |phase: &Phase| phase.seconds.len() >= half as usize;
     let (begun, requests) = (stage.pulse().await, stage.origin_requests().await?);
+    let failed = Instant::now();
     stage.faults(&json!([{ "reset": true }])).await?;
     stage.expire_all().await?;
     story.narrate("down", &format!(
         "Outage {number} of {all}: all stored responses are marked as stale, and for {half} s the \
          origin resets every connection with a request."
     ))?;
-    let down = scene.watch(story, half).await?;
-    let replays = down.end.replays.saturating_sub(begun.replays);
-    let in_vain = (stage.origin_requests().await? - requests).saturating_sub(replays);
-    flaps.in_vain = flaps.in_vain.max(in_vain as f64 / f64::from(half));
-
+    let is_over = |phase: &Phase| has_lasted(phase) && (phase.is_shielded() || phase.is_overdue());
+    let (down, _) = scene.watch_until(story, is_over).await?;
+    flaps.shielded += u32::from(down.is_shielded());
+    let in_vain = stage.origin_requests().await? - requests;
     stage.faults(&json!([])).await?;
+    let down_for = failed.elapsed();
+    flaps.in_vain = flaps.in_vain.max(in_vain as f64 / down_for.as_secs_f64());
+
     story.narrate("up", &format!("The origin is up for {half} s."))?;
-    let up = scene.watch(story, half).await?;
+    let (up, has_resumed) =
+        scene.watch_until(story, |phase| has_lasted(phase) && phase.end.none_broken()).await?;
+    flaps.resumed += u32::from(has_resumed);
     flaps.return_rush = flaps.return_rush.max(busiest(up.seconds.iter()));
 
-    let end = stage.pulse().await;
-    flaps.trips = flaps.trips.max(end.trips.saturating_sub(begun.trips));
-    flaps.changes = flaps.changes.max(end.changes.saturating_sub(begun.changes));
-    flaps.probes = flaps.probes.max(end.probes.saturating_sub(begun.probes));
+    let trips = up.end.trips.saturating_sub(begun.trips);
+    flaps.trips = flaps.trips.max(trips);
+    flaps.changes += up.end.changes.saturating_sub(begun.changes);
+    flaps.probes += up.end.probes.saturating_sub(begun.probes);
+    // One trial may be in flight at the recovery, and the next one succeeds.
+    flaps.trials += trips * (trials(rhythm.cool_down(), rhythm.cool_down_max(), down_for) + 2);
     for phase in [down, up] {
         flaps.all.seen.add(&phase.seen);
-        flaps.all.seconds.extend(phase.seconds);
     }
     Ok(())
 }
 
-fn print_outages(
-    story: &Story,
-    rhythm: Rhythm,
-    edges: u64,
-    before: &Pulse,
-    rest: &Pulse,
-) -> Result<(), CommandError> {
-    let each = |after: u64, before: u64| {
-        (after - before) as f64 / (u64::from(rhythm.flaps) * edges) as f64
-    };
-    story.show(&format!(
-        "\n  per outage and edge: {:.1} probes, {:.1} breaker transitions and {:.1} trips",
-        each(rest.probes, before.probes),
-        each(rest.changes, before.changes),
-        each(rest.trips, before.trips),
-    ))
-}
-
 fn judge(story: &mut Story, rhythm: Rhythm, edges: u64, flaps: &Flaps) {
-    let Flaps { all, in_vain, return_rush, trips, changes, probes } = flaps;
-    let at_most = |most: u64| Bound::AtMost((most * edges) as f64);
+    let Flaps { all, shielded, resumed, in_vain, return_rush, trips, changes, probes, trials } =
+        flaps;
+    let at_most = |most: u64| Bound::AtMost(most as f64);
     let errors = all.seen.stored.errors as f64;
     story.count("flapping: errors on stored paths", errors, "", Bound::Exactly(0.0));
     let stale = all.seen.stored.stale as f64;
     story.count("flapping: stale responses instead", stale, "", Bound::AtLeast(1.0));
-    let share = 100.0 * all.seen.unique.errors as f64 / all.seen.unique.requests.max(1) as f64;
-    let most = 100.0 * (1.0 - rhythm.served());
-    story.count("flapping: errors on other paths", share, "%", Bound::AtMost(most));
+    let each = Bound::Exactly(f64::from(rhythm.flaps));
+    let claim = "down: outages that ended with only probes at the origin";
+    story.count(claim, f64::from(*shielded), "", each);
+    story.count("up: recoveries in which the origin was used again", f64::from(*resumed), "", each);
     let claim = "flapping: breaker trips, worst outage";
-    story.count(claim, *trips as f64, "times", at_most(TRIPS));
-    // Each probe opens and closes once; in addition there are the trips, one close and one ramp.
-    let most = 2 * (rhythm.trials() + 1) + TRIPS + 2;
-    let claim = "flapping: breaker transitions, worst outage";
-    story.count(claim, *changes as f64, "", at_most(most));
-    let most = PROBES * (rhythm.trials() + 1);
-    story.count("flapping: probes, worst outage", *probes as f64, "", at_most(most));
-    let most = (rhythm.in_vain() * edges) as f64 / f64::from(rhythm.half);
-    let claim = "down: requests that reached the origin, worst outage";
-    story.count(claim, *in_vain, "per second", Bound::AtMost(most));
-    let claim = "up: attempts in the busiest second, worst recovery";
-    let most = Bound::AtMost(most_attempts(rhythm.rate, edges));
-    story.count(claim, *return_rush, "", most);
+    story.count(claim, *trips as f64, "times", at_most(TRIPS * edges));
+    // Each trial has two transitions; in addition there are the trips and their ramps.
+    let most = 2 * trials + 2 * TRIPS * edges * u64::from(rhythm.flaps);
+    story.count("flapping: breaker transitions", *changes as f64, "", at_most(most));
+    story.count("flapping: probes", *probes as f64, "", at_most(PROBES * trials));
+    let share = 100.0 * all.seen.unique.errors as f64 / all.seen.unique.requests.max(1) as f64;
+    story.measure("flapping: errors on other paths", share, "%");
+    story.measure("down: requests that reached the origin, worst outage", *in_vain, "per second");
+    story.measure("up: attempts in the busiest second, worst recovery", *return_rush, "");
 }
 
 #[cfg(test)]
 mod tests {
-    use super::Rhythm;
+    use std::time::Duration;
+
+    use super::{Rhythm, trials};
 
     #[test]
     fn derives_limits_from_the_rhythm() {
         let rhythm = Rhythm { half: 5, flaps: 5, rate: 300.0 };
         // After 0.375, 1.125, 2.625 and 4.125 s at the earliest.
-        assert_eq!((rhythm.trials(), rhythm.in_vain()), (4, 58));
-        // A ramp of 3 s starts at 2.5 s: 2.5 s of it remain, up to five sixths.
-        assert!((rhythm.served() - 2.5 * 2.5 / 3.0 / 2.0 / 10.0).abs() < 1e-9);
-        assert!(rhythm.settings().contains("cool_down_max = \"2000ms\"\nramp_up = \"3000ms\""));
+        assert_eq!(trials(rhythm.cool_down(), rhythm.cool_down_max(), Duration::from_secs(5)), 4);
+        let settings = rhythm.settings(true);
+        assert!(settings.contains("cool_down_max = \"2000ms\"\nramp_up = \"3000ms\""));
     }
 }

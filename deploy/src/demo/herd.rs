@@ -8,14 +8,10 @@ use meridian_load::arrivals::{ClientResult, burst, unique_paths};
 use serde_json::json;
 
 use crate::demo::scene::Paths;
-use crate::demo::stage::{Stage, StageRef};
+use crate::demo::stage::{Setup, Stage, StageRef};
 use crate::demo::story::{Bound, Story};
+use crate::demo::wait::{TIMEOUT, wait_until};
 use crate::error::CommandError;
-
-/// Clients that send their requests at once.
-const CLIENTS: usize = 500;
-
-const PATIENCE: Duration = Duration::from_secs(40);
 
 /// The result of one burst.
 struct Herd {
@@ -26,7 +22,10 @@ struct Herd {
 
 /// Runs the demo.
 pub(crate) async fn play(running: Option<&Stage>, story: &mut Story) -> Result<(), CommandError> {
-    let stage = StageRef::of(running, "fra,iad,nrt", "").await?;
+    let site = story.broken.then(|| json!({ "rule": [{ "name": "demo", "bypass": true }] }));
+    let setup = Setup { site, ..Setup::new(story.regions(&["fra", "iad", "nrt"], 2)) };
+    let stage = StageRef::of(running, &setup).await?;
+    let clients: usize = if story.is_long() { 500 } else { 200 };
     let edges = stage.cluster.edges.len();
     let path = unique_paths(&Paths::of(&stage).await?.unique, rand::random(), 1)?;
     stage.faults(&json!([{ "delay": "500ms" }])).await?;
@@ -34,11 +33,11 @@ pub(crate) async fn play(running: Option<&Stage>, story: &mut Story) -> Result<(
     story.narrate(
         "cold",
         &format!(
-            "{CLIENTS} clients, each with its own connection, request one object that is not \
+            "{clients} clients, each with its own connection, request one object that is not \
              stored from {edges} edges. The origin takes half a second for it."
         ),
     )?;
-    let cold = herd(&stage, &path).await?;
+    let cold = herd(&stage, &path, clients).await?;
     print_burst(story, &cold)?;
 
     stage.expire_all().await?;
@@ -46,7 +45,7 @@ pub(crate) async fn play(running: Option<&Stage>, story: &mut Story) -> Result<(
         "expired",
         "Every edge marks the object as stale, and all clients request it again at once.",
     )?;
-    let expired = herd(&stage, &path).await?;
+    let expired = herd(&stage, &path, clients).await?;
     print_burst(story, &expired)?;
     stage.faults(&json!([])).await?;
 
@@ -56,17 +55,19 @@ pub(crate) async fn play(running: Option<&Stage>, story: &mut Story) -> Result<(
         story.count(&claim, seen, "", Bound::Exactly(edges as f64));
         let good = herd.results.iter().filter(|results| results.status == Some(200)).count() as f64;
         let claim = format!("{when}: successful clients");
-        story.count(&claim, good, "", Bound::Exactly(CLIENTS as f64));
+        story.count(&claim, good, "", Bound::Exactly(clients as f64));
         let slowest = herd.results.iter().map(|results| results.took).max();
         let claim = format!("{when}: time until the last response");
-        story.time(&claim, slowest, Duration::from_secs(2));
+        story.time(&claim, slowest);
     }
     Ok(())
 }
 
-async fn herd(stage: &Stage, path: &[PathAndQuery]) -> Result<Herd, CommandError> {
+async fn herd(stage: &Stage, path: &[PathAndQuery], clients: usize) -> Result<Herd, CommandError> {
     let before = stage.origin_requests().await?;
-    let results = burst(&stage.edges()?, path, CLIENTS, Duration::ZERO, PATIENCE).await?;
+    let results = burst(&stage.edges()?, path, clients, Duration::ZERO, TIMEOUT).await?;
+    // Stale responses may have answered all clients before the revalidation reached the origin.
+    wait_until(async || stage.pulse().await.in_flight == 0).await;
     Ok(Herd { results, seen: stage.origin_requests().await? - before })
 }
 

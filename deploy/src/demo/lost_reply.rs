@@ -1,7 +1,7 @@
 //! Clients place orders, and the responses get lost. With an idempotency key a repeated order
 //! exists once; without a key it exists once per attempt.
 
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use serde_json::{Value, json};
@@ -10,22 +10,16 @@ use tokio::time::sleep;
 
 use crate::client::Client;
 use crate::client::error::ClientError;
-use crate::demo::stage::{Stage, StageRef};
+use crate::demo::stage::{Setup, Stage, StageRef, random_key};
 use crate::demo::story::{Bound, Story};
+use crate::demo::wait::{TIMEOUT, connect};
 use crate::error::CommandError;
 
 /// Clients that place an order at once.
 const CLIENTS: usize = 100;
 
-/// Attempts per client: three in ten responses get lost, and sometimes the edge's breaker rejects
-/// requests for a while.
-const TRIES: u32 = 60;
-
 /// The longest random pause before a retry of a client.
 const PAUSE: Duration = Duration::from_millis(600);
-
-/// Time limit of one exchange, including retries of the edge.
-const PATIENCE: Duration = Duration::from_secs(40);
 
 const ORDERS: &str = "/v1/orders";
 
@@ -64,7 +58,11 @@ fn text<'a>(value: &'a Value, name: &str) -> Option<&'a str> {
 
 /// Runs the demo.
 pub(crate) async fn play(running: Option<&Stage>, story: &mut Story) -> Result<(), CommandError> {
-    let stage = StageRef::of(running, "fra,iad,nrt", "").await?;
+    let drops_keys =
+        || json!({ "rule": [{ "name": "demo", "request_remove": ["Idempotency-Key"] }] });
+    let regions = story.regions(&["fra", "iad", "nrt"], 2);
+    let setup = Setup { site: story.broken.then(drops_keys), ..Setup::new(regions) };
+    let stage = StageRef::of(running, &setup).await?;
     let edges = stage.cluster.edges.len();
     let lossy = json!([{ "path": ORDERS, "method": "POST", "share": 0.3, "lose_reply": true }]);
     stage.faults(&lossy).await?;
@@ -81,8 +79,7 @@ pub(crate) async fn play(running: Option<&Stage>, story: &mut Story) -> Result<(
              Idempotency-Key. Edges and clients retry without a response."
         ),
     )?;
-    let key = format!("demo-{:032x}", rand::random::<u128>());
-    let keyed = order(&stage, Some(key)).await?;
+    let keyed = order(&stage, Some(random_key())).await?;
     print_orders(story, &keyed)?;
 
     story.narrate(
@@ -129,7 +126,7 @@ async fn order(stage: &Stage, key: Option<String>) -> Result<Placed, CommandErro
     let before = (stage.pulse().await.attempts, book(stage).await?);
     let mut clients = JoinSet::new();
     for (_, edge) in (0..CLIENTS).zip(stage.cluster.edges.iter().cycle()) {
-        let client = Client::new(&edge.url, None)?.within(PATIENCE);
+        let client = connect(&edge.url, None)?;
         let key = key.clone();
         clients.spawn(async move { insist(&client, key.as_deref()).await });
     }
@@ -148,7 +145,8 @@ async fn order(stage: &Stage, key: Option<String>) -> Result<Placed, CommandErro
 /// Sends an order until there is a response. Returns the response and the number of retries.
 async fn insist(client: &Client, key: Option<&str>) -> Result<(Option<Value>, u32), ClientError> {
     let wish = json!({ "book": "RFC 9111", "count": 1 });
-    for repeats in 0..TRIES {
+    let (deadline, mut repeats) = (Instant::now() + TIMEOUT * 2, 0);
+    while Instant::now() < deadline {
         let answer = match key {
             Some(key) => {
                 let body = Bytes::from(wish.to_string());
@@ -161,14 +159,15 @@ async fn insist(client: &Client, key: Option<&str>) -> Result<(Option<Value>, u3
             Err(error) if error.may_pass() => sleep(PAUSE.mul_f64(rand::random())).await,
             Err(error) => return Err(error),
         }
+        repeats += 1;
     }
-    Ok((None, TRIES))
+    Ok((None, repeats))
 }
 
 /// The number of orders at the origin.
 async fn book(stage: &Stage) -> Result<u64, CommandError> {
     let none = || CommandError::Usage("this cluster has no origin".to_owned());
     let origin = stage.cluster.origins.first().ok_or_else(none)?;
-    let book: Value = Client::new(&origin.url, None)?.get(ORDERS).await?;
+    let book: Value = connect(&origin.url, None)?.get(ORDERS).await?;
     Ok(book.get("count").and_then(Value::as_u64).unwrap_or_default())
 }

@@ -52,7 +52,7 @@ pub(crate) fn page(story: &Story) -> String {
     let end = if story.ok { "All claims hold." } else { "Some claims failed." };
     let is_measured = |verdict: &Verdict| verdict.verdict == Word::Measured;
     let note = if story.verdicts.iter().any(is_measured) {
-        " Times are only judged in longer phases (--seconds)."
+        " Times depend on the machine: they are measured, not judged."
     } else {
         ""
     };

@@ -2,19 +2,14 @@
 
 use std::time::{Duration, Instant};
 
-use serde_json::json;
-use tokio::time::sleep;
+use serde_json::{Value, json};
 
-use crate::demo::replica::{
-    Answer, PATIENCE, PAUSE, Replica, patiently, purge, read, replicas, set, word,
-};
-use crate::demo::stage::Stage;
+use crate::demo::replica::{Answer, Replica, decide, patiently, purge, read, replicas, set, word};
+use crate::demo::stage::{Setup, Stage};
 use crate::demo::story::{Bound, Story, milliseconds};
+use crate::demo::wait::{repeat_until, retry};
 use crate::error::CommandError;
 use crate::table::Table;
-
-/// By then a replica has noticed the partition: heartbeats come twice as often.
-const NOTICED: Duration = Duration::from_millis(300);
 
 /// The steps, in order.
 const STEPS: [&str; 6] = [
@@ -41,7 +36,7 @@ pub(crate) async fn play(running: Option<&Stage>, story: &mut Story) -> Result<(
         ("ap", "The same steps, but each replica answers on its own."),
     ] {
         story.narrate(consistency, text)?;
-        columns.push(script(consistency).await?);
+        columns.push(script(if story.broken { "ap" } else { consistency }).await?);
     }
     let [cp, ap] = columns.as_slice() else { return Ok(()) };
     let mut table = Table::default().words("").words("cp").words("ap");
@@ -76,8 +71,8 @@ pub(crate) async fn play(running: Option<&Stage>, story: &mut Story) -> Result<(
     Ok(())
 }
 
-async fn script(consistency: &str) -> Result<Column, CommandError> {
-    let stage = Stage::open_as("iad,fra,nrt", "", consistency).await?;
+async fn script(consistency: &'static str) -> Result<Column, CommandError> {
+    let stage = Stage::open(&Setup::replicated("fra", consistency)).await?;
     let replicas = replicas(&stage)?;
     let [alone, others @ ..] = replicas.as_slice() else {
         return Err(CommandError::Failed("a cluster has no replica".to_owned()));
@@ -103,12 +98,10 @@ async fn script(consistency: &str) -> Result<Column, CommandError> {
 
 /// The calls to the disconnected replica.
 async fn disconnected(alone: &Replica, tag: &str) -> Column {
-    // A call in flight during the cut may have an unknown outcome, which is not the point here.
-    sleep(NOTICED).await;
     vec![
-        outcome_of(set(alone, &json!("by the disconnected replica")).await),
-        outcome_of(purge(alone, tag).await),
-        outcome_of(read(alone).await),
+        outcome_of(decide(async || set(alone, &json!("by the disconnected replica")).await).await),
+        outcome_of(decide(async || purge(alone, tag).await).await),
+        outcome_of(decide(async || read(alone).await).await),
     ]
 }
 
@@ -126,22 +119,21 @@ fn outcome_of<T>(answer: Answer<T>) -> (String, Duration) {
 
 /// Whether the history of all replicas contains the purge of `tag`, or none does.
 async fn spread(replicas: &[Replica], tag: &str) -> Result<String, CommandError> {
-    let begun = Instant::now();
-    loop {
+    let is_it =
+        |purge: &Value| purge.pointer("/selectors/0/tag").and_then(Value::as_str) == Some(tag);
+    let count = async || {
         let mut having = 0;
         for replica in replicas {
-            let history: serde_json::Value = replica.client.get("/v1/purges").await?;
-            let purges = history.get("purges").and_then(serde_json::Value::as_array);
-            let is_it = |purge: &serde_json::Value| {
-                purge.pointer("/selectors/0/tag").and_then(serde_json::Value::as_str) == Some(tag)
-            };
+            let history: Value = retry(async || replica.client.get("/v1/purges").await).await?;
+            let purges = history.get("purges").and_then(Value::as_array);
             having += usize::from(purges.is_some_and(|purges| purges.iter().any(is_it)));
         }
-        match having {
-            0 => return Ok("never".to_owned()),
-            some if some == replicas.len() => return Ok("everywhere".to_owned()),
-            _ if begun.elapsed() < PATIENCE => sleep(PAUSE).await,
-            some => return Ok(format!("at {some} replicas")),
-        }
-    }
+        Ok::<_, CommandError>(having)
+    };
+    let is_spreading = |having: &usize| (1..replicas.len()).contains(having);
+    Ok(match repeat_until(count, |having| !having.as_ref().is_ok_and(is_spreading)).await? {
+        0 => "never".to_owned(),
+        some if some == replicas.len() => "everywhere".to_owned(),
+        some => format!("at {some} replicas"),
+    })
 }

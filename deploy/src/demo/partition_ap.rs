@@ -8,27 +8,19 @@ use meridian_control_wire::purge::{PurgeHistory, PurgeReceipt};
 use meridian_control_wire::register::{Conflict, Conflicts, Register};
 use meridian_control_wire::selector::Selector;
 use serde_json::{Value, json};
-use tokio::time::sleep;
 
 use crate::demo::replica::{
-    Answer, KEY, Replica, all, order, path, purge, read, replicas, timed, word,
+    Answer, KEY, Replica, all, decide, order, path, purge, read, replicas, timed, word,
 };
-use crate::demo::stage::{Stage, StageRef};
+use crate::demo::stage::{Setup, Stage, StageRef};
 use crate::demo::story::{Bound, Story, milliseconds};
+use crate::demo::wait::{TIMEOUT, repeat_until, retry, wait_until};
 use crate::error::CommandError;
-
-/// Time limit for convergence after healing.
-const EQUAL_WITHIN: Duration = Duration::from_secs(1);
-
-/// Time limit of a wait.
-const PATIENCE: Duration = Duration::from_secs(15);
-
-/// Pause between checks.
-const PAUSE: Duration = Duration::from_millis(20);
 
 /// Runs the demo.
 pub(crate) async fn play(running: Option<&Stage>, story: &mut Story) -> Result<(), CommandError> {
-    let stage = StageRef::available(running, "iad,fra,nrt").await?;
+    let setup = Setup::replicated("iad,fra,nrt", if story.broken { "cp" } else { "ap" });
+    let stage = StageRef::of(running, &setup).await?;
     let replicas = replicas(&stage)?;
     let regions: BTreeSet<&str> = replicas.iter().map(|replica| replica.region.as_str()).collect();
     let [first, .., _] = replicas.as_slice() else {
@@ -39,12 +31,12 @@ pub(crate) async fn play(running: Option<&Stage>, story: &mut Story) -> Result<(
         .narrate("whole", &format!("{} accepts a value and replicates it at once.", first.name))?;
     let before = json!("before the cut");
     let begun = Instant::now();
-    write(first, &before).await.outcome?;
+    retry(async || write(first, &before).await.outcome).await?;
     let took = until(&replicas, begun, async |replica| {
         read(replica).await.outcome.is_ok_and(|value| value == before)
     });
     let took = took.await?;
-    story.time("whole: until every replica returns it", Some(took), EQUAL_WITHIN);
+    story.time("whole: until every replica returns it", Some(took));
     let applied = stage.purges_applied().await?;
 
     let names: Vec<&str> = regions.iter().copied().collect();
@@ -56,6 +48,9 @@ pub(crate) async fn play(running: Option<&Stage>, story: &mut Story) -> Result<(
         }
     }
     let tag = format!("demo-{:016x}", rand::random::<u64>());
+    if !write_apart(&replicas, &tag, story).await? {
+        return Ok(()); // the other claims are about these changes
+    }
     apart(&replicas, &tag, story).await?;
 
     story.narrate("healed", "All links work again.")?;
@@ -68,7 +63,7 @@ pub(crate) async fn play(running: Option<&Stage>, story: &mut Story) -> Result<(
         purges(replica, &tag).await.is_some_and(|ids| ids.len() >= expected)
     };
     let took = until(&replicas, begun, has_all).await?;
-    story.time("healed: until every replica has every purge", Some(took), EQUAL_WITHIN);
+    story.time("healed: until every replica has every purge", Some(took));
     together(&stage, &replicas, &tag, expected, &applied, story).await
 }
 
@@ -90,54 +85,67 @@ async fn until(
     holds: impl AsyncFn(&Replica) -> bool,
 ) -> Result<Duration, CommandError> {
     for replica in replicas {
-        while !holds(replica).await {
-            if begun.elapsed() > PATIENCE {
-                let text =
-                    format!("{} has not received every change within {PATIENCE:?}", replica.name);
-                return Err(CommandError::Failed(text));
-            }
-            sleep(PAUSE).await;
+        if !wait_until(async || holds(replica).await).await {
+            let text = format!("{} has not received every change within {TIMEOUT:?}", replica.name);
+            return Err(CommandError::Failed(text));
         }
     }
     Ok(begun.elapsed())
 }
 
-/// Calls each replica while it is disconnected.
-async fn apart(replicas: &[Replica], tag: &str, story: &mut Story) -> Result<(), CommandError> {
-    let (mut written, mut reached, mut reported) = (0.0, 0.0, 0.0);
-    let (mut refused, mut short) = (0.0, 0.0);
+/// Sends a write and a purge to each disconnected replica. Returns whether all accept both.
+async fn write_apart(
+    replicas: &[Replica],
+    tag: &str,
+    story: &mut Story,
+) -> Result<bool, CommandError> {
+    let mut accepted = 0;
     for replica in replicas {
         let value = json!(format!("by {}", replica.name));
-        let put = write(replica, &value).await;
-        let own = format!("{tag}-{}", replica.name);
-        // An edge that followed a replica in another region must notice the cut and switch to this
-        // one.
-        let target = format!("/v1/purges?ack=region:{}&timeout=12s", replica.region);
-        let patient = replica.client.clone().within(PATIENCE);
-        let purged = patient.post_once::<PurgeReceipt>(&target, order(&own).into(), &own).await;
-        let shared = purge(replica, tag).await;
-        let (_, consistency) = replica.client.get_at(&path(), "one").await?;
-        let staleness = consistency.split("staleness=").nth(1).unwrap_or("not told").to_owned();
-        let read = replica.client.get_at(&path(), "quorum").await;
-        let quorum = format!("{own}-quorum");
-        let wide = replica.client.post_at("/v1/purges", order(&quorum).into(), "quorum").await;
+        let put = decide(async || write(replica, &value).await).await;
+        let purged = decide(async || purge(replica, tag).await).await;
         story.show(&format!(
-            "  {}: write {} in {:.1} ms, purge {}, staleness {staleness}; quorum: read {}, purge {}",
+            "  {}: write {} in {:.1} ms, purge {}",
             replica.name,
             word(&put.outcome),
             milliseconds(put.took),
-            word(&shared.outcome),
+            word(&purged.outcome),
+        ))?;
+        accepted += usize::from(put.outcome.is_ok() && purged.outcome.is_ok());
+    }
+    story.count("cut: replicas that accept writes and purges", accepted as f64, "", all(replicas));
+    Ok(accepted == replicas.len())
+}
+
+/// Checks what each disconnected replica delivers, reports and refuses.
+async fn apart(replicas: &[Replica], tag: &str, story: &mut Story) -> Result<(), CommandError> {
+    let (mut reached, mut reported, mut refused, mut short) = (0.0, 0.0, 0.0, 0.0);
+    for replica in replicas {
+        let (client, own) = (&replica.client, format!("{tag}-{}", replica.name));
+        // An edge that followed a replica in another region must notice the cut and switch to this
+        // one.
+        let target = format!("/v1/purges?ack=region:{}&timeout=5s", replica.region);
+        let send =
+            async || client.post_once::<PurgeReceipt>(&target, order(&own).into(), &own).await;
+        let is_applied = |receipt: &PurgeReceipt| receipt.edges.acked > 0;
+        let purged = repeat_until(send, |purged| purged.as_ref().is_ok_and(is_applied)).await?;
+        let (_, consistency) = retry(async || client.get_at(&path(), "one").await).await?;
+        let staleness = consistency.split("staleness=").nth(1).unwrap_or("not told").to_owned();
+        let read = decide(async || timed(client.get_at(&path(), "quorum")).await).await.outcome;
+        let quorum = order(&format!("{own}-quorum"));
+        let wide = word(&client.post_at("/v1/purges", quorum.into(), "quorum").await);
+        story.show(&format!(
+            "  {}: staleness {staleness}; quorum: read {}, purge {wide}",
+            replica.name,
             word(&read),
-            word(&wide),
         ))?;
         let one = |yes: bool| f64::from(u8::from(yes));
-        written += one(put.outcome.is_ok() && shared.outcome.is_ok());
-        reached += one(purged?.edges.acked > 0);
+        reached += one(is_applied(&purged));
         reported += one(staleness != "0s" && staleness != "not told");
         refused += one(word(&read) == "503 no_quorum");
-        short += one(word(&wide) == "504 durability_short");
+        // With a slow disk, `limits.call_timeout` may end the wait for the copies first.
+        short += one(["504 durability_short", "504 outcome_unknown"].contains(&wide.as_str()));
     }
-    story.count("cut: replicas that accept writes and purges", written, "", all(replicas));
     story.count(
         "cut: regions whose edges apply the purges of their replica",
         reached,
@@ -180,7 +188,7 @@ async fn together(
 
     let mut siblings = 0;
     for replica in replicas {
-        let found: Conflicts = replica.client.get("/v1/conflicts").await?;
+        let found: Conflicts = retry(async || replica.client.get("/v1/conflicts").await).await?;
         let has_all_values = |conflict: &Conflict| {
             matches!(conflict, Conflict::Siblings { register, .. }
                 if register.key == KEY && register.siblings.len() == replicas.len())
@@ -189,16 +197,12 @@ async fn together(
     }
     story.count("healed: replicas that show every value", siblings as f64, "", all(replicas));
 
-    let begun = Instant::now();
-    let once = loop {
+    let count = async || {
         let now = stage.purges_applied().await?;
         let grown = applied.iter().zip(&now).map(|(before, now)| now.saturating_sub(*before));
-        let once = grown.filter(|grown| *grown == expected as u64).count();
-        if once == now.len() || begun.elapsed() > PATIENCE {
-            break once;
-        }
-        sleep(PAUSE).await;
+        Ok::<_, CommandError>(grown.filter(|grown| *grown == expected as u64).count())
     };
+    let once = repeat_until(count, |once| once.as_ref().is_ok_and(|n| *n == applied.len())).await?;
     let edges = applied.len() as f64;
     let claim = "healed: edges that applied each purge, once";
     story.count(claim, once as f64, "", Bound::Exactly(edges));
@@ -207,11 +211,14 @@ async fn together(
     let (chosen, begun) = (json!("chosen"), Instant::now());
     if let Some(first) = replicas.first() {
         let target = format!("/v1/conflicts/{KEY}/resolve");
-        let _register: Register = first.client.post(&target, &json!({ "value": chosen })).await?;
+        match first.client.post::<Register>(&target, &json!({ "value": chosen })).await {
+            Err(error) if !error.may_have_happened() => return Err(error.into()),
+            _ => {} // the wait below shows whether it took effect
+        }
     }
     let tells =
         async |replica: &Replica| read(replica).await.outcome.is_ok_and(|value| value == chosen);
     let took = until(replicas, begun, tells).await?;
-    story.time("resolved: until every replica returns it", Some(took), EQUAL_WITHIN);
+    story.time("resolved: until every replica returns it", Some(took));
     Ok(())
 }

@@ -1,35 +1,27 @@
 //! Partitions the control replicas: the minority refuses calls, the majority continues, and after
 //! healing all have the same state.
 
-use std::time::{Duration, Instant};
+use std::time::Instant;
 
-use meridian_config::control::raft::Raft;
 use meridian_control_wire::purge::{PurgeHistory, PurgeReceipt};
 use meridian_control_wire::replica_status::ReplicaStatus;
 use serde_json::{Value, json};
 
 use crate::demo::replica::{
-    Answer, Replica, all, patiently, purge, read, replicas, set, timed, word,
+    Answer, Replica, all, decide, patiently, purge, read, replicas, set, timed, word,
 };
-use crate::demo::stage::{Stage, StageRef};
-use crate::demo::story::{Bound, Story, milliseconds};
+use crate::demo::stage::{Setup, Stage, StageRef, random_key};
+use crate::demo::story::{Story, milliseconds};
 use crate::error::CommandError;
-
-/// Time limit of a refusal: the deadline of the API, not the end of a lease.
-const REFUSED_WITHIN: Duration = Duration::from_secs(1);
 
 /// The answer of a replica without a quorum.
 const REFUSED: &str = "503 no_quorum";
 
-/// Time limit for the majority to elect a leader: no replica gets votes before the lease of the old one
-/// ends, then a candidate waits as long at most, and may have to do so twice more after split votes.
-fn resumed_within() -> Duration {
-    Raft::default().election_max.get() * 4
-}
-
 /// Runs the demo.
 pub(crate) async fn play(running: Option<&Stage>, story: &mut Story) -> Result<(), CommandError> {
-    let stage = StageRef::of(running, "iad,fra,nrt", "").await?;
+    let regions = story.regions(&["iad", "fra", "nrt"], 1);
+    let setup = Setup::replicated(&regions, if story.broken { "ap" } else { "cp" });
+    let stage = StageRef::of(running, &setup).await?;
     let replicas = replicas(&stage)?;
     let [first, .., last] = replicas.as_slice() else {
         let text = "this cluster has too few replicas for a partition: start it with --replicas 3";
@@ -42,12 +34,13 @@ pub(crate) async fn play(running: Option<&Stage>, story: &mut Story) -> Result<(
     let agreed = round(&replicas, story).await?;
     story.count("whole: writes that every replica returns at once", agreed, "", all(&replicas));
 
-    let leader = leader(&replicas).await?;
-    let (minority, majority) = match replicas.iter().find(|replica| replica.name == leader) {
-        Some(leader) if leader.name != first.name => (leader, first),
-        Some(leader) => (leader, last),
-        None => (last, first),
-    };
+    let leader = leader(&replicas).await;
+    let (minority, majority) =
+        match replicas.iter().find(|replica| Some(&replica.name) == leader.as_ref()) {
+            Some(leader) if leader.name != first.name => (leader, first),
+            Some(leader) => (leader, last),
+            None => (last, first),
+        };
     story.narrate(
         "cut",
         &format!(
@@ -60,7 +53,7 @@ pub(crate) async fn play(running: Option<&Stage>, story: &mut Story) -> Result<(
     for other in replicas.iter().filter(|other| other.name != minority.name) {
         stage.cut(&minority.name, &other.name).await?;
     }
-    let key = format!("demo-{:032x}", rand::random::<u128>());
+    let key = random_key();
     // Both at once: the calls that the minority refuses take longer than an election.
     let value = json!("by the majority");
     let (refusals, written) = tokio::join!(
@@ -69,9 +62,9 @@ pub(crate) async fn play(running: Option<&Stage>, story: &mut Story) -> Result<(
     );
     refusals.judge(minority, story)?;
     let (_, took) = written?;
-    story.time("majority: from the cut until it accepts writes", Some(took), resumed_within());
+    story.time("majority: from the cut until it accepts writes", Some(took));
     same_purge(majority, &key, story).await?;
-    let again = set(minority, &json!("by the minority")).await;
+    let again = decide(async || set(minority, &json!("by the minority")).await).await;
     judge(story, "minority: a second write is refused (no_quorum)", &again);
 
     story.narrate("healed", "All links work again.")?;
@@ -80,15 +73,15 @@ pub(crate) async fn play(running: Option<&Stage>, story: &mut Story) -> Result<(
     healed(&replicas, &key, begun, story).await
 }
 
-/// The leader that the replicas follow.
-async fn leader(replicas: &[Replica]) -> Result<String, CommandError> {
+/// The leader that the replicas follow; `None` during an election.
+async fn leader(replicas: &[Replica]) -> Option<String> {
     for replica in replicas {
         let status = replica.client.get::<ReplicaStatus>("/v1/status").await;
         if let Ok(ReplicaStatus { leader: Some(leader), .. }) = status {
-            return Ok(leader.to_string());
+            return Some(leader.to_string());
         }
     }
-    Err(CommandError::Failed("no replica knows a leader".to_owned()))
+    None
 }
 
 /// Each replica accepts a write. Returns how many of these writes all replicas returned at once.
@@ -125,11 +118,11 @@ impl Refusals {
         Self {
             written: set(minority, &json!("by the minority")).await,
             purged: purge(minority, key).await,
-            was_read: read(minority).await,
+            was_read: decide(async || read(minority).await).await,
         }
     }
 
-    /// The minority must refuse quickly.
+    /// The minority must refuse.
     fn judge(&self, minority: &Replica, story: &mut Story) -> Result<(), CommandError> {
         let Self { written, purged, was_read } = self;
         let longest = written.took.max(purged.took).max(was_read.took);
@@ -148,10 +141,10 @@ impl Refusals {
             ("minority: a purge is refused, or its outcome is unknown", word(&purged.outcome)),
         ] {
             let is_refused = refusals.contains(&outcome.as_str());
-            story.count(claim, f64::from(u8::from(is_refused)), "", Bound::Exactly(1.0));
+            story.check(claim, is_refused);
         }
         judge(story, "minority: a linearizable read is refused (no_quorum)", was_read);
-        story.time("minority: the slowest refusal", Some(longest), REFUSED_WITHIN);
+        story.time("minority: the slowest refusal", Some(longest));
         Ok(())
     }
 }
@@ -164,8 +157,7 @@ async fn same_purge(majority: &Replica, key: &str, story: &mut Story) -> Result<
         majority.name, receipt.id
     ))?;
     let (value, _) = patiently(Instant::now(), async || read(majority).await).await?;
-    let kept = f64::from(u8::from(value == "by the majority"));
-    story.count("majority: reads return its write", kept, "", Bound::Exactly(1.0));
+    story.check("majority: reads return its write", value == "by the majority");
     Ok(())
 }
 
@@ -204,6 +196,5 @@ async fn healed(
 
 /// Judges whether a call was refused for lack of a quorum.
 fn judge<T>(story: &mut Story, claim: &str, answer: &Answer<T>) {
-    let outcome = word(&answer.outcome) == REFUSED;
-    story.count(claim, f64::from(u8::from(outcome)), "", Bound::Exactly(1.0));
+    story.check(claim, word(&answer.outcome) == REFUSED);
 }

@@ -26,6 +26,8 @@ pub(crate) struct Pulse {
     pub(crate) changes: u64,
     /// Transitions to open that no probe caused.
     pub(crate) trips: u64,
+    /// Ramps that have ended.
+    pub(crate) ramps: u64,
     /// Requests that open breakers rejected.
     pub(crate) refused: u64,
     pub(crate) in_flight: u64,
@@ -77,6 +79,7 @@ impl Pulse {
         self.probes += breaker.probes;
         self.changes += breaker.changes.values().sum::<u64>();
         self.trips += trips.sum::<u64>();
+        self.ramps += breaker.changes.get("ramped-up").copied().unwrap_or(0);
         self.refused += breaker.refusals;
         self.in_flight += origin.requests_in_flight;
         self.queue += origin.requests_waiting;
@@ -98,6 +101,19 @@ impl Pulse {
         closed + ramping_up == 0 && half_open + open > 0
     }
 
+    /// Whether no breaker rejects all requests.
+    pub(crate) fn none_broken(&self) -> bool {
+        let [closed, ramping_up, half_open, open] = self.breakers;
+        closed + ramping_up > 0 && half_open + open == 0
+    }
+
+    /// First attempts since `before` that were not probes.
+    pub(crate) fn admitted_since(&self, before: &Self) -> u64 {
+        let others = |pulse: &Self| pulse.probes + pulse.retries + pulse.replays;
+        let attempts = self.attempts.saturating_sub(before.attempts);
+        attempts.saturating_sub(others(self).saturating_sub(others(before)))
+    }
+
     /// Whether every breaker is closed.
     pub(crate) fn all_closed(&self) -> bool {
         let [closed, rest @ ..] = self.breakers;
@@ -117,6 +133,7 @@ impl AddAssign for Pulse {
         self.refused += other.refused;
         self.changes += other.changes;
         self.trips += other.trips;
+        self.ramps += other.ramps;
         self.in_flight += other.in_flight;
         self.queue += other.queue;
         self.connections += other.connections;

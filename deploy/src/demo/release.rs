@@ -11,13 +11,12 @@ use bytes::Bytes;
 use meridian_origin_release::loaded;
 use serde_json::json;
 use tempfile::TempDir;
-use tokio::task::JoinSet;
-use tokio::time::sleep;
-use tokio_util::sync::CancellationToken;
 
 use crate::client::Client;
-use crate::demo::stage::Stage;
+use crate::demo::stage::{Setup, Stage};
 use crate::demo::story::{Bound, Story, milliseconds};
+use crate::demo::visitors::Visitors;
+use crate::demo::wait::connect;
 use crate::error::CommandError;
 
 /// A site whose style sheets and modules import each other.
@@ -47,14 +46,6 @@ const CHANGED: [&str; 4] = ["/about.html", "/css/app.css", "/css/base.css", "/in
 /// Clients per edge, each with one request at a time.
 const CLIENTS: usize = 4;
 
-/// The start and the result of one request for the entry page.
-#[derive(Debug, Clone, Copy)]
-struct Visit {
-    begun: Instant,
-    /// Hash of the page; `None` after an error.
-    page: Option<u64>,
-}
-
 /// The site and its cluster.
 struct Shop {
     stage: Stage,
@@ -62,6 +53,8 @@ struct Shop {
     edges: Vec<Client>,
     /// How long to observe clients after each step.
     watched: Duration,
+    /// Which edges a change waits for.
+    wait: &'static str,
 }
 
 /// A finished step, and the page that clients must not get after it.
@@ -87,50 +80,50 @@ pub(crate) async fn play(running: Option<&Stage>, story: &mut Story) -> Result<(
     )?;
     shop.stage.meridian(&["publish", &shop.site(), "--verify"]).await?;
     let yesterday = shop.assets().await?;
-    let stop = CancellationToken::new();
-    let mut clients = shop.crowd(&stop);
-    sleep(shop.watched / 4).await;
+    let clients = shop.start_clients();
+    clients.watch(shop.watched / 4).await?;
+    if story.broken {
+        shop.stage.cut("edge", "control").await?; // no purge reaches an edge any more
+    }
 
     let changed = shop.change(story).await?;
-    sleep(shop.watched).await;
+    clients.watch(shop.watched).await?;
     let lost = f64::from(shop.lost(&yesterday).await);
     let of = format!("of {}", yesterday.len() * shop.edges.len());
     let none = Bound::Exactly(0.0);
     story.count("changed: missing assets of the old page", lost, &of, none);
 
     let rolled_back = shop.roll_back(story).await?;
-    sleep(shop.watched).await;
-    stop.cancel();
-    let mut visits = Vec::new();
-    while let Some(ended) = clients.join_next().await {
-        visits.extend(ended.map_err(|error| CommandError::Failed(error.to_string()))?);
-    }
+    clients.watch(shop.watched).await?;
+    let visits = clients.stop().await;
     let steps = [
         ("changed: old pages in later requests", &changed, rolled_back.begun),
         ("rolled back: withdrawn pages in later requests", &rolled_back, Instant::now()),
     ];
     for (claim, step, end) in steps {
         let during = visits.iter().filter(|visits| visits.begun >= step.done && visits.begun < end);
-        let outdated = during.clone().filter(|visits| visits.page == Some(step.outdated)).count();
+        let outdated = during.clone().filter(|visits| visits.result == Some(step.outdated)).count();
         story.count(claim, outdated as f64, &format!("of {}", during.count()), none);
     }
-    let errors = visits.iter().filter(|visits| visits.page.is_none()).count() as f64;
+    let errors = visits.iter().filter(|visits| visits.result.is_none()).count() as f64;
     story.count("whole demo: errors", errors, &format!("of {}", visits.len()), none);
     Ok(())
 }
 
 impl Shop {
     async fn open(story: &Story) -> Result<Self, CommandError> {
-        let stage = Stage::open("fra,iad,nrt", "").await?;
+        let stage = Stage::open(&Setup::new(story.regions(&["fra", "iad", "nrt"], 2))).await?;
         let folder = TempDir::with_prefix("meridian-site-")
             .map_err(|source| CommandError::System { what: "make a folder", source })?;
         for (name, text) in SITE {
             write(folder.path(), name, text)?;
         }
-        let edges = stage.cluster.edges.iter().map(|edge| Client::new(&edge.url, None));
+        let edges = stage.cluster.edges.iter().map(|edge| connect(&edge.url, None));
         let edges = edges.collect::<Result<_, _>>()?;
-        let watched = Duration::from_secs(u64::from(story.seconds));
-        Ok(Self { stage, folder, edges, watched })
+        let watched =
+            Duration::from_secs(u64::from(story.seconds)) / if story.is_long() { 1 } else { 2 };
+        let wait = if story.broken { "none" } else { "effective" };
+        Ok(Self { stage, folder, edges, watched, wait })
     }
 
     fn site(&self) -> String {
@@ -153,7 +146,7 @@ impl Shop {
         story.narrate("changed", &text)?;
         write(self.folder.path(), STYLE, "body { color: rebeccapurple }\n")?;
         let begun = Instant::now();
-        let output = self.stage.meridian(&["publish", &self.site(), "--verify"]).await?;
+        let output = self.stage.meridian(&["publish", &self.site(), "--wait", self.wait]).await?;
         let done = Instant::now();
         let changed = output.get("changed").cloned().unwrap_or_default();
         let took = milliseconds(done - begun);
@@ -175,7 +168,7 @@ impl Shop {
         let outdated = self.page().await?;
         story.narrate("rolled back", "The previous release is restored.")?;
         let begun = Instant::now();
-        self.stage.meridian(&["rollback", "previous"]).await?;
+        self.stage.meridian(&["rollback", "previous", "--wait", self.wait]).await?;
         Ok(Step { begun, done: Instant::now(), outdated })
     }
 
@@ -207,22 +200,16 @@ impl Shop {
         lost
     }
 
-    /// Clients that request the entry page from every edge until `stop`.
-    fn crowd(&self, stop: &CancellationToken) -> JoinSet<Vec<Visit>> {
-        let mut clients = JoinSet::new();
-        for edge in self.edges.iter().flat_map(|edge| [edge; CLIENTS]) {
-            let (edge, stop) = (edge.clone(), stop.clone());
-            clients.spawn(async move {
-                let mut visits = Vec::new();
-                while !stop.is_cancelled() {
-                    let begun = Instant::now();
-                    let page = edge.bytes("/").await.ok().map(|page| hash(&page));
-                    visits.push(Visit { begun, page });
-                }
-                visits
-            });
-        }
-        clients
+    /// Starts clients that request the entry page from every edge, and record its hash.
+    fn start_clients(&self) -> Visitors<u64> {
+        let edges = self.edges.clone();
+        Visitors::start(CLIENTS * edges.len(), move |number| {
+            let edge = edges.get(number % edges.len()).cloned();
+            async move {
+                let edge = edge.ok_or_else(|| CommandError::Failed("no edge".to_owned()))?;
+                Ok(hash(&edge.bytes("/").await?))
+            }
+        })
     }
 }
 

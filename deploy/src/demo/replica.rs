@@ -6,22 +6,16 @@ use meridian_control_wire::purge::{PurgeOrder, PurgeReceipt};
 use meridian_control_wire::register::Register;
 use meridian_control_wire::selector::Selector;
 use serde_json::{Value, json};
-use tokio::time::sleep;
 
 use crate::client::Client;
 use crate::client::error::ClientError;
 use crate::demo::stage::Stage;
 use crate::demo::story::Bound;
+use crate::demo::wait::{connect, repeat_until, retry};
 use crate::error::CommandError;
 
 /// The register that demos write. Edges ignore it.
 pub(crate) const KEY: &str = "demo/partition";
-
-/// Time limit for elections and convergence.
-pub(crate) const PATIENCE: Duration = Duration::from_secs(15);
-
-/// Pause between attempts.
-pub(crate) const PAUSE: Duration = Duration::from_millis(20);
 
 /// A replica and its own client.
 #[derive(Debug)]
@@ -41,8 +35,9 @@ pub(crate) struct Answer<T> {
 /// All replicas of a cluster.
 pub(crate) fn replicas(stage: &Stage) -> Result<Vec<Replica>, CommandError> {
     let replica = |entry: &crate::cluster::ControlEntry| {
-        let client = Client::new(&entry.url, stage.token.clone())?;
-        Ok(Replica { name: entry.name.to_string(), region: entry.region.to_string(), client })
+        let client = connect(&entry.url, stage.token.clone())?;
+        let (name, region) = (entry.name.to_string(), entry.region.to_string());
+        Ok(Replica { name, region, client })
     };
     stage.cluster.controls.iter().map(replica).collect()
 }
@@ -69,13 +64,19 @@ pub(crate) async fn patiently<T>(
     begun: Instant,
     ask: impl AsyncFn() -> Answer<T>,
 ) -> Result<(T, Duration), CommandError> {
-    loop {
-        match ask().await.outcome {
-            Ok(value) => return Ok((value, begun.elapsed())),
-            Err(_) if begun.elapsed() < PATIENCE => sleep(PAUSE).await,
-            Err(error) => return Err(error.into()),
-        }
-    }
+    let value = retry(async || ask().await.outcome).await?;
+    Ok((value, begun.elapsed()))
+}
+
+/// Repeats a call until the replica either does it or refuses it. Its outcome is unknown if it was
+/// in flight during a cut, or if the machine was too slow for `limits.call_timeout`.
+pub(crate) async fn decide<T>(ask: impl AsyncFn() -> Answer<T>) -> Answer<T> {
+    let is_decided = |answer: &Answer<T>| match &answer.outcome {
+        Ok(_) => true,
+        Err(ClientError::Refused { code, .. }) => code.as_deref() != Some("outcome_unknown"),
+        Err(error) => !error.may_pass(),
+    };
+    repeat_until(async || ask().await, is_decided).await
 }
 
 /// Sets the register.

@@ -1,7 +1,7 @@
 //! An edge is killed under load, and URLs are purged before it is back. What it had stored answers again
 //! from its disk; what was purged does not.
 
-use std::time::{Duration, Instant};
+use std::time::Instant;
 
 use http::uri::PathAndQuery;
 use meridian_control_wire::edge_status::{DiskStatus, EdgeStatus};
@@ -9,13 +9,12 @@ use meridian_control_wire::purge::PurgeOrder;
 use meridian_control_wire::selector::Selector;
 use meridian_load::seen::Seen;
 use rustix::process::{Pid, Signal, kill_process};
-use tokio::time::sleep;
 
-use crate::client::Client;
 use crate::cluster::EdgeEntry;
 use crate::demo::scene::{Paths, STORED, Scene};
-use crate::demo::stage::{Stage, StageRef};
+use crate::demo::stage::{Setup, Stage, StageRef};
 use crate::demo::story::{Bound, Story, milliseconds};
+use crate::demo::wait::{TIMEOUT, connect, repeat_until, wait_until};
 use crate::error::CommandError;
 
 /// URLs that stay, and as many that are purged. The clients ask for others: so the first request for
@@ -26,26 +25,16 @@ const URLS: usize = 20;
 const REQUESTS: usize = 3;
 
 /// Requests per second.
-const RATE: f64 = 150.0;
-
-/// Time limit of a client.
-const PATIENCE: Duration = Duration::from_secs(40);
-
-/// Time limit for the control plane, for the disk, and for the restart.
-const SOON: Duration = Duration::from_secs(40);
-
-/// Pause between checks.
-const LOOK: Duration = Duration::from_millis(10);
-
-/// From the kill until old content can be answered.
-const BACK_WITHIN: Duration = Duration::from_secs(3);
+const RATE: f64 = 100.0;
 
 /// The hit ratio may be so many points lower than before.
 const TOLERANCE: f64 = 2.0;
 
 /// Runs the demo.
 pub(crate) async fn play(running: Option<&Stage>, story: &mut Story) -> Result<(), CommandError> {
-    let stage = StageRef::of(running, "fra,iad", "").await?;
+    let (has_disk_cache, site) = (!story.broken, Some(Setup::long_ttl()));
+    let setup = Setup::new(story.regions(&["fra", "iad"], 1));
+    let stage = StageRef::of(running, &Setup { has_disk: has_disk_cache, site, ..setup }).await?;
     let paths = Paths::of(&stage).await?;
     let edge = stage.cluster.edges.first().cloned();
     let edge = edge.ok_or_else(|| CommandError::Failed("this cluster has no edge".to_owned()))?;
@@ -61,9 +50,10 @@ pub(crate) async fn play(running: Option<&Stage>, story: &mut Story) -> Result<(
             2 * URLS + STORED
         ),
     )?;
-    let phase = story.seconds.div_ceil(2).max(2);
-    let mut scene = Scene::begin(&stage, &paths, RATE, 0.0, PATIENCE).await?;
-    let normal = scene.watch(story, phase).await?;
+    let phase = story.seconds.div_ceil(2);
+    let mut scene = Scene::begin(&stage, &paths, RATE, 0.0, TIMEOUT).await?;
+    let mut normal = scene.watch(story, phase).await?;
+    normal.seen.add(&scene.drain().await?);
 
     story.narrate(
         "killed",
@@ -87,10 +77,11 @@ pub(crate) async fn play(running: Option<&Stage>, story: &mut Story) -> Result<(
         milliseconds(back)
     ))?;
     scene.watch(story, 1).await?; // the second in which it was away
+    scene.drain().await?;
 
     story.narrate("back", &format!("{} goes on with what it had stored.", edge.name))?;
-    let after = scene.watch(story, phase).await?;
-    scene.end().await?;
+    let mut after = scene.watch(story, phase).await?;
+    after.seen.add(&scene.end().await?);
 
     let (of, none) = (format!("of {URLS}"), Bound::Exactly(0.0));
     let claim = "back: URLs whose old content answers the first request";
@@ -100,7 +91,7 @@ pub(crate) async fn play(running: Option<&Stage>, story: &mut Story) -> Result<(
     story.count("back: hit ratio of the clients, as before", hit_ratio(&after.seen), "%", least);
     let errors = after.seen.all().errors as f64;
     story.count("back: failed requests", errors, "", none);
-    story.time("from the kill until it is back", Some(back), BACK_WITHIN);
+    story.time("from the kill until it is back", Some(back));
     Ok(())
 }
 
@@ -129,7 +120,8 @@ async fn store(
     for _ in 0..REQUESTS {
         hits(edge, paths.stored.iter().chain(own)).await?;
     }
-    let is_written = |disk: &DiskStatus| disk.waiting_bytes == 0 && disk.urls >= own.len() as u64;
+    let urls = (STORED + own.len()) as u64;
+    let is_written = |disk: &DiskStatus| disk.waiting_bytes == 0 && disk.urls >= urls;
     wait_for(stage, edge, |status, _asked| has_disk(status, is_written)).await
 }
 
@@ -138,7 +130,7 @@ async fn hits(
     edge: &EdgeEntry,
     paths: impl Iterator<Item = &PathAndQuery>,
 ) -> Result<usize, CommandError> {
-    let client = Client::new(&edge.url, None)?.within(PATIENCE);
+    let client = connect(&edge.url, None)?;
     let mut hits = 0;
     for path in paths {
         hits += usize::from(client.cache_status(path.as_str()).await?.contains("; hit"));
@@ -152,22 +144,18 @@ async fn wait_for(
     edge: &EdgeEntry,
     is_so: impl Fn(&EdgeStatus, Instant) -> bool,
 ) -> Result<(), CommandError> {
-    let admin = Client::new(&edge.admin, stage.token.clone())?;
-    let deadline = Instant::now() + SOON;
-    loop {
-        // On a busy machine one answer may be late.
+    let admin = connect(&edge.admin, stage.token.clone())?;
+    let look = async || {
         let asked = Instant::now();
         let status = admin.get::<EdgeStatus>("/v1/status").await;
-        if status.as_ref().is_ok_and(|status| is_so(status, asked)) {
-            return Ok(());
-        }
-        if Instant::now() > deadline {
-            let EdgeStatus { control, disk, .. } = status?;
-            let text = format!("{} is not ready: {control:?}, {disk:?}", edge.name);
-            return Err(CommandError::Failed(text));
-        }
-        sleep(LOOK).await;
+        (status.as_ref().is_ok_and(|status| is_so(status, asked)), status)
+    };
+    let (is_ready, status) = repeat_until(look, |(is_ready, _)| *is_ready).await;
+    if is_ready {
+        return Ok(());
     }
+    let EdgeStatus { control, disk, .. } = status?;
+    Err(CommandError::Failed(format!("{} is not ready: {control:?}, {disk:?}", edge.name)))
 }
 
 /// Whether an edge has all purges that were accepted before `since`, which is before it was `asked`. A
@@ -182,18 +170,12 @@ fn has_disk(status: &EdgeStatus, in_state: impl Fn(&DiskStatus) -> bool) -> bool
     status.disk.as_ref().is_none_or(in_state)
 }
 
-/// Purges these paths. On a busy machine the control replicas may have no leader for a moment.
+/// Purges these paths.
 async fn purge(stage: &Stage, paths: &[PathAndQuery]) -> Result<(), CommandError> {
     let selectors = paths.iter().map(|path| Selector::Url(path.to_string())).collect();
     let order = PurgeOrder { selectors, soft: false };
-    let deadline = Instant::now() + SOON;
-    loop {
-        // Not "effective": the killed edge could not acknowledge it.
-        match stage.purge(&order, "none").await {
-            Err(_) if Instant::now() < deadline => sleep(LOOK).await,
-            outcome => return outcome.map(drop),
-        }
-    }
+    // Not "effective": the killed edge could not acknowledge it.
+    stage.purge(&order, "none", |_| true).await.map(drop)
 }
 
 /// Ends the process at once, like a crash.
@@ -208,18 +190,13 @@ fn kill(edge: &EdgeEntry) -> Result<(), CommandError> {
 
 /// Waits until `up` has started it again, and it is ready.
 async fn wait_for_restart(stage: &Stage, killed: &EdgeEntry) -> Result<(), CommandError> {
-    let deadline = Instant::now() + SOON;
-    loop {
-        let cluster = stage.cluster_now()?;
-        let edge = cluster.edges.iter().find(|edge| edge.name == killed.name);
-        if edge.is_some_and(|edge| edge.pid.is_some() && edge.pid != killed.pid) {
-            return Ok(());
-        }
-        if Instant::now() > deadline {
-            return Err(CommandError::Failed(format!("{} does not come back", killed.name)));
-        }
-        sleep(LOOK).await;
+    let is_new =
+        |edge: &EdgeEntry| edge.name == killed.name && edge.pid.is_some() && edge.pid != killed.pid;
+    if wait_until(async || stage.cluster_now().is_ok_and(|now| now.edges.iter().any(is_new))).await
+    {
+        return Ok(());
     }
+    Err(CommandError::Failed(format!("{} does not come back", killed.name)))
 }
 
 /// In percent.

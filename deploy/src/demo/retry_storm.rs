@@ -3,13 +3,13 @@
 
 use std::time::{Duration, Instant};
 
-use meridian_config::edge::resilience::{Breaker, Retry};
+use meridian_config::edge::resilience::Retry;
 use serde_json::json;
 
-use crate::demo::flapping::trials;
-use crate::demo::scene::{Paths, Scene};
-use crate::demo::stage::Stage;
+use crate::demo::scene::{Paths, Phase, Scene};
+use crate::demo::stage::{Setup, Stage};
 use crate::demo::story::{Bound, Story};
+use crate::demo::wait::TIMEOUT;
 use crate::error::CommandError;
 
 /// Attempts for a request that always fails, with the settings below.
@@ -41,7 +41,8 @@ retries = 3
 /// Requests per second, each for a path that is not stored.
 const RATE: f64 = 60.0;
 
-const PATIENCE: Duration = Duration::from_secs(40);
+/// Each configuration runs until it has had this many requests.
+const MIN_MISSES: u64 = 60;
 
 /// The result for one configuration.
 struct Arm {
@@ -50,6 +51,8 @@ struct Arm {
     /// Requests that the origin counted.
     attempts: u64,
     took: Duration,
+    /// Whether only probes reached the origin in the end.
+    is_shielded: bool,
 }
 
 impl Arm {
@@ -58,20 +61,12 @@ impl Arm {
     }
 }
 
-/// The most attempts with the default budget: it grants a share of the requests in its window or a
-/// minimum, and the requests before the last whole window may have had the minimum.
-fn most_with_budget(misses: u64) -> f64 {
+/// The most attempts with the default budget in `time`: it grants a share of the requests in its
+/// window, or a minimum for each window.
+fn most_with_budget(misses: u64, time: Duration) -> f64 {
     let Retry { budget_share, budget_floor, budget_window, .. } = Retry::default();
-    let minimum = budget_floor * budget_window.get().as_secs_f64();
+    let minimum = budget_floor * (budget_window.get() + time).as_secs_f64();
     misses as f64 * (1.0 + budget_share.get()) + minimum
-}
-
-/// The most attempts with the default breaker in a time: the failures that open it, first for one
-/// page and then for all, as many requests in flight, their retries, and the probes.
-fn most_with_breaker(time: Duration) -> f64 {
-    let Breaker { consecutive_failures, probes, cool_down, cool_down_max, .. } = Breaker::default();
-    let trials = trials(cool_down.get(), cool_down_max.get(), time);
-    (5 * u64::from(consecutive_failures) + u64::from(probes.get()) * trials) as f64
 }
 
 /// Runs the demo.
@@ -93,7 +88,7 @@ pub(crate) async fn play(running: Option<&Stage>, story: &mut Story) -> Result<(
         "budget",
         "The same with the default budget: at most a fifth of the requests may be retries, and ten \
          more at the start.",
-        BUDGET,
+        if story.broken { WITHOUT } else { BUDGET },
     )
     .await?;
     let both = arm(
@@ -111,14 +106,14 @@ pub(crate) async fn play(running: Option<&Stage>, story: &mut Story) -> Result<(
         both.ratio(),
     ))?;
     let misses = without.misses.min(budget.misses).min(both.misses);
-    story.count("misses per configuration", misses as f64, "", Bound::AtLeast(50.0));
+    story.count("misses per configuration", misses as f64, "", Bound::AtLeast(MIN_MISSES as f64));
     let per_miss = |arm: &Arm, attempts: f64| attempts / arm.misses.max(1) as f64;
     let claim = "neither budget nor breaker: attempts per miss";
     story.count(claim, without.ratio(), "", Bound::AtLeast(ATTEMPTS));
-    let most = per_miss(&budget, most_with_budget(budget.misses));
+    let most = per_miss(&budget, most_with_budget(budget.misses, budget.took));
     story.count("budget: attempts per miss", budget.ratio(), "", Bound::AtMost(most));
-    let most = per_miss(&both, most_with_breaker(both.took));
-    story.count("budget and breaker: attempts per miss", both.ratio(), "", Bound::AtMost(most));
+    story.check("budget and breaker: only probes reach the origin in the end", both.is_shielded);
+    story.measure("budget and breaker: attempts per miss", both.ratio(), "");
     Ok(())
 }
 
@@ -129,31 +124,34 @@ async fn arm(
     text: &str,
     settings: &str,
 ) -> Result<Arm, CommandError> {
-    let stage = Stage::open("fra", settings).await?;
+    let stage = Stage::open(&Setup { settings: settings.to_owned(), ..Setup::new("fra") }).await?;
     let paths = Paths::of(&stage).await?;
     stage.faults(&json!([{ "status": 503 }])).await?;
     let before = stage.origin_requests().await?;
     story.narrate(phase, text)?;
     let begun = Instant::now();
-    let mut scene = Scene::begin(&stage, &paths, RATE, 1.0, PATIENCE).await?;
-    let seen = scene.watch(story, story.seconds.max(2)).await?.seen;
+    let mut scene = Scene::begin(&stage, &paths, RATE, 1.0, TIMEOUT).await?;
+    let (seconds, has_breaker) = (story.seconds as usize, settings == BOTH);
+    let is_done = |phase: &Phase| {
+        let is_enough = phase.seconds.len() >= seconds && phase.seen.unique.requests >= MIN_MISSES;
+        is_enough && (!has_breaker || phase.is_shielded() || phase.is_overdue())
+    };
+    let (watched, _) = scene.watch_until(story, is_done).await?;
     let rest = scene.end().await?;
     let attempts = stage.origin_requests().await? - before;
-    let misses = seen.unique.requests + rest.unique.requests;
-    Ok(Arm { misses, attempts, took: begun.elapsed() })
+    let misses = watched.seen.unique.requests + rest.unique.requests;
+    Ok(Arm { misses, attempts, took: begun.elapsed(), is_shielded: watched.is_shielded() })
 }
 
 #[cfg(test)]
 mod tests {
     use std::time::Duration;
 
-    use super::{most_with_breaker, most_with_budget};
+    use super::most_with_budget;
 
     #[test]
-    fn limits_are_those_of_budget_and_breaker() {
-        // Of 600 requests a fifth, and the minimum: one each second for ten seconds.
-        assert_eq!(most_with_budget(600), 730.0);
-        // Probes after 0.75, 2.25 and 5.25 seconds at the earliest.
-        assert_eq!(most_with_breaker(Duration::from_secs(10)), 59.0);
+    fn the_limit_is_that_of_the_budget() {
+        // Of 600 requests a fifth, and the minimum: ten at the start, and one each second.
+        assert_eq!(most_with_budget(600, Duration::from_secs(10)), 740.0);
     }
 }

@@ -23,6 +23,7 @@ use tokio_util::sync::{CancellationToken, DropGuard};
 use crate::demo::pulse::Pulse;
 use crate::demo::stage::Stage;
 use crate::demo::story::{Second, Story, milliseconds};
+use crate::demo::wait::{TIMEOUT, wait_until};
 use crate::error::CommandError;
 use crate::run::runtime;
 
@@ -34,6 +35,12 @@ pub(crate) const STORED: usize = 40;
 
 /// One in five requests is for a path that is not stored.
 pub(crate) const UNIQUE_SHARE: f64 = 0.2;
+
+/// Max seconds of a wait for a state of the breakers: several cool-downs, and a ramp.
+const MAX_SECONDS: u32 = 120;
+
+/// Min time between two measurements, also after a late one.
+const MIN_INTERVAL: Duration = Duration::from_millis(500);
 
 /// The paths that clients request.
 #[derive(Debug, Clone)]
@@ -60,9 +67,8 @@ impl Paths {
     /// Requests every stored path from every edge until all are stored.
     pub(crate) async fn warm(&self, stage: &Stage) -> Result<(), CommandError> {
         for edge in stage.edges()? {
-            let timeout = Duration::from_secs(10);
             let results =
-                burst(&[edge], &self.stored, self.stored.len(), Duration::ZERO, timeout).await?;
+                burst(&[edge], &self.stored, self.stored.len(), Duration::ZERO, TIMEOUT).await?;
             if results.iter().any(|results| results.status != Some(200)) {
                 let text = format!("a path was not stored before the demo: {results:?}");
                 return Err(CommandError::Failed(text));
@@ -72,17 +78,49 @@ impl Paths {
     }
 }
 
-/// Running clients.
+/// Running clients and their measurements.
 #[derive(Debug)]
 pub(crate) struct Scene<'a> {
     pub(crate) stage: &'a Stage,
+    arrivals: Arrivals,
     board: Arc<Board>,
-    stop: CancellationToken,
-    clients: oneshot::Receiver<Result<(), LoadError>>,
-    /// Stops them on drop.
-    _guard: DropGuard,
+    clients: Clients,
     last: Pulse,
     next: Instant,
+}
+
+/// The thread of the clients.
+#[derive(Debug)]
+struct Clients {
+    stop: CancellationToken,
+    ended: oneshot::Receiver<Result<(), LoadError>>,
+    /// Stops them on drop.
+    _guard: DropGuard,
+}
+
+impl Clients {
+    fn start(arrivals: &Arrivals, board: &Arc<Board>) -> Result<Self, CommandError> {
+        let arrivals = Arrivals { seed: rand::random(), ..arrivals.clone() };
+        let (stop, gone) = (CancellationToken::new(), CancellationToken::new());
+        let (board, stopped, dropped) = (Arc::clone(board), stop.clone(), gone.clone());
+        let (sender, ended) = oneshot::channel();
+        let own = runtime(1)?;
+        thread::spawn(move || {
+            let ended =
+                own.block_on(dropped.run_until_cancelled(arrive(&arrivals, &board, &stopped)));
+            own.shutdown_background();
+            // The receiver is dropped only with the scene.
+            drop(ended.map(|ended| sender.send(ended)));
+        });
+        Ok(Self { stop, ended, _guard: gone.drop_guard() })
+    }
+
+    /// Sends no more requests, and waits for those in flight.
+    async fn finish(&mut self) -> Result<(), CommandError> {
+        self.stop.cancel();
+        let ended = (&mut self.ended).await;
+        Ok(ended.map_err(|_gone| CommandError::Failed("the clients panicked".to_owned()))??)
+    }
 }
 
 /// Measurements of one phase.
@@ -92,9 +130,23 @@ pub(crate) struct Phase {
     pub(crate) seconds: Vec<Second>,
     /// The last status of the edges.
     pub(crate) end: Pulse,
+    /// First attempts at the origin in the last second that were not probes.
+    admitted: u64,
 }
 
 impl Phase {
+    /// Whether all breakers are open, and let only probes through in the last second.
+    pub(crate) fn is_shielded(&self) -> bool {
+        let had_failures = self.seconds.last().is_some_and(|second| second.errors > 0);
+        had_failures && self.admitted == 0 && self.end.all_broken()
+    }
+
+    /// Whether the breakers have had far more time and failures than they need to open.
+    pub(crate) fn is_overdue(&self) -> bool {
+        let failing = self.seconds.iter().filter(|second| second.errors > 0);
+        failing.count() >= 8 && self.seen.unique.errors >= 100
+    }
+
     /// The maximum over all seconds.
     pub(crate) fn most(&self, of: impl Fn(&Second) -> u64) -> f64 {
         self.seconds.iter().map(of).max().unwrap_or(0) as f64
@@ -118,27 +170,16 @@ impl<'a> Scene<'a> {
             rate,
             most_in_flight: 4_000,
             timeout,
-            seed: rand::random(),
+            seed: 0, // new for each start
         };
-        let (board, stop) = (Arc::new(Board::default()), CancellationToken::new());
-        let (shared_board, stopped, gone) =
-            (Arc::clone(&board), stop.clone(), CancellationToken::new());
-        let (sender, clients) = oneshot::channel();
-        let (own, dropped) = (runtime(1)?, gone.clone());
-        thread::spawn(move || {
-            let asking = arrive(&arrivals, &shared_board, &stopped);
-            let ended = own.block_on(dropped.run_until_cancelled(asking));
-            own.shutdown_background();
-            // The receiver is dropped only with the scene.
-            drop(ended.map(|ended| sender.send(ended)));
-        });
-        let (last, next) = (stage.pulse().await, Instant::now());
-        Ok(Self { stage, board, stop, clients, _guard: gone.drop_guard(), last, next })
+        let (board, last) = (Arc::new(Board::default()), stage.pulse().await);
+        let clients = Clients::start(&arrivals, &board)?;
+        Ok(Self { stage, arrivals, board, clients, last, next: Instant::now() })
     }
 
     /// Measures one second.
     async fn second(&mut self, story: &mut Story, phase: &mut Phase) -> Result<(), CommandError> {
-        self.next = (self.next + Duration::from_secs(1)).max(Instant::now());
+        self.next = (self.next + Duration::from_secs(1)).max(Instant::now() + MIN_INTERVAL);
         sleep_until(self.next).await;
         let (pulse, seen) = (self.stage.pulse().await, self.board.take());
         let all = seen.all();
@@ -166,6 +207,7 @@ impl<'a> Scene<'a> {
         };
         phase.seen.add(&seen);
         phase.seconds.push(second.clone());
+        phase.admitted = pulse.admitted_since(&self.last);
         phase.end = pulse.clone();
         self.last = pulse;
         story.second(second)
@@ -184,29 +226,57 @@ impl<'a> Scene<'a> {
         Ok(phase)
     }
 
-    /// Measures until the edges meet a condition, at most for `most` seconds. Returns whether they
-    /// met it.
+    /// Measures until a condition is true, at most for [`MAX_SECONDS`]. Returns whether it is.
     pub(crate) async fn watch_until(
         &mut self,
         story: &mut Story,
-        most: u32,
-        come: impl Fn(&Phase) -> bool,
+        is_done: impl Fn(&Phase) -> bool,
     ) -> Result<(Phase, bool), CommandError> {
         let mut phase = Phase::default();
-        for _ in 0..most {
+        for _ in 0..MAX_SECONDS {
             self.second(story, &mut phase).await?;
-            if come(&phase) {
+            if is_done(&phase) {
                 return Ok((phase, true));
             }
         }
         Ok((phase, false))
     }
 
+    /// Measures until all breakers are closed and nothing from before is in flight. Returns whether
+    /// they closed.
+    pub(crate) async fn watch_recovery(
+        &mut self,
+        story: &mut Story,
+    ) -> Result<(Phase, bool), CommandError> {
+        let mut phase = Phase::default();
+        for _ in 0..MAX_SECONDS {
+            self.second(story, &mut phase).await?;
+            if phase.end.all_closed() {
+                phase.seen.add(&self.drain().await?);
+                // The last failures may have opened one again.
+                if self.stage.pulse().await.all_closed() {
+                    return Ok((phase, true));
+                }
+            }
+        }
+        Ok((phase, false))
+    }
+
+    /// Pauses the clients until nothing is in flight, so that no late result counts for the next
+    /// phase. Returns the results since the last second.
+    pub(crate) async fn drain(&mut self) -> Result<Seen, CommandError> {
+        self.clients.finish().await?;
+        // Fetches in the background; other clients of a running cluster may keep it busy.
+        wait_until(async || self.stage.pulse().await.in_flight == 0).await;
+        let seen = self.board.take();
+        self.clients = Clients::start(&self.arrivals, &self.board)?;
+        self.next = Instant::now();
+        Ok(seen)
+    }
+
     /// Stops the clients. Returns the results since the last second.
-    pub(crate) async fn end(self) -> Result<Seen, CommandError> {
-        self.stop.cancel();
-        let ended = self.clients.await;
-        ended.map_err(|_gone| CommandError::Failed("the clients panicked".to_owned()))??;
+    pub(crate) async fn end(mut self) -> Result<Seen, CommandError> {
+        self.clients.finish().await?;
         Ok(self.board.take())
     }
 }

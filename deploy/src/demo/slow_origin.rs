@@ -7,14 +7,17 @@
 //! stored responses; with a slow origin, spread over a few seconds; and with a slow origin all at
 //! once.
 
+use std::cell::Cell;
 use std::time::Duration;
 
 use meridian_load::arrivals::{ClientResult, burst, unique_paths};
 use serde_json::json;
 
+use crate::demo::pulse::Pulse;
 use crate::demo::scene::{Paths, Phase, STORED, Scene, UNIQUE_SHARE};
-use crate::demo::stage::{Stage, StageRef};
+use crate::demo::stage::{Setup, Stage, StageRef};
 use crate::demo::story::{Bound, Second, Story, milliseconds};
+use crate::demo::wait::{TIMEOUT, repeat_until};
 use crate::error::CommandError;
 use crate::table::Table;
 
@@ -31,7 +34,7 @@ const DEFAULTS: Bounds =
     Bounds { deadline: Duration::from_secs(65), max_requests: 256, max_queue: 1_024 };
 
 /// A shorter deadline, so that the demo takes a minute instead of five.
-const LARGE: Bounds = Bounds { deadline: Duration::from_secs(4), ..DEFAULTS };
+const LARGE: Bounds = Bounds { deadline: Duration::from_secs(5), ..DEFAULTS };
 
 /// The same for a small burst, which should also reach the limits.
 const SMALL: Bounds = Bounds { max_requests: 64, max_queue: 64, ..LARGE };
@@ -40,26 +43,19 @@ impl Bounds {
     fn settings(self) -> String {
         let Self { deadline, max_requests, max_queue } = self;
         format!(
-            "first_byte_timeout = \"2s\"\ntotal_timeout = \"{}s\"\n\
+            "first_byte_timeout = \"4s\"\ntotal_timeout = \"{}s\"\n\
              max_requests = {max_requests}\nmax_queue = {max_queue}\n\
-             [breaker]\nslow_call = \"1s\"\ncool_down_max = \"2s\"\nramp_up = \"3s\"\n",
+             [breaker]\nslow_call = \"3s\"\ncool_down_max = \"2s\"\nramp_up = \"2s\"\n",
             deadline.as_secs()
         )
     }
 }
 
-/// The clients come within this time, unless they come at once.
-const COMES_WITHIN: Duration = Duration::from_secs(4);
+/// The delay of the slow origin.
+const DELAY: Duration = Duration::from_secs(30);
 
-/// Allowed delay beyond the deadline, caused by the busy machine.
-const SLACK: Duration = Duration::from_secs(1);
-
-/// A client that waits this many times longer than the deadline counts as forgotten.
-const FORGOTTEN: u32 = 4;
-
-/// Latencies of stored responses are below a millisecond, where relative changes are mostly noise.
-/// So this increase is always allowed.
-const NOISE: Duration = Duration::from_millis(5);
+/// Margin for the random number of permanent clients that wait at one time.
+const MARGIN: f64 = 1.5;
 
 /// Memory per waiting client, and the common part, in MiB.
 const MEMORY_FOR_CLIENT: f64 = 0.125;
@@ -69,8 +65,6 @@ const MEMORY_BESIDE: f64 = 64.0;
 const TASKS_FOR_CONNECTION: u64 = 2;
 /// Listeners, idle origin connections, and maintenance.
 const TASKS_BESIDE: u64 = 128;
-
-const CLOSES_WITHIN: u32 = 60;
 
 /// The measurements of a burst.
 struct Crowd {
@@ -103,8 +97,8 @@ struct Course {
     at_once: Crowd,
     has_closed: bool,
     after: Phase,
-    /// Requests in flight or waiting when all clients have left.
-    left: u64,
+    /// The status of the edges when all clients have left.
+    left: Pulse,
 }
 
 /// Runs the demo.
@@ -112,7 +106,9 @@ pub(crate) async fn play(running: Option<&Stage>, story: &mut Story) -> Result<(
     let (seconds, is_long) = (story.seconds, story.is_long());
     let (rate, clients, own) = if is_long { (200.0, 2_000, LARGE) } else { (100.0, 200, SMALL) };
     let bounds = if running.is_some() { DEFAULTS } else { own };
-    let stage = StageRef::of(running, "fra", &own.settings()).await?;
+    let unlimited = Bounds { max_requests: 10_000, max_queue: 10_000, ..own };
+    let settings = if story.broken { unlimited } else { own }.settings();
+    let stage = StageRef::of(running, &Setup { settings, ..Setup::new("fra") }).await?;
     let paths = Paths::of(&stage).await?;
     paths.warm(&stage).await?;
 
@@ -120,10 +116,11 @@ pub(crate) async fn play(running: Option<&Stage>, story: &mut Story) -> Result<(
         "{STORED} paths are stored. {rate} requests arrive each second, one in five of them for a \
          path that is not stored."
     ))?;
-    let patience = bounds.deadline * FORGOTTEN;
+    let patience = bounds.deadline + TIMEOUT;
     let mut scene = Scene::begin(&stage, &paths, rate, UNIQUE_SHARE, patience).await?;
     let normal = scene.watch(story, seconds.div_ceil(2)).await?;
-    let comes = Comes { paths: &paths, clients, patience, seconds: seconds.max(6) };
+    let comes = Comes { paths: &paths, clients, patience, seconds };
+    let within = Duration::from_secs(if is_long { 4 } else { 1 });
 
     story.narrate(
         "crowd",
@@ -131,19 +128,20 @@ pub(crate) async fn play(running: Option<&Stage>, story: &mut Story) -> Result<(
             "The origin is fast, and {clients} more clients come within {} s, each with its own \
          connection and for a path that is not stored: this measures the effect of the new \
          connections alone.",
-            COMES_WITHIN.as_secs()
+            within.as_secs()
         ),
     )?;
-    let crowd = comes.come(&mut scene, story, COMES_WITHIN).await?;
+    let crowd = comes.come(&mut scene, story, within).await?;
 
-    stage.faults(&json!([{ "delay": "30s" }])).await?;
+    let slow = json!([{ "delay": format!("{}s", DELAY.as_secs()) }]);
+    stage.faults(&slow).await?;
     story.narrate("slow", &format!(
         "The origin now takes 30 s for each response, and {clients} more clients come in the same way."
     ))?;
-    let spread = comes.come(&mut scene, story, COMES_WITHIN).await?;
+    let spread = comes.come(&mut scene, story, within).await?;
     let mut has_closed = back(&stage, &mut scene, story).await?;
 
-    stage.faults(&json!([{ "delay": "30s" }])).await?;
+    stage.faults(&slow).await?;
     story.narrate(
         "slow, at once",
         &format!("The same again, but all {clients} clients come at once."),
@@ -152,10 +150,10 @@ pub(crate) async fn play(running: Option<&Stage>, story: &mut Story) -> Result<(
     has_closed &= back(&stage, &mut scene, story).await?;
 
     story.narrate("after", "Everything works again without a restart.")?;
-    let after = scene.watch(story, seconds.div_ceil(2)).await?;
-    scene.end().await?;
+    let mut after = scene.watch(story, seconds.div_ceil(2)).await?;
+    after.seen.add(&scene.end().await?);
     let edges = stage.cluster.edges.len() as u64;
-    let left = left_over(&stage).await;
+    let left = wait_until_idle(&stage, &normal).await;
     let course = Course {
         bounds,
         clients,
@@ -192,11 +190,17 @@ impl Comes<'_> {
         let Self { paths, clients, patience, seconds } = *self;
         let more = unique_paths(&paths.unique, rand::random(), clients)?;
         let edges = scene.stage.edges()?;
-        let (results, phase) = tokio::join!(
-            burst(&edges, &more, clients, within, patience),
-            scene.watch(story, seconds)
-        );
-        Ok(Crowd { phase: phase?, results: results? })
+        let has_ended = Cell::new(false);
+        let clients = async {
+            let results = burst(&edges, &more, clients, within, patience).await;
+            has_ended.set(true);
+            results
+        };
+        let is_over = |phase: &Phase| has_ended.get() && phase.seconds.len() >= seconds as usize;
+        let (results, watched) = tokio::join!(clients, scene.watch_until(story, is_over));
+        let (mut phase, _) = watched?;
+        phase.seen.add(&scene.drain().await?); // the longest waits are the last to end
+        Ok(Crowd { phase, results: results? })
     }
 }
 
@@ -208,23 +212,16 @@ async fn back(
 ) -> Result<bool, CommandError> {
     stage.faults(&json!([])).await?;
     story.narrate("back", "The origin is fast again. Probes succeed, and the breakers close.")?;
-    Ok(scene.watch_until(story, CLOSES_WITHIN, |phase| phase.end.all_closed()).await?.1)
+    Ok(scene.watch_recovery(story).await?.1)
 }
 
-/// Requests in flight or waiting, after up to a second: an edge may count one for a moment after its client has left.
-async fn left_over(stage: &Stage) -> u64 {
-    const MORE_LOOKS: u32 = 10;
-    const PAUSE: Duration = Duration::from_millis(100);
-    let mut looks = MORE_LOOKS;
-    loop {
-        let rest = stage.pulse().await;
-        let left = rest.in_flight + rest.queue + rest.clients;
-        if left == 0 || looks == 0 {
-            return left;
-        }
-        looks -= 1;
-        tokio::time::sleep(PAUSE).await;
-    }
+/// Waits until the edges have noticed that all clients have left. Returns their last status.
+async fn wait_until_idle(stage: &Stage, normal: &Phase) -> Pulse {
+    let is_idle = |pulse: &Pulse| {
+        pulse.in_flight + pulse.queue + pulse.clients == 0
+            && pulse.connections <= normal.end.connections
+    };
+    repeat_until(async || stage.pulse().await, is_idle).await
 }
 
 /// Reads one resource from a measurement.
@@ -273,48 +270,49 @@ impl Course {
         let none = Bound::Exactly(0.0);
         let errors = spread.phase.seen.stored.errors + at_once.phase.seen.stored.errors;
         story.count("slow: errors on stored paths", errors as f64, "", none);
-        // The burst itself costs latency, so it is compared with the burst at a fast origin.
-        let before = normal.seen.stored.latency(0.99).unwrap_or_default();
-        let usual = before.max(self.crowd.p99());
-        let most = usual.mul_f64(1.5).max(usual + NOISE);
-        let claim = "slow: p99 of stored paths, limit 1.5 times the normal or 5 ms more";
-        story.time(claim, Some(spread.p99()), most);
+        // The burst itself costs latency, so compare it with the burst at a fast origin.
+        story.time("crowd: p99 of stored paths", Some(self.crowd.p99()));
+        story.time("slow: p99 of stored paths", Some(spread.p99()));
         self.waits(story);
         self.holds(story);
 
-        let closed = f64::from(u8::from(self.has_closed));
-        story.count("after: all breakers are closed", closed, "", Bound::Exactly(1.0));
-        let errors = after.seen.all().errors as f64;
-        story.count("after: failed requests", errors, "", none);
-        story.count("after: requests in flight or waiting", *left as f64, "", none);
-        let most = self.most_connections() - self.clients as f64;
-        let connections = after.end.connections as f64;
-        story.count("after: client connections", connections, "", Bound::AtMost(most));
-        let most = most * TASKS_FOR_CONNECTION as f64 + TASKS_BESIDE as f64;
-        story.count("after: tasks", after.end.tasks as f64, "", Bound::AtMost(most));
+        story.check("after: all breakers are closed", self.has_closed);
+        story.count("after: failed requests", after.seen.all().errors as f64, "", none);
+        let waiting = (left.in_flight + left.queue + left.clients) as f64;
+        story.count("after: requests in flight or waiting", waiting, "", none);
+        let most = Bound::AtMost(normal.end.connections as f64);
+        story.count("after: client connections", left.connections as f64, "", most);
+        // Idle connections to the origin have a task each.
+        let most = normal.end.tasks + self.bounds.max_requests * self.edges + TASKS_BESIDE;
+        story.count("after: tasks", left.tasks as f64, "", Bound::AtMost(most as f64));
     }
 
     /// Judges the requests for paths that are not stored.
     fn waits(&self, story: &mut Story) {
-        let results = self.spread.results.iter().chain(&self.at_once.results);
-        let forgotten = results.filter(|results| results.status.is_none()).count() as f64;
-        story.count("slow: clients without any response", forgotten, "", Bound::Exactly(0.0));
-        let slowest = self.spread.slowest().max(self.at_once.slowest());
-        // The fast origin shows how long the machine takes for as many clients.
-        let most = self.bounds.deadline + SLACK + self.crowd.slowest();
-        let claim = "slow: the longest wait, limit deadline, 1 s, and that of the crowd";
-        story.time(claim, Some(slowest), most);
+        let (results, none) =
+            (self.spread.results.iter().chain(&self.at_once.results), Bound::Exactly(0.0));
+        let count =
+            |status| results.clone().filter(|result| result.status == status).count() as f64;
+        story.count("slow: clients without any response", count(None), "", none);
+        if self.bounds.deadline < DELAY {
+            story.count("slow: clients that waited for the origin", count(Some(200)), "", none);
+        }
+        story.time(
+            "slow: the longest wait",
+            Some(self.spread.slowest().max(self.at_once.slowest())),
+        );
     }
 
     /// One for each client of the burst, and for each permanent client that waits: as many as come
     /// during the longest wait, for the origin or for a stored response on the busy machine.
     fn most_connections(&self) -> f64 {
-        let phases = [&self.crowd.phase, &self.spread.phase, &self.at_once.phase];
-        let stored = phases.map(|phase| phase.seen.stored.latency(1.0).unwrap_or_default());
-        let stored = stored.into_iter().max().unwrap_or_default().as_secs_f64();
-        let origin = self.bounds.deadline.as_secs_f64();
+        let mut seen = self.spread.phase.seen.clone();
+        seen.add(&self.at_once.phase.seen);
+        let [origin, stored] = [&seen.unique, &seen.stored]
+            .map(|class| class.latency(1.0).unwrap_or_default().as_secs_f64());
+        let origin = origin.max(self.bounds.deadline.as_secs_f64());
         let waiting = self.rate * (UNIQUE_SHARE * origin + (1.0 - UNIQUE_SHARE) * stored);
-        self.normal.most(|second| second.connections) + self.clients as f64 + waiting
+        self.normal.most(|second| second.connections) + self.clients as f64 + MARGIN * waiting
     }
 
     /// Judges the resources of the edges.

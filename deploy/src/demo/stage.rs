@@ -5,7 +5,6 @@
 //!   when its standard input closes, and the demo waits for it.
 //! - A cluster that ran before has no faults and restored links at the end.
 
-use std::collections::BTreeSet;
 use std::env;
 use std::fs;
 use std::fs::File;
@@ -17,23 +16,25 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 use meridian_control_wire::edge_status::EdgeStatus;
-use meridian_control_wire::purge::{PurgeOrder, PurgeReceipt, PurgeView};
+use meridian_control_wire::purge::{Delivery, PurgeOrder, PurgeReceipt, PurgeView};
 use meridian_control_wire::selector::Selector;
 use meridian_links::order::{Action, LinkChange};
 use meridian_links::view::Links;
 use meridian_load::endpoint::Endpoint;
-use serde_json::{Value, json};
+use serde_json::{Map, Value, json};
 use tempfile::TempDir;
 use tokio::task::JoinSet;
 use tokio::time::sleep;
 
 use crate::client::Client;
+use crate::client::error::ClientError;
 use crate::cluster::Cluster;
 use crate::demo::pulse::Pulse;
+use crate::demo::wait::{TIMEOUT, connect, repeat_until, retry, wait_until};
 use crate::error::CommandError;
 
 /// Time limit for the start; `up` itself gives up earlier, and says why.
-const READY_WITHIN: Duration = Duration::from_secs(60);
+const READY_WITHIN: Duration = Duration::from_secs(300);
 
 /// Time from closing its input until it is killed: its nodes drain in this time.
 const ENDS_WITHIN: Duration = Duration::from_secs(25);
@@ -41,8 +42,60 @@ const ENDS_WITHIN: Duration = Duration::from_secs(25);
 /// Pause between checks of a process or a file.
 const LOOK: Duration = Duration::from_millis(20);
 
-/// Time limit for the status of an edge, so that it does not delay the measurement.
-const PULSE_WITHIN: Duration = Duration::from_millis(800);
+/// Settings of `[[origin]]` unless a demo has its own: a busy machine must not look like a failing
+/// origin.
+const TOLERANT: &str = "\
+connect_timeout = \"30s\"
+queue_timeout = \"30s\"
+between_bytes_timeout = \"30s\"
+[breaker]
+slow_call = \"30s\"
+probe_timeout = \"30s\"
+";
+
+/// The cluster that a demo needs.
+#[derive(Debug, Clone)]
+pub(crate) struct Setup {
+    /// One edge in each.
+    pub(crate) regions: String,
+    /// Keys of `[[origin]]` for the edges, as TOML.
+    pub(crate) settings: String,
+    pub(crate) replicas: u16,
+    pub(crate) consistency: &'static str,
+    pub(crate) has_disk: bool,
+    /// Keys of the site that differ from the defaults.
+    pub(crate) site: Option<Value>,
+}
+
+impl Setup {
+    /// The smallest cluster with these regions. Its single replica needs no election.
+    pub(crate) fn new(regions: impl Into<String>) -> Self {
+        let (regions, settings) = (regions.into(), String::new());
+        Self { regions, settings, replicas: 1, consistency: "cp", has_disk: false, site: None }
+    }
+
+    /// Three replicas in this mode.
+    pub(crate) fn replicated(regions: &str, consistency: &'static str) -> Self {
+        Self { replicas: 3, consistency, ..Self::new(regions) }
+    }
+
+    /// Keys of a site whose responses do not expire during a demo.
+    pub(crate) fn long_ttl() -> Value {
+        json!({ "rule": [{ "name": "demo", "edge_lifetime": "1d" }] })
+    }
+
+    /// `settings` on top of [`TOLERANT`].
+    fn origin_settings(&self) -> Result<String, toml::de::Error> {
+        let mut all: toml::Table = TOLERANT.parse()?;
+        for (key, value) in self.settings.parse::<toml::Table>()? {
+            match (all.get_mut(&key), value) {
+                (Some(toml::Value::Table(table)), toml::Value::Table(more)) => table.extend(more),
+                (_, value) => drop(all.insert(key, value)),
+            }
+        }
+        Ok(all.to_string())
+    }
+}
 
 /// A cluster and the clients for its APIs.
 #[derive(Debug)]
@@ -71,29 +124,16 @@ impl<'a> StageRef<'a> {
     /// The running cluster, or a new one: see [`Stage::open`].
     pub(crate) async fn of(
         running: Option<&'a Stage>,
-        regions: &str,
-        settings: &str,
+        setup: &Setup,
     ) -> Result<Self, CommandError> {
-        match running {
-            Some(stage) => Ok(Self::Running(stage)),
-            None => Ok(Self::Own(Box::new(Stage::open(regions, settings).await?))),
+        let Some(stage) = running else {
+            return Ok(Self::Own(Box::new(Stage::open(setup).await?)));
+        };
+        if setup.consistency == "ap" && stage.cluster.consistency != "ap" {
+            let text = "the replicas of this cluster use cp mode: start it with --consistency ap";
+            return Err(CommandError::Usage(text.to_owned()));
         }
-    }
-
-    /// The running cluster if it is in `ap` mode, or else a new one that is.
-    pub(crate) async fn available(
-        running: Option<&'a Stage>,
-        regions: &str,
-    ) -> Result<Self, CommandError> {
-        match running {
-            Some(stage) if stage.cluster.consistency == "ap" => Ok(Self::Running(stage)),
-            Some(_) => {
-                let text = "the replicas of this cluster use cp mode: start it with --consistency \
-                            ap";
-                Err(CommandError::Usage(text.to_owned()))
-            }
-            None => Ok(Self::Own(Box::new(Stage::open_as(regions, "", "ap").await?))),
-        }
+        Ok(Self::Running(stage))
     }
 }
 
@@ -116,22 +156,38 @@ struct Own {
 }
 
 impl Stage {
-    /// Starts a cluster with edges in `regions`. `settings` has keys of `[[origin]]` for the edges,
-    /// as TOML.
-    pub(crate) async fn open(regions: &str, settings: &str) -> Result<Self, CommandError> {
-        Self::open_as(regions, settings, "cp").await
+    /// Starts a cluster, and waits until its edges follow the control plane.
+    pub(crate) async fn open(setup: &Setup) -> Result<Self, CommandError> {
+        let own = Own::start(setup)?.ready().await?;
+        let stage = Self::of(Cluster::read(&own.dir())?, Some(own))?;
+        // An edge may be ready before its first contact, and then drops what it has stored.
+        for edge in &stage.edges {
+            let follows = async || {
+                let status = edge.get::<EdgeStatus>("/v1/status").await.ok();
+                status.and_then(|status| status.control?.staleness_seconds).is_some()
+            };
+            if !wait_until(follows).await {
+                let text = format!("an edge has not reached the control plane within {TIMEOUT:?}");
+                return Err(CommandError::Failed(text));
+            }
+        }
+        if let Some(Value::Object(keys)) = &setup.site {
+            stage.change_site(keys.clone()).await?;
+        }
+        Ok(stage)
     }
 
-    /// The same with this consistency of the replicas.
-    pub(crate) async fn open_as(
-        regions: &str,
-        settings: &str,
-        consistency: &str,
-    ) -> Result<Self, CommandError> {
-        let own = Own::start(regions, settings, consistency)?;
-        let own = own.ready().await?;
-        let cluster = Cluster::read(&own.dir())?;
-        Self::of(cluster, Some(own))
+    /// Replaces the site with one that has these keys, and waits until every edge uses it.
+    async fn change_site(&self, mut site: Map<String, Value>) -> Result<(), CommandError> {
+        site.insert("name".to_owned(), json!("default"));
+        site.insert("default".to_owned(), json!(true));
+        site.insert("origins".to_owned(), json!(["origin-1"]));
+        let (body, key) = (json!({ "value": site }), random_key());
+        retry(async || {
+            self.control.put_once::<Value>("/v1/config/site/default", &body, &key).await
+        })
+        .await?;
+        self.expire_all().await // edges apply sites and purges in the order of the log
     }
 
     /// The cluster that runs in `dir`.
@@ -147,19 +203,16 @@ impl Stage {
         let origin_url = origin.ok_or_else(|| missing("origin with an admin listener"))?;
         let (first, others) =
             cluster.controls.split_first().ok_or_else(|| missing("control replica"))?;
-        let control = Client::new(&first.url, token.clone())?;
+        let control = connect(&first.url, token.clone())?;
         let control = others.iter().try_fold(control, |control, other| control.or(&other.url))?;
-        let edge = |url: &str| Client::new(url, token.clone());
-        let edges: Result<Vec<_>, _> = cluster
-            .edges
-            .iter()
-            .map(|entry| Ok(edge(&entry.admin)?.within(PULSE_WITHIN)))
-            .collect();
+        let edge = |url: &str| connect(url, token.clone());
+        let edges: Result<Vec<_>, _> =
+            cluster.edges.iter().map(|entry| edge(&entry.admin)).collect();
         Ok(Self {
-            origin: Client::new(&origin_url, token.clone())?,
+            origin: connect(&origin_url, token.clone())?,
             control,
-            net: cluster.net.as_ref().map(|url| Client::new(url, token.clone())).transpose()?,
-            edges: edges.map_err(|error: CommandError| error)?,
+            net: cluster.net.as_ref().map(|url| connect(url, token.clone())).transpose()?,
+            edges: edges?,
             origin_url,
             token,
             cluster,
@@ -222,31 +275,43 @@ impl Stage {
     /// Marks all stored responses as stale on every edge.
     pub(crate) async fn expire_all(&self) -> Result<(), CommandError> {
         let order = PurgeOrder { selectors: vec![Selector::All], soft: true };
-        let receipt = self.purge(&order, "effective").await?;
-        let known: BTreeSet<_> =
-            receipt.edges.pending.iter().chain(&receipt.edges.lapsed).collect();
-        if known.is_empty() {
-            return Ok(());
-        }
-        Err(CommandError::Failed("not every edge has applied a purge within 3 s".to_owned()))
+        self.purge_everywhere(&order).await.map(drop)
     }
 
-    /// Purges, and waits up to 3 s for the acknowledgements in `ack`.
+    /// Purges, and waits until every edge has applied it.
+    pub(crate) async fn purge_everywhere(
+        &self,
+        order: &PurgeOrder,
+    ) -> Result<PurgeReceipt, CommandError> {
+        let is_everywhere = |edges: &Delivery| edges.acked == edges.total;
+        let receipt = self.purge(order, "effective", is_everywhere).await?;
+        if is_everywhere(&receipt.edges) {
+            return Ok(receipt);
+        }
+        Err(CommandError::Failed(format!("not every edge has applied a purge within {TIMEOUT:?}")))
+    }
+
+    /// Purges with the acknowledgements in `ack`, and repeats the request with its key until the
+    /// receipt `is_enough`. Returns the last receipt.
     pub(crate) async fn purge(
         &self,
         order: &PurgeOrder,
         ack: &str,
+        is_enough: impl Fn(&Delivery) -> bool,
     ) -> Result<PurgeReceipt, CommandError> {
-        let body = serde_json::to_vec(order)
-            .map_err(|error| CommandError::Failed(format!("a purge cannot be written: {error}")))?;
-        let key = format!("demo-{:032x}", rand::random::<u128>());
-        let target = format!("/v1/purges?ack={ack}&timeout=3s");
-        Ok(self.control.post_once(&target, body.into(), &key).await?)
+        let (body, key) = (json!(order).to_string(), random_key());
+        let target = format!("/v1/purges?ack={ack}&timeout=1s");
+        let send = async || self.control.post_once(&target, body.clone().into(), &key).await;
+        let is_done = |result: &Result<PurgeReceipt, ClientError>| match result {
+            Ok(receipt) => is_enough(&receipt.edges),
+            Err(error) => !error.may_pass(),
+        };
+        Ok(repeat_until(send, is_done).await?)
     }
 
     /// The progress of a purge.
     pub(crate) async fn purge_view(&self, id: &str) -> Result<PurgeView, CommandError> {
-        Ok(self.control.get(&format!("/v1/purges/{id}")).await?)
+        Ok(retry(async || self.control.get(&format!("/v1/purges/{id}")).await).await?)
     }
 
     /// The number of purges that each edge has applied since its start.
@@ -307,21 +372,30 @@ impl Stage {
     }
 }
 
+/// A new idempotency key.
+pub(crate) fn random_key() -> String {
+    format!("demo-{:032x}", rand::random::<u128>())
+}
+
 fn endpoint(url: &str) -> Result<Endpoint, CommandError> {
     url.parse().map_err(CommandError::Failed)
 }
 
 impl Own {
-    fn start(regions: &str, settings: &str, consistency: &str) -> Result<Self, CommandError> {
+    fn start(setup: &Setup) -> Result<Self, CommandError> {
         let system = |what| move |source| CommandError::System { what, source };
         let home = TempDir::with_prefix("meridian-demo-").map_err(system("make a folder"))?;
         let file = home.path().join("origin.toml");
+        let settings =
+            setup.origin_settings().map_err(|error| CommandError::Failed(error.to_string()))?;
         fs::write(&file, settings).map_err(system("write the settings of a cluster"))?;
         let log = File::create(home.path().join("up.log")).map_err(system("write a log"))?;
         let program = env::current_exe().map_err(system("find this program"))?;
         let up = Command::new(program)
-            .args(["up", "--supervised", "--fresh", "--port", "0", "--regions", regions])
-            .args(["--consistency", consistency, "--console", "off"])
+            .args(["up", "--supervised", "--fresh", "--port", "0", "--regions", &setup.regions])
+            .args(["--consistency", setup.consistency, "--console", "off"])
+            .args(["--replicas", &setup.replicas.to_string()])
+            .args(["--disk", if setup.has_disk { "1GiB" } else { "off" }])
             .arg("--origin-settings")
             .arg(&file)
             .arg("--dir")

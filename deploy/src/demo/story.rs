@@ -14,9 +14,8 @@ use serde::Serialize;
 use crate::error::CommandError;
 use crate::output::{Format, notice, write_text};
 
-/// Times are only judged in phases of at least this many seconds: in shorter ones, other load on
-/// the machine matters too much.
-const JUDGES_TIMES_FROM: u32 = 8;
+/// With phases of at least this many seconds, demos use more edges and more clients.
+const LONG_FROM: u32 = 8;
 
 /// Width of a line of text.
 const WIDTH: usize = 100;
@@ -29,8 +28,10 @@ pub(crate) struct Story {
     pub(crate) about: String,
     /// Length of each phase.
     pub(crate) seconds: u32,
-    /// Whether times are judged.
+    /// Always false; scripts read it.
     judges_times: bool,
+    /// Whether the protection that the demo shows is turned off.
+    pub(crate) broken: bool,
     /// Whether all claims hold.
     pub(crate) ok: bool,
     /// The steps and their times.
@@ -102,7 +103,7 @@ pub(crate) enum Word {
     Ok,
     #[serde(rename = "FAILED")]
     Failed,
-    /// A time in a phase that is too short to judge it.
+    /// A time or a rate, which depends on the machine.
     #[serde(rename = "measured")]
     Measured,
 }
@@ -162,12 +163,12 @@ fn number(value: f64, unit: &str) -> String {
 impl Story {
     /// Starts a record.
     pub(crate) fn new(demo: &'static str, seconds: u32, format: Format) -> Self {
-        let judges_times = seconds >= JUDGES_TIMES_FROM;
         Self {
             demo,
             about: String::new(),
             seconds,
-            judges_times,
+            judges_times: false,
+            broken: false,
             ok: false,
             marks: Vec::new(),
             timeline: Vec::new(),
@@ -177,9 +178,15 @@ impl Story {
         }
     }
 
-    /// Whether the phases are long enough to judge times and to use many clients.
+    /// Whether the phases are long enough to use many clients.
     pub(crate) fn is_long(&self) -> bool {
-        self.judges_times
+        self.seconds >= LONG_FROM
+    }
+
+    /// `regions` in a long demo, and only the first `min` of them in a short one.
+    pub(crate) fn regions(&self, regions: &[&str], min: usize) -> String {
+        let count = if self.is_long() { regions.len() } else { min };
+        regions.iter().copied().take(count).collect::<Vec<_>>().join(",")
     }
 
     /// Seconds since the start.
@@ -211,17 +218,20 @@ impl Story {
         self.judge(verdict, claim, number(value, unit), bound.text(unit));
     }
 
-    /// Judges a time, if the phases are long enough.
-    pub(crate) fn time(&mut self, claim: &str, took: Option<Duration>, most: Duration) {
-        let took_ms = took.map_or(0.0, milliseconds);
-        let bound = Bound::AtMost(milliseconds(most));
-        let verdict = match (self.judges_times, bound.holds(took_ms)) {
-            (false, _) => Word::Measured,
-            (true, true) => Word::Ok,
-            (true, false) => Word::Failed,
-        };
-        let measured = took.map_or("none".to_owned(), |_| number(took_ms, "ms"));
-        self.judge(verdict, claim, measured, bound.text("ms"));
+    /// Judges whether something is true.
+    pub(crate) fn check(&mut self, claim: &str, is_true: bool) {
+        self.count(claim, f64::from(u8::from(is_true)), "", Bound::Exactly(1.0));
+    }
+
+    /// Reports a value that depends on the machine.
+    pub(crate) fn measure(&mut self, what: &str, value: f64, unit: &str) {
+        self.judge(Word::Measured, what, number(value, unit), String::new());
+    }
+
+    /// Reports a time.
+    pub(crate) fn time(&mut self, what: &str, took: Option<Duration>) {
+        let measured = took.map_or("none".to_owned(), |took| number(milliseconds(took), "ms"));
+        self.judge(Word::Measured, what, measured, String::new());
     }
 
     fn judge(&mut self, verdict: Word, claim: &str, measured: String, limit: String) {
@@ -317,18 +327,14 @@ mod tests {
         assert!(!story(10).conclude(), "nothing was judged");
         let ms = Duration::from_millis;
 
-        let mut short = story(2);
-        short.time("fast", Some(ms(90)), ms(50));
-        assert!(!short.conclude(), "what is only measured proves nothing");
-        short.count("none", 0.0, "", Bound::Exactly(0.0));
-        assert!(short.conclude());
-        assert_eq!(short.verdicts[0].verdict, Word::Measured);
-
-        let mut long = story(10);
-        long.count("none", 0.0, "", Bound::Exactly(0.0));
-        long.time("fast", Some(ms(90)), ms(50));
-        assert!(!long.conclude(), "{:?}", long.verdicts);
-        assert_eq!(long.verdicts[1].limit, "at most 50 ms");
+        let mut story = story(10);
+        story.time("slow", Some(ms(90_000)));
+        assert!(!story.conclude(), "what is only measured proves nothing");
+        story.count("none", 0.0, "", Bound::Exactly(0.0));
+        assert!(story.conclude(), "a time fails nothing");
+        assert_eq!(story.verdicts[0].verdict, Word::Measured);
+        story.check("true", false);
+        assert!(!story.conclude(), "{:?}", story.verdicts);
     }
 
     #[test]
