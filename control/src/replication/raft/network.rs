@@ -11,7 +11,7 @@ use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use futures_util::{Stream, StreamExt, stream};
-use http::{HeaderValue, StatusCode};
+use http::{HeaderValue, Request, Response, StatusCode};
 use meridian_config::control::raft::Raft as Limits;
 use meridian_config::units::NodeName;
 use meridian_control_node::sys;
@@ -26,7 +26,10 @@ use openraft::raft::{
     TransferLeaderRequest, TransferLeaderResponse, VoteRequest, VoteResponse,
 };
 use openraft::{OptionalSend, RPCTypes, RaftNetworkFactory, RaftNetworkV2};
+use parking_lot::Mutex;
 use serde::de::DeserializeOwned;
+use tokio::sync::oneshot;
+use tokio::task::JoinSet;
 
 use crate::metrics::raft::RaftMetrics;
 use crate::net::replica_client::{CallError, Peers};
@@ -46,6 +49,12 @@ const ANSWER_SIZE: usize = 64 << 10;
 /// within this time.
 const NEWS_PAUSE: Duration = Duration::from_millis(1);
 
+/// How long a call may continue on a busy machine after its caller has given up.
+const LATE_CALL_TIMEOUT: Duration = Duration::from_secs(3);
+
+/// Max number of such calls; further ones end with their callers.
+const MAX_LATE_CALLS: usize = 32;
+
 /// Sends messages to other replicas.
 #[derive(Debug)]
 pub(crate) struct PeerClient {
@@ -63,6 +72,8 @@ pub(crate) struct PeerClient {
     /// What this replica may have forgotten.
     pub(crate) doubts: Doubts,
     pub(crate) stalls: Stalls,
+    /// Calls that may outlast their callers: see [`PeerClient::exchange`].
+    pub(crate) late_calls: Mutex<JoinSet<()>>,
 }
 
 /// This replica does not vote yet.
@@ -112,6 +123,40 @@ impl PeerClient {
         said
     }
 
+    /// Sends a request, and waits for the response for `limit`.
+    ///
+    /// A timeout closes the connection, and on a busy machine a new TLS handshake takes longer than
+    /// a heartbeat may: no message would ever arrive again. So there the call continues in the
+    /// background, which delivers the message and keeps the connection for the next one.
+    async fn exchange(
+        &self,
+        name: &NodeName,
+        request: Request<Bytes>,
+        limit: Duration,
+    ) -> Result<Response<Bytes>, CallError> {
+        let may_be_late = limit < LATE_CALL_TIMEOUT && self.stalls.is_busy(sys::now());
+        if !may_be_late || self.count_late_calls() >= MAX_LATE_CALLS {
+            return self.peers.call(name, request, ANSWER_SIZE, limit).await;
+        }
+        let (sender, response) = oneshot::channel();
+        let (peers, peer) = (Arc::clone(&self.peers), name.clone());
+        self.late_calls.lock().spawn(async move {
+            drop(sender.send(peers.call(&peer, request, ANSWER_SIZE, LATE_CALL_TIMEOUT).await));
+        });
+        match tokio::time::timeout(limit, response).await {
+            Ok(Ok(response)) => response,
+            Ok(Err(_)) | Err(_) => {
+                Err(CallError::Overdue { name: name.clone(), sent: true, limit })
+            }
+        }
+    }
+
+    fn count_late_calls(&self) -> usize {
+        let mut calls = self.late_calls.lock();
+        while calls.try_join_next().is_some() {}
+        calls.len()
+    }
+
     async fn call<T: DeserializeOwned>(
         &self,
         name: &NodeName,
@@ -125,7 +170,7 @@ impl PeerClient {
         let (_, holds) = self.machine.versions();
         let envelope = Envelope { to, from, cluster: self.machine.cluster(), holds, bearer };
         let request = rpc::message(rpc, query, envelope, body);
-        let answer = self.peers.call(name, request, ANSWER_SIZE, limit).await?;
+        let answer = self.exchange(name, request, limit).await?;
         if answer.status() != StatusCode::OK {
             let (status, what) = (answer.status(), String::from_utf8_lossy(answer.body()));
             let (name, what) = (name.clone(), what.chars().take(200).collect());

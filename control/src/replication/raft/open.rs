@@ -83,6 +83,7 @@ pub(crate) async fn open(
         promised,
         stated: Stated::default(),
         doubts: Doubts::new(log.is_copy()),
+        late_calls: Mutex::default(),
         stalls: Stalls::new(limits.election_max.get()),
     });
     let settings = settings(&limits, config.replicas.len()).validate();

@@ -55,6 +55,12 @@ impl State {
     fn is_tick_late(&self, now: Instant) -> bool {
         self.last_tick.is_some_and(|last| now.saturating_duration_since(last) > TICK + MAX_LATENESS)
     }
+
+    fn is_busy(&self, now: Instant) -> bool {
+        let is_recent = |stall| now.saturating_duration_since(stall) < BUSY_FOR;
+        // After a stall, openraft may run before the next tick does.
+        self.is_tick_late(now) || self.last_stall.is_some_and(is_recent)
+    }
 }
 
 impl Stalls {
@@ -76,15 +82,17 @@ impl Stalls {
         state.silence = state.silence.map(|silence| silence.saturating_add(TICK));
     }
 
+    /// Whether this process has stalled recently.
+    pub(crate) fn is_busy(&self, now: Instant) -> bool {
+        self.state.lock().is_busy(now)
+    }
+
     /// Whether this replica may request or grant a pre-vote.
     pub(crate) fn check_pre_vote(&self, now: Instant) -> Result<(), Stalled> {
         let state = self.state.lock();
-        let is_recent = |stall| now.saturating_duration_since(stall) < BUSY_FOR;
-        // After a stall, openraft may run before the next tick does.
-        let is_busy = state.is_tick_late(now) || state.last_stall.is_some_and(is_recent);
         let min_silence = self.election_max * SILENCE_FACTOR;
         match state.silence {
-            Some(silence) if is_busy && silence < min_silence => Err(Stalled),
+            Some(silence) if state.is_busy(now) && silence < min_silence => Err(Stalled),
             _ => Ok(()),
         }
     }
