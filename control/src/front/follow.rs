@@ -47,6 +47,13 @@ enum PollError {
 /// round without any answer, since all replicas may be slow.
 const LEAST_PATIENCE: Duration = Duration::from_millis(250);
 
+/// A longer timeout is halved after this many answers in a row. Each timeout costs a new TLS
+/// handshake, which makes a busy machine slower still.
+const ANSWERS_TO_SPEED_UP: u32 = 50;
+
+/// The timeout doubles at most this often.
+const MAX_DOUBLINGS: u32 = 5;
+
 /// Polls until `stop`. Cancel-safe.
 pub(super) async fn follow(door: Arc<Door>, stop: CancellationToken) {
     let mut follower = Follower::default();
@@ -72,6 +79,10 @@ struct Follower {
     connection: Option<Connection>,
     /// Consecutive rounds without an answer: only the first and the recovery are logged.
     failed: u32,
+    /// How often the timeout is doubled.
+    doublings: u32,
+    /// Answers since that changed.
+    answers: u32,
     /// The tag of what the control plane told last about certificates.
     told: Option<HeaderValue>,
     /// How new that was.
@@ -116,6 +127,7 @@ impl Follower {
             tracing::warn!(%error, "no replica answers; continuing with the last known edges");
         }
         self.failed = self.failed.saturating_add(1);
+        (self.doublings, self.answers) = ((self.doublings + 1).min(MAX_DOUBLINGS), 0);
     }
 
     fn reached(&mut self, door: &Door, name: &NodeName, edges: Edges) {
@@ -123,12 +135,16 @@ impl Follower {
         if std::mem::take(&mut self.failed) > 0 {
             tracing::info!(replica = %name, "control plane reachable again");
         }
+        self.answers += 1;
+        if self.answers >= ANSWERS_TO_SPEED_UP {
+            (self.doublings, self.answers) = (self.doublings.saturating_sub(1), 0);
+        }
         door.learn(edges);
     }
 
     async fn ask(&mut self, door: &Door, address: &Address) -> Result<Edges, PollError> {
         let patience = door.config.poll.get().saturating_mul(2).max(LEAST_PATIENCE);
-        let patience = patience.saturating_mul(2_u32.saturating_pow(self.failed));
+        let patience = patience.saturating_mul(2_u32.saturating_pow(self.doublings));
         let limit = patience.min(door.config.limits.call_timeout.get());
         let most = door.config.limits.body_size.to_usize();
         let answer = self
