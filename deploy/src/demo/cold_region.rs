@@ -29,7 +29,9 @@ const UNHEALTHY: &str = "unhealthy";
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Route {
     /// To the added region.
-    Cold,
+    Cold {
+        is_hit: bool,
+    },
     /// To another one, because the heartbeats of the added edges were late.
     Failover,
     Elsewhere,
@@ -79,8 +81,11 @@ pub(crate) async fn play(running: Option<&Stage>, story: &mut Story) -> Result<(
     let visits = clients.stop().await;
 
     let none = Bound::Exactly(0.0);
-    let first = format!("of {} per edge, on {edges} edges", paths.len());
-    story.count("added: first requests that were not hits", f64::from(misses), &first, none);
+    let first = format!("of {} per edge", paths.len());
+    // The first request for a path may be that of a client.
+    let missed = visits.iter().filter(|visit| visit.result == Some(Route::Cold { is_hit: false }));
+    let misses = f64::from(misses) + missed.count() as f64;
+    story.count("added: first requests that were not hits", misses, "", none);
     story.count("added: responses that differ from Tokyo's", f64::from(others), &first, none);
     let during = visits.iter().filter(|visit| visit.begun >= there && visit.ended < leaving);
     let count = |route| during.clone().filter(|visit| visit.result == Some(route)).count() as f64;
@@ -142,9 +147,9 @@ async fn visit(control: &Client, path: &str) -> Result<Route, CommandError> {
     let usable = ranking.iter().find(|edge| edge.usable);
     let edge = usable.or_else(|| ranking.iter().find(|edge| edge.reason == UNHEALTHY));
     let edge = edge.ok_or_else(|| CommandError::Failed("no edge".to_owned()))?;
-    connect(&edge.url.to_string(), None)?.bytes(path).await?;
+    let status = connect(&edge.url.to_string(), None)?.cache_status(path).await?;
     if edge.region.as_str() == COLD {
-        return Ok(Route::Cold);
+        return Ok(Route::Cold { is_hit: status.contains("; hit") });
     }
     let is_late =
         ranking.iter().any(|edge| edge.region.as_str() == COLD && edge.reason == UNHEALTHY);

@@ -95,7 +95,7 @@ pub(crate) async fn play(running: Option<&Stage>, story: &mut Story) -> Result<(
     }
     let rhythm = match story.is_long() {
         true => Rhythm { half: 5, flaps: 5, rate: 300.0 },
-        false => Rhythm { half: 2, flaps: 2, rate: 100.0 },
+        false => Rhythm { half: 2, flaps: 2, rate: 60.0 },
     };
     let settings = rhythm.settings(!story.broken);
     let stage =
@@ -103,10 +103,14 @@ pub(crate) async fn play(running: Option<&Stage>, story: &mut Story) -> Result<(
     let edges = stage.cluster.edges.len() as u64;
     let paths = Paths::of(&stage).await?;
     paths.warm(&stage).await?;
-    story.narrate("normal", &format!(
-        "{edges} edges have {STORED} paths stored. {} requests arrive each second, one in five of \
-         them for a path that is not stored.", rhythm.rate
-    ))?;
+    story.narrate(
+        "normal",
+        &format!(
+            "Each edge has {STORED} paths stored. {} requests arrive each second, one in five of \
+         them for a path that is not stored.",
+            rhythm.rate
+        ),
+    )?;
     let mut scene = Scene::begin(&stage, &paths, rhythm.rate, UNIQUE_SHARE, TIMEOUT).await?;
     let normal = scene.watch(story, story.seconds.div_ceil(2)).await?;
 

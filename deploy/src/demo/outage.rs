@@ -41,12 +41,15 @@ pub(crate) async fn play(running: Option<&Stage>, story: &mut Story) -> Result<(
     let edges = stage.cluster.edges.len() as u64;
     let paths = Paths::of(&stage).await?;
     paths.warm(&stage).await?;
-    let (seconds, rate) = (story.seconds, if story.is_long() { 300.0 } else { 100.0 });
+    let (seconds, rate) = (story.seconds, if story.is_long() { 300.0 } else { 60.0 });
 
-    story.narrate("normal", &format!(
-        "{edges} edges have {STORED} paths stored. {rate} requests arrive each second, one in five \
+    story.narrate(
+        "normal",
+        &format!(
+            "Each edge has {STORED} paths stored. {rate} requests arrive each second, one in five \
          of them for a path that is not stored."
-    ))?;
+        ),
+    )?;
     let mut scene = Scene::begin(&stage, &paths, rate, UNIQUE_SHARE, TIMEOUT * 2).await?;
     let normal = scene.watch(story, seconds.div_ceil(2)).await?;
 

@@ -84,13 +84,15 @@ pub(crate) async fn set(replica: &Replica, value: &Value) -> Answer<Value> {
     timed(replica.client.put(&path(), &json!({ "value": value }))).await
 }
 
-/// Reads the register.
+/// Reads the register; `null` unless it has exactly one value.
 pub(crate) async fn read(replica: &Replica) -> Answer<Value> {
     let call = async {
-        Ok(match replica.client.get(&path()).await? {
-            Register::Single(register) => register.value,
-            Register::Conflict(_) => Value::Null,
-        })
+        match replica.client.get(&path()).await {
+            Ok(Register::Single(register)) => Ok(register.value),
+            Ok(Register::Conflict(_)) => Ok(Value::Null),
+            Err(error) if error.is_missing() => Ok(Value::Null),
+            Err(error) => Err(error),
+        }
     };
     timed(call).await
 }

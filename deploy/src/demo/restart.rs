@@ -25,7 +25,7 @@ const URLS: usize = 20;
 const REQUESTS: usize = 3;
 
 /// Requests per second.
-const RATE: f64 = 100.0;
+const RATE: f64 = 60.0;
 
 /// The hit ratio may be so many points lower than before.
 const TOLERANCE: f64 = 2.0;

@@ -144,7 +144,7 @@ impl Phase {
     /// Whether the breakers have had far more time and failures than they need to open.
     pub(crate) fn is_overdue(&self) -> bool {
         let failing = self.seconds.iter().filter(|second| second.errors > 0);
-        failing.count() >= 8 && self.seen.unique.errors >= 100
+        failing.count() >= 8 && self.seen.unique.errors >= 60
     }
 
     /// The maximum over all seconds.
@@ -162,13 +162,16 @@ impl<'a> Scene<'a> {
         unique_share: f64,
         timeout: Duration,
     ) -> Result<Self, CommandError> {
+        // Without a limit, a machine that is too slow for the rate would queue requests until they
+        // time out. The timeouts of a running cluster keep more requests in flight.
+        let most_in_flight = if stage.is_own() { 2 * rate as usize } else { 4_000 };
         let arrivals = Arrivals {
             servers: stage.edges()?,
             stored: paths.stored.clone(),
             unique: paths.unique.clone(),
             unique_share,
             rate,
-            most_in_flight: 4_000,
+            most_in_flight,
             timeout,
             seed: 0, // new for each start
         };

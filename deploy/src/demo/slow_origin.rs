@@ -43,7 +43,8 @@ impl Bounds {
     fn settings(self) -> String {
         let Self { deadline, max_requests, max_queue } = self;
         format!(
-            "first_byte_timeout = \"4s\"\ntotal_timeout = \"{}s\"\n\
+            "connect_timeout = \"4s\"\nqueue_timeout = \"4s\"\n\
+             first_byte_timeout = \"4s\"\ntotal_timeout = \"{}s\"\n\
              max_requests = {max_requests}\nmax_queue = {max_queue}\n\
              [breaker]\nslow_call = \"3s\"\ncool_down_max = \"2s\"\nramp_up = \"2s\"\n",
             deadline.as_secs()
@@ -104,7 +105,7 @@ struct Course {
 /// Runs the demo.
 pub(crate) async fn play(running: Option<&Stage>, story: &mut Story) -> Result<(), CommandError> {
     let (seconds, is_long) = (story.seconds, story.is_long());
-    let (rate, clients, own) = if is_long { (200.0, 2_000, LARGE) } else { (100.0, 200, SMALL) };
+    let (rate, clients, own) = if is_long { (200.0, 2_000, LARGE) } else { (60.0, 200, SMALL) };
     let bounds = if running.is_some() { DEFAULTS } else { own };
     let unlimited = Bounds { max_requests: 10_000, max_queue: 10_000, ..own };
     let settings = if story.broken { unlimited } else { own }.settings();

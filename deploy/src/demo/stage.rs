@@ -220,6 +220,11 @@ impl Stage {
         })
     }
 
+    /// Whether the demo has started this cluster.
+    pub(crate) fn is_own(&self) -> bool {
+        self.own.is_some()
+    }
+
     fn dir(&self) -> &Path {
         self.cluster.token_file.parent().unwrap_or(Path::new("."))
     }
@@ -364,7 +369,7 @@ impl Stage {
 
     /// Removes faults and restores links in a cluster that continues to run.
     pub(crate) async fn leave(&self) -> Result<(), CommandError> {
-        if self.own.is_some() {
+        if self.is_own() {
             return Ok(());
         }
         self.faults(&json!([])).await?;
