@@ -101,7 +101,7 @@ async fn visitors_are_steered_without_a_quorum() {
     for (method, target, headers, body) in requests {
         eventually(format!("{target} is refused"), PATIENCE, async || {
             let reply = alone.send(method.clone(), target, headers, body).await.ok()?;
-            assert!(reply.status >= 500, "{target}: {reply:?}");
+            assert!(reply.status.is_server_error(), "{target}: {reply:?}");
             (reply.json()["code"] == "no_quorum").then_some(())
         })
         .await;
