@@ -164,6 +164,7 @@ impl<'a> Scene<'a> {
     ) -> Result<Self, CommandError> {
         // Without a limit, a machine that is too slow for the rate would queue requests until they
         // time out. The timeouts of a running cluster keep more requests in flight.
+        #[expect(clippy::cast_possible_truncation, reason = "rates are small whole numbers")]
         let most_in_flight = if stage.is_own() { 2 * rate as usize } else { 4_000 };
         let arrivals = Arrivals {
             servers: stage.edges()?,

@@ -98,7 +98,8 @@ async fn purge_during_fetches(
     }
     let goal = stage.origin_requests().await? + edges.len() as u64;
     let mut fetches = JoinSet::new();
-    for edge in edges.iter().cloned() {
+    for edge in edges {
+        let edge = edge.clone();
         fetches.spawn(async move { edge.ask().await.map(|_status| Instant::now()) });
     }
     // A fetch that begins after the purge may be stored.

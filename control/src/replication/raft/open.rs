@@ -89,7 +89,6 @@ pub(crate) async fn open(
     let settings = settings(&limits, config.replicas.len()).validate();
     let settings: Config = settings.map_err(|error| RunError::Agreement(error.to_string()))?;
     let links = Links(Arc::clone(&speaker));
-    let entries = log.reader();
     let raft = Raft::build(node, Arc::new(settings), links, log.clone(), state).await;
     let raft = raft.map_err(|error| unbuilt(&error, &config.data))?;
     let listener = Arc::new(Listener {
@@ -124,7 +123,7 @@ pub(crate) async fn open(
         speaker,
         listener,
         store,
-        entries,
+        entries: log.reader(),
         replicas: config.replicas.clone(),
         tasks: TaskTracker::new(),
     });
