@@ -22,6 +22,7 @@ use crate::client::Client;
 use crate::error::CommandError;
 use crate::output::{Format, notice, write_result};
 use crate::run::runtime;
+use crate::seed::patience::patiently;
 use crate::target::{EdgeAddress, Target};
 use crate::up::orders::{RegionChange, ask};
 
@@ -29,7 +30,7 @@ use crate::up::orders::{RegionChange, ask};
 const LOOK: Duration = Duration::from_millis(50);
 
 /// Time limit until the control plane knows edges that are ready.
-const KNOWN_WITHIN: Duration = Duration::from_secs(10);
+const KNOWN_WITHIN: Duration = Duration::from_secs(30);
 
 /// Time until front doors know of a drain, and clients that they sent before have made their
 /// requests.
@@ -112,7 +113,8 @@ async fn intend(
     intent: Intent,
 ) -> Result<RegionView, CommandError> {
     let path = format!("/v1/regions/{}/intent", args.region);
-    let region = target.control.put(&path, &json!(IntentOrder { state: intent })).await?;
+    let order = json!(IntentOrder { state: intent });
+    let region = patiently(async || target.control.put(&path, &order).await).await?;
     RegionView::deserialize(region).map_err(|error| CommandError::Failed(error.to_string()))
 }
 
@@ -212,7 +214,8 @@ async fn warm(
     let mut view: SeedView = target.control.post("/v1/seeds", &order).await?;
     while view.state == SeedState::Running {
         sleep(LOOK).await;
-        view = target.control.get(&format!("/v1/seeds/{}", view.id)).await?;
+        let path = format!("/v1/seeds/{}", view.id);
+        view = patiently(async || target.control.get(&path).await).await?;
     }
     if view.state != SeedState::Done {
         notice(&format!(

@@ -5,7 +5,7 @@
 
 mod manifest;
 mod orders;
-mod patience;
+pub(crate) mod patience;
 mod push;
 mod sitemap;
 

@@ -72,8 +72,8 @@ use crate::up::remembered::Remembered;
 use crate::up::scrape_targets::targets;
 use crate::up::yard::{Pending, Yard};
 
-/// Time limit for all nodes to become ready. It begins again whenever one reports progress.
-const READY_WITHIN: Duration = Duration::from_secs(30);
+/// Timeout for the start. It begins again whenever a node becomes ready or reports progress.
+const READY_WITHIN: Duration = Duration::from_secs(60);
 
 /// Queued events; beyond that, output of nodes only goes to their logs.
 const MOST_EVENTS: usize = 1_024;
@@ -354,12 +354,12 @@ impl Running {
         })
     }
 
-    /// Returns whether the node has reported progress.
+    /// Returns whether the node has made progress.
     fn while_starting(&mut self, event: Option<Event>) -> Result<bool, UpError> {
         let Some(Event { index, what }) = event else { return Ok(false) };
         let Some(watched) = self.nodes.get_mut(index) else { return Ok(false) };
         match what {
-            What::Ready { pid } => watched.pid = Some(pid),
+            What::Ready { pid } => return Ok(watched.pid.replace(pid).is_none()),
             What::Died(death) if watched.node.kind == Kind::Console => {
                 // One that was ready is started again, and awaited.
                 if watched.pid.take().is_none() {

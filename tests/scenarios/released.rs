@@ -263,7 +263,7 @@ async fn edges_start_with_the_sites_that_a_release_kept() {
 
 #[tokio::test]
 async fn clients_of_a_release_work() {
-    let cluster = Cluster::start(&["--regions", "fra,iad"]).await;
+    let cluster = Cluster::start(&["--regions", "fra,iad", "--replicas", "3"]).await;
     let now = client(cluster.dir(), "fields").await;
     compare(&recorded("fields.txt"), &now, Same::Types);
 }

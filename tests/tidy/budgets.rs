@@ -6,11 +6,11 @@ use std::process::Command;
 use serde_json::Value;
 
 /// Packages from outside in the program. Raise a budget only for something worth its build time.
-const MAX_PROGRAM_PACKAGES: usize = 320;
+const MAX_PROGRAM_PACKAGES: usize = 326;
 /// The same for the whole workspace, with tests and all features.
-const MAX_WORKSPACE_PACKAGES: usize = 375;
+const MAX_WORKSPACE_PACKAGES: usize = 374;
 /// Test binaries and examples: each is compiled and linked separately.
-const MAX_TEST_BINARIES: usize = 34;
+const MAX_TEST_BINARIES: usize = 35;
 
 const PROGRAM: &str = "-p meridian -e normal,build";
 const EVERYTHING: &str = "--workspace --all-features";

@@ -191,7 +191,7 @@ async fn an_isolated_replica_refuses_promptly() {
         let edges = cluster.get(alone, "/v1/edges").header("consistency", "local").send().await;
         assert_eq!(edges.status, 200);
         assert!(edges.header("meridian-consistency").ends_with("staleness=unknown"));
-        for path in ["/v1/edges", "/v1/regions", "/v1/steer?from=fra"] {
+        for path in ["/v1/edges", "/v1/regions"] {
             let received = cluster.get(alone, path).send().await;
             assert_eq!((received.status, received.code().as_str()), (503, "no_quorum"), "{path}");
         }

@@ -14,7 +14,7 @@ pub(super) const LOOK: Duration = Duration::from_millis(200);
 const PATIENCE: Duration = Duration::from_secs(10);
 
 /// Retries until there is an answer or a permanent error.
-pub(super) async fn patiently<T>(
+pub(crate) async fn patiently<T>(
     mut ask: impl AsyncFnMut() -> Result<T, ClientError>,
 ) -> Result<T, CommandError> {
     let end = Instant::now() + PATIENCE;

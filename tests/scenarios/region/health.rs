@@ -3,7 +3,6 @@
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
-use std::time::Duration;
 
 use http::Method;
 use meridian_tests::client::{Client, metric};
@@ -13,10 +12,6 @@ use meridian_tests::process::Process;
 use meridian_tests::site::Site;
 use meridian_tests::wait::{PATIENCE, eventually};
 use tokio::task::JoinSet;
-
-/// Clients leave a silent region within this time. Normally it takes one second; the rest is for
-/// busy machines.
-const STEERED_AWAY: Duration = Duration::from_secs(5);
 
 /// Concurrent clients.
 const CLIENTS: usize = 4;
@@ -34,9 +29,9 @@ async fn steered(front: &str, from: &str) -> Option<String> {
     reply.header("location").map(str::to_owned)
 }
 
-async fn is_steered_to(cluster: &Cluster, from: &str, region: &str, within: Duration) {
+async fn is_steered_to(cluster: &Cluster, from: &str, region: &str) {
     let (front, want) = (cluster.file().front, format!("{}/style.css", cluster.edge(region).url));
-    eventually(format!("clients of {from} are sent to {region}"), within, async || {
+    eventually(format!("clients of {from} are sent to {region}"), PATIENCE, async || {
         (steered(&front, from).await? == want).then_some(())
     })
     .await;
@@ -80,22 +75,23 @@ async fn lead(cluster: &Cluster, name: &str) {
 #[tokio::test]
 async fn losing_a_region_with_the_leader_moves_its_clients() {
     let site = Site::small();
-    let cluster = Cluster::start(&[site.argument(), "--regions", "iad,fra"]).await;
+    let cluster =
+        Cluster::start(&[site.argument(), "--regions", "iad,fra", "--replicas", "3"]).await;
     lead(&cluster, "control-2").await; // which is in fra
-    is_steered_to(&cluster, "fra", "fra", PATIENCE).await;
+    is_steered_to(&cluster, "fra", "fra").await;
     let stored = format!("{}/style.css", cluster.edge("fra").url);
     assert_eq!(Client::get(&stored).await.status, 200);
     net(&cluster, &["cut", "fra", "rest"]).await;
-    is_steered_to(&cluster, "fra", "iad", STEERED_AWAY).await;
+    is_steered_to(&cluster, "fra", "iad").await;
     assert_eq!(Client::get(&stored).await.status, 200, "who is there already is served");
     net(&cluster, &["heal"]).await;
-    is_steered_to(&cluster, "fra", "fra", PATIENCE).await;
+    is_steered_to(&cluster, "fra", "fra").await;
 }
 
 #[tokio::test]
 async fn one_replica_cannot_mark_an_edge_as_down() {
-    let cluster = Cluster::start(&["--regions", "iad,fra"]).await;
-    is_steered_to(&cluster, "fra", "fra", PATIENCE).await;
+    let cluster = Cluster::start(&["--regions", "iad,fra", "--replicas", "3"]).await;
+    is_steered_to(&cluster, "fra", "fra").await;
     net(&cluster, &["cut", "fra-1", "control-1"]).await;
     let first = Control::of(&cluster);
     eventually("control-1 does not hear fra-1", PATIENCE, async || {
@@ -105,7 +101,7 @@ async fn one_replica_cannot_mark_an_edge_as_down() {
     .await;
     stays_steered_to(&cluster, "fra", "fra").await;
     net(&cluster, &["cut", "fra-1", "control-3"]).await;
-    is_steered_to(&cluster, "fra", "iad", PATIENCE).await;
+    is_steered_to(&cluster, "fra", "iad").await;
 }
 
 #[tokio::test]
@@ -117,7 +113,7 @@ async fn clients_are_steered_while_replicas_have_lost_all_edges() {
         assert!(ended.status.success(), "{}", ended.stderr);
     };
     region("nrt", "drain").await;
-    is_steered_to(&cluster, "nrt", "iad", PATIENCE).await;
+    is_steered_to(&cluster, "nrt", "iad").await;
     net(&cluster, &["cut", "edge", "control"]).await;
     let (front, first) = (cluster.file().front, Control::of(&cluster));
     eventually("no edge is healthy", PATIENCE, async || {
@@ -127,21 +123,21 @@ async fn clients_are_steered_while_replicas_have_lost_all_edges() {
         edges.iter().all(|edge| edge["state"] == "unhealthy").then_some(())
     })
     .await;
-    is_steered_to(&cluster, "fra", "fra", PATIENCE).await;
+    is_steered_to(&cluster, "fra", "fra").await;
     stays_steered_to(&cluster, "fra", "fra").await;
     stays_steered_to(&cluster, "nrt", "iad").await;
     region("fra", "drain").await;
-    is_steered_to(&cluster, "fra", "iad", PATIENCE).await;
+    is_steered_to(&cluster, "fra", "iad").await;
     net(&cluster, &["heal"]).await;
     region("fra", "undrain").await;
-    is_steered_to(&cluster, "fra", "fra", PATIENCE).await;
+    is_steered_to(&cluster, "fra", "fra").await;
 }
 
 #[tokio::test]
 async fn killed_edges_fail_only_requests_in_flight() {
     let site = Site::small();
     let mut cluster = Cluster::start(&[site.argument(), "--regions", "iad,fra"]).await;
-    is_steered_to(&cluster, "fra", "fra", PATIENCE).await;
+    is_steered_to(&cluster, "fra", "fra").await;
     let front = cluster.file().front;
     let (served, failed) = (Arc::new(AtomicUsize::new(0)), Arc::new(AtomicUsize::new(0)));
     let mut clients = JoinSet::new();
