@@ -24,7 +24,7 @@ const BODY: usize = 1_024;
 const HITS: usize = 2_000;
 const MISSES: usize = 2_000;
 /// Allocations for a miss. Lower it when a miss gets cheaper.
-const MISS_BUDGET: f64 = 60.0;
+const MISS_BUDGET: f64 = 58.0;
 const STORED: usize = 12_000;
 const CONNECTIONS: usize = 1_000;
 /// The most bytes that an idle connection takes.
@@ -154,7 +154,7 @@ fn a_stored_response_takes_little_more_than_its_body() {
         ETag: \"65a4f3b2-400\"\r\nLast-Modified: Mon, 15 Jan 2024 08:59:30 GMT\r\nAccept-Ranges: bytes";
     let [plain, usual] = [plain, usual].map(memory_of_stored);
     println!("{plain} bytes for a stored response, {usual} for one with usual fields");
-    assert!(plain < 360.0, "{plain}");
+    assert!(plain < 358.0, "{plain}");
     assert!(usual < 400.0, "{usual}");
 }
 

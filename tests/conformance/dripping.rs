@@ -33,6 +33,10 @@ async fn edge(origin: &ScriptedOrigin, has_rate: bool) -> EdgeProcess {
         origin.least_rate = ByteSize::bytes(if has_rate { 100 } else { 0 });
         origin.rate_grace = timer(500);
         edge.accept.least_rate = ByteSize::bytes(0);
+        if has_rate {
+            edge.site[0].stale_patience = Some(HumanDuration::secs(600)); // the rate ends the wait
+            edge.site[0].failure_lifetime = Some(timer(1_000));
+        }
     })
     .await
 }

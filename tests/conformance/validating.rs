@@ -3,11 +3,12 @@
 use http::Method;
 use http_body_util::BodyExt;
 use meridian_config::edge::resilience::FirstByte;
+use meridian_config::units::HumanDuration;
 use meridian_tests::client::{Client, get};
 use meridian_tests::edge::{EdgeProcess, has_http2_origins};
 use meridian_tests::origin::{Gate, ScriptedOrigin, Seen, ok, status};
 use meridian_tests::raw;
-use meridian_tests::wait::{PATIENCE, eventually, scaled, timer};
+use meridian_tests::wait::{PATIENCE, eventually, scaled};
 
 #[tokio::test]
 async fn a_304_freshens_a_stale_response() {
@@ -113,7 +114,7 @@ async fn hanging_origins_cost_at_most_the_deadline() {
     let gate = Gate::closed();
     origin.script("/a", ok("late").behind(&gate));
     let edge = EdgeProcess::start(&origin, |edge| {
-        edge.origin[0].first_byte_timeout = Some(FirstByte::Fixed(timer(1_000)));
+        edge.origin[0].first_byte_timeout = Some(FirstByte::Fixed(HumanDuration::millis(200)));
     })
     .await;
     let reply = tokio::time::timeout(scaled(PATIENCE), edge.get("/a")).await.unwrap();

@@ -75,8 +75,9 @@ async fn shields_respect_and_forward_the_deadline() {
     assert_eq!(errors, 0.0, "the shield has answered each time");
     let seen = tiers.origin.requests("/hangs");
     assert_eq!(seen.len(), 2, "nobody went past the shield");
-    let reported = |n: usize| seen[n].header("request-timeout").unwrap().parse::<u64>().unwrap();
-    assert!(reported(0) > 2_000, "what many may share has the time of the shield: {}", reported(0));
-    assert!(reported(1) < 2_000, "what is for one client alone has that client's: {}", reported(1));
+    let reported = |n: usize| seen[n].header("request-timeout").unwrap().parse::<u128>().unwrap();
+    let limit = timer(2_000).get().as_millis();
+    assert!(reported(0) > limit, "what many may share has the time of the shield: {}", reported(0));
+    assert!(reported(1) < limit, "what is for one client alone has that client's: {}", reported(1));
     gate.open();
 }
