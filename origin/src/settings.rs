@@ -2,10 +2,9 @@
 
 use std::sync::Arc;
 
-use parking_lot::RwLock;
-
 use meridian_config::origin;
 use meridian_control_node::tokens::Tokens;
+use parking_lot::RwLock;
 
 use crate::bounds::count;
 use crate::caching::{self, Caching};

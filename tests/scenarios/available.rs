@@ -35,15 +35,17 @@ async fn put(control: &Control, key: &str, value: &str, headers: &[(&str, &str)]
 }
 
 /// Persistent writers at any reachable replica, during many kinds of faults.
+async fn start_available(regions: &str) -> Cluster {
+    Cluster::start(&["--regions", regions, "--consistency", "ap", "--replicas", "3"]).await
+}
+
 #[tokio::test]
 async fn accepted_purges_reach_all_replicas_once() {
     LocalSet::new().run_until(harmed()).await;
 }
 
 async fn harmed() {
-    let mut cluster =
-        Cluster::start(&["--regions", "iad,fra,nrt", "--consistency", "ap", "--replicas", "3"])
-            .await;
+    let mut cluster = start_available("iad,fra,nrt").await;
     let controls = Control::all(&cluster);
     let writers = Writers::start(&controls, 6);
     let cuts: [&[&str]; 4] = [
@@ -99,8 +101,7 @@ async fn harmed() {
 
 #[tokio::test]
 async fn both_sides_of_a_cut_accept_and_keep_changes() {
-    let cluster =
-        Cluster::start(&["--regions", "iad,fra", "--consistency", "ap", "--replicas", "3"]).await;
+    let cluster = start_available("iad,fra").await;
     let controls = Control::all(&cluster);
     let (alone, other) = (&controls[1], &controls[0]);
     let first = put(alone, "a", "before", &[]).await;

@@ -18,14 +18,13 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use parking_lot::{Mutex, MutexGuard};
-
 use meridian_config::identity::Identity as Config;
 use meridian_control_tls::certificate::Certificate;
 use meridian_control_tls::config::{for_nodes_and_programs, to_nodes};
 use meridian_control_tls::error::TlsError;
 use meridian_control_tls::node_role::NodeRole;
 use meridian_control_tls::roots;
+use parking_lot::{Mutex, MutexGuard};
 use rustls::{ClientConfig, InvalidMessage, ServerConfig};
 
 use crate::listener::tls::Tls;

@@ -11,10 +11,9 @@ use std::collections::{BTreeMap, VecDeque};
 use std::sync::{Arc, Weak};
 use std::time::{Duration, Instant};
 
-use parking_lot::Mutex;
-
 use meridian_config::units::NodeName;
 use meridian_control_node::sys;
+use parking_lot::Mutex;
 
 use crate::edges::feed::Hub;
 use crate::edges::ledger::Ledger;

@@ -10,8 +10,6 @@
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock, Weak};
 
-use parking_lot::{Mutex, MutexGuard};
-
 use meridian_config::control::Control;
 use meridian_config::places::place;
 use meridian_config::units::{NodeName, Region};
@@ -20,6 +18,7 @@ use meridian_control_node::sys::millis;
 use meridian_control_node::tokens::Fingerprint;
 use meridian_control_wire::frame::ByeReason;
 use meridian_control_wire::{Intent, RegionView, Registration};
+use parking_lot::{Mutex, MutexGuard};
 
 use crate::edges::feed::Hub;
 use crate::edges::health::Rules;

@@ -2,13 +2,12 @@
 
 use std::sync::Arc;
 
-use parking_lot::Mutex;
-
 use meridian_config::control::Front;
 use meridian_config::tls::CertificateFiles;
 use meridian_control_node::reload::Reloads;
 use meridian_control_node::tokens::Tokens;
 use meridian_control_tls::client_tls::ClientTls;
+use parking_lot::Mutex;
 use tokio_util::sync::CancellationToken;
 
 use crate::error::RunError;

@@ -9,9 +9,8 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
-use parking_lot::{Mutex, MutexGuard};
-
 use meridian_config::tls::{CertificateFiles, Tls as Config, TlsVersion};
+use parking_lot::{Mutex, MutexGuard};
 use rustls::ServerConfig;
 use tracing::{error, info, warn};
 

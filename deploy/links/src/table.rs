@@ -3,10 +3,9 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use parking_lot::RwLock;
-
 use meridian_config::units::NodeName;
 use meridian_control_node::problem::{Code, Problem};
+use parking_lot::RwLock;
 use tokio::task::AbortHandle;
 
 use crate::link::Link;

@@ -11,11 +11,10 @@
 
 use std::collections::{BTreeMap, HashMap, VecDeque};
 
-use parking_lot::Mutex;
-
 use meridian_config::units::NodeName;
 use meridian_control_wire::limits::{Heard, LimitBatch, LimitNews, LimitReport, MAX_BYTES};
 use meridian_edge_access::limit::decide::Limit;
+use parking_lot::Mutex;
 
 use crate::site::Sites;
 use crate::state::Edge;

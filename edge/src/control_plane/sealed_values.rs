@@ -5,11 +5,10 @@
 use std::borrow::Cow;
 use std::collections::{BTreeMap, BTreeSet};
 
-use parking_lot::{Mutex, MutexGuard};
-
 use meridian_control_tls::error::SealError;
 use meridian_control_tls::seal::Seals;
 use meridian_control_tls::sealed_sites::opened;
+use parking_lot::{Mutex, MutexGuard};
 use serde_json::Value;
 
 /// See the module.

@@ -6,12 +6,11 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::SystemTime;
 
-use parking_lot::Mutex;
-
 use meridian_config::edge::Edge as EdgeConfig;
 use meridian_config::edge::disk::Disk as Config;
 use meridian_control_node::sys::handover;
 use meridian_edge_disk::{Folder, OpenError, Options, Waiting};
+use parking_lot::Mutex;
 use tracing::{info, warn};
 
 use crate::sys::clock::boot_id;

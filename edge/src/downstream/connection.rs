@@ -17,11 +17,10 @@ use std::sync::{Arc, OnceLock};
 use std::task::Poll;
 use std::time::{Duration, Instant, SystemTime};
 
-use parking_lot::Mutex;
-
 use meridian_control_node::http2_frames::Motion;
 use meridian_control_node::stream::Handshake;
 use meridian_edge_access::limit::in_flight::Places;
+use parking_lot::Mutex;
 use rustls::ProtocolVersion;
 
 use crate::downstream::tunnel::Tunnel;

@@ -9,10 +9,9 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, SystemTime};
 
-use parking_lot::Mutex;
-
 use meridian_config::units::CodeName;
 use meridian_edge_function::call::Failure;
+use parking_lot::Mutex;
 
 use crate::functions::last_fetches::LastFetches;
 

@@ -16,13 +16,12 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock, Weak};
 use std::time::{Duration, Instant, UNIX_EPOCH};
 
-use parking_lot::Mutex;
-
 use meridian_control_tls::site_tls::{PREFIX as SECRETS, TICKETS};
 use meridian_control_wire::DiskHistory;
 use meridian_control_wire::cursor::Cursor;
 use meridian_edge_disk::{Folder, Journal, JournalError, Past, Source, Waiting};
 use meridian_edge_rules::time::Now;
+use parking_lot::Mutex;
 use serde_json::Value;
 use tokio::sync::oneshot;
 use tokio::time::timeout;

@@ -10,9 +10,8 @@ use std::fmt;
 use std::fs;
 use std::sync::Arc;
 
-use parking_lot::Mutex;
-
 use meridian_control_wire::edge_status::ProcessStatus;
+use parking_lot::Mutex;
 use prometheus_client::collector::Collector;
 use prometheus_client::encoding::{DescriptorEncoder, EncodeMetric};
 use prometheus_client::metrics::MetricType;

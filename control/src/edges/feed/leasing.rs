@@ -3,14 +3,13 @@
 use std::future::pending;
 use std::time::Duration;
 
-use parking_lot::MutexGuard;
-
 use meridian_config::units::NodeName;
 use meridian_control_node::sys;
 use meridian_control_wire::FailClosed;
 use meridian_control_wire::operation::Lease;
 use meridian_control_wire::purge::Delivery;
 use meridian_control_wire::wait::Wait;
+use parking_lot::MutexGuard;
 
 use crate::edges::delivery::Member;
 use crate::edges::feed::Hub;

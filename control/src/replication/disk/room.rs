@@ -13,9 +13,8 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
-use parking_lot::MutexGuard;
-
 use meridian_control_node::sys;
+use parking_lot::MutexGuard;
 
 use crate::error::StoreError;
 use crate::replication::disk::Disk;

@@ -1,9 +1,9 @@
 //! What the handles of a disk share about its latest writes. `room.rs` reads and changes it.
 
-use parking_lot::Mutex;
-
 use std::sync::atomic::AtomicBool;
 use std::time::Instant;
+
+use parking_lot::Mutex;
 
 /// How the latest writes ended. All handles of a disk share it.
 #[derive(Debug, Default)]

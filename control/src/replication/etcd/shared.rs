@@ -3,9 +3,8 @@
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
-use parking_lot::Mutex;
-
 use meridian_config::units::NodeName;
+use parking_lot::Mutex;
 use tokio::sync::watch;
 
 use crate::replication::disk::room::Room;

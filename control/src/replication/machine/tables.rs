@@ -15,10 +15,9 @@ use std::path::PathBuf;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::{fmt, io};
 
-use parking_lot::{Mutex, MutexGuard};
-
 use meridian_config::units::Region;
 use meridian_control_wire::Intent;
+use parking_lot::{Mutex, MutexGuard};
 use redb::{
     Durability, ReadTransaction, ReadableTable, ReadableTableMetadata, Table, TableDefinition,
     WriteTransaction,

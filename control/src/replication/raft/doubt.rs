@@ -12,10 +12,9 @@
 
 use std::collections::BTreeMap;
 
-use parking_lot::{Mutex, MutexGuard};
-
 use meridian_config::units::NodeName;
 use openraft::alias::{LogIdOf, VoteOf};
+use parking_lot::{Mutex, MutexGuard};
 use serde::{Deserialize, Serialize};
 
 use crate::replication::raft::types::TypeConfig;

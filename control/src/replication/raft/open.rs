@@ -4,8 +4,6 @@ use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
 
-use parking_lot::Mutex;
-
 use meridian_config::control::Control;
 use meridian_control_node::sys;
 use meridian_control_node::tokens::{Fingerprint, bearer_of};
@@ -13,6 +11,7 @@ use meridian_control_wire::secret::Secret;
 use openraft::Config;
 use openraft::alias::LogIdOf;
 use openraft::errors::Fatal;
+use parking_lot::Mutex;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 

@@ -11,8 +11,6 @@
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use parking_lot::Mutex;
-
 use meridian_config::control::raft::Raft as Limits;
 use meridian_config::units::NodeName;
 use meridian_control_node::sys;
@@ -22,6 +20,7 @@ use openraft::alias::LogIdOf;
 use openraft::async_runtime::watch::WatchReceiver;
 use openraft::errors::RaftError;
 use openraft::{Instant as _, ServerState};
+use parking_lot::Mutex;
 use serde_json::Value;
 use tokio::sync::watch;
 
