@@ -45,7 +45,10 @@ pub mod purge;
 pub mod resilience;
 pub mod seeding;
 pub mod shield;
+mod site_cookies;
+mod site_origins;
 pub mod site_value;
+mod site_warnings;
 pub mod statuses;
 mod upstream;
 
@@ -414,6 +417,9 @@ pub struct Site {
     /// Lifetime of a response without a stated or heuristic one. Default: none.
     #[serde(default)]
     pub default_lifetime: Option<HumanDuration>,
+    /// Cookies that do not change responses; `*` matches any text. Others rule out `default_lifetime` and `negative`.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub harmless_cookies: Vec<String>,
     /// Cap of heuristic lifetimes (RFC 9111 §4.2.2). Default: 2m in `cdn`, 1d in `rfc`.
     #[serde(default)]
     pub heuristic_max: Option<HumanDuration>,

@@ -42,6 +42,14 @@ pub fn check<T: Role>(role: &T, file: &str) -> Result<(), Violations> {
     Violations::none_of(found)
 }
 
+/// Like [`check`], for an edge with stored sites: see [`crate::edge::site_value::stored_site_from_json`].
+pub fn check_with_stored_sites(edge: &Edge, file: &str) -> Result<(), Violations> {
+    let mut found = Vec::new();
+    edge.check(&KeyPath::root(file), &mut found);
+    found.retain(|violation| !violation.fails_closed);
+    Violations::none_of(found)
+}
+
 /// A file of any role.
 #[derive(Debug, Clone, PartialEq)]
 pub enum AnyRole {

@@ -117,14 +117,8 @@ impl Function {
         }
         let here = at.key("when");
         check_when(&self.when, &here, found);
-        for (key, is_given) in [
-            ("status", !self.when.status.is_empty()),
-            ("response_header", !self.when.response_header.is_empty()),
-        ] {
-            if is_given {
-                let rule = "is not known before the function runs";
-                found.push(here.key(key).lacks(rule));
-            }
+        for condition in self.when.conditions().filter(|condition| condition.needs_response()) {
+            found.push(here.key(condition.name()).lacks("is not known before the function runs"));
         }
         self.check_env(at, found);
         if self.canary.len() > MOST_CANARIES {

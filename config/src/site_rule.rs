@@ -21,6 +21,7 @@ use crate::site_secrets::SecretFields;
 use crate::units::{Host, HumanDuration, NodeName, SiteName};
 
 pub(crate) mod check;
+pub mod condition;
 pub mod cors;
 pub mod error_pages;
 pub mod limits;
@@ -44,7 +45,7 @@ pub struct SiteRule {
     /// storing. `false` cancels an earlier rule.
     #[serde(default)]
     pub bypass: Option<bool>,
-    /// Uses only this one of the site's origins.
+    /// Uses only this origin. Unless it is the site's first or one of `backup_origins`, it serves no other requests.
     #[serde(default)]
     pub origin: Option<NodeName>,
     /// Replaces the site's rules for the query string in the key.
@@ -142,22 +143,6 @@ pub struct When {
     pub status: Vec<String>,
     /// Conditions on response fields; all must match.
     pub response_header: Vec<FieldTest>,
-}
-
-impl When {
-    /// Whether it has conditions on the response.
-    pub fn is_of_response(&self) -> bool {
-        !self.status.is_empty() || !self.response_header.is_empty()
-    }
-
-    /// Whether it has no conditions on the request.
-    pub fn is_any_request(&self) -> bool {
-        self.path.is_empty()
-            && self.host.is_empty()
-            && self.method.is_empty()
-            && self.header.is_empty()
-            && self.query.is_empty()
-    }
 }
 
 /// A condition on a field or parameter; with only a name, it must exist.

@@ -30,6 +30,8 @@ pub struct Violation {
     pub(crate) with: Vec<Key>,
     /// The key is missing or unknown, rather than its value wrong.
     pub(crate) misfit: bool,
+    /// Earlier releases accepted the value. A stored site with it still loads, and its rule refuses every client.
+    pub(crate) fails_closed: bool,
 }
 
 impl Violation {
@@ -164,6 +166,11 @@ impl<'a> KeyPath<'a> {
         Violation { misfit: true, ..self.violation(None, rule) }
     }
 
+    /// A violation by an access rule that is not `{}` but has nothing to check clients against.
+    pub(crate) fn protects_nothing(&self, rule: &str) -> Violation {
+        Violation { fails_closed: true, ..self.lacks(rule) }
+    }
+
     pub(crate) fn at(file: &'a str, key: &Key) -> Self {
         Self { file, key: key.clone() }
     }
@@ -179,6 +186,7 @@ impl<'a> KeyPath<'a> {
             at: self.key.clone(),
             with: Vec::new(),
             misfit: false,
+            fails_closed: false,
         }
     }
 }

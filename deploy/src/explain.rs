@@ -201,6 +201,9 @@ fn unstored(reason: &str) -> &str {
         "incomplete" => "its body was incomplete",
         "coding" => "other clients may not accept its encoding",
         "authorization" => "its request had Authorization, and the response does not allow sharing",
+        "cookie" => {
+            "it states no lifetime, and its request had a cookie that is not in harmless_cookies"
+        }
         other => other,
     }
 }

@@ -83,7 +83,7 @@ pub(crate) async fn run(task: FetchTask) {
 pub(crate) async fn receive(task: &FetchTask, received: Received<'_>) {
     let Received { answered: Answered { response, upstream }, validated, times } = received;
     let FetchTask { context, key, forward, lead } = task;
-    let RequestContext { core, site, client } = context;
+    let RequestContext { core, site, client, .. } = context;
     let times = &times;
     let fill = Fill::of(&response);
     if let Some(fill) = fill {

@@ -1,7 +1,7 @@
 //! Parts of HTTP messages that are common to clients, origins and other edges.
 //!
 //! - [`host`], [`via`], [`signed`], [`unkeyed_input`], [`links`], [`event_stream`] single header fields
-//! - [`extra_fields`] fields that the edge adds to a response
+//! - [`extra_fields`] fields that the edge adds to a response · [`withheld`] client headers that no origin gets
 //! - [`http1_framing`] message boundaries · [`interim`] responses before the final one
 //! - [`request_line`] targets · [`request_body`], [`request_body_memory`], [`least_rate`] request
 //!   bodies
@@ -24,3 +24,4 @@ pub(crate) mod request_line;
 pub(crate) mod signed;
 pub(crate) mod unkeyed_input;
 pub(crate) mod via;
+pub(crate) mod withheld;

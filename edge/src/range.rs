@@ -28,7 +28,7 @@ pub(crate) async fn try_serve(
     key: &CacheKey,
     forward: &Forward<Stored>,
 ) -> RangeOutcome {
-    let RequestContext { core, site, client } = context;
+    let RequestContext { core, site, client, .. } = context;
     let (specs, now) = (asked_for(&client.headers, MAX_RANGES), core.mono());
     if doubts(site, client.matched, now) {
         // Only a complete response can be validated; parts are fetched without the store.
@@ -66,7 +66,7 @@ fn is_deep(
     forward: &Forward<Stored>,
     spec: Spec,
 ) -> bool {
-    let RequestContext { core, site, client } = context;
+    let RequestContext { core, site, client, .. } = context;
     if forward.validate.as_ref().is_some_and(|stored| stored.body().is_whole()) {
         return false; // probably everything is stored
     }

@@ -1,5 +1,6 @@
 //! Finds the site for the host of a request. Prepares everything that is fixed per site.
 
+pub(crate) mod access_rules;
 pub(crate) mod counters;
 pub(crate) mod evaluate;
 pub(crate) mod function;
@@ -82,7 +83,7 @@ pub(crate) struct Site {
     pub(crate) shows_key: bool,
     /// Whether shields are asked before the origins.
     pub(crate) shielded: bool,
-    /// In order of preference, backups last.
+    /// The primary origins in order of preference, the backups, and then those that only serve rules.
     pub(crate) origins: Vec<Arc<Upstream>>,
     pub(crate) resilience: Resilience,
     /// One per core. A record of a request keeps those of its core.
@@ -143,7 +144,8 @@ impl Site {
     /// The origins for requests that match these rules, in order of preference.
     pub(crate) fn origins_for(&self, matched: Matched) -> &[Arc<Upstream>] {
         let only = self.rules.origin(matched).and_then(|at| self.origins.get(at..=at));
-        only.unwrap_or(&self.origins)
+        let general = self.resilience.own_origins + self.config.backup_origins.len();
+        only.or(self.origins.get(..general)).unwrap_or_default()
     }
 
     /// Whether any of its responses may be on disk: a rule counts more than the site.

@@ -476,7 +476,8 @@ impl Site {
         within(&at.key("slice_size"), self.slice_size, least, most, found);
         self.query.check(&at.key("query"), found);
         self.compression.check(&at.key("compression"), found);
-        check_rules(&self.rule, &self.origins, &at.key("rule"), LONGEST_LIFETIME, found);
+        self.check_cookies(at, found);
+        check_rules(&self.rule, &self.ordered_origins(), &at.key("rule"), LONGEST_LIFETIME, found);
         if let Some(function) = &self.function {
             function.check(&at.key("function"), found);
         }

@@ -20,23 +20,45 @@ const MOST_VIOLATIONS: usize = 100;
 /// # Errors
 /// Everything that is wrong. Violations name the register instead of a file, and have no lines.
 pub fn site_from_json(name: &str, value: &Value) -> Result<Site, Violations> {
-    if has_sealed(value) {
-        let key = format!("site/{name}");
-        return Err(KeyPath::root(&key).lacks("has sealed secrets, which were not opened").into());
-    }
-    read(name, value)
+    require_unsealed(name, value)?;
+    read(name, value, Source::New)
 }
 
-/// Whether `value` is the site `name`, as far as that can be told while its secrets are sealed.
+/// Like [`site_from_json`], for a site that the control plane has accepted already. Earlier releases accepted access
+/// rules without users, keys or networks. Such a site loads, and these rules refuse every client: dropping the site
+/// would leave its hosts to the default site, or to an unprotected one of the same name.
+///
+/// # Errors
+/// Everything else that is wrong.
+pub fn stored_site_from_json(name: &str, value: &Value) -> Result<Site, Violations> {
+    require_unsealed(name, value)?;
+    read(name, value, Source::Stored)
+}
+
+/// Whether `value` is the stored site `name`, as far as that can be told while its secrets are sealed.
 pub fn is_site(name: &str, value: &Value) -> bool {
     let is_hidden = |violation: &Violation| touched(&violation.at).is_some();
-    match read(name, value) {
+    match read(name, value, Source::Stored) {
         Ok(_) => true,
         Err(found) => has_sealed(value) && found.iter().all(is_hidden),
     }
 }
 
-fn read(name: &str, value: &Value) -> Result<Site, Violations> {
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Source {
+    New,
+    Stored,
+}
+
+fn require_unsealed(name: &str, value: &Value) -> Result<(), Violations> {
+    if has_sealed(value) {
+        let key = format!("site/{name}");
+        return Err(KeyPath::root(&key).lacks("has sealed secrets, which were not opened").into());
+    }
+    Ok(())
+}
+
+fn read(name: &str, value: &Value, source: Source) -> Result<Site, Violations> {
     let key = format!("site/{name}");
     let at = KeyPath::root(&key);
     let name: SiteName = name.parse().map_err(|rule: String| {
@@ -59,6 +81,7 @@ fn read(name: &str, value: &Value) -> Result<Site, Violations> {
     let document = Document::parse(&key, &text, MOST_VIOLATIONS)
         .map_err(|found| Violations::none_of(found).err().unwrap_or_else(|| unreadable(&at)))?;
     let site = judged(&key, &document, &mut found);
+    found.retain(|violation| source == Source::New || !violation.fails_closed);
     for violation in &mut found {
         document.locate(violation);
         violation.line = None; // lines of a generated text mean nothing
@@ -106,7 +129,7 @@ fn unreadable(at: &KeyPath<'_>) -> Violations {
 mod tests {
     use serde_json::{Value, json};
 
-    use super::{is_site, site_from_json};
+    use super::{is_site, site_from_json, stored_site_from_json};
     use crate::edge::Profile;
 
     fn rules(name: &str, value: &Value) -> Vec<String> {
@@ -148,6 +171,44 @@ mod tests {
         }
         let found = rules("shop", &site("A sealed:1:b", &["o"]));
         assert!(found[0].contains("has sealed secrets"), "{found:?}");
+    }
+
+    #[test]
+    fn a_rule_that_protects_nothing_loads_only_if_it_is_stored() {
+        let rows = [
+            (
+                "passwords",
+                "users",
+                json!({}),
+                json!({"realm": "restricted", "users": {}, "htpasswd": ""}),
+            ),
+            (
+                "signed",
+                "keys",
+                json!([]),
+                json!({"keys": [], "parameter": "signature", "leeway": "30s"}),
+            ),
+            (
+                "networks",
+                "allow",
+                json!([]),
+                json!({"allow": [], "deny": [], "allow_countries": [], "deny_countries": []}),
+            ),
+        ];
+        for (layer, key, empty, cancel) in rows {
+            let site = |setting| json!({"hosts": ["h"], "origins": ["o"], "rule": [{"name": "r", layer: setting}]});
+            let blank = site(json!({key: empty}));
+            assert!(site_from_json("shop", &blank).is_err() && is_site("shop", &blank), "{layer}");
+            let stored = stored_site_from_json("shop", &blank).unwrap();
+            assert_eq!(
+                stored_site_from_json("shop", &json!(stored)).unwrap(),
+                stored,
+                "it stays closed"
+            );
+            let open = site_from_json("shop", &site(json!({}))).unwrap();
+            assert_eq!(json!(open)["rule"][0][layer], cancel, "as earlier releases wrote it");
+            assert_eq!(site_from_json("shop", &site(cancel)).unwrap(), open);
+        }
     }
 
     #[test]

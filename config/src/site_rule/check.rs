@@ -2,6 +2,7 @@
 
 use crate::control_loss::{LEAST_LAG, MOST_LAG};
 use crate::limits::{is_token, is_value, unique, within};
+use crate::site_rule::condition::Condition;
 use crate::site_rule::limits::check_limits;
 use crate::site_rule::{FieldTest, SiteRule, When, field_line, status_range};
 use crate::site_rule::{error_pages, rewrite};
@@ -87,48 +88,53 @@ pub(crate) fn check_rules(
 
 /// Checks conditions, of a rule or of a function.
 pub(crate) fn check_when(when: &When, at: &KeyPath<'_>, found: &mut Vec<Violation>) {
-    let lists = [
-        ("path", when.path.len()),
-        ("host", when.host.len()),
-        ("method", when.method.len()),
-        ("header", when.header.len()),
-        ("query", when.query.len()),
-        ("status", when.status.len()),
-        ("response_header", when.response_header.len()),
-    ];
-    for (key, length) in lists.into_iter().filter(|(_, length)| *length > MOST_ENTRIES) {
-        found
-            .push(at.key(key).breaks(&length, format!("must have at most {MOST_ENTRIES} entries")));
-    }
-    for (index, method) in when.method.iter().enumerate() {
-        let is_method = is_token(method) && !method.bytes().any(|b| b.is_ascii_lowercase());
-        if !is_method {
-            let rule = "must be a method, such as \"GET\"";
-            found.push(at.key("method").index(index).breaks(method, rule));
+    for condition in when.conditions() {
+        let (here, count) = (at.key(condition.name()), condition.entry_count());
+        if count > MOST_ENTRIES {
+            found.push(here.breaks(&count, format!("must have at most {MOST_ENTRIES} entries")));
         }
+        check_condition(condition, &here, found);
     }
-    for (index, status) in when.status.iter().enumerate() {
-        if status_range(status).is_none() {
-            let rule = "must be a status or a class of them, such as \"404\" or \"5xx\"";
-            found.push(at.key("status").index(index).breaks(status, rule));
-        }
-    }
-    let fields = [("header", &when.header), ("response_header", &when.response_header)];
-    for (key, tests) in fields {
-        for (index, test) in tests.iter().enumerate() {
-            let here = at.key(key).index(index);
-            if !is_token(&test.name) {
-                found.push(here.key("name").breaks(&test.name, "must be the name of a field"));
+}
+
+fn check_condition(condition: Condition<'_>, at: &KeyPath<'_>, found: &mut Vec<Violation>) {
+    match condition {
+        Condition::Path(_) | Condition::Host(_) => {} // checked when they are parsed
+        Condition::Method(methods) => {
+            for (index, method) in methods.iter().enumerate() {
+                if !is_token(method) || method.bytes().any(|b| b.is_ascii_lowercase()) {
+                    found.push(at.index(index).breaks(method, "must be a method, such as \"GET\""));
+                }
             }
-            check_test(test, &here, found);
         }
-    }
-    for (index, test) in when.query.iter().enumerate() {
-        let here = at.key("query").index(index);
-        if test.name.is_empty() {
-            found.push(here.key("name").breaks(&test.name, "must be the name of a parameter"));
+        Condition::Status(statuses) => {
+            for (index, status) in statuses.iter().enumerate() {
+                if status_range(status).is_none() {
+                    let rule = "must be a status or a class of them, such as \"404\" or \"5xx\"";
+                    found.push(at.index(index).breaks(status, rule));
+                }
+            }
         }
-        check_test(test, &here, found);
+        Condition::Header(tests) | Condition::ResponseHeader(tests) => {
+            for (index, test) in tests.iter().enumerate() {
+                let here = at.index(index);
+                if !is_token(&test.name) {
+                    found.push(here.key("name").breaks(&test.name, "must be the name of a field"));
+                }
+                check_test(test, &here, found);
+            }
+        }
+        Condition::Query(tests) => {
+            for (index, test) in tests.iter().enumerate() {
+                let here = at.index(index);
+                if test.name.is_empty() {
+                    found.push(
+                        here.key("name").breaks(&test.name, "must be the name of a parameter"),
+                    );
+                }
+                check_test(test, &here, found);
+            }
+        }
     }
 }
 
@@ -298,9 +304,8 @@ fn check_request_side(rule: &SiteRule, at: &KeyPath<'_>, found: &mut Vec<Violati
         ("request_set", !rule.request_set.is_empty()),
         ("request_remove", !rule.request_remove.is_empty()),
     ];
-    let of_response =
-        [("status", rule.when.status.len()), ("response_header", rule.when.response_header.len())];
-    if let Some((of_response, _)) = of_response.into_iter().find(|(_, length)| *length > 0) {
+    if let Some(condition) = rule.when.conditions().find(|condition| condition.needs_response()) {
+        let of_response = condition.name();
         let request_side = request_side.into_iter().chain(layers(rule));
         for (key, _) in request_side.filter(|(_, is_given)| *is_given) {
             let rule =
@@ -311,13 +316,10 @@ fn check_request_side(rule: &SiteRule, at: &KeyPath<'_>, found: &mut Vec<Violati
     }
     if rule.query.is_some() {
         // A purge knows only the URL, and must find the responses of every request for it.
-        let others = [
-            ("host", !rule.when.host.is_empty()),
-            ("method", !rule.when.method.is_empty()),
-            ("header", !rule.when.header.is_empty()),
-            ("query", !rule.when.query.is_empty()),
-        ];
-        for (key, _) in others.into_iter().filter(|(_, is_given)| *is_given) {
+        let others = rule.when.conditions().filter(|condition| {
+            !condition.needs_response() && !matches!(condition, Condition::Path(_))
+        });
+        for key in others.map(Condition::name) {
             let rule = format!("may depend on the path only, not on {key}: purges name URLs");
             found.push(at.key("query").lacks(rule).with(&at.key("when").key(key)));
         }
@@ -407,7 +409,7 @@ fn check_overridden(
     }
     let covers = |later: &&SiteRule| {
         let w = &later.when;
-        let any = w.is_any_request() && !w.is_of_response();
+        let any = w.conditions().next().is_none();
         let sets = |this: bool, that: bool| !this || that;
         (any || w == &rule.when)
             && sets(rule.bypass.is_some(), later.bypass.is_some())

@@ -8,7 +8,7 @@ use crate::violation::{KeyPath, Violation};
 
 /// See the module. `{}` cancels that of an earlier rule.
 #[derive(Debug, Clone, PartialEq, Default, Deserialize, Serialize)]
-#[serde(default)]
+#[serde(from = "Written", into = "Written")]
 pub struct Networks {
     /// Networks that may enter.
     pub allow: Vec<Network>,
@@ -18,15 +18,76 @@ pub struct Networks {
     pub allow_countries: Vec<String>,
     /// Countries that may not.
     pub deny_countries: Vec<String>,
+    /// Keys were written, but only with their defaults. Unlike `{}`, that cancels nothing.
+    pub is_blank: bool,
+}
+
+/// The keys as they are written. `{}` is serialised with all of them, so that form cancels, too.
+#[derive(Default, Deserialize, Serialize)]
+#[serde(default)]
+struct Written {
+    #[serde(skip_serializing_if = "Option::is_none")]
+    allow: Option<Vec<Network>>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    deny: Option<Vec<Network>>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    allow_countries: Option<Vec<String>>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    deny_countries: Option<Vec<String>>,
+}
+
+impl From<Written> for Networks {
+    fn from(written: Written) -> Self {
+        let given = [
+            written.allow.is_some(),
+            written.deny.is_some(),
+            written.allow_countries.is_some(),
+            written.deny_countries.is_some(),
+        ];
+        let default = Self::default();
+        let rule = Self {
+            allow: written.allow.unwrap_or(default.allow),
+            deny: written.deny.unwrap_or(default.deny),
+            allow_countries: written.allow_countries.unwrap_or(default.allow_countries),
+            deny_countries: written.deny_countries.unwrap_or(default.deny_countries),
+            is_blank: false,
+        };
+        let is_blank = rule.is_open() && given.contains(&true) && given.contains(&false);
+        Self { is_blank, ..rule }
+    }
+}
+
+impl From<Networks> for Written {
+    fn from(rule: Networks) -> Self {
+        if rule.is_blank {
+            return Self { allow: Some(rule.allow), ..Self::default() };
+        }
+        Self {
+            allow: Some(rule.allow),
+            deny: Some(rule.deny),
+            allow_countries: Some(rule.allow_countries),
+            deny_countries: Some(rule.deny_countries),
+        }
+    }
 }
 
 impl Networks {
+    /// Whether it cancels an earlier rule.
+    pub fn is_open(&self) -> bool {
+        *self == Self::default()
+    }
+
     /// Whether it depends on the client's country.
     pub fn names_countries(&self) -> bool {
         !self.allow_countries.is_empty() || !self.deny_countries.is_empty()
     }
 
     pub(crate) fn check(&self, at: &KeyPath<'_>, found: &mut Vec<Violation>) {
+        if self.is_blank {
+            found.push(
+                at.protects_nothing("names no network or country; {} cancels an earlier rule"),
+            );
+        }
         let lists =
             [("allow_countries", &self.allow_countries), ("deny_countries", &self.deny_countries)];
         for (key, codes) in lists {

@@ -21,7 +21,7 @@ const MOST_ROUNDS: u32 = 500_000;
 
 /// See the module. `{}` cancels that of an earlier rule.
 #[derive(Clone, PartialEq, Eq, Deserialize, Serialize)]
-#[serde(default)]
+#[serde(from = "Written", into = "Written")]
 pub struct Passwords {
     /// What browsers may show when they ask for a password.
     pub realm: String,
@@ -29,12 +29,50 @@ pub struct Passwords {
     pub users: BTreeMap<String, String>,
     /// More of them: the lines of an `.htpasswd` file.
     pub htpasswd: String,
+    /// Keys were written, but only with their defaults. Unlike `{}`, that cancels nothing.
+    pub is_blank: bool,
+}
+
+/// The keys as they are written. `{}` is serialised with all of them, so that form cancels, too.
+#[derive(Default, Deserialize, Serialize)]
+#[serde(default)]
+struct Written {
+    #[serde(skip_serializing_if = "Option::is_none")]
+    realm: Option<String>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    users: Option<BTreeMap<String, String>>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    htpasswd: Option<String>,
+}
+
+impl From<Written> for Passwords {
+    fn from(written: Written) -> Self {
+        let given = [written.realm.is_some(), written.users.is_some(), written.htpasswd.is_some()];
+        let default = Self::default();
+        let rule = Self {
+            realm: written.realm.unwrap_or(default.realm),
+            users: written.users.unwrap_or(default.users),
+            htpasswd: written.htpasswd.unwrap_or(default.htpasswd),
+            is_blank: false,
+        };
+        let is_blank = rule.is_open() && given.contains(&true) && given.contains(&false);
+        Self { is_blank, ..rule }
+    }
+}
+
+impl From<Passwords> for Written {
+    fn from(rule: Passwords) -> Self {
+        if rule.is_blank {
+            return Self { users: Some(rule.users), ..Self::default() };
+        }
+        Self { realm: Some(rule.realm), users: Some(rule.users), htpasswd: Some(rule.htpasswd) }
+    }
 }
 
 impl Default for Passwords {
     fn default() -> Self {
         let (users, htpasswd) = (BTreeMap::new(), String::new());
-        Self { realm: "restricted".to_owned(), users, htpasswd }
+        Self { realm: "restricted".to_owned(), users, htpasswd, is_blank: false }
     }
 }
 
@@ -76,7 +114,7 @@ impl Passwords {
         if count == 0 {
             let rule = "has no user, so that no client could enter: add one to users; {} cancels an \
                         earlier rule";
-            found.push(at.lacks(rule));
+            found.push(at.protects_nothing(rule));
         } else if count > MOST_USERS {
             found.push(at.lacks(format!("must have at most {MOST_USERS} users, and has {count}")));
         }

@@ -17,30 +17,75 @@ const MOST_LEEWAY: HumanDuration = HumanDuration::secs(3_600);
 
 /// See the module. `{}` cancels that of an earlier rule.
 #[derive(Clone, PartialEq, Eq, Deserialize, Serialize)]
-#[serde(default)]
+#[serde(from = "Written", into = "Written")]
 pub struct Signed {
     /// The keys whose signatures count. `meridian sign` uses the first one.
     pub keys: Vec<String>,
     /// The query parameter with the signature.
     pub parameter: String,
     /// A cookie that may have the signature instead. Default: none.
-    #[serde(skip_serializing_if = "Option::is_none")]
     pub cookie: Option<String>,
     /// How long a signature still counts after its end, because clocks differ.
     pub leeway: HumanDuration,
+    /// Keys were written, but only with their defaults. Unlike `{}`, that cancels nothing.
+    pub is_blank: bool,
+}
+
+/// The keys as they are written. `{}` is serialised with all of them, so that form cancels, too.
+#[derive(Default, Deserialize, Serialize)]
+#[serde(default)]
+struct Written {
+    #[serde(skip_serializing_if = "Option::is_none")]
+    keys: Option<Vec<String>>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    parameter: Option<String>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    cookie: Option<String>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    leeway: Option<HumanDuration>,
+}
+
+impl From<Written> for Signed {
+    fn from(written: Written) -> Self {
+        let given = [written.keys.is_some(), written.parameter.is_some(), written.leeway.is_some()];
+        let default = Self::default();
+        let rule = Self {
+            keys: written.keys.unwrap_or(default.keys),
+            parameter: written.parameter.unwrap_or(default.parameter),
+            cookie: written.cookie,
+            leeway: written.leeway.unwrap_or(default.leeway),
+            is_blank: false,
+        };
+        let is_blank = rule.is_open() && given.contains(&true) && given.contains(&false);
+        Self { is_blank, ..rule }
+    }
+}
+
+impl From<Signed> for Written {
+    fn from(rule: Signed) -> Self {
+        if rule.is_blank {
+            return Self { keys: Some(rule.keys), ..Self::default() };
+        }
+        Self {
+            keys: Some(rule.keys),
+            parameter: Some(rule.parameter),
+            cookie: rule.cookie,
+            leeway: Some(rule.leeway),
+        }
+    }
 }
 
 impl Default for Signed {
     fn default() -> Self {
         let (keys, parameter) = (Vec::new(), "signature".to_owned());
-        Self { keys, parameter, cookie: None, leeway: HumanDuration::secs(30) }
+        Self { keys, parameter, cookie: None, leeway: HumanDuration::secs(30), is_blank: false }
     }
 }
 
 /// Rules are logged when a site changes; keys are not.
 impl std::fmt::Debug for Signed {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        let Self { keys, parameter, cookie, leeway } = self;
+        let Self { keys, parameter, cookie, leeway, is_blank: _ } = self;
         f.debug_struct("Signed")
             .field("keys", &keys.len())
             .field("parameter", parameter)
@@ -62,7 +107,7 @@ impl Signed {
         }
         let here = at.key("keys");
         if self.keys.is_empty() {
-            found.push(here.lacks("must have a key; {} cancels an earlier rule"));
+            found.push(here.protects_nothing("must have a key; {} cancels an earlier rule"));
         }
         if self.keys.len() > MOST_KEYS {
             let rule = format!("must be at most {MOST_KEYS} keys, and are {}", self.keys.len());

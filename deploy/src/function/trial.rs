@@ -11,7 +11,9 @@ use std::time::Duration;
 use bytes::Bytes;
 use http::header::{CONTENT_LENGTH, CONTENT_TYPE, HOST};
 use http::{HeaderMap, HeaderName, HeaderValue, Method, StatusCode};
-use meridian_edge_function::call::{Call, CallBody, Failure, Host, Later, Level, Outcome, Reply};
+use meridian_edge_function::call::{
+    Call, CallBody, Failure, FetchOptions, Host, Later, Level, Outcome, Reply,
+};
 use meridian_edge_function::limits::Limits;
 use meridian_edge_function::pool::{Functions, Options};
 use parking_lot::Mutex;
@@ -75,7 +77,7 @@ fn call(args: &FunctionTestArgs) -> Result<Call, CommandError> {
         .map_err(|_invalid| CommandError::Usage(format!("--method {method:?}: is no method")))?;
     let body = args.data.clone().map_or(CallBody::Empty, |data| CallBody::Bytes(data.into()));
     let client = Some(Ipv4Addr::LOCALHOST.into());
-    Ok(Call { method, url, headers, body, client, country: None })
+    Ok(Call { method, url, headers, body, client, country: None, options: FetchOptions::default() })
 }
 
 fn parsed_field(field: &str) -> Option<(HeaderName, HeaderValue)> {

@@ -11,6 +11,9 @@ use meridian_config::countries::country;
 use meridian_config::network::Network;
 use meridian_config::rows::{Row, rows, separator};
 
+/// How many columns after the network are searched for misplaced countries.
+const MAX_COLUMNS: usize = 8;
+
 /// The code of a country, in upper case.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub struct Country([u8; 2]);
@@ -58,18 +61,31 @@ impl Countries {
     /// From the text of a table.
     ///
     /// # Errors
-    /// Names the line that has no network or no country.
+    /// Names the line that has no network or no country, or says that the countries are in another column.
     pub fn read(text: &str) -> Result<Self, String> {
         let first = text.lines().find(|line| span(line.split([',', ';', '\t', '|'])).is_some());
-        let mut spans = Vec::new();
+        let (mut spans, mut per_column) = (Vec::new(), [0_usize; MAX_COLUMNS]);
         for row in rows(text, first.and_then(separator)) {
-            match span_of(&row) {
-                Ok(span) => spans.push(span),
-                Err(_names) if spans.is_empty() && !begins_with_digit(&row) => {}
+            let (span, column) = match span_of(&row) {
+                Ok(parsed) => parsed,
+                Err(_names) if spans.is_empty() && !begins_with_digit(&row) => continue,
                 Err(why) => return Err(format!("line {}: {why}", row.line)),
+            };
+            spans.push(span);
+            for (count, code) in per_column.iter_mut().zip(row.cells.iter().skip(column)) {
+                *count += usize::from(code.len() == 2 && Country::of(code).is_some());
             }
         }
-        if spans.is_empty() { Err("has no network".to_owned()) } else { Ok(Self::of(spans)) }
+        if spans.is_empty() {
+            return Err("has no network".to_owned());
+        }
+        // `deny_countries` admits clients of unknown countries, so such a table would switch it off.
+        let [expected, later @ ..] = per_column;
+        if expected == 0 || later.iter().any(|count| *count > expected) {
+            let rule = "must have the country right after the network, such as 192.0.2.0/24,DE";
+            return Err(format!("{rule}: {expected} of {} lines do", spans.len()));
+        }
+        Ok(Self::of(spans))
     }
 
     fn of(mut spans: Vec<Span>) -> Self {
@@ -131,7 +147,8 @@ fn begins_with_digit(row: &Row) -> bool {
     row.cell(0).starts_with(|letter: char| letter.is_ascii_digit())
 }
 
-fn span_of(row: &Row) -> Result<Span, String> {
+/// The span in a row, and the column of its country.
+fn span_of(row: &Row) -> Result<(Span, usize), String> {
     let form = "must be a network and a country, such as 192.0.2.0/24,DE";
     let (first, last, cells) = span(row.cells.iter().map(String::as_str)).ok_or(form)?;
     if last < first {
@@ -141,7 +158,7 @@ fn span_of(row: &Row) -> Result<Span, String> {
     let code = row.cell(cells);
     let is_code = code.len() == 2 && code.bytes().all(|letter| letter.is_ascii_alphabetic());
     if is_code || code.is_empty() || code == "-" {
-        Ok((first, last, Country::of(code)))
+        Ok(((first, last, Country::of(code)), cells))
     } else {
         Err(format!(
             "{:?} is no code of a country, such as DE",
@@ -187,6 +204,9 @@ mod tests {
     fn errors_name_the_line() {
         let rows = [
             ("", "has no network"),
+            ("10.0.0.0/8,\n11.0.0.0/8", "must have the country right after the network"),
+            ("10.0.0.0/8,,DE", "must have the country right after the network"),
+            ("10.0.0.0/8,EU,DE\n11.0.0.0/8,NA,US", "must have the country right after the network"),
             ("10.0.0.0/8,DE\nx,DE", "line 2: must be a network and a country"),
             ("10.0.0.1/8,DE", "line 1: must be a network and a country"),
             ("10.0.0.0/8,Germany", "line 1: \"Germany\" is no code of a country"),

@@ -9,7 +9,7 @@
 //! | [`signature`] | whether a URL or cookie was signed |
 //! | [`passwords`] | whether a client may enter (Basic authentication) |
 //! | [`redirect`], [`rewrite`] | where a request goes instead, by its [`target`] |
-//! | [`readings`] | what origins may make of a path, for all that protects one |
+//! | [`readings`], [`aliases`] | what origins may make of a path, for all that protects one |
 //!
 //! The modules of `edge/src/gate.rs` apply them, in this order.
 //!
@@ -17,6 +17,7 @@
 
 pub mod layers;
 
+pub mod aliases;
 pub mod cors;
 pub mod countries;
 pub mod limit;

@@ -10,6 +10,8 @@ use crate::countries::Country;
 /// The networks and countries of a rule.
 #[derive(Debug)]
 pub struct Networks {
+    /// A stored rule with empty lists, which lets no client in.
+    is_blank: bool,
     allow: Box<[Network]>,
     deny: Box<[Network]>,
     allow_countries: Box<[Country]>,
@@ -32,7 +34,8 @@ impl Networks {
     pub fn new(config: &Config) -> Option<Self> {
         let countries =
             |codes: &[String]| codes.iter().filter_map(|code| Country::of(code)).collect();
-        (config != &Config::default()).then(|| Self {
+        (!config.is_open()).then(|| Self {
+            is_blank: config.is_blank,
             allow: config.allow.as_slice().into(),
             deny: config.deny.as_slice().into(),
             allow_countries: countries(&config.allow_countries),
@@ -53,7 +56,7 @@ impl Networks {
         if is_in(&self.deny) || is_of(&self.deny_countries) {
             return Some(Denial::Listed);
         }
-        let is_open = self.allow.is_empty() && self.allow_countries.is_empty();
+        let is_open = !self.is_blank && self.allow.is_empty() && self.allow_countries.is_empty();
         if is_open || is_in(&self.allow) || is_of(&self.allow_countries) {
             return None;
         }

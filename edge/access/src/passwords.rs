@@ -84,7 +84,7 @@ impl Passwords {
         let realm = config.realm.replace('\\', "\\\\").replace('"', "\\\"");
         let challenge = format!("Basic realm=\"{realm}\", charset=\"UTF-8\"");
         let salt = hashed(&hashes);
-        (!hashes.is_empty()).then_some(Self { challenge, hashes, salt })
+        (!config.is_open()).then_some(Self { challenge, hashes, salt })
     }
 
     /// The hash to compare the password of `user` with, and whether that user exists. Another name gets one of
@@ -152,7 +152,8 @@ mod tests {
         seen.sort();
         seen.dedup();
         assert_eq!(seen, ["$1", "$2", "$3"], "each hash is that of some other name");
-        assert!(passwords("").is_none());
+        assert_eq!(passwords("").unwrap().hash_for("anna"), None, "no client may enter");
+        assert!(Passwords::new(&Config::default()).is_none());
         assert_eq!(format!("{users:?}"), "3 users");
     }
 }

@@ -104,11 +104,10 @@ pub struct Signed {
 impl Signed {
     /// From a checked configuration. `None`: it cancels an earlier rule.
     pub fn new(config: &Config) -> Option<Self> {
-        let Config { keys, parameter, cookie, leeway } = config;
+        let Config { keys, parameter, cookie, leeway, is_blank: _ } = config;
         let (parameter, cookie, leeway) = (parameter.clone(), cookie.clone(), leeway.get());
-        let has_keys = !keys.is_empty();
         let keys = Keys::new(keys.iter().map(String::as_str));
-        has_keys.then_some(Self { keys, parameter, cookie, leeway })
+        (!config.is_open()).then_some(Self { keys, parameter, cookie, leeway })
     }
 
     /// Whether one of the signatures of a request lets it through.

@@ -8,6 +8,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use http::{HeaderMap, Method, StatusCode};
+use serde::{Deserialize, Serialize};
 
 /// A result that needs time.
 pub type Later<'a, T> = Pin<Box<dyn Future<Output = T> + Send + 'a>>;
@@ -50,6 +51,18 @@ pub struct Call {
     pub client: Option<IpAddr>,
     /// Its country, as two letters.
     pub country: Option<String>,
+    /// What a function says of a request that it makes.
+    pub options: FetchOptions,
+}
+
+/// What the host needs to know of a `fetch()` besides the request.
+#[derive(Debug, Clone, Default, Serialize, Deserialize)]
+pub struct FetchOptions {
+    /// The names of the headers that the function has set or deleted, as opposed to those that it carries over from the client's
+    /// request. In lower case.
+    pub assigned_headers: Vec<String>,
+    /// The option `skipAccessRules`.
+    pub skips_access_rules: bool,
 }
 
 /// The body of a request or response.

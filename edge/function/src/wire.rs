@@ -11,7 +11,7 @@ use http::{HeaderMap, HeaderName, HeaderValue};
 use serde::de::{DeserializeOwned, Error, Visitor};
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
-use crate::call::CallBody;
+use crate::call::{CallBody, FetchOptions};
 
 /// Bytes of the length in front of each message.
 pub(crate) const HEAD: usize = 4;
@@ -66,6 +66,7 @@ pub(crate) struct Asked {
     pub(crate) fields: Vec<Field>,
     pub(crate) body: Payload,
     pub(crate) country: Option<String>,
+    pub(crate) options: FetchOptions,
 }
 
 /// A header field.

@@ -32,6 +32,8 @@ pub enum NotStorable {
     Private,
     /// The request had `Authorization` and the response does not allow sharing (§3.5).
     Authorization,
+    /// Only a default lifetime of the site applies, and the request had a cookie that may make the response personal.
+    Cookie,
     /// A coding that the cache key does not distinguish.
     Coding,
     /// An error that a single request caused, where the site does not store these.
@@ -59,6 +61,7 @@ impl NotStorable {
             Self::RequestNoStore => "request-no-store",
             Self::Private => "private",
             Self::Authorization => "authorization",
+            Self::Cookie => "cookie",
             Self::Coding => "coding",
             Self::Provoked => "provoked",
             Self::SetCookie => "set-cookie",

@@ -35,10 +35,9 @@ use crate::purge::selector_table::Newest;
 use crate::purge::tags::{refused, tags};
 use crate::respond::from_store::missing;
 use crate::respond::suffices;
-use crate::site::Site;
-use crate::site::evaluate;
 use crate::site::rules::Matched;
 use crate::site::signatures::without_signature;
+use crate::site::{Site, Sites, evaluate};
 use crate::state::Edge;
 use crate::store::Stored;
 use crate::store::body::StoredBody;
@@ -71,19 +70,13 @@ pub(crate) async fn explain(edge: &Edge, question: &mut Question) -> Option<Expl
         question.url = target.to_string();
         question.target = target;
     }
-    let Led { of_client, redirected_to, rewritten_to, seen_as } = led(edge, site, question);
-    let function = function(site, question);
-    let last = function.as_ref().and_then(|(_, fetched)| fetched.first());
-    let (site, of_client, seen_as) = match last.zip(last.and_then(|last| sites.named(&last.site))) {
-        None => (site, of_client, seen_as),
-        Some((last, answers)) => {
-            (question.target, question.said) = (last.url.parse().ok()?, last.said.clone());
-            let of_client = if answers.name == site.name { of_client } else { Matched::NONE };
-            (answers, of_client, last.seen_as.clone())
-        }
-    };
-    let question = &*question;
+    let client_target = question.target.clone();
+    let mut led = led(edge, site, question);
+    let (site, function) = follow_function(edge, &sites, site, &client_target, question, &mut led)?;
+    let Led { of_client, redirected_to, rewritten_to, seen_as } = led;
     let matched = evaluate::matched(site, &Method::GET, &question.target, &question.headers);
+    site.rules.withhold_headers(matched, &mut question.headers);
+    let question = &*question;
     let (key, mut variants) = stored(edge, site, question, matched, seen_as.as_deref());
     let back = on_disk(edge, site, &key).await;
     let now = edge.clock.now();
@@ -103,7 +96,7 @@ pub(crate) async fn explain(edge: &Edge, question: &mut Question) -> Option<Expl
         url: question.url.clone(),
         site: site.name.clone(),
         rules: rules(site, of_client, matched),
-        function: function.map(|(function, _)| function),
+        function,
         stored: variants
             .iter()
             .map(|stored| variant(edge, site, &key, stored, question, now))
@@ -181,10 +174,46 @@ fn redirected(site: &Site, matched: Matched, scheme: &str, question: &Question) 
     location.to_str().ok().map(str::to_owned)
 }
 
+/// Gives `question` the URL that the site's function has fetched for it last time, if any. Returns the site that
+/// answered, and the function.
+fn follow_function<'s>(
+    edge: &Edge,
+    sites: &'s Sites,
+    site: &'s Site,
+    client_target: &Uri,
+    question: &mut Question,
+    led: &mut Led,
+) -> Option<(&'s Site, Option<ExplainedFunction>)> {
+    let after_rewrite = function(site, &question.target, &question.headers);
+    let is_rewrite_deferred = after_rewrite.is_none();
+    let found = after_rewrite.or_else(|| function(site, client_target, &question.headers));
+    let Some((function, fetched)) = found else { return Some((site, None)) };
+    let last = fetched.first().and_then(|last| Some((last, sites.named(&last.site)?)));
+    let Some((last, answers)) = last else { return Some((site, Some(function))) };
+    (question.target, question.said) = (last.url.parse().ok()?, last.said.clone());
+    led.seen_as = last.seen_as.clone();
+    if answers.name != site.name {
+        led.of_client = Matched::NONE;
+    } else if is_rewrite_deferred {
+        let Question { target, headers, .. } = &*question;
+        let matched = evaluate::matched(site, &Method::GET, target, headers);
+        let (scheme, seen_as) = (edge.meant_scheme(site, target), last.seen_as.as_deref());
+        if let Some((to, seen_as)) =
+            evaluate::rewritten(site, matched, scheme, target, headers, seen_as)
+        {
+            (question.target, led.seen_as) = (to, Some(seen_as));
+        }
+    }
+    Some((answers, Some(function)))
+}
+
 /// The function that gets such a request, if there is one, and what it has fetched last time.
-fn function(site: &Site, question: &Question) -> Option<(ExplainedFunction, Vec<Fetched>)> {
+fn function(
+    site: &Site,
+    target: &Uri,
+    headers: &HeaderMap,
+) -> Option<(ExplainedFunction, Vec<Fetched>)> {
     let function = site.function.as_deref()?;
-    let Question { target, headers, .. } = question;
     if !function.is_for(&Method::GET, target, headers) {
         return None;
     }

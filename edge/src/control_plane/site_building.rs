@@ -3,6 +3,8 @@
 use std::sync::Arc;
 
 use meridian_config::edge::{Edge as EdgeConfig, Profile};
+use meridian_config::violation::KeyPath;
+use tracing::warn;
 
 use crate::error::RunError;
 use crate::functions::shelf::Shelf;
@@ -28,7 +30,8 @@ pub(super) fn sites(
 ) -> Result<Sites, RunError> {
     let spelled = |text: &str| spelled(text).into_owned();
     let ready = config.site.iter().map(|site| {
-        let origins = site.origins.iter().chain(&site.backup_origins).map(|name| {
+        let origin_names = site.ordered_origins();
+        let origins = origin_names.iter().map(|name| {
             let found = upstreams.iter().find(|upstream| upstream.name == name.as_str());
             found.cloned().ok_or_else(|| RunError::Config {
                 key: format!("site {}: origins", site.name),
@@ -42,6 +45,11 @@ pub(super) fn sites(
             || (0..cores).map(|_| Arc::new(SiteCounters::of(site.name.as_str()))).collect(),
             |known| Arc::clone(&known.counters),
         );
+        if same.is_none_or(|known| *known.config != *site) {
+            for warning in site.warnings(&KeyPath::root(site.name.as_str())) {
+                warn!(%warning, "check the configuration of this site");
+            }
+        }
         let ready = Site {
             name: site.name.to_string(),
             config: Box::new(site.clone()),
@@ -58,7 +66,7 @@ pub(super) fn sites(
             languages: SiteLanguages::new(&site.languages),
             ranges: RangeRules::of(site, config.cache.max_body.get()),
             compression: Plan::of(site),
-            rules: SiteRules::new(&site.rule, &site.origins, spelled),
+            rules: SiteRules::new(&site.rule, &origin_names, spelled),
             gate: site::gate(site, same.map(|known| &**known)),
             careful: site::careful(site),
             function: site.function.as_ref().map(|function| {

@@ -24,7 +24,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 
 use arc_swap::ArcSwap;
 use meridian_config::control_loss::ControlLoss;
-use meridian_config::edge::site_value::site_from_json;
+use meridian_config::edge::site_value::stored_site_from_json;
 use meridian_config::edge::{Edge as EdgeConfig, Site as SiteConfig};
 use meridian_config::load;
 use meridian_config::loopback::is_address;
@@ -57,6 +57,8 @@ const KEY: &str = "site/";
 /// After the name of a site, in what the journal knows of it. No name has a space.
 const HOST: &str = " host ";
 const ORIGIN: &str = " origin ";
+/// In the journal since keys follow the effective request. It names no site, so earlier releases only remove it.
+const EFFECTIVE_KEYS: &str = " effective keys";
 
 /// The sites of the file and those of the control plane.
 pub(crate) struct SiteBook {
@@ -127,7 +129,7 @@ impl SiteBook {
         };
         let Some(path) = kept else { return book };
         match stored_sites::read(&path, seals.as_ref())
-            .map(|named| (load::check(&book.with(&named), FILE), named))
+            .map(|named| (load::check_with_stored_sites(&book.with(&named), FILE), named))
         {
             Ok((Ok(()), named)) => {
                 *book.named.lock() = named;
@@ -239,7 +241,7 @@ impl SiteBook {
     fn told(&self, edge: &Edge, name: &str, value: &Value) -> Result<SiteConfig, Refusal> {
         let key = format!("{KEY}{name}");
         let opened = self.sealed.open(edge.secrets.seals(), &key, name, value)?;
-        Ok(site_from_json(name, &opened)?)
+        Ok(stored_site_from_json(name, &opened)?)
     }
 
     /// Uses other secrets of the seal file, if there are any: for values that did not open, and for the stored sites.
@@ -304,7 +306,7 @@ impl SiteBook {
         upstreams: &[Arc<Upstream>],
         cause: &str,
     ) -> Result<(), Refusal> {
-        load::check(after, cause)?;
+        load::check_with_stored_sites(after, cause)?;
         function_updates::check(&self.shelf, before, after)?;
         // The control plane may rely on all routes being closed: declare the change before it takes
         // effect.
@@ -344,7 +346,7 @@ impl SiteBook {
             return;
         }
         let (before, now) = (edge.journal.keys(), rules_of_keys(sites));
-        for site in outdated(&before, &now) {
+        for site in outdated(&before, &now).into_iter().chain(untrusted(&before, sites)) {
             edge.purges.purge_site(site);
         }
         edge.journal.writes_keys(&now);
@@ -379,6 +381,7 @@ fn rewritten<'s>(before: &'s [SiteConfig], after: &'s [SiteConfig]) -> Vec<&'s s
         new.is_none_or(|new| {
             new.query != old.query
                 || new.preserve_host != old.preserve_host
+                || new.harmless_cookies != old.harmless_cookies
                 || !in_keys(&new.rule).eq(in_keys(&old.rule))
         })
     };
@@ -388,14 +391,16 @@ fn rewritten<'s>(before: &'s [SiteConfig], after: &'s [SiteConfig]) -> Vec<&'s s
 /// A fingerprint for each site, which changes whenever [`rewritten`] names the site, and an entry for each of its hosts
 /// and origins.
 fn rules_of_keys(sites: &[SiteConfig]) -> BTreeMap<String, u64> {
-    let mut entries = BTreeMap::new();
+    let mut entries = BTreeMap::from([(EFFECTIVE_KEYS.to_owned(), 0)]);
     for site in sites {
         let (name, rules) = (&site.name, in_keys(&site.rule).collect::<Vec<&SiteRule>>());
         // An address may be another one after each start, with the same content.
         let is_name = |host: &&Address| !site.preserve_host && !is_address(host.as_str());
         let host = site.default_host.as_ref().filter(is_name);
         let text = serde_json::to_vec(&(&site.query, site.preserve_host, host, rules));
-        entries.insert(name.to_string(), xxh3_64(&text.unwrap_or_default()));
+        let mut text = text.unwrap_or_default();
+        text.extend(site.harmless_cookies.join(" ").bytes());
+        entries.insert(name.to_string(), xxh3_64(&text));
         let hosts = site.hosts.iter().map(|host| host.as_str()).chain(site.default.then_some("*"));
         entries.extend(hosts.map(|host| (format!("{name}{HOST}{host}"), 0)));
         let origins = site.origins.iter().chain(&site.backup_origins);
@@ -425,15 +430,31 @@ fn outdated<'k>(
     changed
 }
 
+/// The sites for which an earlier release may have written a personal response to the disk under a shared key, or the
+/// response of the wrong origin.
+fn untrusted<'s>(before: &BTreeMap<String, u64>, sites: &'s [SiteConfig]) -> Vec<&'s str> {
+    if before.contains_key(EFFECTIVE_KEYS) {
+        return Vec::new();
+    }
+    let has_risky_rule = |site: &SiteConfig| {
+        let mut rules = site.rule.iter();
+        rules.any(|rule| {
+            rule.origin.is_some() || !rule.key_headers.is_empty() || !rule.key_cookies.is_empty()
+        })
+    };
+    let known = sites.iter().filter(|site| before.contains_key(site.name.as_str()));
+    let risky = known.filter(|site| {
+        site.function.is_some() || site.default_lifetime.is_some() || has_risky_rule(site)
+    });
+    risky.map(|site| site.name.as_str()).collect()
+}
+
 /// The rules that affect cache keys or the requests to origins.
 fn in_keys(rules: &[SiteRule]) -> impl Iterator<Item = &SiteRule> {
     rules.iter().filter(|rule| {
         let lists: [&[String]; 4] =
             [&rule.key_headers, &rule.key_cookies, &rule.request_set, &rule.request_remove];
-        let beside_key = !rule.when.host.is_empty()
-            || !rule.when.header.is_empty()
-            || !rule.when.query.is_empty();
-        beside_key
+        rule.when.affects_key()
             || rule.query.is_some()
             || rule.origin.is_some()
             || lists.iter().any(|list| !list.is_empty())

@@ -10,7 +10,7 @@ use std::io::{self, Write};
 use std::path::Path;
 
 use meridian_config::edge::Site;
-use meridian_config::edge::site_value::site_from_json;
+use meridian_config::edge::site_value::stored_site_from_json;
 use meridian_control_tls::seal::Seals;
 use meridian_control_tls::sealed_sites::{conceal, opened};
 use serde_json::{Map, Value};
@@ -50,7 +50,7 @@ pub(super) fn read(
                 continue;
             }
         };
-        match site_from_json(&name, &value) {
+        match stored_site_from_json(&name, &value) {
             Ok(site) => {
                 sites.insert(name, site);
             }

@@ -32,6 +32,7 @@ use crate::fetch::request_head::{Purpose, Sender, request_head};
 use crate::fetch::span;
 use crate::http::request_body::RequestBody;
 use crate::http::unkeyed_input::{is_override, vary_by_origin};
+use crate::http::withheld::Withheld;
 use crate::site::Site;
 use crate::site::evaluate;
 use crate::state::Core;
@@ -75,6 +76,7 @@ struct Asking<'a> {
     core: &'a Core,
     site: &'a Site,
     client: &'a ClientRequest,
+    withheld: &'a Withheld,
     purpose: Purpose<'a>,
     priority: Priority<'a>,
     /// The body, if any, is buffered, so no attempt waits for the client.
@@ -98,12 +100,13 @@ pub(crate) async fn ask_for(
     purpose: Purpose<'_>,
     priority: Priority<'_>,
 ) -> Result<Answered, FetchError> {
-    let RequestContext { core, site, client } = context;
+    let RequestContext { core, site, client, withheld } = context;
     let had_body = body.is_of_client();
     let mut body = gathered(core, site, body).await?;
     let (is_timed, settings) = (!body.is_of_client(), core.edge.settings.load_full());
     let order = ordered(core, &settings.shields, site, client, purpose);
-    let asking = Asking { core, site, client, purpose, priority, is_timed, order };
+    let mut asking = Asking { core, site, client, withheld, purpose, priority, is_timed, order };
+    asking.skip_disagreeing_shields();
     let Some(first) = asking.order.first() else {
         return Err(FetchError::HttpRequestError { reason: "the site has no origin" });
     };
@@ -220,15 +223,35 @@ fn origins<'a>(core: &Core, site: &'a Site, client: &ClientRequest) -> Vec<&'a A
         load: upstream.bulkhead.in_flight().saturating_add(upstream.bulkhead.waiting()),
         latency: upstream.guard.latency(0.5),
     };
-    let numbered = site.origins.iter().enumerate();
+    let numbered = all.iter().enumerate();
     let candidates =
         numbered.map(|(index, upstream)| candidate(index >= site.resilience.own_origins, upstream));
     let candidates: Vec<_> = candidates.collect();
     let order = order(&candidates, site.resilience.choice, [rand::random(), rand::random()]);
-    order.into_iter().filter_map(|index| site.origins.get(index)).collect()
+    order.into_iter().filter_map(|index| all.get(index)).collect()
 }
 
 impl Asking<'_> {
+    /// A shield matches the rules again, on a request that lacks dropped parameters, checked credentials and more. If
+    /// it would treat the request differently, its response does not belong under this edge's key.
+    fn skip_disagreeing_shields(&mut self) {
+        let Self { site, client, .. } = *self;
+        let Some(shield) = self.order.first().filter(|first| first.is_shield) else { return };
+        if !site.rules.shapes_conditionally() {
+            return;
+        }
+        let at_shield = self.request(shield, RequestBody::Empty, None).ok().and_then(|request| {
+            let mut headers = HeaderMap::new();
+            for (name, value) in request.fields {
+                headers.try_append(name, value).ok()?;
+            }
+            Some(evaluate::matched(site, &request.method, &request.target.parse().ok()?, &headers))
+        });
+        if !at_shield.is_some_and(|matched| site.rules.shape_alike(matched, client.matched)) {
+            self.order.retain(|upstream| !upstream.is_shield);
+        }
+    }
+
     fn of(&self, turn: &Turn) -> Result<&Arc<Upstream>, FetchError> {
         let at = turn.at % self.order.len().max(1);
         self.order.get(at).copied().ok_or(FetchError::ProxyInternalError)
@@ -484,7 +507,10 @@ impl Asking<'_> {
         let counting = self.purpose.is_shared().then(|| evaluate::query(site, client.matched));
         let target = counting.and_then(|query| counted(&client.target, query));
         let target = target.unwrap_or_else(|| client.target.clone());
-        let mut request = request_head(client, target, body, upstream, &sender, self.purpose)?;
+        // A shield applies the rules itself, so it needs the headers that they match on.
+        let withheld = upstream.is_shield.then_some(self.withheld);
+        let mut request =
+            request_head(client, withheld, target, body, upstream, &sender, self.purpose)?;
         match edge.nodes.as_ref().filter(|_| upstream.is_shield) {
             Some(nodes) => {
                 let (seen_as, said) = (client.seen_as.as_deref(), client.said.as_deref());

@@ -24,6 +24,7 @@ use crate::http::signed::{is_signed, keeps_codings};
 use crate::http::unkeyed_input::SENSITIVE;
 use crate::http::unkeyed_input::{is_claim, is_override};
 use crate::http::via::{OwnLoop, Via};
+use crate::http::withheld::Withheld;
 use crate::upstream::Upstream;
 use crate::upstream::peer_edges::is_internal;
 use crate::upstream::request::{FieldLines, OriginRequest, remove, set};
@@ -104,12 +105,13 @@ pub(crate) enum Condition<'a> {
     Other(&'a Validators),
 }
 
-/// Writes the request for `target` to `upstream`.
+/// Writes the request for `target` to `upstream`, with the `withheld` headers if it needs them.
 ///
 /// # Errors
 /// If the target or a field cannot be written in HTTP/1.1.
 pub(crate) fn request_head(
     client: &ClientRequest,
+    withheld: Option<&Withheld>,
     target: String,
     body: RequestBody,
     upstream: &Upstream,
@@ -139,6 +141,7 @@ pub(crate) fn request_head(
     let own = client
         .headers
         .iter()
+        .chain(withheld.into_iter().flat_map(Withheld::lines))
         .filter(|(name, _)| !(ends_here(name) || is_shared && is_left_out(name)));
     fields.extend(own.map(|(name, value)| (name.clone(), value.clone())));
     join_cookies(&mut fields);

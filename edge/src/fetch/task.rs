@@ -45,7 +45,7 @@ impl FetchTask {
         &'t self,
         purpose: impl Fn(Option<&'t Stored>) -> Purpose<'t> + Send + Sync,
     ) -> Option<Received<'t>> {
-        let RequestContext { core, site, client } = &self.context;
+        let RequestContext { core, site, client, .. } = &self.context;
         self.lead.flight.leads_with(&self.forward);
         // Read after the flight has taken its stamp.
         let sent = core.now();

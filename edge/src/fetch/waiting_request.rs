@@ -371,7 +371,7 @@ pub(crate) async fn in_time<T>(
     context: &RequestContext,
     waiting: impl Future<Output = T>,
 ) -> Result<T, FetchError> {
-    let RequestContext { core, site, client } = context;
+    let RequestContext { core, site, client, .. } = context;
     let Some(origin) = site.origins_for(client.matched).first() else { return Ok(waiting.await) };
     let limit = origin.limits.total.min(site.resilience.total);
     let end = client.since + (limit + GRACE).min(client.time());

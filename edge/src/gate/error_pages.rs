@@ -1,7 +1,8 @@
 //! `error_pages`: pages of the site in place of errors, those of the edge itself as well.
 //!
 //! The edge fetches the pages before it needs them, pins them in its store, and asks for them again and again. So they
-//! are there while the origin is down, whatever their lifetime. A purged page is used no more.
+//! are there while the origin is down, whatever their lifetime. A purged page is used no more. A page that
+//! access rules protect is shown only to clients that have passed them.
 
 use std::collections::BTreeSet;
 use std::convert::Infallible;
@@ -22,10 +23,12 @@ use tracing::{info, warn};
 
 use crate::downstream::body::Body;
 use crate::fetch::recall::{self, Recalled};
+use crate::gate::progress::Progress;
 use crate::respond;
 use crate::seeding::pull::{Puller, aimed};
-use crate::site::Site;
+use crate::site::access_rules::AccessRules;
 use crate::site::rules::Matched;
+use crate::site::{Site, evaluate};
 use crate::state::seed_queue::Work;
 use crate::state::{Asker, Core, Edge};
 
@@ -55,6 +58,8 @@ pub(crate) struct ErrorPages {
     core: Arc<Core>,
     site: Arc<Site>,
     matched: Matched,
+    /// The access rules that the request has passed.
+    passed: AccessRules,
     method: Method,
 }
 
@@ -63,12 +68,13 @@ impl ErrorPages {
     pub(crate) fn of(
         core: &Arc<Core>,
         site: &Arc<Site>,
-        matched: Matched,
+        progress: &Progress,
         method: &Method,
     ) -> Option<Self> {
+        let (matched, passed) = (progress.client_matched, progress.clearance.passed);
         site.error_pages(matched).filter(|pages| !pages.is_empty())?;
         let (core, site, method) = (Arc::clone(core), Arc::clone(site), method.clone());
-        Some(Self { core, site, matched, method })
+        Some(Self { core, site, matched, passed, method })
     }
 
     /// Puts the page for its status into a response, if there is one.
@@ -91,12 +97,27 @@ impl ErrorPages {
         }
     }
 
+    /// Whether the client has passed everything that protects the page at `target`.
+    fn may_show(&self, target: &Uri, headers: &HeaderMap) -> bool {
+        let site = &self.site;
+        let matched = evaluate::matched(site, &Method::GET, target, headers);
+        let required = AccessRules::select(site, matched, &Method::GET, target, headers);
+        let missing = AccessRules { limits: Matched::NONE, ..required.without(self.passed) };
+        let is_guarded =
+            site.function.as_ref().is_some_and(|function| function.may_guard(target, headers));
+        missing == AccessRules::default() && !is_guarded
+    }
+
     fn page(&self, status: StatusCode) -> Option<Response<Body>> {
-        let Self { core, site, matched, method } = self;
+        let Self { core, site, matched, method, .. } = self;
         let path = page_for(site.error_pages(*matched)?, status.as_u16())?;
         let (target, fields) = place(core, site, path)?;
         let puller = Puller { core, site, target: &target, pin: None, anew: false };
         let (client, key) = puller.placed(&fields).ok()?;
+        let effective: Uri = client.target.parse().ok()?;
+        if !self.may_show(&target, &fields) || !self.may_show(&effective, &fields) {
+            return None;
+        }
         let now = core.now();
         if site.lost(client.matched, now.mono) == Some(ControlLoss::FailClosed) {
             return None; // it may have been purged

@@ -1,6 +1,6 @@
 //! The last step before the cache: the function of a site handles the request.
 //!
-//! What it fetches goes the way of any request of this client ([`road`]): key, store, shared fetch, origin. What it
+//! What it fetches goes the way of any request of this client ([`subrequest`]): access rules, key, store, shared fetch, origin. What it
 //! returns is for this client alone, and never stored.
 //!
 //! - [`fields`] what it sees and may change · [`visit`] what it asks for while it runs · [`bodies`] those that it
@@ -17,13 +17,13 @@ mod bodies;
 mod decoded;
 mod fields;
 mod originals;
-pub(crate) mod road;
+pub(crate) mod subrequest;
 mod visit;
 
 use std::sync::Arc;
 
-use http::{Request, Response, StatusCode};
-use meridian_edge_function::call::{Call, CallBody, Failure, Outcome as Ended};
+use http::{HeaderMap, Method, Request, Response, StatusCode, Uri};
+use meridian_edge_function::call::{Call, CallBody, Failure, FetchOptions, Outcome as Ended};
 use parking_lot::Mutex;
 
 use crate::downstream::body::Body;
@@ -33,9 +33,10 @@ use crate::functions::record::Ending;
 use crate::functions::version::Version;
 use crate::gate::function::bodies::Bodies;
 use crate::gate::function::fields::Fields;
-use crate::gate::function::road::{Answering, Road};
+use crate::gate::function::subrequest::{Answering, SubrequestHandler};
 use crate::gate::function::visit::Visit;
 use crate::gate::passage::client;
+use crate::gate::progress::{AccessCheck, Clearance};
 use crate::http::host;
 use crate::http::request_body::ClientBody;
 use crate::respond;
@@ -43,30 +44,38 @@ use crate::site::Site;
 use crate::site::function::SiteFunction;
 use crate::state::Core;
 
-/// Lets the function of `site` handle the request. `None`: the request is not for it, or it has had it.
+/// The function that has to handle a request. `None`: the request is not for it, or it has had it.
+pub(super) fn select_function<'s>(
+    site: &'s Site,
+    method: &Method,
+    target: &Uri,
+    headers: &HeaderMap,
+    peer: Peer<'_>,
+) -> Option<&'s SiteFunction> {
+    let function = site.function.as_deref()?;
+    #[cfg(test)]
+    crate::gate::LOOKS.set(crate::gate::LOOKS.get() + 1);
+    let has_begun = peer.inner.is_some_and(|inner| inner.begun.contains(&site.name));
+    let has_url = target.path().starts_with('/'); // unlike OPTIONS *
+    let may_run = peer.child.is_none() && !has_begun && has_url;
+    (may_run && function.is_for(method, target, headers)).then_some(function)
+}
+
+/// Lets the function of `site` handle the request, if it has to. `clearance`: from the gate, if the site has one.
 pub(crate) fn handle(
     core: &Arc<Core>,
     site: &Arc<Site>,
     request: &mut Request<ClientBody>,
     peer: Peer<'_>,
-    road: Road,
+    clearance: Option<&Clearance>,
+    handler: SubrequestHandler,
 ) -> Option<Answering> {
-    let function = site.function.as_ref()?;
-    #[cfg(test)]
-    crate::gate::LOOKS.set(crate::gate::LOOKS.get() + 1);
+    let function = select_function(site, request.method(), request.uri(), request.headers(), peer)?;
     let begun = peer.inner.map(|inner| &*inner.begun).unwrap_or_default();
-    let (target, is_known) = (request.uri(), begun.contains(&site.name));
-    let has_url = target.path().starts_with('/'); // unlike OPTIONS *
-    if peer.child.is_some()
-        || is_known
-        || !has_url
-        || !function.is_for(request.method(), target, request.headers())
-    {
-        return None;
-    }
     let begun = begun.iter().chain([&site.name]).cloned().collect();
     let fetches = peer.inner.map_or_else(Arc::default, |inner| Arc::clone(&inner.fetches));
-    let begins = Begins { core, site, function, begun, fetches, road };
+    let clearance = clearance.cloned().unwrap_or_default();
+    let begins = Begins { core, site, function, begun, fetches, clearance, handler };
     Some(begins.with(std::mem::take(request), peer))
 }
 
@@ -77,22 +86,25 @@ struct Begins<'a> {
     function: &'a SiteFunction,
     begun: Arc<[String]>,
     fetches: Arc<Fetches>,
-    road: Road,
+    clearance: Clearance,
+    handler: SubrequestHandler,
 }
 
 impl Begins<'_> {
     fn with(self, mut request: Request<ClientBody>, peer: Peer<'_>) -> Answering {
-        let Self { core, site, function, begun, fetches, road } = self;
+        let Self { core, site, function, begun, fetches, clearance, handler } = self;
         let scheme = peer.scheme(request.headers());
         let client = client(core, request.headers(), peer);
-        let countries = Arc::clone(&core.edge.settings().countries);
-        let country = countries.of(request.headers(), peer.trusted, client);
+        let country =
+            clearance.credentials.find_country(core, request.headers(), peer.trusted, client);
         let authority = host::authority(request.uri(), request.headers()).unwrap_or("localhost");
         let authority = if authority.is_empty() { "localhost" } else { authority }.to_owned();
         let target =
             request.uri().path_and_query().map_or("/", |target| target.as_str()).to_owned();
         let sees_ranges = function.config.sees_ranges;
         let fields = Fields::take(&mut request, &authority, client, sees_ranges);
+        let credentials =
+            clearance.credentials.for_subrequests(request.uri(), &fields.shown, country);
         let version = function.version(client);
         let (method, http) = (request.method().clone(), request.version());
         let (bodies, body) = Bodies::of_client(request.into_body(), &fields.shown);
@@ -104,14 +116,17 @@ impl Begins<'_> {
             body,
             client: Some(client),
             country: country.map(|country| country.as_str().to_owned()),
+            options: FetchOptions::default(),
         };
-        let inner = Inner { scheme, begun, said: None, fetches };
+        // Headers that the function of another site has set stay in the key.
+        let inner = Inner { scheme, begun, said: peer.said().cloned(), fetches };
         let visit = Visit {
             core: Arc::clone(core),
             site: Arc::clone(site),
             peer: Peer { is_plain: false, ..peer }.kept(),
             inner,
-            road,
+            clearance: Clearance { credentials, ..clearance },
+            handler,
             method,
             target,
             authority,
@@ -164,7 +179,9 @@ async fn failed(visit: &Visit, failure: &Failure) -> Response<Body> {
     {
         let peer = visit.peer.peer();
         let inner = Arc::new(visit.inner.clone());
-        return (visit.road)(core, site, request, Peer { inner: Some(&inner), ..peer }).await;
+        let peer = Peer { inner: Some(&inner), ..peer };
+        let clearance = Clearance { check: AccessCheck::Passed, ..visit.clearance.clone() };
+        return (visit.handler)(core, site, request, peer, clearance).await;
     }
     let (status, detail) = match failure {
         Failure::Shed(_) => {

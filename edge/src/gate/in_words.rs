@@ -26,7 +26,8 @@ pub(crate) fn in_words(rule: &SiteRule) -> Vec<String> {
         let words = lists.into_iter().filter_map(|(words, list): (_, Vec<String>)| {
             (!list.is_empty()).then(|| format!("{words} {}", list.join(", ")))
         });
-        or("clients ", &words.collect::<Vec<_>>().join("; "), "clients from everywhere")
+        let without = if networks.is_open() { "clients from everywhere" } else { "no clients" };
+        or("clients ", &words.collect::<Vec<_>>().join("; "), without)
     });
     let cors = rule.cors.as_ref().map(|cors| match cors.origins.join(", ") {
         none if none.is_empty() => "no cors".to_owned(),

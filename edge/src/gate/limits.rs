@@ -6,7 +6,6 @@
 use std::borrow::Cow;
 
 use http::{HeaderValue, Request, Response, StatusCode, header};
-use meridian_edge_access::layers::Layers;
 use meridian_edge_access::limit::decide::{Limit, Limits, Reason, Refusal, Seen, admit};
 use meridian_edge_access::limit::fields::{of_passed, of_refused, retry_after};
 
@@ -16,10 +15,11 @@ use crate::gate::passage::client;
 use crate::http::extra_fields::{Change, Extra};
 use crate::http::request_body::ClientBody;
 use crate::http::unkeyed_input::is_ambiguous;
+use crate::http::withheld::Withheld;
 use crate::respond;
 use crate::site::Site;
 use crate::site::outcome::Outcome;
-use crate::site::rules::{Guards, Matched};
+use crate::site::rules::Matched;
 use crate::state::Core;
 use crate::store::key::spelled;
 
@@ -46,19 +46,6 @@ pub(crate) fn upstream(
     counted(core, site, request, peer, false).map(Option::unwrap_or_default)
 }
 
-/// The rules whose limits hold: all that match a path that an origin may read, from the last one that cancels
-/// those before it.
-pub(super) fn holding(gate: &[Layers], guards: &Guards) -> Matched {
-    let with = |held: Matched, reading: Matched| {
-        let rules = gate.iter().enumerate().rev().filter(|(place, _)| reading.has(*place));
-        let limits = rules.filter_map(|(place, layers)| Some((place, layers.limits.as_ref()?)));
-        let holding =
-            limits.take_while(|(place, limits)| limits.is_some() || !guards.cancelling.has(*place));
-        holding.fold(held, |set, (place, _)| set.with(place))
-    };
-    guards.readings().fold(Matched::NONE, with)
-}
-
 /// The limits of these rules.
 fn of(site: &Site, rules: Matched) -> impl Iterator<Item = &Limit> {
     let rules = site.gate.iter().enumerate().filter(move |(place, _)| rules.has(*place));
@@ -80,9 +67,10 @@ fn counted(
     }
     let path = request.uri().path();
     let path = if is_ambiguous(path) { Cow::Borrowed("") } else { spelled(path) };
+    let headers = Withheld::of(request.extensions()).restore(request.headers());
     let seen = Seen {
         address: client(core, request.headers(), peer),
-        fields: request.headers(),
+        fields: &headers,
         path: &path,
         now: core.mono().saturating_duration_since(core.edge.began),
     };

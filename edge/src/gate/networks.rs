@@ -6,6 +6,7 @@ use http::{Request, StatusCode};
 use meridian_edge_access::networks::{Denial, Networks};
 
 use crate::downstream::client_request::Peer;
+use crate::gate::credentials::Credentials;
 use crate::gate::passage::{Passage, client};
 use crate::http::request_body::ClientBody;
 use crate::respond;
@@ -13,16 +14,18 @@ use crate::site::Site;
 use crate::site::outcome::Outcome;
 use crate::state::Core;
 
-pub(crate) fn networks(
+pub(super) fn networks(
     core: &Arc<Core>,
     site: &Arc<Site>,
     rule: &Networks,
     request: &mut Request<ClientBody>,
     peer: Peer<'_>,
+    credentials: &Credentials,
 ) -> Option<Passage> {
-    let (fields, countries) = (request.headers(), Arc::clone(&core.edge.settings().countries));
+    let fields = request.headers();
     let address = client(core, fields, peer);
-    let detail = match rule.denial(address, || countries.of(fields, peer.trusted, address))? {
+    let country = || credentials.find_country(core, fields, peer.trusted, address);
+    let detail = match rule.denial(address, country)? {
         Denial::Listed => "this site does not answer to your network or country",
         Denial::NotListed => "this site answers only to other networks or countries",
         Denial::Unknown => "this site answers only to some countries, and yours is not known",

@@ -2,7 +2,6 @@
 
 use std::net::IpAddr;
 use std::pin::Pin;
-use std::sync::Arc;
 
 use http::{HeaderMap, Response};
 use meridian_control_node::forwarded::client_before;
@@ -10,15 +9,12 @@ use meridian_control_node::forwarded::client_before;
 use crate::downstream::body::Body;
 use crate::downstream::client_request::Peer;
 use crate::http::extra_fields::Extra;
-use crate::purge::seen_as::SeenAs;
 use crate::state::Core;
 
 /// What a layer says of a request.
 pub(crate) enum Passage {
     /// It goes on; its response gets these fields.
     Open(Extra),
-    /// It goes on with another target; its client sees the response here.
-    Rewritten(Arc<SeenAs>),
     /// This is the answer, which the layer has counted ([`Core::counted`]).
     Answer(Response<Body>),
     /// It needs time, or another thread.

@@ -9,16 +9,17 @@ use std::net::{IpAddr, Ipv6Addr};
 use std::sync::Arc;
 use std::time::Duration;
 
-use http::header::{AUTHORIZATION, RETRY_AFTER, WWW_AUTHENTICATE};
+use http::header::{RETRY_AFTER, WWW_AUTHENTICATE};
 use http::{HeaderValue, Method, Request, Response, StatusCode};
 use meridian_config::site_rule::SiteRule;
 use meridian_control_node::sys;
 use meridian_edge_access::passwords::remembered::Mark;
-use meridian_edge_access::passwords::{Credentials, Passwords, hash};
+use meridian_edge_access::passwords::{Credentials as BasicCredentials, Passwords, hash};
 use tokio::sync::OwnedSemaphorePermit;
 
 use crate::downstream::body::Body;
 use crate::downstream::client_request::Peer;
+use crate::gate::credentials::Credentials;
 use crate::gate::passage::{Passage, client};
 use crate::http::extra_fields::Extra;
 use crate::http::request_body::ClientBody;
@@ -27,16 +28,18 @@ use crate::site::Site;
 use crate::site::outcome::Outcome;
 use crate::state::Core;
 
-pub(crate) fn passwords(
+pub(super) fn passwords(
     core: &Arc<Core>,
     site: &Arc<Site>,
     rule: &Passwords,
     request: &mut Request<ClientBody>,
     peer: Peer<'_>,
+    presented: &mut Credentials,
 ) -> Option<Passage> {
+    let authorization = presented.take_authorization(request.headers_mut());
     let (method, fields) = (request.method(), request.headers());
     let refusal = || Refusal::new(core, site, rule, method);
-    let shown = fields.get(AUTHORIZATION).and_then(|value| Credentials::read(value.as_bytes()));
+    let shown = authorization.and_then(|value| BasicCredentials::read(value.as_bytes()));
     let Some(credentials) = shown else {
         return Some(refusal().because("this page needs a user name and a password"));
     };
@@ -46,7 +49,6 @@ pub(crate) fn passwords(
     let checks = &core.edge.password_checks;
     let mark = checks.remembered.mark(&credentials, hash);
     if is_user && checks.remembered.knows(&mark, uptime(core)) {
-        request.headers_mut().remove(AUTHORIZATION);
         return None;
     }
     let customer = customer(client(core, fields, peer));
@@ -58,14 +60,14 @@ pub(crate) fn passwords(
     };
     let (refusal, password, hash) = (refusal(), credentials.password, Arc::clone(hash));
     let check = Check { refusal, customer, password, hash, is_user, mark, place };
-    request.headers_mut().remove(AUTHORIZATION);
     Some(Passage::Later(Box::pin(check.run())))
 }
 
 /// What a rule demands, for `explain`.
 pub(crate) fn words(rule: &SiteRule) -> Option<String> {
-    Some(match rule.passwords.as_ref()?.all().count() {
-        0 => "no password".to_owned(),
+    let passwords = rule.passwords.as_ref()?;
+    Some(match passwords.all().count() {
+        0 if passwords.is_open() => "no password".to_owned(),
         users => format!("password of one of {users} users"),
     })
 }

@@ -1,22 +1,36 @@
 //! `rewrite`: gives a request another path for key and origin.
 
-use std::sync::Arc;
+use std::mem;
 
 use http::Request;
 
 use crate::downstream::client_request::Peer;
-use crate::gate::passage::Passage;
+use crate::gate::function::select_function;
+use crate::gate::progress::{Progress, Stage};
 use crate::http::request_body::ClientBody;
 use crate::site::{Site, evaluate};
 
-pub(crate) fn rewrite(
-    site: &Arc<Site>,
+/// Rewrites the target if a rule says so, and returns whether it did.
+pub(super) fn rewrite(
+    site: &Site,
     request: &mut Request<ClientBody>,
     peer: Peer<'_>,
-) -> Option<Passage> {
-    let (target, fields, seen_as) = (request.uri(), request.headers(), peer.seen_as);
-    let (scheme, seen_as) = (peer.scheme(fields), seen_as.map(|seen| &**seen));
-    let (to, seen_as) = evaluate::rewritten(site, peer.matched, scheme, target, fields, seen_as)?;
-    *request.uri_mut() = to;
-    Some(Passage::Rewritten(seen_as))
+    progress: &mut Progress,
+) -> bool {
+    if progress.stage == Stage::Effective || site.rewrite(progress.matched).is_none() {
+        return false;
+    }
+    let (method, target, headers) = (request.method(), request.uri(), request.headers());
+    let (scheme, seen_as) = (peer.scheme(headers), progress.seen_as.as_deref());
+    let rewritten = evaluate::rewritten(site, progress.matched, scheme, target, headers, seen_as);
+    let Some((to, seen_as)) = rewritten else { return false };
+    // The function may guard the client's URL, so a rewrite must not lead past it.
+    let has_function = |target| select_function(site, method, target, headers, peer).is_some();
+    if has_function(target) && !has_function(&to) {
+        progress.clearance.is_rewrite_deferred = true;
+        return false;
+    }
+    let matched = evaluate::matched(site, method, &to, headers);
+    progress.follow_rewrite(mem::replace(request.uri_mut(), to), matched, seen_as);
+    true
 }

@@ -5,12 +5,16 @@ use std::sync::Arc;
 use std::time::UNIX_EPOCH;
 
 use http::header::COOKIE;
-use http::{HeaderValue, Request, StatusCode};
+use http::{HeaderValue, Request, StatusCode, Uri};
 use meridian_config::site_rule::SiteRule;
-use meridian_edge_access::signature::{Asked, Signed, taken_from_cookies, taken_from_query};
+use meridian_edge_access::signature::{
+    Asked, Refusal, Signed, taken_from_cookies, taken_from_query,
+};
 
 use crate::downstream::client_request::Peer;
+use crate::gate::credentials::Credentials;
 use crate::gate::passage::{Passage, client};
+use crate::gate::progress::Progress;
 use crate::http::request_body::ClientBody;
 use crate::http::unkeyed_input::Replaced;
 use crate::respond;
@@ -20,23 +24,37 @@ use crate::site::signatures::with_query;
 use crate::state::Core;
 use crate::store::key::spelled;
 
-pub(crate) fn signed(
+pub(super) fn signed(
     core: &Arc<Core>,
     site: &Arc<Site>,
     rule: &Signed,
     request: &mut Request<ClientBody>,
     peer: Peer<'_>,
+    progress: &mut Progress,
 ) -> Option<Passage> {
-    let signatures = taken(rule, request);
-    let (method, path) = (request.method(), request.uri().path());
-    let asked = Asked {
-        reads: method.is_safe() && !Replaced::by(request.headers()).method,
-        path,
-        spelled: &spelled(path),
-        address: client(core, request.headers(), peer),
-        now: core.now().wall.duration_since(UNIX_EPOCH).unwrap_or_default(),
+    let credentials = &mut progress.clearance.credentials;
+    collect_signatures(rule, request, credentials);
+    if let Some(seen_as) = &mut progress.seen_as {
+        *seen_as = seen_as.map(|place| remove_parameter(place, &rule.parameter));
+    }
+    let (method, headers) = (request.method(), request.headers());
+    let check = |target: &Uri| {
+        let asked = Asked {
+            reads: method.is_safe() && !Replaced::by(headers).method,
+            path: target.path(),
+            spelled: &spelled(target.path()),
+            address: client(core, headers, peer),
+            now: core.now().wall.duration_since(UNIX_EPOCH).unwrap_or_default(),
+        };
+        rule.check(&credentials.signatures, &asked)
     };
-    let refusal = rule.check(&signatures, &asked).err()?;
+    let mut refusal = check(request.uri()).err()?;
+    if let Some(from) = &credentials.rewritten_from {
+        let other = check(from).err()?;
+        if refusal == Refusal::Invalid {
+            refusal = other; // it may say more, such as that the signature has expired
+        }
+    }
     let (status, detail) = (StatusCode::FORBIDDEN, refusal.to_string());
     let response = respond::problem(method, status, refusal.code(), &detail);
     Some(Passage::Answer(core.counted(site, Outcome::Denied, response)))
@@ -47,13 +65,46 @@ pub(crate) fn words(rule: &SiteRule) -> Option<String> {
     let signed = rule.signed.as_ref()?;
     let cookie = signed.cookie.as_ref().map(|name| format!(" or the cookie {name}"));
     Some(match signed.keys.len() {
-        0 => "no signature".to_owned(),
+        0 if signed.is_open() => "no signature".to_owned(),
         keys => format!(
             "signature in the parameter {}{}, by one of {keys} keys",
             signed.parameter,
             cookie.unwrap_or_default()
         ),
     })
+}
+
+/// Adds the signatures of a request to the client's, with those that a rewrite or a function has dropped.
+fn collect_signatures(
+    rule: &Signed,
+    request: &mut Request<ClientBody>,
+    credentials: &mut Credentials,
+) {
+    let Credentials { signatures, client_target, cookies, .. } = credentials;
+    let query = client_target.as_ref().and_then(Uri::query);
+    let in_query = query.and_then(|query| Some(taken_from_query(query, &rule.parameter)?.0));
+    let cookies = cookies.as_ref().and_then(|line| str::from_utf8(line.as_bytes()).ok());
+    let in_cookies = cookies.zip(rule.cookie.as_ref());
+    let in_cookies = in_cookies.and_then(|(line, name)| Some(taken_from_cookies(line, name)?.0));
+    let dropped = in_query.into_iter().chain(in_cookies.into_iter().flatten());
+    let found = taken(rule, request);
+    if signatures.is_empty() {
+        *signatures = found;
+    } else {
+        signatures.extend(found);
+    }
+    for signature in dropped {
+        if !signatures.iter().any(|known| known == signature) {
+            signatures.push(signature.to_owned());
+        }
+    }
+}
+
+/// A path and query without the parameter `name`. `None`: it has none.
+fn remove_parameter(place: &str, name: &str) -> Option<String> {
+    let (path, query) = place.split_once('?')?;
+    let (_signature, rest) = taken_from_query(query, name)?;
+    Some(rest.map_or_else(|| path.to_owned(), |rest| format!("{path}?{rest}")))
 }
 
 /// Takes all signatures out of a request.

@@ -94,6 +94,14 @@ fn is_among(names: &[&str], name: &str) -> bool {
     names.binary_search_by(|known| known.bytes().cmp(name.bytes().map(hyphened))).is_ok()
 }
 
+/// Whether `name` is another spelling of `other` with `_`, which CGI, PHP, WSGI and Rack read as the same header.
+pub(crate) fn is_underscore_twin(name: &str, other: &str) -> bool {
+    name.len() == other.len()
+        && name != other
+        && name.contains('_')
+        && name.bytes().map(hyphened).eq(other.bytes().map(hyphened))
+}
+
 const fn hyphened(byte: u8) -> u8 {
     if byte == b'_' { b'-' } else { byte }
 }

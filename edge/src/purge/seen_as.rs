@@ -28,6 +28,13 @@ impl SeenAs {
         is_whole.then(|| Arc::new(Self(text.into())))
     }
 
+    /// The same places after `change`, which returns `None` for those that stay.
+    pub(crate) fn map(&self, change: impl Fn(&str) -> Option<String>) -> Arc<Self> {
+        let places =
+            self.0.split(BETWEEN).map(|place| change(place).unwrap_or_else(|| place.to_owned()));
+        Arc::new(Self(places.collect::<Vec<_>>().join(&BETWEEN.to_string()).into()))
+    }
+
     pub(crate) fn as_str(&self) -> &str {
         &self.0
     }

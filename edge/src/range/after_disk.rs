@@ -15,6 +15,7 @@ use crate::downstream::body::Elsewhere;
 use crate::downstream::client_request::{ClientRequest, Peer};
 use crate::http::request_body::ClientBody;
 use crate::http::signed::is_signed;
+use crate::http::withheld::Withheld;
 use crate::range::slice_body::{Assembly, Object};
 use crate::respond::negotiate;
 use crate::site::Site;
@@ -50,7 +51,8 @@ pub(crate) fn elsewhere(
     *copy.headers_mut() = fields.clone();
     let (copy, ()) = copy.into_parts();
     // Without interim responses: the head is sent by then.
-    let context = RequestContext::new(core, site, ClientRequest::new(copy, peer));
+    let withheld = Withheld::of(request.extensions());
+    let context = RequestContext::new(core, site, ClientRequest::new(copy, peer), withheld);
     let (key, stored) = (CacheKey::from(key), stored.clone());
     Some(Box::new(move |rest: Vec<Piece>| {
         if let StoredBody::Disk(body) = stored.body() {

@@ -135,7 +135,7 @@ impl RangeFetch {
 
     async fn bring_in(&self, answered: Answered, times: &Exchange) {
         let FetchTask { context, key, forward, lead } = &self.0;
-        let RequestContext { core, site, client } = context;
+        let RequestContext { core, site, client, .. } = context;
         let Answered { response, upstream } = answered;
         let fill = Fill::of(&response);
         if let Some(fill) = fill {
@@ -185,7 +185,7 @@ impl RangeFetch {
         leftover: Leftover,
     ) {
         let FetchTask { context, key, lead, .. } = &self.0;
-        let RequestContext { core, site, client } = context;
+        let RequestContext { core, site, client, .. } = context;
         let edge = &core.edge;
         let surrogate = fetch::prepare(site, &mut head, times);
         let (length, max_body) = (body.size_hint().exact(), edge.settings().cache.max_body.get());
@@ -250,7 +250,7 @@ impl RangeFetch {
         times: &Exchange,
     ) -> Option<Stored> {
         let FetchTask { context, key, .. } = &self.0;
-        let RequestContext { core, site, client } = context;
+        let RequestContext { core, site, client, .. } = context;
         let edge = &core.edge;
         if !may_combine(&old.head().validators, &new.head().validators) {
             return None;

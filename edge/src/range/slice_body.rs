@@ -137,7 +137,7 @@ impl SharedFetch for SliceRequest<'_> {
 
     async fn look(&mut self) -> Found<Self::Answer> {
         let found = self.look_again();
-        let RequestContext { core, site, client } = &self.object.context;
+        let RequestContext { core, site, client, .. } = &self.object.context;
         if !matches!(found, Found::Nothing)
             || recall::source(core, site, self.key.as_str()).is_none()
         {

@@ -95,7 +95,7 @@ impl SliceFetch {
 
     async fn bring_in(&self, slicing: &Slicing, answered: Answered, times: &Exchange) {
         let FetchTask { context, key, forward, lead } = &self.0;
-        let RequestContext { core, site, client } = context;
+        let RequestContext { core, site, client, .. } = context;
         let Answered { response, upstream } = answered;
         let fill = Fill::of(&response);
         if let Some(fill) = fill {
@@ -179,7 +179,7 @@ impl SliceFetch {
         leftover: Leftover,
     ) {
         let FetchTask { context, key, lead, .. } = &self.0;
-        let RequestContext { core, site, client } = context;
+        let RequestContext { core, site, client, .. } = context;
         let edge = &core.edge;
         let surrogate = fetch::prepare(site, &mut head, times);
         let tags = labels(&edge.epochs, &key.resource(), &surrogate, &head.headers);

@@ -236,7 +236,7 @@ impl<'a> SlicedRequest<'a> {
     }
 
     fn find(&self) -> Stock {
-        let RequestContext { core, site, client } = self.context;
+        let RequestContext { core, site, client, .. } = self.context;
         let (view, now) = (self.context.view(), core.now());
         let found = core.edge.store.lookup(self.key.as_str(), &client.headers, now);
         match evaluate::decision(site, client.matched, &view, found, now) {
@@ -289,7 +289,7 @@ impl<'a> SlicedRequest<'a> {
     /// Answers from slices. `begun` is the reason if the object had to be fetched. `None` if the
     /// origin has another representation by now.
     async fn respond(&self, stored: &Stored, begun: Option<Fwd>) -> Option<Response<Body>> {
-        let RequestContext { core, site, client } = self.context;
+        let RequestContext { core, site, client, .. } = self.context;
         let (view, head) = (self.context.view(), stored.head());
         let ranges = match head.precondition(&view) {
             Precondition::Proceed => respond::wanted(&view, head, stored.body().len()),
@@ -349,7 +349,7 @@ impl<'a> SlicedRequest<'a> {
     }
 
     fn failed(&self, error: &FetchError, why: Fwd) -> Response<Body> {
-        let RequestContext { core, site, client } = self.context;
+        let RequestContext { core, site, client, .. } = self.context;
         let name = &core.edge.name;
         let status = site.cache_status(name, Some(self.key.as_str()));
         let status = CacheStatus { fwd: Some(why), ..status };

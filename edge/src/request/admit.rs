@@ -7,6 +7,8 @@
 //! [`crate::gate`].
 //!
 //! # Invariants
+//! - Key, `Vary` and the upstream request come from one effective request: the one in [`at_cache`], after the
+//!   rewrite, the function, and the removal of [withheld](crate::http::withheld) headers.
 //! - A hit allocates nothing here: its key goes into a buffer that each thread reuses.
 
 use std::mem;
@@ -15,7 +17,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use http::{HeaderMap, HeaderValue, Method, Request, Response, StatusCode, header};
+use http::{HeaderMap, HeaderName, HeaderValue, Method, Request, Response, StatusCode, header};
 use http_body::Body as _;
 use meridian_control_tls::node_role::NodeRole;
 use meridian_control_wire::cursor::Cursor;
@@ -29,14 +31,16 @@ use crate::downstream::tunnel::wanted;
 use crate::fetch::recall::{self, Recalled};
 use crate::gate::error_pages::ErrorPages;
 use crate::gate::function;
-use crate::gate::function::road::Answering;
+use crate::gate::function::subrequest::Answering;
 use crate::gate::passage::{Passage, Waiting};
-use crate::gate::{self, Halt, Progress};
+use crate::gate::progress::{Clearance, Progress};
+use crate::gate::{self, Halt};
 use crate::http::extra_fields::{ExtraFields, FieldChange};
 use crate::http::host;
 use crate::http::request_body::ClientBody;
 use crate::http::signed::is_signed;
 use crate::http::unkeyed_input::is_ambiguous;
+use crate::http::withheld::remove_connection_options;
 use crate::request::serve::{self, Admitted, Answer, Answered};
 use crate::request::upgrade::upgrade;
 use crate::request::{ambiguous_request, https, purge_method, reject};
@@ -130,15 +134,19 @@ fn at_site<R: Answered>(
     of_site: &[FieldChange],
     answer: impl FnOnce(Admitted<'_>) -> R,
 ) -> R {
+    if !peer.is_plain {
+        let is_country = |name: &HeaderName| core.edge.settings().countries.is_header(name);
+        remove_connection_options(request.headers_mut(), is_country);
+    }
     site.languages.negotiate(request.headers_mut());
     let matched = evaluate::matched(site, request.method(), request.uri(), request.headers());
     let peer = Peer { matched, limited_by: Matched::NONE, ..peer };
     let is_checked = site.gate.is_empty() || peer.child.is_some();
     if is_checked || purge_method::is_order(&core.edge, request) {
         let extra = ExtraFields { of_site, ..ExtraFields::default() };
-        return behind_gate(core, site, request, peer, extra, answer).with(extra);
+        return behind_gate(core, site, request, peer, extra, None, answer).with(extra);
     }
-    at_gate(core, site, request, peer, of_site, Progress::default(), answer)
+    at_gate(core, site, request, peer, of_site, Progress::of_client(matched), answer)
 }
 
 /// The layers of the site that the request has not passed yet, and what comes after them.
@@ -154,24 +162,17 @@ fn at_gate<R: Answered>(
     let halted = gate::pass(core, site, request, peer, &mut progress);
     let is_waiting = matches!(halted, Some(Halt::Later(_)));
     let places = if is_waiting { Places::NONE } else { progress.extra.take_places() };
-    let of_rule = site.careful(peer.matched);
+    let of_rule = site.careful(progress.client_matched);
     let extra = ExtraFields { of_site, of_rule, ..ExtraFields::default() }.and(&progress.extra);
-    let pages = ErrorPages::of(core, site, peer.matched, request.method());
+    let pages = ErrorPages::of(core, site, &progress, request.method());
     match halted {
         None => {
             // A head that was written for several clients cannot lose a field.
             let is_plain = peer.is_plain && !extra.replaces();
-            let peer = Peer { is_plain, limited_by: progress.limited_by, ..peer };
-            let peer = match &progress.seen_as {
-                None => peer,
-                seen_as => {
-                    let (method, target, fields) =
-                        (request.method(), request.uri(), request.headers());
-                    let matched = evaluate::matched(site, method, target, fields);
-                    Peer { matched, seen_as: seen_as.as_ref(), ..peer }
-                }
-            };
-            behind_gate(core, site, request, peer, extra, answer)
+            let Progress { matched, clearance, seen_as, .. } = &progress;
+            let (limited_by, seen_as) = (clearance.passed.limits, seen_as.as_ref());
+            let peer = Peer { is_plain, matched: *matched, limited_by, seen_as, ..peer };
+            behind_gate(core, site, request, peer, extra, Some(clearance), answer)
                 .with_pages(pages)
                 .with(extra)
                 .holding(places)
@@ -203,20 +204,15 @@ fn waited(
                 Passage::Later(longer) => waiting = longer,
                 Passage::Answer(response) => break Some(response),
                 Passage::Open(extra) => {
-                    progress.passed(extra);
-                    break None;
-                }
-                Passage::Rewritten(seen_as) => {
-                    progress.rewritten(seen_as);
+                    progress.complete_step(extra);
                     break None;
                 }
             }
         };
         let answer = if let Some(response) = refusal {
-            let matched = peer.peer().matched;
-            let of_rule = site.careful(matched);
+            let of_rule = site.careful(progress.client_matched);
             let extra = ExtraFields { of_site: &of_site, of_rule, ..ExtraFields::default() };
-            let pages = ErrorPages::of(&core, &site, matched, request.method());
+            let pages = ErrorPages::of(&core, &site, &progress, request.method());
             Answer::ready(response).with_pages(pages).with(extra.and(&progress.extra))
         } else {
             let answer = |admitted: Admitted<'_>| serve::answer(&core, admitted);
@@ -227,8 +223,30 @@ fn waited(
     })
 }
 
-/// The steps of a request that its site lets in.
+/// The steps of a request that its site lets in. `clearance`: from the gate, if the site has one.
 fn behind_gate<R: Answered>(
+    core: &Arc<Core>,
+    site: &Arc<Site>,
+    request: &mut Request<ClientBody>,
+    peer: Peer<'_>,
+    extra: ExtraFields<'_>,
+    clearance: Option<&Clearance>,
+    answer: impl FnOnce(Admitted<'_>) -> R,
+) -> R {
+    if purge_method::is_order(&core.edge, request) {
+        return serve::pass(core, site, mem::take(request), Fwd::Method, peer).into();
+    }
+    if site.function.is_some()
+        && let Some(answering) =
+            function::handle(core, site, request, peer, clearance, handle_subrequest)
+    {
+        return Answer::Later(answering).into();
+    }
+    at_cache(core, site, request, peer, extra, answer)
+}
+
+/// Makes the effective request, and looks it up or forwards it.
+fn at_cache<R: Answered>(
     core: &Arc<Core>,
     site: &Arc<Site>,
     request: &mut Request<ClientBody>,
@@ -237,20 +255,17 @@ fn behind_gate<R: Answered>(
     answer: impl FnOnce(Admitted<'_>) -> R,
 ) -> R {
     let matched = peer.matched;
-    if site.function.is_some()
-        && !purge_method::is_order(&core.edge, request)
-        && let Some(answering) = function::handle(core, site, request, peer, of_function)
-    {
-        return Answer::Later(answering).into();
-    }
+    let withheld = site.rules.withhold_headers(matched, request.headers_mut());
     if !site.upgrade.is_empty()
         && let Some(protocol) = wanted(&site.upgrade, request)
     {
         let protocol = protocol.to_owned();
+        withheld.attach(request.extensions_mut());
         return upgrade(core, site, mem::take(request), protocol, peer).into();
     }
     if !may_use_store(request, peer) {
         let why = if is_cacheable(request.method()) { Fwd::Bypass } else { Fwd::Method };
+        withheld.attach(request.extensions_mut());
         return serve::pass(core, site, mem::take(request), why, peer).into();
     }
     if !peer.is_plain && has_more_ranges(request.headers(), core.edge.settings().accept.max_ranges)
@@ -275,30 +290,33 @@ fn behind_gate<R: Answered>(
             (recalled, anew) = recall::for_request(core, site, key, fields, among);
             decision = anew.unwrap_or(decision);
         }
-        answer(Admitted { site, request, peer, extra, key, decision, recalled, now })
+        answer(Admitted { site, request, withheld, peer, extra, key, decision, recalled, now })
     })
 }
 
-/// The steps of a request that a function makes ([`crate::gate::function::road::Road`]). What its own site has
-/// decided before it holds for them; another site decides itself.
-fn of_function(
+/// The steps of a request that a function makes ([`crate::gate::function::subrequest::SubrequestHandler`]).
+fn handle_subrequest(
     core: &Arc<Core>,
     site: &Arc<Site>,
     mut request: Request<ClientBody>,
     peer: Peer<'_>,
+    clearance: Clearance,
 ) -> Answering {
-    let answer = |admitted: Admitted<'_>| serve::answer(core, admitted);
-    let request = &mut request;
-    let answer = if peer.inner.is_some_and(|inner| inner.is_of(&site.name)) {
-        let matched = evaluate::matched(site, request.method(), request.uri(), request.headers());
-        let (peer, extra) = (Peer { matched, ..peer }, ExtraFields::default());
-        behind_gate(core, site, request, peer, extra, answer)
-    } else if let Some(refusal) = https::refusal(&core.edge, site, request, peer) {
-        Answer::ready(core.counted(site, Outcome::Refused, refusal))
+    let is_own_site = peer.inner.is_some_and(|inner| inner.is_of(&site.name));
+    if !is_own_site {
+        if let Some(refusal) = https::refusal(&core.edge, site, &request, peer) {
+            return Box::pin(Answer::ready(core.counted(site, Outcome::Refused, refusal)));
+        }
+        site.languages.negotiate(request.headers_mut());
+    }
+    let matched = evaluate::matched(site, request.method(), request.uri(), request.headers());
+    let progress = if is_own_site {
+        Progress::of_subrequest(matched, clearance, peer.seen_as.cloned())
     } else {
-        at_site(core, site, request, peer, &[], answer)
+        Progress::of_other_site(matched, &clearance)
     };
-    Box::pin(answer)
+    let answer = |admitted: Admitted<'_>| serve::answer(core, admitted);
+    Box::pin(at_gate(core, site, &mut request, peer, &[], progress, answer))
 }
 
 /// Whether only the disk may have an answer.

@@ -11,6 +11,7 @@ use crate::fetch;
 use crate::fetch::task::FetchTask;
 use crate::http::request_body::ClientBody;
 use crate::http::signed::is_signed;
+use crate::http::withheld::Withheld;
 use crate::request::unchanged_request::says_more;
 use crate::site::Site;
 use crate::site::evaluate;
@@ -30,8 +31,12 @@ pub(crate) fn in_background(
     let Ok(permit) = Arc::clone(&core.edge.background).try_acquire_owned() else { return };
     let (mut head, _empty) = request.into_parts();
     let is_get = std::mem::replace(&mut head.method, Method::GET) == Method::GET;
-    let context = RequestContext::new(core, site, ClientRequest::new(head, peer));
+    let (target, withheld) = (head.uri.clone(), Withheld::of(&head.extensions));
+    let context = RequestContext::new(core, site, ClientRequest::new(head, peer), withheld);
     let client = &*context.client;
+    if !is_get && context.match_get(&target) != client.matched {
+        return; // the GET would go upstream without the rules for a GET
+    }
     let is_changed = !is_get || client.is_particular() || says_more(site, client);
     if is_changed && is_signed(&client.headers) {
         return; // a changed request would not match its signature

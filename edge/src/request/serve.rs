@@ -35,6 +35,7 @@ use crate::gate::error_pages::ErrorPages;
 use crate::gate::limits;
 use crate::http::extra_fields::{self, Extra, ExtraFields};
 use crate::http::request_body::{ClientBody, RequestBody};
+use crate::http::withheld::Withheld;
 use crate::purge::epochs::Demand;
 use crate::range;
 use crate::range::after_disk;
@@ -59,6 +60,8 @@ pub(crate) struct Admitted<'a> {
     pub(crate) site: &'a Arc<Site>,
     /// In the place where it was read: moving a request is a measurable part of a hit.
     pub(crate) request: &'a mut Request<ClientBody>,
+    /// What rules have taken out of it. A hit that is written at once only drops this.
+    pub(crate) withheld: Withheld,
     /// Contains the rules that match the request.
     pub(crate) peer: Peer<'a>,
     /// What the edge changes in the response for this client. [`Answered::with`] does it for all that is not
@@ -181,7 +184,8 @@ impl Future for Answer {
 }
 
 /// Answers an admitted request. What only the disk has is brought back before.
-pub(crate) fn answer(core: &Arc<Core>, admitted: Admitted<'_>) -> Answer {
+pub(crate) fn answer(core: &Arc<Core>, mut admitted: Admitted<'_>) -> Answer {
+    mem::take(&mut admitted.withheld).attach(admitted.request.extensions_mut());
     let (is_hit, unread) = match &admitted.decision {
         Decision::Serve { stored, .. } => {
             (true, recall::first_read(core, admitted.site, &admitted.view(), stored))
@@ -235,8 +239,9 @@ fn after_recall(core: &Arc<Core>, admitted: Admitted<'_>, unread: Option<Unread>
             let is_back = found.is_some() && matches!(decision, Decision::Serve { .. });
             let (site, key, request) = (&site, key.as_str(), &mut request);
             let (peer, extra) = (peer.peer(), ExtraFields::default());
-            let recalled = Recalled::Nothing;
-            let admitted = Admitted { site, request, peer, extra, key, decision, recalled, now };
+            let (withheld, recalled) = (Withheld::default(), Recalled::Nothing);
+            let admitted =
+                Admitted { site, request, withheld, peer, extra, key, decision, recalled, now };
             (decided(&core, admitted), is_back)
         };
         let mut response = answer.await;
@@ -333,8 +338,9 @@ fn outbound(
     peer: Peer<'_>,
 ) -> (RequestContext, ClientBody) {
     let (head, body) = request.into_parts();
+    let withheld = Withheld::of(&head.extensions);
     let client = ClientRequest::new(head, peer).interim(site, peer);
-    (RequestContext::new(core, site, client), body)
+    (RequestContext::new(core, site, client, withheld), body)
 }
 
 /// Forwards a request for one client: its response is not shared.
@@ -409,7 +415,7 @@ pub(super) async fn forward_to(
     why: Fwd,
     stale: Option<&Waiter<'_>>,
 ) -> Response<Body> {
-    let RequestContext { core, site, client } = context;
+    let RequestContext { core, site, client, .. } = context;
     let by_rule = why == Fwd::Bypass && site.rules.bypasses(client.matched);
     let is_behind = client.child.as_ref().is_some_and(|child| child.passes);
     let closed = Closed::of(core, site, client, why);
@@ -438,7 +444,7 @@ pub(super) async fn forward_to(
     let mut response = match answered {
         Ok(answered) => {
             status.fwd_status = Some(answered.response.status());
-            let keep = side_effects::apply(core, site, client, before, &answered);
+            let keep = side_effects::apply(context, before, &answered);
             if invalidates(&client.method, answered.response.status()) {
                 core.edge.journal.keep_own().await;
             }
@@ -520,7 +526,7 @@ struct WholeFetch<'a> {
 
 impl<'a> WholeFetch<'a> {
     fn new(context: &'a RequestContext, key: &'a CacheKey, forward: Forward<Stored>) -> Self {
-        let RequestContext { core, site, client } = context;
+        let RequestContext { core, site, client, .. } = context;
         let demand = core.edge.epochs.demand(&key.resource());
         let doubt = Doubt::of(core, site, client, &forward, core.mono());
         Self { context, key, forward, demand, doubt }

@@ -32,6 +32,7 @@ use crate::site::Site;
 use crate::site::evaluate as rules;
 use crate::site::rules::Matched;
 use crate::state::Core;
+use crate::state::request_context::RequestContext;
 use crate::store::Fate;
 use crate::store::key::{CacheKey, add_said, add_seen};
 use crate::upstream::body::UpstreamBody;
@@ -55,28 +56,25 @@ impl Before {
 
 /// Applies the effects of a response before its client gets it. `None`: the response is not stored.
 pub(crate) fn apply(
-    core: &Core,
-    site: &Site,
-    client: &ClientRequest,
+    context: &RequestContext,
     before: Before,
     answered: &Answered,
 ) -> Option<fetch::Keep> {
+    let RequestContext { core, site, client, .. } = context;
     let status = answered.response.status();
     if client.method == Method::HEAD {
-        head(core, site, client, &answered.times(before.sent, core.now()), &answered.response);
+        head(context, &answered.times(before.sent, core.now()), &answered.response);
     }
     if !invalidates(&client.method, status) {
         return None;
     }
     let targets = targets(site, client, answered);
     let times = answered.times(before.sent, core.now());
-    let posted = before
-        .stamp
-        .and_then(|stamp| posted(core, site, client, &targets, stamp, &times, answered));
+    let posted = before.stamp.and_then(|stamp| posted(context, &targets, stamp, &times, answered));
     let seen = core.edge.epochs.current();
     // Checked before the invalidation, which would count as a purge itself.
     let posted = posted.filter(|posted| posted.stands(core));
-    let epoch = invalidate(core, site, client, &targets, answered.response.headers());
+    let epoch = invalidate(context, &targets, answered.response.headers());
     let Posted { key, head, .. } = posted.filter(|_| epoch == seen + 1)?;
     let lead = core.edge.collapse.lead_alone(&key, core.mono());
     (lead.flight.stamp() == epoch).then_some(())?;
@@ -108,8 +106,9 @@ fn targets(site: &Site, client: &ClientRequest, answered: &Answered) -> Vec<Uri>
 }
 
 /// The key of a GET for `target` with the fields of this request, and the matching rules.
-fn key(site: &Site, client: &ClientRequest, target: &Uri) -> (CacheKey, Matched) {
-    let matched = rules::matched(site, &Method::GET, target, &client.headers);
+fn key(context: &RequestContext, target: &Uri) -> (CacheKey, Matched) {
+    let RequestContext { site, client, .. } = context;
+    let matched = context.match_get(target);
     let (scheme, host) = (client.scheme, client.authority.as_deref());
     let mut key = String::new();
     rules::write_key_at(&mut key, site, scheme, host, target, &client.headers, matched);
@@ -119,11 +118,12 @@ fn key(site: &Site, client: &ClientRequest, target: &Uri) -> (CacheKey, Matched)
     (CacheKey::from(key.as_str()), matched)
 }
 
-fn own_key(site: &Site, client: &ClientRequest) -> (CacheKey, Matched) {
+fn own_key(context: &RequestContext) -> (CacheKey, Matched) {
+    let client = &context.client;
     let target = Uri::builder().scheme("http").path_and_query(client.target.as_str());
     let host = client.authority.as_deref().unwrap_or("localhost");
     let target = target.authority(host).build().unwrap_or_default();
-    let (key, matched) = key(site, client, &target);
+    let (key, matched) = key(context, &target);
     let Some(seen_as) = &client.seen_as else { return (key, matched) };
     let mut key = key.as_str().to_owned();
     add_seen(&mut key, Some(seen_as));
@@ -131,16 +131,11 @@ fn own_key(site: &Site, client: &ClientRequest) -> (CacheKey, Matched) {
 }
 
 /// Invalidates what an unsafe request has changed, and returns the number of that purge.
-fn invalidate(
-    core: &Core,
-    site: &Site,
-    client: &ClientRequest,
-    targets: &[Uri],
-    answer: &HeaderMap,
-) -> u64 {
-    let mut keys = vec![own_key(site, client).0];
+fn invalidate(context: &RequestContext, targets: &[Uri], answer: &HeaderMap) -> u64 {
+    let RequestContext { core, site, .. } = context;
+    let mut keys = vec![own_key(context).0];
     for uri in targets.iter().flat_map(|target| invalidated(target, answer)) {
-        let (key, _) = key(site, client, &uri);
+        let (key, _) = key(context, &uri);
         if !keys.contains(&key) {
             keys.push(key);
         }
@@ -173,14 +168,13 @@ impl Posted {
 }
 
 fn posted(
-    core: &Core,
-    site: &Site,
-    client: &ClientRequest,
+    context: &RequestContext,
     targets: &[Uri],
     stamp: Stamp,
     times: &Exchange,
     answered: &Answered,
 ) -> Option<Posted> {
+    let RequestContext { core, site, client, .. } = context;
     let response = &answered.response;
     let fields = response.headers();
     let view = ResponseView { status: response.status(), headers: fields };
@@ -192,7 +186,10 @@ fn posted(
     }
     // Stored like the response to a GET.
     let request = RequestView { method: &Method::GET, headers: &client.headers };
-    let (key, matched) = own_key(site, client);
+    let (key, matched) = own_key(context);
+    if !site.rules.shape_alike(matched, client.matched) {
+        return None;
+    }
     let mut head = rules::stored_head(site, matched, &request, &view, times).ok()?;
     if let Some(fill) = Fill::of(response) {
         fill.may_be_stored().then_some(())?;
@@ -232,13 +229,8 @@ pub(crate) async fn kept(
 }
 
 /// Compares a HEAD response with the stored one (RFC 9111 §4.3.5): it confirms or outdates it.
-fn head(
-    core: &Core,
-    site: &Site,
-    client: &ClientRequest,
-    times: &Exchange,
-    response: &Response<UpstreamBody>,
-) {
+fn head(context: &RequestContext, times: &Exchange, response: &Response<UpstreamBody>) {
+    let RequestContext { core, site, client, .. } = context;
     let is_gone = [StatusCode::NOT_FOUND, StatusCode::GONE].contains(&response.status());
     if !is_gone && response.status() != StatusCode::OK
         || client.headers.contains_key(header::AUTHORIZATION)
@@ -246,7 +238,10 @@ fn head(
     {
         return;
     }
-    let (key, matched) = own_key(site, client);
+    let (key, matched) = own_key(context);
+    if !site.rules.shape_alike(matched, client.matched) {
+        return;
+    }
     core.edge.store.update(&key, |stored| {
         let about = stored.head();
         if about.arrived > times.sent.mono || !about.vary.matches(&client.headers) {

@@ -37,7 +37,7 @@ pub(crate) fn goes_alone(
     key: &CacheKey,
     forward: &Forward<Stored>,
 ) -> bool {
-    let RequestContext { core, site, client } = context;
+    let RequestContext { core, site, client, .. } = context;
     if !has_credentials(&client.headers) || !(client.is_particular() || says_more(site, client)) {
         return false;
     }
@@ -57,7 +57,7 @@ pub(crate) fn learn(
     status: StatusCode,
     answer: &HeaderMap,
 ) {
-    let RequestContext { core, site, client } = context;
+    let RequestContext { core, site, client, .. } = context;
     let now = core.now();
     let times = Exchange { sent: now, received: now, is_age_sure: false };
     let request = RequestView { method: &Method::GET, headers: &client.headers };

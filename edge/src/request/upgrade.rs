@@ -9,6 +9,7 @@ use crate::downstream::client_request::{ClientRequest, Peer};
 use crate::downstream::tunnel::Far;
 use crate::fetch::request_head::Purpose;
 use crate::http::request_body::{ClientBody, RequestBody};
+use crate::http::withheld::Withheld;
 use crate::request::serve::{Answer, forward_to, leave};
 use crate::respond;
 use crate::site::Site;
@@ -37,7 +38,8 @@ pub(crate) fn upgrade(
     };
     let near = hyper::upgrade::on(&mut request);
     let (head, _empty) = request.into_parts();
-    let context = RequestContext::new(core, site, ClientRequest::new(head, peer));
+    let withheld = Withheld::of(&head.extensions);
+    let context = RequestContext::new(core, site, ClientRequest::new(head, peer), withheld);
     Answer::later(async move {
         let purpose = Purpose::Upgrade(&protocol);
         let mut response =

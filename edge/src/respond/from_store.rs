@@ -95,7 +95,7 @@ pub(crate) fn stored_meanwhile(
     context: &RequestContext,
     key: &CacheKey,
 ) -> Result<Response<Body>, Option<Forward<Stored>>> {
-    let RequestContext { core, site, client } = context;
+    let RequestContext { core, site, client, .. } = context;
     let (view, now) = (context.view(), core.now());
     let found = core.edge.store.lookup(key.as_str(), &client.headers, now);
     match evaluate::decision(site, client.matched, &view, found, now) {

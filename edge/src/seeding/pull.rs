@@ -29,6 +29,7 @@ use crate::fetch;
 use crate::fetch::task::FetchTask;
 use crate::http::host;
 use crate::http::unkeyed_input::is_ambiguous;
+use crate::http::withheld::Withheld;
 use crate::range::slices;
 use crate::respond::negotiate::prepare;
 use crate::respond::range_outcome::RangeOutcome;
@@ -215,7 +216,8 @@ impl Puller<'_> {
             core.edge.store.invalidate(key.as_str());
         }
         let core = core.asked_by(Asker::Seeding);
-        let context = &RequestContext { core: Arc::clone(&core), site: Arc::clone(site), client };
+        let context =
+            &RequestContext { core, site: Arc::clone(site), client, withheld: Withheld::default() };
         let was_here = slices::all_here(context, &key).is_some();
         let forward = Forward { why: Fwd::UriMiss, validate: None, stale: None, store: true };
         let response = match slices::serve(context, &key, &forward).await {
@@ -237,7 +239,7 @@ impl Puller<'_> {
         let Some(keys) = slices::all_here(context, &key) else {
             return Err(Some(never("the store is full of more popular responses: seed less")));
         };
-        let pins = |until| keys.iter().all(|key| core.edge.store.pin(key, until));
+        let pins = |until| keys.iter().all(|key| self.core.edge.store.pin(key, until));
         if !self.pin.is_none_or(pins) {
             return Err(Some(never(NO_PIN)));
         }
@@ -250,7 +252,7 @@ impl Puller<'_> {
         fields: &HeaderMap,
     ) -> Result<(Arc<ClientRequest>, CacheKey), SeedOutcome> {
         let (client, target) = self.request(fields)?;
-        let key = self.key(fields, &client, &target);
+        let key = self.key(&client, &target);
         let client = Arc::new(client);
         if let Some(until) = self.pin
             && !self.core.edge.store.pin(&key, until)
@@ -286,7 +288,8 @@ impl Puller<'_> {
         lead.wanted = Wanted::ByStore;
         let seat = lead.seat();
         let (core_, site_, client) = (Arc::clone(core), Arc::clone(site), Arc::clone(client));
-        let context = RequestContext { core: core_, site: site_, client };
+        let context =
+            RequestContext { core: core_, site: site_, client, withheld: Withheld::default() };
         fetch::run(FetchTask { context, key: key.clone(), forward, lead }).await;
         match seat.landed().await {
             Landing::Shared(_) | Landing::Validated(_) => match self.unstored(key, now) {
@@ -345,15 +348,24 @@ impl Puller<'_> {
         let request = Request::get(path).body(());
         let (mut head, ()) = request.map_err(|error| never(error.to_string()))?.into_parts();
         head.headers = fields.clone();
+        site.rules.withhold_headers(matched, &mut head.headers);
         let peer = Peer { matched, seen_as: seen_as.as_ref(), ..peer };
         Ok((ClientRequest::new(head, peer), target))
     }
 
-    fn key(&self, fields: &HeaderMap, client: &ClientRequest, target: &Uri) -> CacheKey {
+    fn key(&self, client: &ClientRequest, target: &Uri) -> CacheKey {
         let site = self.site;
         let mut key = String::new();
         let (scheme, host) = (client.scheme, client.authority.as_deref());
-        evaluate::write_key_at(&mut key, site, scheme, host, target, fields, client.matched);
+        evaluate::write_key_at(
+            &mut key,
+            site,
+            scheme,
+            host,
+            target,
+            &client.headers,
+            client.matched,
+        );
         add_seen(&mut key, client.seen_as.as_deref());
         CacheKey::from(key.as_str())
     }

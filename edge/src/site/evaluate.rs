@@ -3,7 +3,7 @@
 
 use std::sync::Arc;
 
-use http::{HeaderMap, Method, Uri};
+use http::{HeaderMap, Method, Uri, header};
 use meridian_config::control_loss::ControlLoss;
 use meridian_config::loopback::is_address;
 use meridian_config::query::Query;
@@ -11,6 +11,7 @@ use meridian_edge_access::target::Asked;
 use meridian_edge_rules::coding::is_told_apart;
 use meridian_edge_rules::decide::{Decision, Forward, Fwd, Lookup, decide, decide_doubting};
 use meridian_edge_rules::exchange::{Exchange, RequestView, ResponseView};
+use meridian_edge_rules::freshness::LifetimeSource;
 use meridian_edge_rules::storable::NotStorable;
 use meridian_edge_rules::stored::StoredHead;
 use meridian_edge_rules::time::Now;
@@ -183,16 +184,38 @@ pub(crate) fn stored_head(
     if keeps_codings(request.headers) && !is_told_apart(request.headers, response.headers) {
         return Err(NotStorable::Coding);
     }
-    if matched == Matched::NONE {
-        return StoredHead::of(request, response, &site.policy, times);
+    let head = if matched == Matched::NONE {
+        StoredHead::of(request, response, &site.policy, times)?
+    } else {
+        let fields = response.headers;
+        let said = site.rules.of_response(matched, &site.policy, response.status, fields);
+        let kept = said.kept(fields);
+        let view = ResponseView { status: response.status, headers: &kept };
+        let mut head = StoredHead::of(request, &view, &said.policy, times)?;
+        amend(&mut head, &said);
+        head
+    };
+    // Applications send personal pages, and personal error pages, without any caching header.
+    if is_shared_by_default(&head) && has_personal_cookie(site, matched, request.headers) {
+        return Err(NotStorable::Cookie);
     }
-    let fields = response.headers;
-    let said = site.rules.of_response(matched, &site.policy, response.status, fields);
-    let kept = said.kept(fields);
-    let view = ResponseView { status: response.status, headers: &kept };
-    let mut head = StoredHead::of(request, &view, &said.policy, times)?;
-    amend(&mut head, &said);
     Ok(head)
+}
+
+/// Whether other clients would get a response unvalidated only because of the site's defaults.
+fn is_shared_by_default(head: &StoredHead) -> bool {
+    // Without a lifetime it is validated each time, but it may still replace an error.
+    let replaces_errors = head.lifetime_from == LifetimeSource::Unsaid
+        && !head.stale_if_error.max(head.stale_if_disconnected).get().is_zero()
+        && !head.vary.names().any(|name| *name == header::COOKIE);
+    replaces_errors
+        || matches!(head.lifetime_from, LifetimeSource::Default | LifetimeSource::Negative)
+}
+
+/// Whether a request has a cookie that is neither in the key nor declared harmless.
+fn has_personal_cookie(site: &Site, matched: Matched, headers: &HeaderMap) -> bool {
+    let mut names = site.rules.unkeyed_cookies(matched, headers);
+    names.any(|name| !site.config.is_harmless_cookie(&String::from_utf8_lossy(name)))
 }
 
 /// Updates a stored response with a 304, or with a 200 to HEAD. The stored fields are those before

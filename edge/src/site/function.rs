@@ -80,7 +80,12 @@ impl SiteFunction {
         let path = spelled(target.path());
         let host = host::host(target, headers);
         let seen = Seen { method, host, path: &path, query: target.query(), headers };
-        self.when.may_be_meant(&seen, Replaced::by(headers))
+        self.when.may_match(&seen, Replaced::by(headers))
+    }
+
+    /// Whether it is for `target` but not for the whole site, as a function that guards some paths is.
+    pub(crate) fn may_guard(&self, target: &Uri, headers: &HeaderMap) -> bool {
+        !self.when.matches_reading(b"/") && self.is_for(&Method::GET, target, headers)
     }
 
     /// Whether clients get the answer without it if it fails.

@@ -15,7 +15,7 @@ const FAILURE_LIFETIME: Duration = Duration::from_secs(1);
 /// See the module.
 #[derive(Debug, Clone, PartialEq)]
 pub(crate) struct Resilience {
-    /// Number of origins that are not backups; these come first.
+    /// Number of primary origins; these come first.
     pub(crate) own_origins: usize,
     pub(crate) choice: Rule,
     /// Whether retries and breakers are on for origins that do not set them.
@@ -36,7 +36,7 @@ impl Resilience {
             Profile::Rfc => (false, None, Duration::ZERO),
         };
         Self {
-            own_origins: site.origins.len(),
+            own_origins: site.primary_origins().count(),
             choice: Rule { spreads: site.spread, panic_threshold: site.panic_threshold.get() },
             is_on: site.resilience.unwrap_or(is_on),
             total: site.total_timeout.map_or(Duration::MAX, HumanDuration::get),

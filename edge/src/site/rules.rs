@@ -33,6 +33,7 @@ use meridian_edge_rules::policy::{Policy, Ruled};
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, percent_encode};
 
 use crate::http::unkeyed_input::Replaced;
+use crate::http::withheld::Withheld;
 use crate::purge::control_lag::{Limit, Plan};
 use crate::upstream::request::{FieldLines, remove, set};
 
@@ -52,6 +53,18 @@ impl Matched {
     /// Those of both.
     pub(crate) const fn and(self, other: Self) -> Self {
         Self(self.0 | other.0)
+    }
+
+    /// Those that `other` does not have.
+    pub(crate) const fn without(self, other: Self) -> Self {
+        Self(self.0 & !other.0)
+    }
+
+    /// The places of its rules, in ascending order.
+    pub(crate) fn places(self) -> impl Iterator<Item = usize> {
+        let nonzero = |bits: u64| (bits != 0).then_some(bits);
+        let rests = iter::successors(nonzero(self.0), move |bits| nonzero(bits & (bits - 1)));
+        rests.filter_map(|bits| usize::try_from(bits.trailing_zeros()).ok())
     }
 
     /// Whether it has the rule at this place.
@@ -74,6 +87,10 @@ pub(crate) struct Guards {
     first: Matched,
     /// Origins read few paths in more than one way.
     others: Vec<Matched>,
+    /// Those that match only an alias of the path, such as `/a` for `/a/`. They apply in addition.
+    pub(crate) aliases: Matched,
+    /// Those of `cancelling` that override `aliases`: they name the exact path, or none.
+    pub(crate) exact: Matched,
 }
 
 impl Guards {
@@ -97,12 +114,16 @@ pub(crate) struct SiteRules {
 struct Rule {
     name: Arc<str>,
     when: When,
+    /// Whether it sets `networks`, `limits`, `signed` or `passwords`.
+    is_access_rule: bool,
     bypass: Option<bool>,
     /// Index in the site's origins.
     origin: Option<usize>,
     query: Option<Query>,
     key_headers: Box<[HeaderName]>,
     key_cookies: Box<[Box<str>]>,
+    /// See [`meridian_config::site_rule::condition::Condition::affects_key`].
+    affects_key: bool,
     /// Whether the key contains its name.
     in_key: bool,
     /// All that it does comes before the cache ([`crate::gate`]): what is stored does not depend on it.
@@ -206,7 +227,7 @@ impl SiteRules {
     /// The rules that match a request, before the response is known.
     pub(crate) fn matched(&self, seen: &Seen<'_>) -> Matched {
         let all = self.rules.iter().enumerate();
-        let matching = all.filter(|(_, rule)| rule.when.takes_request(seen));
+        let matching = all.filter(|(_, rule)| rule.when.matches_request(seen));
         Matched(matching.fold(0, |set, (place, _)| set | bit(place)))
     }
 
@@ -214,23 +235,29 @@ impl SiteRules {
     pub(crate) fn guards(&self, seen: &Seen<'_>, matched: Matched, replaced: Replaced) -> Guards {
         let readings = Readings::of(seen.path);
         let all = self.rules.iter().enumerate();
-        let all = all.filter(|(_, rule)| rule.when.may_take(seen, replaced));
+        let all = all.filter(|(_, rule)| rule.when.may_match_apart_from_path(seen, replaced));
         if readings.is_unclear() || replaced.path {
             let others = all.map(|(place, _)| Matched(bit(place))).collect();
             return Guards { others, ..Guards::default() }; // it has to be allowed by each of them
         }
         let of = |path: &[u8]| {
-            let matching = all.clone().filter(|(_, rule)| rule.when.is_read(path));
+            let matching = all.clone().filter(|(_, rule)| rule.when.matches_reading(path));
             Matched(matching.fold(0, |set, (place, _)| set | bit(place)))
         };
         let mut each = readings.iter().map(of);
         let first = each.next().unwrap_or_default();
-        let is_sure = replaced == Replaced::default();
-        Guards {
-            cancelling: if is_sure { matched } else { Matched::NONE },
-            first,
-            others: each.filter(|other| *other != first).collect(),
+        let others = each.filter(|other| *other != first).collect();
+        let cancelling = if replaced == Replaced::default() { matched } else { Matched::NONE };
+        let mut guards = Guards { cancelling, first, others, ..Guards::default() };
+        for (place, rule) in all.filter(|(_, rule)| rule.is_access_rule) {
+            if cancelling.has(place) && rule.when.is_exact_for(seen.path) {
+                guards.exact = guards.exact.with(place);
+            }
+            if !first.has(place) && readings.iter().any(|path| rule.when.matches_alias(path)) {
+                guards.aliases = guards.aliases.with(place);
+            }
         }
+        guards
     }
 
     fn of(&self, matched: Matched) -> impl DoubleEndedIterator<Item = &Rule> {
@@ -240,7 +267,7 @@ impl SiteRules {
 
     /// Those of `matched` that do not depend on the response.
     fn of_request(&self, matched: Matched) -> impl DoubleEndedIterator<Item = &Rule> {
-        self.of(matched).filter(|rule| !rule.when.is_of_response())
+        self.of(matched).filter(|rule| !rule.when.needs_response())
     }
 
     /// Whether the request bypasses the store.
@@ -295,6 +322,49 @@ impl SiteRules {
         }
     }
 
+    /// Takes the headers out of a request that rules remove or replace, as the origin never sees the client's values.
+    /// What rules set is the same for all requests with one key, so [`Self::amend_request`] adds it last. An
+    /// `Authorization` for the origin then does not count as a client's.
+    pub(crate) fn withhold_headers(&self, matched: Matched, headers: &mut HeaderMap) -> Withheld {
+        let mut withheld = Withheld::default();
+        if matched != Matched::NONE {
+            for rule in self.of_request(matched) {
+                for (name, _) in &rule.request {
+                    withheld.take(headers, name);
+                    withheld.take_twins(headers, name);
+                }
+                rule.key_headers.iter().for_each(|name| withheld.take_twins(headers, name));
+            }
+        }
+        withheld
+    }
+
+    /// Whether two sets of rules agree on the origin of a request, its headers, and which requests share its response.
+    pub(crate) fn shape_alike(&self, one: Matched, other: Matched) -> bool {
+        !self.of(Matched(one.0 ^ other.0)).any(Rule::shapes_request)
+    }
+
+    /// Whether that depends on anything but path and method.
+    pub(crate) fn shapes_conditionally(&self) -> bool {
+        self.rules.iter().any(|rule| rule.affects_key && rule.shapes_request())
+    }
+
+    /// The names of the request's cookies whose values are not in the key.
+    pub(crate) fn unkeyed_cookies<'a>(
+        &'a self,
+        matched: Matched,
+        headers: &'a HeaderMap,
+    ) -> impl Iterator<Item = &'a [u8]> {
+        let is_keyed = move |name: &[u8]| {
+            self.of(matched)
+                .flat_map(|rule| &rule.key_cookies)
+                .any(|keyed| keyed.as_bytes() == name)
+        };
+        let unkeyed =
+            cookie_pairs(headers).filter(move |(name, value)| value.is_none() || !is_keyed(name));
+        unkeyed.map(|(name, _)| name)
+    }
+
     /// Changes the fields of a request to an origin.
     pub(crate) fn amend_request(&self, matched: Matched, fields: &mut FieldLines) {
         if matched == Matched::NONE {
@@ -322,7 +392,7 @@ impl SiteRules {
         }
         said.amendment.set = self.set;
         let of_cache = self.of(matched).filter(|rule| !rule.is_before_cache);
-        for rule in of_cache.filter(|rule| rule.when.takes_response(status, fields)) {
+        for rule in of_cache.filter(|rule| rule.when.matches_response(status, fields)) {
             rule.say(&mut said, status);
         }
         said
@@ -330,7 +400,7 @@ impl SiteRules {
 
     /// The names of the matching rules, and whether each also depends on the response.
     pub(crate) fn names(&self, matched: Matched) -> impl Iterator<Item = (&str, bool)> {
-        self.of(matched).map(|rule| (&*rule.name, rule.when.is_of_response()))
+        self.of(matched).map(|rule| (&*rule.name, rule.when.needs_response()))
     }
 
     /// Describes the effects of a rule.
@@ -345,13 +415,17 @@ fn bit(place: usize) -> u64 {
 }
 
 /// The values of the cookie `name`.
-fn cookies<'a>(fields: &'a HeaderMap, name: &'a [u8]) -> impl Iterator<Item = &'a [u8]> {
-    let lines = fields.get_all(COOKIE).iter();
+fn cookies<'a>(headers: &'a HeaderMap, name: &'a [u8]) -> impl Iterator<Item = &'a [u8]> {
+    cookie_pairs(headers).filter(move |(key, _)| *key == name).filter_map(|(_, value)| value)
+}
+
+/// The name of each cookie, and its value if it has a `=`.
+fn cookie_pairs(headers: &HeaderMap) -> impl Iterator<Item = (&[u8], Option<&[u8]>)> {
+    let lines = headers.get_all(COOKIE).iter();
     let pairs = lines.flat_map(|line| line.as_bytes().split(|byte| *byte == b';'));
-    pairs.filter_map(move |pair| {
-        let at = pair.iter().position(|byte| *byte == b'=')?;
-        let (key, value) = pair.split_at(at);
-        (key.trim_ascii() == name).then(|| value.get(1..).unwrap_or_default().trim_ascii())
+    pairs.filter(|pair| !pair.trim_ascii().is_empty()).map(|pair| {
+        let mut parts = pair.splitn(2, |byte| *byte == b'=').map(<[u8]>::trim_ascii);
+        (parts.next().unwrap_or_default(), parts.next())
     })
 }
 
@@ -361,15 +435,20 @@ impl Rule {
         let origin = config.origin.as_ref();
         let mut rule = Self {
             name: config.name.as_str().into(),
+            is_access_rule: config.networks.is_some()
+                || config.limits.is_some()
+                || config.signed.is_some()
+                || config.passwords.is_some(),
             bypass: config.bypass,
             origin: origin.and_then(|name| origins.iter().position(|known| known == name)),
             query: config.query.clone(),
             key_headers: names(&config.key_headers),
             key_cookies: config.key_cookies.iter().map(|name| Box::from(name.as_str())).collect(),
+            affects_key: config.when.affects_key(),
             in_key: false,
             is_before_cache: false,
             ruled: Ruled {
-                bypass: config.bypass == Some(true) && when.is_of_response(),
+                bypass: config.bypass == Some(true) && when.needs_response(),
                 lifetime: config.edge_lifetime.map(|lifetime| lifetime.get()),
                 lift_restrictions: config.override_no_store,
                 stale_while_revalidate: config.stale_while_revalidate.map(|limit| limit.get()),
@@ -385,9 +464,17 @@ impl Rule {
             response: changes(&config.response_remove, &config.response_set),
             when,
         };
-        rule.in_key = rule.when.is_beside_key() && rule.shapes_what_is_stored();
+        rule.in_key = rule.affects_key && rule.shapes_what_is_stored();
         rule.is_before_cache = rule.words().is_empty();
         rule
+    }
+
+    fn shapes_request(&self) -> bool {
+        self.origin.is_some()
+            || self.bypass.is_some()
+            || !self.request.is_empty()
+            || !self.key_headers.is_empty()
+            || !self.key_cookies.is_empty()
     }
 
     /// Whether it does anything else than bypass the store.

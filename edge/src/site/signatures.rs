@@ -1,20 +1,28 @@
 //! Signatures in URLs: which ones a site demands, and how they are taken out. Neither keys nor purges, seeds and
 //! `explain` know them.
 
-use http::Uri;
 use http::uri::PathAndQuery;
+use http::{HeaderMap, Method, Uri};
 use meridian_edge_access::signature::{Signed, taken_from_query};
 
+use crate::site::access_rules::AccessRules;
 use crate::site::{Site, evaluate};
 
-/// The signatures that the site demands for `target`, if it does.
+/// The signatures that the site demands for `target`, or for the URL that it is rewritten to.
 pub(crate) fn demanded<'s>(site: &'s Site, target: &Uri) -> Option<&'s Signed> {
     if site.gate.is_empty() {
         return None;
     }
-    let matched = evaluate::matched_by_url(site, target);
-    let rules = site.gate.iter().enumerate().rev().filter(|(place, _)| matched.has(*place));
-    rules.filter_map(|(_, layers)| layers.signed.as_ref()).next()?.as_ref()
+    let headers = &HeaderMap::new();
+    let find_rule = |target: &Uri| {
+        let matched = evaluate::matched_by_url(site, target);
+        let rules = AccessRules::select(site, matched, &Method::GET, target, headers).signed;
+        site.gate.get(rules.places().last()?)?.signed.as_ref()?.as_ref()
+    };
+    find_rule(target).or_else(|| {
+        let matched = evaluate::matched_by_url(site, target);
+        find_rule(&evaluate::rewritten(site, matched, "http", target, headers, None)?.0)
+    })
 }
 
 /// `target` without its signature, if the site demands one there. `None`: it has none.

@@ -2,14 +2,16 @@
 
 use std::sync::Arc;
 
-use http::Response;
+use http::{Method, Response, Uri};
 use meridian_edge_rules::exchange::RequestView;
 
 use crate::downstream::body::Body;
 use crate::downstream::client_request::ClientRequest;
-use crate::site::Site;
+use crate::http::withheld::Withheld;
 use crate::site::origin_links::lead_back;
 use crate::site::outcome::Outcome;
+use crate::site::rules::Matched;
+use crate::site::{Site, evaluate};
 use crate::state::Core;
 
 /// Cheap to clone: a fetch keeps one, and may run longer than its client stays.
@@ -17,12 +19,19 @@ use crate::state::Core;
 pub(crate) struct RequestContext {
     pub(crate) core: Arc<Core>,
     pub(crate) site: Arc<Site>,
+    /// The effective request.
     pub(crate) client: Arc<ClientRequest>,
+    pub(crate) withheld: Withheld,
 }
 
 impl RequestContext {
-    pub(crate) fn new(core: &Arc<Core>, site: &Arc<Site>, client: ClientRequest) -> Self {
-        Self { core: Arc::clone(core), site: Arc::clone(site), client: Arc::new(client) }
+    pub(crate) fn new(
+        core: &Arc<Core>,
+        site: &Arc<Site>,
+        client: ClientRequest,
+        withheld: Withheld,
+    ) -> Self {
+        Self { core: Arc::clone(core), site: Arc::clone(site), client: Arc::new(client), withheld }
     }
 
     /// Makes links of the origin to itself lead back to where the client came in. Other edges do that
@@ -37,12 +46,18 @@ impl RequestContext {
 
     /// Counts the outcome of the request, which has waited for an upstream until now.
     pub(crate) fn counted(&self, outcome: Outcome, response: Response<Body>) -> Response<Body> {
-        let Self { core, site, client } = self;
+        let Self { core, site, client, .. } = self;
         let mut response = core.counted(site, outcome, response);
         if let Some(record) = &mut response.body_mut().record {
             record.waited(core.mono().saturating_duration_since(client.since));
         }
         response
+    }
+
+    /// The rules that would match the client's request if it were a GET for `target`.
+    pub(crate) fn match_get(&self, target: &Uri) -> Matched {
+        let headers = self.withheld.restore(&self.client.headers);
+        evaluate::matched(&self.site, &Method::GET, target, &headers)
     }
 
     pub(crate) fn view(&self) -> RequestView<'_> {

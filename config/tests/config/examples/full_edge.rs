@@ -182,6 +182,7 @@ pub(crate) fn full_site() -> Site {
         preserve_host: true,
         default_host: Some("h:1".parse().unwrap()),
         default_lifetime: Some(HumanDuration::secs(1)),
+        harmless_cookies: vec!["_ga*".to_owned()],
         heuristic_max: Some(HumanDuration::secs(1)),
         store_set_cookie: Some(true),
         store_provoked_errors: Some(true),
@@ -265,6 +266,7 @@ pub(crate) fn full_rule() -> SiteRule {
         redirect: Some(Redirect { to: "/".to_owned(), status: 308 }),
         rewrite: Some("/".to_owned()),
         networks: Some(Networks {
+            is_blank: false,
             allow: vec!["10.0.0.0/8".parse().unwrap()],
             deny: vec!["10.1.0.0/16".parse().unwrap()],
             allow_countries: one("DE"),
@@ -281,11 +283,13 @@ pub(crate) fn full_rule() -> SiteRule {
         security_fields: Some(SecurityFields::Usual(true)),
         error_pages: Some([("5xx".to_owned(), "/".to_owned())].into()),
         passwords: Some(Passwords {
+            is_blank: false,
             realm: "r".to_owned(),
             users: [("u".to_owned(), "h".to_owned())].into(),
             htpasswd: "v:h".to_owned(),
         }),
         signed: Some(Signed {
+            is_blank: false,
             keys: one("k"),
             parameter: "p".to_owned(),
             cookie: Some("c".to_owned()),

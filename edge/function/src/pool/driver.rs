@@ -214,6 +214,7 @@ impl Driver {
             fields: fields(&call.headers),
             body: call.body.into(),
             country: call.country,
+            options: call.options,
         };
         self.turn(ticket, ToWorker::Begin { ticket, request }).await
     }

@@ -81,6 +81,7 @@ pub(super) fn request(text: &str) -> Call {
         }),
         client: None,
         country: Some("NL".to_owned()),
+        options: crate::call::FetchOptions::default(),
     }
 }
 

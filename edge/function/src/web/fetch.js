@@ -2,7 +2,7 @@
 
 import host from "./host.js";
 import { portable, taken } from "./body.js";
-import { listed } from "./headers.js";
+import { assignedIn, listed } from "./headers.js";
 import { fetched, Request, Response, ticketOf } from "./message.js";
 import { URL } from "./url.js";
 import { wait } from "./wait.js";
@@ -13,10 +13,13 @@ export async function fetch(input, init) {
   const request = input instanceof Request && init === undefined ? input : new Request(input, init);
   const signal = init?.signal;
   signal?.throwIfAborted();
-  let [method, url, fields, body] = [request.method, request.url, listed(request.headers), portable(taken(request))];
+  let [method, url, fields, body] = [request.method, request.url, [...listed(request.headers)], portable(taken(request))];
+  const assigned = assignedIn(request.headers);
   if (body instanceof Promise) body = await body;
   for (let isRedirected = false; ; isRedirected = true) {
-    const ask = host.fetch(ticketOf(request) ?? host.ticket(), method, url, fields, body);
+    // The function vouches for the URL that it names, not for one that a redirect names.
+    const options = { assigned, skipAccessRules: init?.skipAccessRules === true && !isRedirected };
+    const ask = host.fetch(ticketOf(request) ?? host.ticket(), method, url, fields, body, options);
     const [status, list, content] = await wait(ask, signal);
     const response = fetched(url, isRedirected, status, list, content);
     const next = REDIRECTS.includes(status) ? response.headers.get("location") : null;

@@ -5,6 +5,8 @@ const UNFIT = /[\0\n\r\u0100-\uffff]/;
 
 /// The list of some headers, and headers with a list.
 export let listed, withList;
+/// The headers of a client's request, and the names in some headers that do not come from there untouched.
+export let ofClient, assignedIn;
 
 function nameOf(name) {
   name = String(name);
@@ -22,7 +24,10 @@ function valueOf(value, name) {
 
 export class Headers {
   #list = [];
+  #assigned = null; // null: all names
   static {
+    ofClient = (list) => { const headers = withList(list); headers.#assigned = []; return headers; };
+    assignedIn = (headers) => headers.#assigned ?? headers.#list.filter((_, at) => at % 2 === 0);
     listed = (headers) => headers.#list;
     withList = (list) => { const headers = new Headers(); headers.#list = list; return headers; };
   }
@@ -30,7 +35,7 @@ export class Headers {
   constructor(init) {
     if (init === undefined || init === null) return;
     if (typeof init !== "object") throw new TypeError("headers are made of an object or a list of pairs");
-    if (#list in init) { this.#list = [...init.#list]; return; }
+    if (#list in init) { this.#list = [...init.#list]; this.#assigned = init.#assigned; return; }
     for (const pair of init[Symbol.iterator] ? init : Object.entries(init)) {
       const [name, value, ...more] = pair;
       if (value === undefined || more.length > 0) throw new TypeError("a header field is a pair of name and value");
@@ -51,10 +56,12 @@ export class Headers {
   append(name, value) {
     name = nameOf(name);
     this.#list.push(name, valueOf(value, name));
+    this.#assign(name);
   }
   set(name, value) {
     name = nameOf(name);
     value = valueOf(value, name);
+    this.#assign(name);
     const at = this.#list.findIndex((part, at) => at % 2 === 0 && part === name);
     if (at < 0) return void this.#list.push(name, value);
     const after = this.#list.slice(at + 2);
@@ -62,10 +69,15 @@ export class Headers {
   }
   delete(name) {
     name = nameOf(name);
+    this.#assign(name);
     const list = this.#list;
     this.#list = list.filter((_, at) => list[at - (at % 2)] !== name);
   }
 
+  // Copies share the array, so it is replaced and never changed.
+  #assign(name) {
+    if (this.#assigned?.includes(name) === false) this.#assigned = [...this.#assigned, name];
+  }
   #values(name) {
     const values = [];
     for (let at = 0; at < this.#list.length; at += 2) if (this.#list[at] === name) values.push(this.#list[at + 1]);

@@ -2,7 +2,7 @@
 
 import { AbortSignal } from "./events.js";
 import { Body, copied, kept, taken } from "./body.js";
-import { Headers, withList } from "./headers.js";
+import { Headers, ofClient, withList } from "./headers.js";
 import { URL } from "./url.js";
 
 const USUAL = ["DELETE", "GET", "HEAD", "OPTIONS", "PATCH", "POST", "PUT"];
@@ -25,7 +25,7 @@ export class Request extends Body {
   static {
     arrived = (ticket, method, url, list, body, cf) => {
       const request = new Request(NOT_CHECKED, { body });
-      [request.#method, request.#url, request.#headers] = [method, url, withList(list)];
+      [request.#method, request.#url, request.#headers] = [method, url, ofClient(list)];
       [request.#redirect, request.#cf, request.#ticket] = ["manual", cf, ticket];
       return request;
     };

@@ -16,6 +16,7 @@ use bytes::Bytes;
 use rquickjs::function::Func;
 use rquickjs::{Array, Ctx, Exception, IntoJs, Object, Result, TypedArray, Value};
 
+use crate::call::FetchOptions;
 use crate::wire::{AskId, Asked, Blob, Event, Fault, Field, Payload, Ticket, Want};
 use crate::worker::{crypto, html, text, urls};
 
@@ -152,9 +153,19 @@ pub(super) fn host<'js>(ctx: &Ctx<'js>, bridge: &Rc<Bridge>) -> Result<Object<'j
 /// What a script can wait for.
 fn wishes<'js>(host: &Object<'js>, bridge: &Rc<Bridge>) -> Result<()> {
     let at = Rc::clone(bridge);
-    let fetch = move |ctx: Ctx<'js>, ticket, method, url, flat: Vec<String>, body: Value<'js>| {
+    let fetch = move |ctx: Ctx<'js>,
+                      ticket,
+                      method,
+                      url,
+                      flat: Vec<String>,
+                      body: Value<'js>,
+                      options: Object<'js>| {
         let body = at.payload(&ctx, &body)?;
-        let request = Asked { method, url, fields: fields(flat), body, country: None };
+        let options = FetchOptions {
+            assigned_headers: options.get("assigned")?,
+            skips_access_rules: options.get("skipAccessRules")?,
+        };
+        let request = Asked { method, url, fields: fields(flat), body, country: None, options };
         at.ask(&ctx, ticket, Want::Fetch(request))
     };
     host.set("fetch", Func::from(fetch))?;

@@ -181,3 +181,20 @@ fn sites_of_the_control_plane_outlive_a_changed_file() {
     book.apply_change(&edge, "site/a", None);
     assert_eq!(hosts(), ["three.example"], "the last good file");
 }
+
+#[test]
+fn drops_once_what_an_earlier_release_may_have_cached_wrongly() {
+    let settings = [
+        ("plain", ""),
+        ("lifetime", "default_lifetime = \"1m\""),
+        ("function", "function = { file = \"a.js\" }"),
+        ("origin", "rule = [{ name = \"r\", origin = \"o\" }]"),
+    ];
+    let sites =
+        settings.map(|(name, more)| site(&format!("name = \"{name}\"\norigins = [\"o\"]\n{more}")));
+    let mut journal = rules_of_keys(&sites);
+    assert_eq!(untrusted(&journal, &sites), [""; 0]);
+    journal.remove(EFFECTIVE_KEYS);
+    assert_eq!(untrusted(&journal, &sites), ["lifetime", "function", "origin"]);
+    assert!(outdated(&journal, &rules_of_keys(&sites)).is_empty());
+}

@@ -15,7 +15,7 @@ use meridian_edge_rules::cdn_loop::CDN_LOOP;
 use sha2::{Digest, Sha256};
 
 use crate::downstream::client_request::is_own;
-use crate::http::unkeyed_input::is_claim;
+use crate::http::unkeyed_input::{is_claim, is_underscore_twin};
 use crate::upstream::peer_edges::is_internal;
 
 const FORWARDED: HeaderName = HeaderName::from_static("forwarded");
@@ -86,8 +86,10 @@ impl Fields {
             let Some(name) = name.or_else(|| last.clone()) else { continue };
             last = Some(name.clone());
             let into = match &name {
-                // A connection cannot change its protocol behind a function.
-                name if [header::HOST, header::UPGRADE].contains(name) => continue,
+                // A connection cannot change its protocol behind a function, nor remove headers that it sets.
+                name if [header::HOST, header::UPGRADE, header::CONNECTION].contains(name) => {
+                    continue;
+                }
                 name if is_fixed(name) => &mut fields.fixed,
                 name if answers && is_own(name) => &mut fields.own,
                 name if OF_CLIENT.contains(name) => continue, // a client may claim anything
@@ -105,18 +107,24 @@ impl Fields {
     }
 
     /// The fields of a request that the function makes with `left`, and what the key has to say of them.
+    /// `assigned`: the names that the function has set or deleted. These are in the key even if the client sent the same value,
+    /// because the origin trusts them.
     pub(super) fn for_fetch(
         &self,
         left: &HeaderMap,
+        assigned: &[String],
         answers: bool,
     ) -> (HeaderMap, Option<Arc<str>>) {
         let mut fields = self.fixed.clone();
         let mut changed: Vec<&HeaderName> = Vec::new();
         for name in left.keys() {
-            if is_read_only(name) || answers && is_own(name) {
+            let is_twin =
+                assigned.iter().any(|assigned| is_underscore_twin(name.as_str(), assigned));
+            if is_twin || is_read_only(name) || answers && is_own(name) {
                 continue;
             }
-            if joined(left, name, b", ") != joined(&self.shown, name, b", ") {
+            let is_assigned = assigned.iter().any(|assigned| assigned == name.as_str());
+            if is_assigned || joined(left, name, b", ") != joined(&self.shown, name, b", ") {
                 changed.push(name);
             }
             for value in left.get_all(name) {
@@ -233,7 +241,7 @@ mod tests {
         let said = |change: fn(&mut HeaderMap)| {
             let mut left = fields.shown.clone();
             change(&mut left);
-            let (sent, said) = fields.for_fetch(&left, true);
+            let (sent, said) = fields.for_fetch(&left, &[], true);
             assert_eq!(
                 (&sent["via"], &sent["meridian-secret"]),
                 (&"1.1 proxy".parse().unwrap(), &"s".parse().unwrap())
@@ -242,11 +250,12 @@ mod tests {
             said
         };
         assert_eq!(said(|_| {}), None);
+        assert!(fields.for_fetch(&fields.shown, &["accept".to_owned()], true).1.is_some());
         assert_eq!(said(|left| drop(left.remove("accept"))), None, "as from a client without it");
         for name in ["via", "cdn-loop", "host", "x-forwarded-for", "range"] {
             let mut left = fields.shown.clone();
             left.insert(name, HeaderValue::from_static("x"));
-            assert_eq!(fields.for_fetch(&left, true).1, None, "{name} is not its own");
+            assert_eq!(fields.for_fetch(&left, &[], true).1, None, "{name} is not its own");
         }
         let one = said(|left| drop(left.insert("x-device", HeaderValue::from_static("phone"))));
         let other = said(|left| drop(left.insert("x-device", HeaderValue::from_static("tablet"))));

@@ -20,7 +20,8 @@ use crate::functions::version::Version;
 use crate::gate::function::bodies::{Bodies, Taken, collected, in_memory};
 use crate::gate::function::fields::Fields;
 use crate::gate::function::originals::Originals;
-use crate::gate::function::road::Road;
+use crate::gate::function::subrequest::SubrequestHandler;
+use crate::gate::progress::{AccessCheck, Clearance};
 use crate::http::host::{folded, without_port};
 use crate::http::request_body::ClientBody;
 use crate::purge::seen_as::SeenAs;
@@ -38,9 +39,11 @@ pub(super) struct Visit {
     pub(super) core: Arc<Core>,
     pub(super) site: Arc<Site>,
     pub(super) peer: KeptPeer,
-    /// For the requests that the function makes; it says nothing of their fields yet.
+    /// For the requests that the function makes; it does not cover the headers that this function sets yet.
     pub(super) inner: Inner,
-    pub(super) road: Road,
+    /// What the client has presented and passed.
+    pub(super) clearance: Clearance,
+    pub(super) handler: SubrequestHandler,
     pub(super) method: Method,
     /// Path and query of the client's request.
     pub(super) target: String,
@@ -182,6 +185,28 @@ impl Visit {
         }
     }
 
+    /// What a subrequest to `authority` starts with at the gate.
+    fn clear_subrequest(
+        &self,
+        request: &Request<ClientBody>,
+        authority: &str,
+        skips_access_rules: bool,
+    ) -> Clearance {
+        let (mut clearance, target) = (self.clearance.clone(), request.uri());
+        if self.target.split('?').next() != Some(target.path()) {
+            clearance.credentials.rewritten_from = None; // its signature is not for other paths
+        }
+        let is_same = *request.method() == self.method
+            && target.path_and_query().is_some_and(|target| target.as_str() == self.target)
+            && folded(authority) == folded(&self.authority);
+        clearance.check = match (skips_access_rules, is_same) {
+            (true, _) => AccessCheck::Skipped,
+            (false, true) => AccessCheck::Passed,
+            (false, false) => AccessCheck::Required,
+        };
+        clearance
+    }
+
     async fn body_of(&self, body: CallBody) -> Result<ClientBody, String> {
         let number = match body {
             CallBody::Empty => return Ok(ClientBody::None),
@@ -211,12 +236,15 @@ impl Visit {
         }
         let function = self.site.function.as_ref();
         let answers = function.is_some_and(|function| answers_conditions(&call.method, function));
-        let (fields, said) = self.fields.for_fetch(&call.headers, answers);
+        let (fields, said) =
+            self.fields.for_fetch(&call.headers, &call.options.assigned_headers, answers);
+        let said = join_hashes(self.inner.said.as_ref(), said);
         let authority = url.authority().map_or("", |authority| authority.as_str());
         let body = self.body_of(call.body).await?;
         let request = self.request(call.method, target, authority, body);
         let mut request = request.ok_or("the request is malformed")?;
         request.headers_mut().extend(fields);
+        let clearance = self.clear_subrequest(&request, authority, call.options.skips_access_rules);
         let seen_as = self.seen_as(&site, request.uri(), scheme);
         self.got().fetched.push(Fetched {
             site: site.name.clone(),
@@ -228,7 +256,7 @@ impl Visit {
         let answering = {
             let (inner, seen_as) = (Some(&inner), seen_as.as_ref());
             let peer = Peer { inner, seen_as, ..self.peer.peer() };
-            (self.road)(&self.core, &site, request, peer)
+            (self.handler)(&self.core, &site, request, peer, clearance)
         };
         let (head, body) = answering.await.into_parts();
         let mut headers = head.headers;
@@ -259,6 +287,14 @@ impl Host for Visit {
                 self.say(&format!("{}: {line}", level.word()));
             }
         }
+    }
+}
+
+/// The hashes of the headers that functions of other sites have set before, and of those that this one has.
+fn join_hashes(earlier: Option<&Arc<str>>, own: Option<Arc<str>>) -> Option<Arc<str>> {
+    match (earlier, own) {
+        (Some(earlier), Some(own)) => Some(format!("{earlier}{own}").into()),
+        (earlier, own) => own.or_else(|| earlier.cloned()),
     }
 }
 

@@ -3,7 +3,10 @@
 
 use http::header::HeaderName;
 use http::{HeaderMap, Method, StatusCode};
+use meridian_config::pattern::PathPattern;
+use meridian_config::site_rule::condition::Condition;
 use meridian_config::site_rule::{FieldTest, When as WhenConfig, status_range};
+use meridian_edge_access::aliases;
 use meridian_edge_access::readings::{Readings, plain};
 use percent_encoding::percent_decode;
 
@@ -22,112 +25,191 @@ pub(crate) struct Seen<'a> {
 }
 
 /// The conditions of one rule. All must hold; for a list, one entry is enough.
-#[derive(Debug, Clone)]
+#[derive(Debug, Clone, Default)]
 pub(crate) struct When {
-    path: Box<[Glob]>,
-    /// The same for what origins may read ([`plain`]).
+    /// Apart from the others, because access rules match it against several spellings.
+    path: Option<PathMatcher>,
+    request: Vec<RequestMatcher>,
+    response: Vec<ResponseMatcher>,
+}
+
+#[derive(Debug, Clone)]
+struct PathMatcher {
+    /// For the path as in the cache key.
+    spelled: Box<[Glob]>,
+    /// For what origins may read ([`plain`]).
     readings: Box<[Glob]>,
-    host: Box<[Box<str>]>,
-    method: Box<[Method]>,
-    header: Box<[(HeaderName, Test)]>,
-    query: Box<[(Box<str>, Test)]>,
-    status: Box<[(u16, u16)]>,
-    response_header: Box<[(HeaderName, Test)]>,
+    /// See [`aliases::short_forms`].
+    short_forms: Box<[Glob]>,
+    /// See [`aliases::directory`].
+    directories: Box<[Glob]>,
+}
+
+#[derive(Debug, Clone)]
+enum RequestMatcher {
+    Host(Box<[Box<str>]>),
+    Method(Box<[Method]>),
+    Header(Box<[(HeaderName, Test)]>),
+    Query(Box<[(Box<str>, Test)]>),
+}
+
+#[derive(Debug, Clone)]
+enum ResponseMatcher {
+    Status(Box<[(u16, u16)]>),
+    Header(Box<[(HeaderName, Test)]>),
 }
 
 impl When {
     /// `spelled` normalizes text as in cache keys. `check` has already validated the conditions.
     pub(crate) fn new(config: &WhenConfig, spelled: impl Fn(&str) -> String) -> Self {
-        let fields = |tests: &[FieldTest]| {
+        let headers = |tests: &[FieldTest]| {
             let one = |test: &FieldTest| {
                 let name = HeaderName::from_bytes(test.name.as_bytes()).ok()?;
                 Some((name, Test::new(test)))
             };
             tests.iter().filter_map(one).collect()
         };
-        let method = |name: &String| Method::from_bytes(name.as_bytes()).ok();
-        Self {
-            path: config.path.iter().map(|path| Glob::new(&spelled(path.as_str()))).collect(),
-            readings: config.path.iter().map(|path| Glob::plain(path.as_str())).collect(),
-            host: config.host.iter().map(|host| Box::from(host.as_str())).collect(),
-            method: config.method.iter().filter_map(method).collect(),
-            header: fields(&config.header),
-            query: config.query.iter().map(|q| (Box::from(&*q.name), Test::new(q))).collect(),
-            status: config.status.iter().filter_map(|status| status_range(status)).collect(),
-            response_header: fields(&config.response_header),
+        let mut when = Self::default();
+        for condition in config.conditions() {
+            match condition {
+                Condition::Path(patterns) => when.path = Some(PathMatcher::new(patterns, &spelled)),
+                Condition::Host(hosts) => {
+                    let hosts = hosts.iter().map(|host| Box::from(host.as_str()));
+                    when.request.push(RequestMatcher::Host(hosts.collect()));
+                }
+                Condition::Method(names) => {
+                    let methods = names.iter().filter_map(|name| name.parse().ok());
+                    when.request.push(RequestMatcher::Method(methods.collect()));
+                }
+                Condition::Header(tests) => {
+                    when.request.push(RequestMatcher::Header(headers(tests)))
+                }
+                Condition::Query(tests) => {
+                    let tests = tests.iter().map(|test| (Box::from(&*test.name), Test::new(test)));
+                    when.request.push(RequestMatcher::Query(tests.collect()));
+                }
+                Condition::Status(statuses) => {
+                    let ranges = statuses.iter().filter_map(|status| status_range(status));
+                    when.response.push(ResponseMatcher::Status(ranges.collect()));
+                }
+                Condition::ResponseHeader(tests) => {
+                    when.response.push(ResponseMatcher::Header(headers(tests)));
+                }
+            }
         }
-    }
-
-    /// Whether it depends on something of the request that is not in the cache key.
-    pub(crate) fn is_beside_key(&self) -> bool {
-        !self.host.is_empty() || !self.header.is_empty() || !self.query.is_empty()
+        when
     }
 
     pub(crate) fn names_status(&self) -> bool {
-        !self.status.is_empty()
+        self.response.iter().any(|matcher| matches!(matcher, ResponseMatcher::Status(_)))
     }
 
-    pub(crate) fn is_of_response(&self) -> bool {
-        !self.status.is_empty() || !self.response_header.is_empty()
+    pub(crate) fn needs_response(&self) -> bool {
+        !self.response.is_empty()
     }
 
-    /// Whether the request matches.
-    pub(crate) fn takes_request(&self, seen: &Seen<'_>) -> bool {
-        let is_path = || self.path.iter().any(|glob| glob.matches(seen.path.as_bytes()));
-        (self.path.is_empty() || is_path())
-            && (self.method.is_empty() || self.method.contains(seen.method))
-            && (self.host.is_empty() || self.is_host(seen.host))
-            && self.holds(seen)
+    /// Whether the request matches as it is spelled.
+    pub(crate) fn matches_request(&self, seen: &Seen<'_>) -> bool {
+        self.path.as_ref().is_none_or(|path| any_matches(&path.spelled, seen.path.as_bytes()))
+            && self.request.iter().all(|matcher| matcher.matches(seen))
     }
 
-    /// Whether a request may match, if its path does: for an origin that lets fields replace parts of it. A HEAD
-    /// tells of the response to a GET.
-    pub(crate) fn may_take(&self, seen: &Seen<'_>, replaced: Replaced) -> bool {
-        let is_head = *seen.method == Method::HEAD;
-        let is_method = |method| self.method.contains(method);
-        (replaced.method
-            || self.method.is_empty()
-            || is_method(seen.method)
-            || is_head && is_method(&Method::GET))
-            && (replaced.host || self.host.is_empty() || self.is_host(seen.host))
-            && self.holds(seen)
+    /// Whether an origin may treat the request as one that matches, whatever its path. Override headers may replace
+    /// method and host, and a HEAD reveals the response to a GET.
+    pub(crate) fn may_match_apart_from_path(&self, seen: &Seen<'_>, replaced: Replaced) -> bool {
+        self.request.iter().all(|matcher| {
+            let is_possible = match matcher {
+                RequestMatcher::Host(_) => replaced.host,
+                RequestMatcher::Method(methods) => {
+                    replaced.method
+                        || *seen.method == Method::HEAD && methods.contains(&Method::GET)
+                }
+                RequestMatcher::Header(_) | RequestMatcher::Query(_) => false,
+            };
+            is_possible || matcher.matches(seen)
+        })
     }
 
-    /// Whether an origin may read a request as one that matches.
-    pub(crate) fn may_be_meant(&self, seen: &Seen<'_>, replaced: Replaced) -> bool {
+    /// Whether an origin may treat the request as one that matches.
+    pub(crate) fn may_match(&self, seen: &Seen<'_>, replaced: Replaced) -> bool {
         let is_path = || {
             let readings = Readings::of(seen.path);
-            readings.is_unclear() || readings.iter().any(|path| self.is_read(path))
+            readings.is_unclear()
+                || readings
+                    .iter()
+                    .any(|path| self.matches_reading(path) || self.matches_alias(path))
         };
-        self.may_take(seen, replaced) && (self.readings.is_empty() || replaced.path || is_path())
+        self.may_match_apart_from_path(seen, replaced)
+            && (self.path.is_none() || replaced.path || is_path())
     }
 
-    /// Whether the conditions for fields and parameters hold.
-    fn holds(&self, seen: &Seen<'_>) -> bool {
-        hold(&self.header, seen.headers)
-            && self.query.iter().all(|(name, test)| test.of_parameter(name, seen.query))
+    /// Whether one of the [`Readings`] of a path matches.
+    pub(crate) fn matches_reading(&self, reading: &[u8]) -> bool {
+        self.path.as_ref().is_none_or(|path| any_matches(&path.readings, reading))
     }
 
-    /// Whether a path matches that an origin may read.
-    pub(crate) fn is_read(&self, path: &[u8]) -> bool {
-        self.readings.is_empty() || self.readings.iter().any(|glob| glob.matches(path))
+    /// Whether frameworks route a reading to the handler of a path that matches: see [`aliases`].
+    pub(crate) fn matches_alias(&self, reading: &[u8]) -> bool {
+        let Some(PathMatcher { readings, short_forms, directories, .. }) = &self.path else {
+            return false;
+        };
+        let is_handler = |path| any_matches(readings, path) || any_matches(short_forms, path);
+        aliases::handler_paths(reading).any(is_handler)
+            || aliases::routes(reading).any(|route| any_matches(directories, route))
     }
 
-    fn is_host(&self, host: Option<&str>) -> bool {
-        let host = host.unwrap_or_default().trim_end_matches('.');
-        self.host.iter().any(|known| known.eq_ignore_ascii_case(host))
+    /// Whether it has no path condition, or names `path` without a star.
+    pub(crate) fn is_exact_for(&self, path: &str) -> bool {
+        let is_exact = |glob: &Glob| glob.rest.is_none() && *glob.first == *path.as_bytes();
+        self.path.as_ref().is_none_or(|matcher| matcher.spelled.iter().any(is_exact))
     }
 
-    /// Whether the response matches.
-    pub(crate) fn takes_response(&self, status: StatusCode, fields: &HeaderMap) -> bool {
-        let code = status.as_u16();
-        let one = self.status.iter().any(|(first, last)| (*first..=*last).contains(&code));
-        (self.status.is_empty() || one) && hold(&self.response_header, fields)
+    pub(crate) fn matches_response(&self, status: StatusCode, headers: &HeaderMap) -> bool {
+        self.response.iter().all(|matcher| match matcher {
+            ResponseMatcher::Status(ranges) => {
+                ranges.iter().any(|(first, last)| (*first..=*last).contains(&status.as_u16()))
+            }
+            ResponseMatcher::Header(tests) => all_pass(tests, headers),
+        })
     }
 }
 
-fn hold(tests: &[(HeaderName, Test)], fields: &HeaderMap) -> bool {
-    tests.iter().all(|(name, test)| test.of_field(name, fields))
+impl PathMatcher {
+    fn new(patterns: &[PathPattern], spelled: impl Fn(&str) -> String) -> Self {
+        let lower: Vec<String> =
+            patterns.iter().map(|path| path.as_str().to_ascii_lowercase()).collect();
+        let lower = || lower.iter().map(String::as_str);
+        Self {
+            spelled: patterns.iter().map(|path| Glob::new(&spelled(path.as_str()))).collect(),
+            readings: lower().map(Glob::plain).collect(),
+            short_forms: lower().flat_map(aliases::short_forms).map(Glob::plain).collect(),
+            directories: lower().filter_map(aliases::directory).map(Glob::plain).collect(),
+        }
+    }
+}
+
+impl RequestMatcher {
+    fn matches(&self, seen: &Seen<'_>) -> bool {
+        match self {
+            Self::Host(hosts) => {
+                let host = seen.host.unwrap_or_default().trim_end_matches('.');
+                hosts.iter().any(|known| known.eq_ignore_ascii_case(host))
+            }
+            Self::Method(methods) => methods.contains(seen.method),
+            Self::Header(tests) => all_pass(tests, seen.headers),
+            Self::Query(tests) => {
+                tests.iter().all(|(name, test)| test.of_parameter(name, seen.query))
+            }
+        }
+    }
+}
+
+fn any_matches(globs: &[Glob], path: &[u8]) -> bool {
+    globs.iter().any(|glob| glob.matches(path))
+}
+
+fn all_pass(tests: &[(HeaderName, Test)], headers: &HeaderMap) -> bool {
+    tests.iter().all(|(name, test)| test.of_field(name, headers))
 }
 
 /// The condition for one field or parameter.
@@ -251,7 +333,7 @@ mod tests {
         };
         let host = Some("Shop.example.");
         let seen = Seen { method: &Method::GET, host, path, query, headers: &headers };
-        when(text).takes_request(&seen)
+        when(text).matches_request(&seen)
     }
 
     #[test]
@@ -299,8 +381,8 @@ mod tests {
             let headers: HeaderMap = fields.collect();
             let method = method.parse().unwrap();
             let seen = Seen { method: &method, host: None, path, query: None, headers: &headers };
-            let taken = when.may_be_meant(&seen, Replaced::by(&headers));
-            assert_eq!([when.takes_request(&seen), taken], want, "{method} {path} {headers:?}");
+            let taken = when.may_match(&seen, Replaced::by(&headers));
+            assert_eq!([when.matches_request(&seen), taken], want, "{method} {path} {headers:?}");
         }
     }
 
@@ -333,14 +415,14 @@ mod tests {
         ];
         for (text, status, want) in rows {
             let status = StatusCode::from_u16(status).unwrap();
-            assert_eq!(when(text).takes_response(status, &HeaderMap::new()), want, "{text}");
+            assert_eq!(when(text).matches_response(status, &HeaderMap::new()), want, "{text}");
         }
         let mut html = HeaderMap::new();
         html.insert("content-type", "text/html; charset=utf-8".parse().unwrap());
         let of_type = |pattern: &str| {
             let text =
                 format!("response_header = [{{ name='content-type', matches='{pattern}' }}]");
-            when(&text).takes_response(StatusCode::OK, &html)
+            when(&text).matches_response(StatusCode::OK, &html)
         };
         assert!(of_type("text/*") && !of_type("image/*"));
     }
@@ -360,7 +442,7 @@ mod tests {
         fn globs_match_like_path_patterns(
             pattern in "/[ab*]{0,6}", text in "/[ab]{0,8}",
         ) {
-            let parsed: meridian_config::pattern::PathPattern = pattern.parse().unwrap();
+            let parsed: PathPattern = pattern.parse().unwrap();
             proptest::prop_assert_eq!(
                 Glob::new(&pattern).matches(text.as_bytes()), parsed.matches(&text)
             );

@@ -47,6 +47,11 @@ impl ClientCountries {
         }
     }
 
+    /// Whether trusted proxies send the country in this header.
+    pub(crate) fn is_header(&self, name: &HeaderName) -> bool {
+        self.field.as_ref() == Some(name)
+    }
+
     /// Whether there is a file to look at.
     pub(crate) fn have_file(&self) -> bool {
         self.file.is_some()

@@ -107,8 +107,15 @@ impl Session {
                 let (method, headers) =
                     method.zip(headers(asked.fields)).ok_or("this is no request of HTTP")?;
                 let body: CallBody = asked.body.into();
-                let call =
-                    Call { method, url: asked.url, headers, body, client: None, country: None };
+                let call = Call {
+                    method,
+                    url: asked.url,
+                    headers,
+                    body,
+                    client: None,
+                    country: None,
+                    options: asked.options,
+                };
                 waits.spawn(async move { settled(host.fetch(call).await.map(given)) })
             }
             Want::Body(number) => {

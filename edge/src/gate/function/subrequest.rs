@@ -7,6 +7,7 @@ use http::{Request, Response};
 
 use crate::downstream::body::Body;
 use crate::downstream::client_request::Peer;
+use crate::gate::progress::Clearance;
 use crate::http::request_body::ClientBody;
 use crate::site::Site;
 use crate::state::Core;
@@ -14,6 +15,7 @@ use crate::state::Core;
 /// A response on its way.
 pub(crate) type Answering = Pin<Box<dyn Future<Output = Response<Body>> + Send>>;
 
-/// Takes a request that a function makes through the steps of any request of its client: at the site of the
-/// function those behind the gate, at another site all.
-pub(crate) type Road = fn(&Arc<Core>, &Arc<Site>, Request<ClientBody>, Peer<'_>) -> Answering;
+/// Takes a subrequest through the steps of a request. On the function's own site these are the access rules and the
+/// cache, on another site all of them.
+pub(crate) type SubrequestHandler =
+    fn(&Arc<Core>, &Arc<Site>, Request<ClientBody>, Peer<'_>, Clearance) -> Answering;

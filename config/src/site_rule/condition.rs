@@ -1,0 +1,93 @@
+//! The conditions of a `when` table as one enum. Code that depends on the kind of a condition matches on it
+//! exhaustively, so a new kind does not compile until each such place handles it.
+
+use crate::pattern::PathPattern;
+use crate::site_rule::{FieldTest, When};
+use crate::units::Host;
+
+/// One key of `when`, with its entries.
+#[derive(Debug, Clone, Copy)]
+pub enum Condition<'w> {
+    /// `path`
+    Path(&'w [PathPattern]),
+    /// `host`
+    Host(&'w [Host]),
+    /// `method`
+    Method(&'w [String]),
+    /// `header`
+    Header(&'w [FieldTest]),
+    /// `query`
+    Query(&'w [FieldTest]),
+    /// `status`
+    Status(&'w [String]),
+    /// `response_header`
+    ResponseHeader(&'w [FieldTest]),
+}
+
+impl Condition<'_> {
+    /// Its key in the configuration.
+    pub const fn name(self) -> &'static str {
+        match self {
+            Self::Path(_) => "path",
+            Self::Host(_) => "host",
+            Self::Method(_) => "method",
+            Self::Header(_) => "header",
+            Self::Query(_) => "query",
+            Self::Status(_) => "status",
+            Self::ResponseHeader(_) => "response_header",
+        }
+    }
+
+    /// The number of its entries.
+    pub const fn entry_count(self) -> usize {
+        match self {
+            Self::Path(patterns) => patterns.len(),
+            Self::Host(hosts) => hosts.len(),
+            Self::Method(names) | Self::Status(names) => names.len(),
+            Self::Header(tests) | Self::Query(tests) | Self::ResponseHeader(tests) => tests.len(),
+        }
+    }
+
+    /// Whether it can differ between two requests with the same cache key. The key must then record that the rule
+    /// matched, or one client's request would decide what others get.
+    pub const fn affects_key(self) -> bool {
+        match self {
+            // The site may leave the host and any parameter out of the key.
+            Self::Host(_) | Self::Header(_) | Self::Query(_) => true,
+            // Every key has the path, and a response is only cached under the rules for a GET.
+            Self::Path(_) | Self::Method(_) | Self::Status(_) | Self::ResponseHeader(_) => false,
+        }
+    }
+
+    /// Whether it can only be evaluated once the response has arrived.
+    pub const fn needs_response(self) -> bool {
+        match self {
+            Self::Status(_) | Self::ResponseHeader(_) => true,
+            Self::Path(_) | Self::Host(_) | Self::Method(_) | Self::Header(_) | Self::Query(_) => {
+                false
+            }
+        }
+    }
+}
+
+impl When {
+    /// The conditions that are set.
+    pub fn conditions(&self) -> impl Iterator<Item = Condition<'_>> {
+        let Self { path, host, method, header, query, status, response_header } = self;
+        let all = [
+            Condition::Path(path),
+            Condition::Host(host),
+            Condition::Method(method),
+            Condition::Header(header),
+            Condition::Query(query),
+            Condition::Status(status),
+            Condition::ResponseHeader(response_header),
+        ];
+        all.into_iter().filter(|condition| condition.entry_count() > 0)
+    }
+
+    /// Whether any condition [affects the cache key](Condition::affects_key).
+    pub fn affects_key(&self) -> bool {
+        self.conditions().any(Condition::affects_key)
+    }
+}

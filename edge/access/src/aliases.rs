@@ -1,0 +1,122 @@
+//! Other paths that common frameworks route to the handler of a path. An access rule also applies to them.
+//!
+//! | rule | also matches | as in |
+//! | --- | --- | --- |
+//! | `/a` | `/a/` | Express, Rails, Laravel, ASP.NET |
+//! | `/a/`, `/a/*` | `/a` | the same |
+//! | `/a` | `/a.json` | Rails, Spring |
+//! | `/a` | `/a.`, `/a%20` | IIS |
+//! | `/a/` | `/a/index.html`, and the reverse | web servers |
+//! | `/a.html`, `/a.php` | `/a` | `try_files`, `MultiViews` |
+//! | `/a.php` | `/a.php/b` | `PATH_INFO` |
+//! | `/a` | `/index.php/a` | front controllers |
+//!
+//! Paths are [readings](crate::readings): decoded and in lower case. Nothing here allocates for a request.
+
+use std::iter;
+
+/// Extensions of scripts that take the rest of a path as their `PATH_INFO`.
+const SCRIPTS: [&[u8]; 8] = [b"php", b"cgi", b"pl", b"py", b"asp", b"aspx", b"jsp", b"cfm"];
+/// Extensions that web servers add to a path.
+const IMPLIED: [&str; 3] = [".html", ".htm", ".php"];
+const INDEX: &str = "index.";
+const FRONT_CONTROLLER: &[u8] = b"/index.php";
+
+/// The paths whose handlers may get a request for `path`, without trailing slashes. Match them against a pattern
+/// and its [`short_forms`].
+pub fn handler_paths(path: &[u8]) -> impl Iterator<Item = &[u8]> {
+    let stems = routes(path).flat_map(|route| {
+        let (directory, name) = split_name(route);
+        let is_dot = |byte: &u8| *byte == b'.';
+        let dots = [name.iter().position(is_dot), name.iter().rposition(is_dot)];
+        let dots = dots.into_iter().flatten().filter(|dot| *dot > 0);
+        let stems = dots.filter_map(move |dot| route.get(..directory.len() + 1 + dot));
+        let index = name.starts_with(INDEX.as_bytes()).then_some(directory);
+        iter::once(route).chain(stems).chain(index)
+    });
+    stems.chain(find_script(path))
+}
+
+/// What a router sees of `path`, without trailing slashes. Match it against the [`directory`] of a pattern.
+pub fn routes(path: &[u8]) -> impl Iterator<Item = &[u8]> {
+    iter::once(path).chain(path.strip_prefix(FRONT_CONTROLLER)).map(trim_end)
+}
+
+/// The shorter spellings of a path pattern in lower case.
+pub fn short_forms(pattern: &str) -> impl Iterator<Item = &str> {
+    let without_slash = pattern.strip_suffix('/');
+    let index = pattern.rsplit_once('/').filter(|(_, name)| name.starts_with(INDEX));
+    let implied = IMPLIED.into_iter().filter_map(|extension| pattern.strip_suffix(extension));
+    // Without its file name, `*.php` would match every path.
+    let files = index.map(|(directory, _)| directory).into_iter().chain(implied);
+    without_slash.into_iter().chain(files.filter(|form| !form.ends_with('*')))
+}
+
+/// `/a` for the pattern `/a/*`.
+pub fn directory(pattern: &str) -> Option<&str> {
+    pattern.strip_suffix("/*")
+}
+
+fn trim_end(mut path: &[u8]) -> &[u8] {
+    while let [rest @ .., b'/' | b'.' | b' '] = path {
+        path = rest;
+    }
+    path
+}
+
+/// Splits at the last slash.
+fn split_name(path: &[u8]) -> (&[u8], &[u8]) {
+    let mut parts = path.rsplitn(2, |byte| *byte == b'/');
+    let name = parts.next().unwrap_or_default();
+    (parts.next().unwrap_or_default(), name)
+}
+
+/// `path` up to the first segment that names a script, if more follows.
+fn find_script(path: &[u8]) -> Option<&[u8]> {
+    let slashes = path.iter().enumerate().filter(|(_, byte)| **byte == b'/');
+    let is_script = |script: &[u8]| {
+        SCRIPTS.iter().any(|extension| {
+            script.strip_suffix(*extension).is_some_and(|name| name.ends_with(b"."))
+        })
+    };
+    slashes.filter_map(|(at, _)| path.get(..at)).find(|script| is_script(script))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn finds_the_handlers_of_a_path() {
+        let rows: [(&str, &[&str]); 7] = [
+            ("/a", &["/a"]),
+            ("/a//", &["/a"]),
+            ("/.env", &["/.env"]),
+            ("/v1.2/a.tar.gz", &["/v1.2/a", "/v1.2/a.tar", "/v1.2/a.tar.gz"]),
+            ("/a/index.html", &["/a", "/a/index", "/a/index.html"]),
+            ("/a.php/b", &["/a.php", "/a.php/b"]),
+            ("/index.php/a/", &["/a", "/index.php", "/index.php/a"]),
+        ];
+        for (path, want) in rows {
+            let found = handler_paths(path.as_bytes()).map(|path| str::from_utf8(path).unwrap());
+            let mut found: Vec<&str> = found.collect();
+            found.sort_unstable();
+            found.dedup();
+            assert_eq!(found, want, "{path}");
+        }
+    }
+
+    #[test]
+    fn short_forms_never_match_every_file() {
+        let rows: [(&str, &[&str]); 5] = [
+            ("/a", &[]),
+            ("/a/", &["/a"]),
+            ("/a/index.php", &["/a", "/a/index"]),
+            ("*.php", &[]),
+            ("/*/index.html", &["/*/index"]),
+        ];
+        for (pattern, want) in rows {
+            assert_eq!(short_forms(pattern).collect::<Vec<_>>(), want, "{pattern}");
+        }
+    }
+}

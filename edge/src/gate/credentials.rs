@@ -1,0 +1,70 @@
+//! What a client has presented. Each URL that its request takes is checked against this, whatever a rewrite, a
+//! function or an earlier check has removed from the request.
+
+use std::net::IpAddr;
+
+use http::header::{AUTHORIZATION, COOKIE};
+use http::{HeaderMap, HeaderValue, Uri};
+use meridian_edge_access::countries::Country;
+
+use crate::state::Core;
+
+/// See the module. It has no `Debug`, which would show them.
+#[derive(Clone, Default)]
+pub(crate) struct Credentials {
+    authorization: Option<HeaderValue>,
+    /// The signatures that were found so far.
+    pub(super) signatures: Vec<String>,
+    /// The client's target, once the request has another one: its query may have a signature.
+    pub(super) client_target: Option<Uri>,
+    /// The target before a rewrite. A signature for its path is valid for the rewritten one.
+    pub(super) rewritten_from: Option<Uri>,
+    /// The client's cookies, for subrequests.
+    pub(super) cookies: Option<HeaderValue>,
+    /// Whether the headers of the request are those of a function, and not the client's.
+    is_subrequest: bool,
+    /// Set for subrequests, as a function may change the header that names the country.
+    country: Option<Option<Country>>,
+}
+
+impl Credentials {
+    /// For the subrequests of a function that received this request.
+    pub(super) fn for_subrequests(
+        mut self,
+        target: &Uri,
+        headers: &HeaderMap,
+        country: Option<Country>,
+    ) -> Self {
+        self.authorization = self.authorization.or_else(|| headers.get(AUTHORIZATION).cloned());
+        self.client_target.get_or_insert_with(|| target.clone());
+        let cookies = headers.get(COOKIE).cloned();
+        Self { cookies, is_subrequest: true, country: Some(country), ..self }
+    }
+
+    /// For a subrequest to another site, which only accepts what the function sends.
+    pub(super) fn for_other_site(&self) -> Self {
+        Self { country: self.country, ..Self::default() }
+    }
+
+    /// The client's `Authorization`, which is taken out of the request. One that a function has set for the origin stays.
+    pub(super) fn take_authorization(&mut self, headers: &mut HeaderMap) -> Option<&HeaderValue> {
+        if !self.is_subrequest && self.authorization.is_none() {
+            self.authorization = headers.remove(AUTHORIZATION);
+        } else if headers.get(AUTHORIZATION) == self.authorization.as_ref() {
+            headers.remove(AUTHORIZATION);
+        }
+        self.authorization.as_ref()
+    }
+
+    /// The client's country, if it is known. `is_trusted`: whether the headers are those of a trusted proxy.
+    pub(super) fn find_country(
+        &self,
+        core: &Core,
+        headers: &HeaderMap,
+        is_trusted: bool,
+        address: IpAddr,
+    ) -> Option<Country> {
+        self.country
+            .unwrap_or_else(|| core.edge.settings().countries.of(headers, is_trusted, address))
+    }
+}

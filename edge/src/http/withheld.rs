@@ -1,0 +1,98 @@
+//! Client headers that are not part of the effective request.
+//!
+//! The effective request is what the origin gets of a client's request. The cache key, `Vary` and the decision to
+//! cache must all see that one request, or a response is cached for a request that did not produce it.
+
+use std::borrow::Cow;
+
+use http::Extensions;
+use http::header::{self, Entry, HeaderMap, HeaderName, HeaderValue};
+
+use crate::http::unkeyed_input::{is_claim, is_underscore_twin};
+
+/// The client's values of headers that rules remove or replace. Rate limits still count by them, and shields need
+/// them to match the same rules.
+#[derive(Debug, Clone, Default)]
+pub(crate) struct Withheld(Vec<(HeaderName, HeaderValue)>);
+
+impl Withheld {
+    /// Moves a header here, unless the edge itself acts on it.
+    pub(crate) fn take(&mut self, headers: &mut HeaderMap, name: &HeaderName) {
+        if headers.contains_key(name)
+            && !is_for_edge(name)
+            && let Ok(Entry::Occupied(entry)) = headers.try_entry(name)
+        {
+            let (name, values) = entry.remove_entry_mult();
+            self.0.extend(values.map(|value| (name.clone(), value)));
+        }
+    }
+
+    /// Moves the headers here that some origins would read as `name`.
+    pub(crate) fn take_twins(&mut self, headers: &mut HeaderMap, name: &HeaderName) {
+        let twins = headers.keys().filter(|twin| is_underscore_twin(twin.as_str(), name.as_str()));
+        for twin in twins.cloned().collect::<Vec<_>>() {
+            self.take(headers, &twin);
+        }
+    }
+
+    pub(crate) fn lines(&self) -> impl Iterator<Item = (&HeaderName, &HeaderValue)> {
+        self.0.iter().map(|(name, value)| (name, value))
+    }
+
+    /// The headers as they were before the rules.
+    pub(crate) fn restore<'h>(&self, effective: &'h HeaderMap) -> Cow<'h, HeaderMap> {
+        let mut headers = Cow::Borrowed(effective);
+        for (name, value) in self.lines() {
+            headers.to_mut().append(name, value.clone());
+        }
+        headers
+    }
+
+    /// Keeps them with a request that may go upstream.
+    pub(crate) fn attach(self, extensions: &mut Extensions) {
+        if !self.0.is_empty() {
+            extensions.insert(self);
+        }
+    }
+
+    /// Those that were attached to a request.
+    pub(crate) fn of(extensions: &Extensions) -> Self {
+        extensions.get().cloned().unwrap_or_default()
+    }
+}
+
+/// Removes the end-to-end headers that `Connection` names (RFC 9110 §7.6.1), apart from those that `is_kept`. No
+/// origin gets them, so neither rules nor the cache key may see them.
+pub(crate) fn remove_connection_options(
+    headers: &mut HeaderMap,
+    is_kept: impl Fn(&HeaderName) -> bool,
+) {
+    let lines = headers.get_all(header::CONNECTION).iter();
+    let options = lines.flat_map(|line| line.as_bytes().split(|byte| *byte == b','));
+    let names = options.filter_map(|option| str::from_utf8(option.trim_ascii()).ok());
+    let names =
+        names.filter(|name| headers.contains_key(*name)).filter_map(|name| name.parse().ok());
+    let names: Vec<HeaderName> =
+        names.filter(|name| !is_for_edge(name) && !is_kept(name)).collect();
+    for name in names {
+        headers.remove(name);
+    }
+}
+
+/// Whether a header describes the connection or the client, or instructs the cache. The edge reads these until it
+/// writes the upstream request.
+fn is_for_edge(name: &HeaderName) -> bool {
+    matches!(
+        *name,
+        header::CACHE_CONTROL
+            | header::CONNECTION
+            | header::CONTENT_LENGTH
+            | header::EXPECT
+            | header::FORWARDED
+            | header::HOST
+            | header::PRAGMA
+            | header::TE
+            | header::TRANSFER_ENCODING
+            | header::UPGRADE
+    ) || is_claim(name.as_str())
+}

@@ -1,0 +1,100 @@
+//! Which access rules apply to a URL: `networks`, `limits`, `signed` and `passwords`.
+
+use http::{HeaderMap, Method, Uri};
+use meridian_edge_access::layers::Layers;
+
+use crate::site::rules::{Guards, Matched};
+use crate::site::{Site, evaluate};
+
+/// A set of rules for each kind of check.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub(crate) struct AccessRules {
+    pub(crate) networks: Matched,
+    pub(crate) limits: Matched,
+    pub(crate) signed: Matched,
+    pub(crate) passwords: Matched,
+}
+
+impl AccessRules {
+    /// Those that a request must pass, for each way in which an origin may read it. `matched`: the rules that match it
+    /// as it is spelled.
+    pub(crate) fn select(
+        site: &Site,
+        matched: Matched,
+        method: &Method,
+        target: &Uri,
+        headers: &HeaderMap,
+    ) -> Self {
+        let gate = &*site.gate;
+        if gate.is_empty() {
+            return Self::default();
+        }
+        let guards = &evaluate::guards(site, matched, method, target, headers);
+        Self {
+            networks: select_last(gate, guards, |layers| layers.networks.as_ref()),
+            limits: select_limits(gate, guards),
+            signed: select_last(gate, guards, |layers| layers.signed.as_ref()),
+            passwords: select_last(gate, guards, |layers| layers.passwords.as_ref()),
+        }
+    }
+
+    /// Those that `other` does not have.
+    pub(crate) const fn without(self, other: Self) -> Self {
+        Self {
+            networks: self.networks.without(other.networks),
+            limits: self.limits.without(other.limits),
+            signed: self.signed.without(other.signed),
+            passwords: self.passwords.without(other.passwords),
+        }
+    }
+
+    /// Those of both.
+    pub(crate) const fn and(self, other: Self) -> Self {
+        Self {
+            networks: self.networks.and(other.networks),
+            limits: self.limits.and(other.limits),
+            signed: self.signed.and(other.signed),
+            passwords: self.passwords.and(other.passwords),
+        }
+    }
+}
+
+/// The rules of `among` that have a setting, the last one first, and whether it restricts (`false`: it is `{}`).
+fn settings<'g, T: 'g>(
+    gate: &'g [Layers],
+    among: Matched,
+    setting: impl Fn(&'g Layers) -> Option<&'g Option<T>>,
+) -> impl Iterator<Item = (usize, bool)> {
+    let rules = gate.iter().enumerate().rev().filter(move |(place, _)| among.has(*place));
+    rules.filter_map(move |(place, layers)| Some((place, setting(layers)?.is_some())))
+}
+
+/// For each reading, the last rule with the setting; and each rule for an alias that no later one overrides.
+fn select_last<'g, T: 'g>(
+    gate: &'g [Layers],
+    guards: &Guards,
+    setting: impl Fn(&'g Layers) -> Option<&'g Option<T>> + Copy,
+) -> Matched {
+    let applies = |(place, restricts): &(usize, bool)| *restricts || guards.cancelling.has(*place);
+    let last =
+        guards.readings().filter_map(|reading| settings(gate, reading, setting).find(applies));
+    let aliases = settings(gate, guards.aliases.and(guards.exact), setting);
+    let aliases = aliases.take_while(|(place, _)| !guards.exact.has(*place));
+    collect_restricting(last.chain(aliases))
+}
+
+/// Limits add up: all rules apply, back to the last one that cancels those before it.
+fn select_limits(gate: &[Layers], guards: &Guards) -> Matched {
+    let back_to_cancel = |among: Matched, cancelling: Matched| {
+        let rules = settings(gate, among, |layers| layers.limits.as_ref());
+        rules.take_while(move |(place, restricts)| *restricts || !cancelling.has(*place))
+    };
+    let direct = guards.readings().flat_map(|reading| back_to_cancel(reading, guards.cancelling));
+    let aliases = back_to_cancel(guards.aliases.and(guards.exact), guards.exact);
+    collect_restricting(direct.chain(aliases.filter(|(place, _)| guards.aliases.has(*place))))
+}
+
+fn collect_restricting(rules: impl Iterator<Item = (usize, bool)>) -> Matched {
+    let restricting = rules.filter(|(_, restricts)| *restricts);
+    restricting.fold(Matched::NONE, |set, (place, _)| set.with(place))
+}
