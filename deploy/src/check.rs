@@ -1,16 +1,19 @@
 //! `meridian check`: validates configuration files without starting anything.
 
+mod start;
+
 use std::path::{Path, PathBuf};
 
 use meridian_config::load::{AnyRole, load_any};
 use meridian_config::tls::CertificateFiles;
 use meridian_config::together::check_together;
-use meridian_config::violation::{KeyPath, Violations};
+use meridian_config::violation::{KeyPath, Violation, Violations};
 use meridian_control_node::sys;
 use meridian_control_tls::certificate::Certificate;
 use meridian_control_tls::error::TlsError;
 use serde::Serialize;
 
+use crate::check::start::check_start;
 use crate::cli::CheckArgs;
 use crate::client::Client;
 use crate::error::CommandError;
@@ -25,6 +28,8 @@ struct Checked {
     files: Vec<CheckedFile>,
     /// The violations of each file, then those between files.
     violations: Vec<Found>,
+    /// Settings that load, but may not do what is expected.
+    warnings: Vec<Found>,
 }
 
 #[derive(Debug, Serialize)]
@@ -51,7 +56,7 @@ pub(crate) fn check(args: &CheckArgs) -> Result<(), CommandError> {
     if args.ready {
         return args.files.iter().try_for_each(|file| ready(file));
     }
-    let checked = check_files(&args.files);
+    let checked = check_files(&args.files, !args.skip_files);
     write_result(&checked, Format::of(args.json), text)?;
     let files = checked.files.iter().filter(|file| file.role.is_none()).count();
     if checked.ok { Ok(()) } else { Err(CommandError::Checked { files, of: checked.files.len() }) }
@@ -73,16 +78,26 @@ fn ready(file: &Path) -> Result<(), CommandError> {
     Err(CommandError::Failed(format!("{} is not ready: {status}: {detail}", file.display())))
 }
 
-fn check_files(paths: &[PathBuf]) -> Checked {
+/// `reads_named`: also reads the files that the configurations name.
+fn check_files(paths: &[PathBuf], reads_named: bool) -> Checked {
     let mut files = Vec::new();
     let mut violations = Vec::new();
+    let mut warnings = Vec::new();
     let mut good: Vec<(String, AnyRole)> = Vec::new();
     for path in paths {
-        let checked = load_any(path).and_then(|role| certificates(path, &role).map(|()| role));
+        let file = path.display().to_string();
+        let checked = load_any(path).and_then(|role| {
+            if reads_named {
+                certificates(path, &role)?;
+                check_start(&file, &role)?;
+            }
+            Ok(role)
+        });
         match checked {
             Ok(role) => {
                 files.push(checked_file(path, Some(&role)));
-                good.push((path.display().to_string(), role));
+                warnings.extend(found_in(&collect_warnings(&file, &role)));
+                good.push((file, role));
             }
             Err(found) => {
                 files.push(checked_file(path, None));
@@ -93,7 +108,13 @@ fn check_files(paths: &[PathBuf]) -> Checked {
     if let Err(found) = check_together(&good) {
         violations.extend(found_in(&found));
     }
-    Checked { ok: violations.is_empty(), files, violations }
+    Checked { ok: violations.is_empty(), files, violations, warnings }
+}
+
+fn collect_warnings(file: &str, role: &AnyRole) -> Vec<Violation> {
+    let AnyRole::Edge(edge) = role else { return Vec::new() };
+    let at = KeyPath::root(file).key("site");
+    edge.site.iter().enumerate().flat_map(|(index, site)| site.warnings(&at.index(index))).collect()
 }
 
 /// Checks the files of certificates as the node will read them.
@@ -126,8 +147,10 @@ fn checked_file(path: &Path, role: Option<&AnyRole>) -> CheckedFile {
     CheckedFile { file: path.to_owned(), role: role.map(AnyRole::role), name }
 }
 
-fn found_in(violations: &Violations) -> impl Iterator<Item = Found> {
-    violations.iter().map(|violation| Found {
+fn found_in<'v>(
+    violations: impl IntoIterator<Item = &'v Violation>,
+) -> impl Iterator<Item = Found> {
+    violations.into_iter().map(|violation| Found {
         file: violation.file.clone(),
         key: violation.key.clone(),
         value: violation.value.clone(),
@@ -144,6 +167,7 @@ fn text(checked: &Checked) -> String {
             lines.push(format!("{}: {role} {name}, ok", file.file.display()));
         }
     }
+    lines.extend(checked.warnings.iter().map(|warning| format!("warning: {}", warning.text)));
     lines.extend(checked.violations.iter().map(|violation| violation.text.clone()));
     lines.join("\n")
 }
@@ -174,10 +198,10 @@ mod tests {
         let twice = file("twice.toml", ORIGIN);
         let bad = file("bad.toml", &ORIGIN.replace("8083", "99999").replace("region", "regoin"));
 
-        let alone = check_files(std::slice::from_ref(&good));
+        let alone = check_files(std::slice::from_ref(&good), true);
         assert!(alone.ok && text(&alone).ends_with("origin origin-1, ok"), "{}", text(&alone));
 
-        let all = check_files(&[good, twice, bad]);
+        let all = check_files(&[good, twice, bad], true);
         assert!(!all.ok);
         let rules: Vec<&str> = all.violations.iter().map(|found| found.text.as_str()).collect();
         assert!(rules.iter().any(|rule| rule.contains("regoin")), "{rules:?}");
@@ -205,7 +229,7 @@ mod tests {
             fs::write(&key, identity.key).unwrap();
             fs::set_permissions(&key, fs::Permissions::from_mode(0o600)).unwrap();
         }
-        let checked = check_files(&[edge]);
+        let checked = check_files(&[edge], true);
         let found: Vec<&str> = checked.violations.iter().map(|one| one.rule.as_str()).collect();
         assert!(found[0].contains("cannot read") && found[0].contains("missing.pem"), "{found:?}");
         assert!(found[1].contains("old.pem: the certificate expired on"), "{found:?}");
@@ -215,7 +239,7 @@ mod tests {
 
     #[test]
     fn a_missing_file_is_a_violation() {
-        let checked = check_files(&["/no/such/file.toml".into()]);
+        let checked = check_files(&["/no/such/file.toml".into()], true);
         assert!(
             text(&checked).contains("/no/such/file.toml: cannot be read"),
             "{}",

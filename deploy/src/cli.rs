@@ -504,6 +504,9 @@ pub(crate) struct CheckArgs {
     /// Also ask the running node with this configuration whether it is ready, as a health check
     #[arg(long)]
     pub(crate) ready: bool,
+    /// Do not read the secrets, certificates and tables that the files name, as on another machine than the node's
+    #[arg(long)]
+    pub(crate) skip_files: bool,
     /// Answer in JSON
     #[arg(long)]
     pub(crate) json: bool,

@@ -59,5 +59,6 @@ pub fn openapi() -> serde_json::Value {
     admin::routes::document()
 }
 
+pub use crate::run::preflight::check_files;
 pub use crate::run::reload::run_reloading;
 pub use crate::run::{Addresses, Bound, Running, bind, run};

@@ -80,6 +80,7 @@ use crate::upstream::peer_edges::Nodes;
 
 mod last_lines;
 mod names;
+pub(crate) mod preflight;
 pub(crate) mod reload;
 mod succession;
 

@@ -1,0 +1,20 @@
+//! What `meridian check` can find out of an edge without starting it.
+
+use std::sync::Arc;
+
+use meridian_config::edge::Edge as EdgeConfig;
+use meridian_control_node::identity::Identity;
+
+use crate::error::RunError;
+use crate::site::settings::Settings;
+use crate::sys::clock::{SharedClock, SystemClock};
+
+/// Reads the tokens, the table of countries and the TLS files of origins, as a start does. Opens no socket and writes
+/// nothing. Blocks.
+///
+/// # Errors
+/// The first file that the edge would refuse.
+pub fn check_files(config: &EdgeConfig, identity: &Identity) -> Result<(), RunError> {
+    let clock: SharedClock = Arc::new(SystemClock);
+    Settings::read(config, identity, 1, &clock).map(drop)
+}
