@@ -3,14 +3,25 @@
 //! - [`around`] ways to a protected page: none gets around its rule
 //! - [`passwords`] Basic authentication · [`signed`] signed URLs and cookies
 //! - [`signers`] the signers of `edge/access/README.md`, in the languages that this machine has
-//! - [`site_rules`] how tests write rules
+//! - [`site_rules`], [`fixtures`] how tests write rules and sites
+//! - [`rewrites`], [`subrequests`], [`spellings`] access rules on each URL that a request takes
+//! - [`effective_request`] key, `Vary` and origin see one request · [`cookies`] and `default_lifetime`
+//! - [`rule_origins`] the origin of a rule is no failover · [`failing_closed`] settings that protect nothing
 //! - [`run_time`] rules that change while edges run; front doors, seeds
 
 #![expect(clippy::unwrap_used, clippy::indexing_slicing, reason = "a panic is a test's verdict")]
 
 mod around;
+mod cookies;
+mod effective_request;
+mod failing_closed;
+mod fixtures;
 mod passwords;
+mod rewrites;
+mod rule_origins;
 mod run_time;
 mod signed;
 mod signers;
 mod site_rules;
+mod spellings;
+mod subrequests;

@@ -1,0 +1,130 @@
+//! A setting that would protect nothing is refused, or refuses all clients if it is stored already.
+
+use meridian_tests::client::Client;
+use meridian_tests::edge::{EdgeProcess, bound, port};
+use meridian_tests::origin::ScriptedOrigin;
+use meridian_tests::process::Signal;
+use meridian_tests::wait::{PATIENCE, eventually};
+use serde_json::json;
+
+use crate::access::fixtures::{ANNA, PASSWORDS, cacheable, check_edge, function, get, rule, site};
+
+const SITE: &str = "[[site]]\nname = 's'\ndefault = true\norigins = ['web']\n";
+
+#[tokio::test]
+async fn only_an_empty_table_cancels_a_rule() {
+    let folder = tempfile::tempdir().unwrap();
+    let rows = [
+        ("passwords = {}", true),
+        ("signed = {}", true),
+        ("networks = {}", true),
+        ("passwords = { htpasswd = '' }", false),
+        ("passwords = { users = {} }", false),
+        ("passwords = { realm = 'restricted' }", false),
+        ("signed = { keys = [] }", false),
+        ("networks = { allow = [] }", false),
+        ("networks = { deny_countries = [] }", false),
+    ];
+    for (setting, is_valid) in rows {
+        let text = format!("{SITE}[[site.rule]]\nname = 'r'\n{setting}");
+        let ended = check_edge(folder.path(), &text, &[]).await;
+        assert_eq!(ended.status.success(), is_valid, "{setting}: {ended:?}");
+        assert_eq!(ended.stdout.contains("{} cancels an earlier rule"), !is_valid, "{ended:?}");
+    }
+}
+
+#[tokio::test]
+async fn a_stored_rule_that_protects_nothing_refuses_all() {
+    let (origin, replica, state) =
+        (ScriptedOrigin::start().await, port(), tempfile::tempdir().unwrap());
+    origin.otherwise(cacheable("page"));
+    let rows = [
+        // rule, its setting, status
+        ("users", json!({"passwords": {"htpasswd": ""}}), 401),
+        ("keys", json!({"signed": {"keys": []}}), 403),
+        ("allow", json!({"networks": {"allow": []}}), 403),
+        // `{}` as earlier releases wrote it
+        ("open", json!({"passwords": {"realm": "restricted", "users": {}, "htpasswd": ""}}), 200),
+    ];
+    let rules = rows.clone().map(|(name, mut rule, _)| {
+        rule["name"] = json!(name);
+        rule["when"] = json!({"path": [format!("/{name}")]});
+        rule
+    });
+    let sites = json!({"default": {"default": true, "origins": ["origin-1"], "rule": rules}});
+    std::fs::write(state.path().join("sites.json"), sites.to_string()).unwrap();
+    let token = state.path().join("token");
+    std::fs::write(&token, "0123456789abcdef0123456789abcdef").unwrap();
+    let mut edge = EdgeProcess::start(&origin, |edge| {
+        edge.peers.insert("down".parse().unwrap(), bound(&replica).to_string().parse().unwrap());
+        let control = format!(
+            "replicas = ['down']\nready_after = '100ms'\ntoken_file = {token:?}\nstate = {:?}",
+            state.path()
+        );
+        edge.control = Some(toml::from_str(&control).unwrap());
+    })
+    .await;
+    for (name, _, want) in rows {
+        assert_eq!(get(&edge, &format!("/{name}"), &[ANNA]).await.status, want, "{name}");
+    }
+    edge.process().signal(Signal::TERM);
+    let log = edge.process().end().await.stderr;
+    assert!(log.contains("the rule refuses every client"), "{log}");
+}
+
+#[tokio::test]
+async fn check_reads_the_files_that_a_node_reads() {
+    let folder = tempfile::tempdir().unwrap();
+    let countries = "[countries]\nfile = 'named'";
+    let token = "[[token]]\nname = 't'\nscopes = ['purge']\nfile = 'named'";
+    let rows = [
+        (countries, "192.0.2.0/24,FR", None),
+        (countries, "192.0.2.0/24,", Some("must have the country right after")),
+        (countries, "192.0.2.0/24,,FR", Some("must have the country right after")),
+        (countries, "192.0.2.0/24,France", Some("is no code of a country")),
+        (token, "0123456789abcdef", None),
+        (token, "short", Some("named")),
+        ("[shield]\nsecret_file = 'named'", "short", Some("shield.secret_file")),
+        ("[control]\nreplicas = ['api']\ntoken_file = 'missing'", "", Some("control.token_file")),
+    ];
+    for (table, content, error) in rows {
+        std::fs::write(folder.path().join("named"), content).unwrap();
+        let text = format!("{SITE}{table}");
+        let ended = check_edge(folder.path(), &text, &[]).await;
+        assert_eq!(ended.status.success(), error.is_none(), "{table} with {content:?}: {ended:?}");
+        assert!(ended.stdout.contains(error.unwrap_or("ok")), "{ended:?}");
+        assert!(check_edge(folder.path(), &text, &["--skip-files"]).await.status.success());
+    }
+}
+
+#[tokio::test]
+async fn a_protected_error_page_is_shown_only_to_clients_that_may_see_it() {
+    let (_file, table) = function("return new Response('', { status: 403 })");
+    let origin = ScriptedOrigin::start().await;
+    for path in ["/staff/oops.html", "/members/oops.html"] {
+        origin.script(path, cacheable("secret"));
+    }
+    let rules = [
+        rule("/*", "error_pages = { 4xx = '/staff/oops.html' }"),
+        rule("/staff/*", PASSWORDS),
+        rule("/en/*", "rewrite = '/$1'"),
+        rule("/rewritten", "error_pages = { 4xx = '/en/staff/oops.html' }"),
+        rule("/guarded", "error_pages = { 4xx = '/members/oops.html' }"),
+        format!("{table}when = {{ path = ['/members/*'] }}"),
+    ];
+    let edge = EdgeProcess::start(&origin, site(&rules.concat())).await;
+    // The pages are fetched in the order of their paths.
+    eventually("the edge has the pages", PATIENCE, async || {
+        let explained =
+            Client::get(&format!("{}/v1/explain?url=/staff/oops.html", edge.admin())).await;
+        explained.json()["stored"].get(0).map(drop)
+    })
+    .await;
+    assert_eq!(get(&edge, "/staff/missing", &[ANNA]).await.text(), "secret");
+    for (path, want) in
+        [("/staff/missing", 401), ("/missing", 404), ("/rewritten", 404), ("/guarded", 404)]
+    {
+        let reply = get(&edge, path, &[]).await;
+        assert!(reply.status == want && reply.text() != "secret", "{path}: {reply:?}");
+    }
+}
