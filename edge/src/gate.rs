@@ -44,12 +44,6 @@ use crate::site::access_rules::AccessRules;
 use crate::site::rules::Matched;
 use crate::state::Core;
 
-#[cfg(test)]
-thread_local! {
-    /// How often this thread has looked for layers: a test shows that sites without any do not pay for them.
-    pub(crate) static LOOKS: std::cell::Cell<usize> = const { std::cell::Cell::new(0) };
-}
-
 /// The reason why a request has not passed all layers.
 pub(crate) enum Halt {
     Answer(Response<Body>),
@@ -128,7 +122,7 @@ pub(crate) fn pass(
     progress: &mut Progress,
 ) -> Option<Halt> {
     #[cfg(test)]
-    LOOKS.set(LOOKS.get() + 1);
+    passage::LOOKS.set(passage::LOOKS.get() + 1);
     let halt = check_url(core, site, request, peer, progress);
     if halt.is_none() && rewrite::rewrite(site, request, peer, progress) {
         return check_url(core, site, request, peer, progress);

@@ -54,7 +54,7 @@ pub(super) fn select_function<'s>(
 ) -> Option<&'s SiteFunction> {
     let function = site.function.as_deref()?;
     #[cfg(test)]
-    crate::gate::LOOKS.set(crate::gate::LOOKS.get() + 1);
+    crate::gate::passage::LOOKS.set(crate::gate::passage::LOOKS.get() + 1);
     let has_begun = peer.inner.is_some_and(|inner| inner.begun.contains(&site.name));
     let has_url = target.path().starts_with('/'); // unlike OPTIONS *
     let may_run = peer.child.is_none() && !has_begun && has_url;

@@ -11,6 +11,12 @@ use crate::downstream::client_request::Peer;
 use crate::http::extra_fields::Extra;
 use crate::state::Core;
 
+#[cfg(test)]
+thread_local! {
+    /// How often this thread has looked for layers: a test shows that sites without any do not pay for them.
+    pub(crate) static LOOKS: std::cell::Cell<usize> = const { std::cell::Cell::new(0) };
+}
+
 /// What a layer says of a request.
 pub(crate) enum Passage {
     /// It goes on; its response gets these fields.

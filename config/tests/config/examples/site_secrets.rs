@@ -23,6 +23,7 @@ const PUBLIC: &[&str] = &[
     "function.when.query.equals",
     "function.when.query.matches",
     "function.when.query.name",
+    "harmless_cookies",
     "query.drop",
     "query.keep",
     "rule.cors.expose",

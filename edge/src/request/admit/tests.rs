@@ -24,7 +24,7 @@ use crate::downstream::body::Body;
 use crate::downstream::connection::Connection;
 use crate::downstream::conversation::Handler as _;
 use crate::downstream::socket::Reply;
-use crate::gate::LOOKS;
+use crate::gate::passage::LOOKS;
 use crate::purge::control_lag::{ControlLag, Fresh};
 use crate::request::fast_path;
 use crate::request::handler::Clients;
