@@ -4,3 +4,4 @@ mod access;
 mod conformance;
 mod hostile;
 mod https;
+mod privacy;

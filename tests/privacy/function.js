@@ -1,0 +1,40 @@
+// The function of generated sites. It reports what it did in `x-function`.
+
+// The arguments of `fetch` with `x-user` set to `user`, in each way that scripts write it.
+const STYLES = {
+  none: (url, request) => [new Request(url, request), {}],
+  copy(url, request, user) {
+    const headers = new Headers(request.headers);
+    user ? headers.set("x-user", user) : headers.delete("x-user");
+    return [url, { method: request.method, headers }];
+  },
+  append(url, request, user) {
+    const own = new Request(url, request);
+    own.headers.delete("x-user");
+    if (user) own.headers.append("X-User", user);
+    return [own.clone(), {}];
+  },
+  object(url, request, user) {
+    const { "x-user": _, ...others } = Object.fromEntries(request.headers);
+    return [url, { method: request.method, headers: user ? { ...others, "x-user": user } : others }];
+  },
+};
+
+export default {
+  async fetch(request, env) {
+    if (env.GUARDS === "true" && request.headers.get("x-token") !== "sesame") {
+      return new Response("members only", { status: 403, headers: { "x-function": "refused" } });
+    }
+    const skipAccessRules = request.url.includes(".test/skip/");
+    const url = request.url
+      .replace(/\.test\/(fn|skip)\//, ".test/")
+      .replace(/\/\/(?:www\.)?(\w+\.test)\/www\//, "//www.$1/")
+      .replace(/\/(\?|$)/, "/index.html$1");
+    const user = /session=(\w+)/.exec(request.headers.get("cookie") ?? "")?.[1];
+    const [input, init] = STYLES[env.STYLE](url, request, user);
+    const response = await fetch(input, { ...init, redirect: "follow", skipAccessRules });
+    const skipped = skipAccessRules && !response.redirected;
+    response.headers.set("x-function", `${request.url} ${response.url} ${skipped}`);
+    return response;
+  },
+};
