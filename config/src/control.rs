@@ -16,7 +16,7 @@ use crate::control::seeds::Seeds;
 use crate::control::steering::{Dns, Steering};
 use crate::countries::country;
 use crate::identity::Identity;
-use crate::network::Network;
+use crate::network::{Network, ProxyProtocol};
 use crate::places::{Place, named_place};
 use crate::shared::traces::Traces;
 use crate::shared::{Location, Log, Peers, Token};
@@ -50,6 +50,9 @@ pub struct Control {
     /// Additional names for a loopback `listen`: see [`crate::loopback`].
     #[serde(default)]
     pub admin_hosts: Vec<Host>,
+    /// Whether reads need a token with the scope `read`, except health checks. Default: no.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub require_read_token: bool,
     /// Folder of the durable state.
     pub data: PathBuf,
     /// All replicas by name, including this one. Several decide by majority.
@@ -310,18 +313,27 @@ pub struct Front {
     /// kept and added to. Default: none.
     #[serde(default)]
     pub trusted_proxies: Vec<Network>,
+    /// Whether they send a PROXY protocol header.
+    #[serde(default, skip_serializing_if = "ProxyProtocol::is_default")]
+    pub proxy_protocol: ProxyProtocol,
     /// Listener for metrics and health. Must be loopback unless a token is configured.
     #[serde(deserialize_with = "listen_address")]
     pub admin: SocketAddr,
     /// Additional names for a loopback `admin`: see [`crate::loopback`].
     #[serde(default)]
     pub admin_hosts: Vec<Host>,
+    /// Whether reads need a token with the scope `read`, except health checks. Default: no.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub require_read_token: bool,
     /// Socket of `meridian hold`, which keeps the sockets of `listen`, `site` and `dns.listen`
     /// open during restarts. Default, or if empty: none.
     #[serde(default, deserialize_with = "unless_empty", skip_serializing_if = "Option::is_none")]
     pub holder: Option<PathBuf>,
     /// Control replicas by name, in the order in which they are tried.
     pub replicas: Vec<NodeName>,
+    /// The file with a token of scope `read`, for replicas that require one. Not needed with `[identity]`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub token_file: Option<PathBuf>,
     /// Their addresses, by name.
     #[serde(default)]
     pub peers: Peers,

@@ -19,7 +19,7 @@ use crate::edge::seeding::Seeding;
 use crate::edge::shield::Shield;
 use crate::edge::statuses::Statuses;
 use crate::identity::Identity;
-use crate::network::Network;
+use crate::network::{Network, ProxyProtocol};
 use crate::places::place;
 use crate::query::Query;
 use crate::shared::traces::Traces;
@@ -85,6 +85,9 @@ pub struct Edge {
     /// Additional names for a loopback `admin`: see [`crate::loopback`].
     #[serde(default)]
     pub admin_hosts: Vec<Host>,
+    /// Whether reads at `admin` need a token with the scope `read`, except health checks. Default: no.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub require_read_token: bool,
     /// Limit of connections to `admin`; more wait in its backlog. Default 256.
     #[serde(default = "default_admin_connections")]
     pub admin_connections: NonZeroU32,
@@ -212,6 +215,9 @@ pub struct Accept {
     /// Proxies whose `X-Forwarded-*` and `Forwarded` are kept and extended. Default: none; the
     /// fields of clients are dropped.
     pub trusted_proxies: Vec<Network>,
+    /// Whether they send a PROXY protocol header.
+    #[serde(skip_serializing_if = "ProxyProtocol::is_default")]
+    pub proxy_protocol: ProxyProtocol,
     /// Tunnels of the node (`site.upgrade`); more are refused.
     pub max_tunnels: NonZeroU32,
     /// Time without a byte in either direction of a tunnel.
@@ -243,6 +249,7 @@ impl Default for Accept {
             body_memory: ByteSize::mib(64),        // a thousand bodies of the maximum size
             drain_timeout: HumanDuration::secs(10), // below the 30 s that orchestrators allow
             trusted_proxies: Vec::new(),           // any client can send these fields
+            proxy_protocol: ProxyProtocol::Optional,
             max_tunnels: some(1_024), // each needs two connections and a slot at its origin
             tunnel_idle_timeout: HumanDuration::secs(120), // twice the interval of browsers' pings
             trace: false,             // it reveals fields that proxies have added

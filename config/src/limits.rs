@@ -6,7 +6,8 @@ use std::net::SocketAddr;
 
 use serde::Serialize;
 
-use crate::shared::{Peers, Token};
+use crate::network::{Network, ProxyProtocol};
+use crate::shared::{Peers, Scope, Token};
 use crate::units::{HumanDuration, NodeName};
 use crate::violation::{KeyPath, Violation};
 
@@ -87,6 +88,32 @@ pub(crate) fn guarded(
     if !address.ip().to_canonical().is_loopback() && tokens.is_empty() {
         let rule = "must be a loopback address as long as there is no [[token]]";
         found.push(at.key(listener).breaks(&address, rule).with(&at.key("token")));
+    }
+}
+
+/// Checks `proxy_protocol` in the table at `at`.
+pub(crate) fn proxy_protocol(
+    at: &KeyPath<'_>,
+    mode: ProxyProtocol,
+    trusted: &[Network],
+    found: &mut Vec<Violation>,
+) {
+    if mode == ProxyProtocol::Required && trusted.is_empty() {
+        let rule = "needs the addresses of the load balancers in trusted_proxies";
+        found.push(at.key("proxy_protocol").breaks(&mode, rule).with(&at.key("trusted_proxies")));
+    }
+}
+
+/// Checks that some token can read if `require_read_token` is set.
+pub(crate) fn read_token(
+    at: &KeyPath<'_>,
+    is_required: bool,
+    tokens: &[Token],
+    found: &mut Vec<Violation>,
+) {
+    if is_required && !tokens.iter().any(|token| token.scopes.contains(&Scope::Read)) {
+        let rule = "needs a [[token]] with the scope \"read\"";
+        found.push(at.key("require_read_token").breaks(&true, rule).with(&at.key("token")));
     }
 }
 

@@ -10,6 +10,25 @@ use std::str::FromStr;
 
 use serde::{Deserialize, Deserializer, Serialize, Serializer, de};
 
+/// Whether connections from trusted proxies begin with a PROXY protocol header.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Deserialize, Serialize)]
+#[serde(rename_all = "snake_case")]
+pub enum ProxyProtocol {
+    /// They may. Behind a TCP load balancer that sends none, a client can send its own.
+    #[default]
+    Optional,
+    /// They must; other connections from trusted proxies are closed.
+    Required,
+    /// No header is accepted.
+    Off,
+}
+
+impl ProxyProtocol {
+    pub(crate) fn is_default(&self) -> bool {
+        *self == Self::default()
+    }
+}
+
 /// A network.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub struct Network {

@@ -21,6 +21,7 @@ pub(crate) const EDGE: &[&str] = &[
     "accept.max_ranges",
     "accept.max_requests",
     "accept.max_streams",
+    "accept.proxy_protocol",
     "accept.rate_grace",
     "accept.send_timeout",
     "accept.target_size",
@@ -31,6 +32,7 @@ pub(crate) const EDGE: &[&str] = &[
     "cache.max_body",
     "cache.max_parts",
     "certificate",
+    "control.token_file",
     "countries",
     "disk.capacity",
     "log",
@@ -49,8 +51,17 @@ pub(crate) const ORIGIN: &[&str] = &["content", "log", "rule", "token", "watch"]
 pub(crate) const CONTROL: &[&str] = &["log", "prefix", "steering", "token", "watch"];
 
 /// Those of a front door.
-pub(crate) const FRONT: &[&str] =
-    &["certificate", "default_from", "log", "prefix", "steering", "token", "trust_from", "watch"];
+pub(crate) const FRONT: &[&str] = &[
+    "certificate",
+    "default_from",
+    "log",
+    "prefix",
+    "steering",
+    "token",
+    "token_file",
+    "trust_from",
+    "watch",
+];
 
 /// The difference between the running configuration and another one.
 #[derive(Debug, Clone, PartialEq)]

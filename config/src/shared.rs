@@ -30,6 +30,8 @@ pub struct Token {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Deserialize, Serialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Scope {
+    /// Read status, metrics, purges and configuration where `require_read_token` is set.
+    Read,
     /// Purge stored responses.
     Purge,
     /// Publish and roll back releases, seed.
@@ -46,6 +48,7 @@ impl Scope {
     /// As written in the configuration.
     pub const fn as_str(self) -> &'static str {
         match self {
+            Self::Read => "read",
             Self::Purge => "purge",
             Self::Publish => "publish",
             Self::Config => "config",

@@ -7,8 +7,8 @@ use crate::control::consistency::Engine;
 use crate::control::etcd::CpEngine;
 use crate::control::{Control, Front, Health, Journal, Limits, Prefix, Stream};
 use crate::limits::{
-    guarded, listener_apart, listeners_differ, path, reachable, replicas, time_limit, tokens,
-    unique, within,
+    guarded, listener_apart, listeners_differ, path, proxy_protocol, reachable, read_token,
+    replicas, time_limit, tokens, unique, within,
 };
 use crate::reload;
 use crate::role::{Role, resolve};
@@ -26,6 +26,16 @@ impl Role for Control {
     fn check(&self, at: &KeyPath<'_>, found: &mut Vec<Violation>) {
         guarded(at, "listen", self.listen, &self.token, found);
         tokens(at, &self.token, found);
+        read_token(at, self.require_read_token, &self.token, found);
+        let has_secret = self.raft.secret.is_some() && self.cp.engine == CpEngine::Raft;
+        if self.require_read_token
+            && self.replicas.len() > 1
+            && self.identity.is_none()
+            && !has_secret
+        {
+            let rule = "needs [identity], or raft.secret with the Raft engine: replicas read from each other";
+            found.push(at.key("require_read_token").breaks(&true, rule));
+        }
         path(&at.key("data"), &self.data, found);
         self.check_replicas(at, found);
         prefixes(at, &self.prefix, found);
@@ -236,6 +246,11 @@ impl Role for Front {
         listeners_differ(at, self.listen, self.admin, found);
         guarded(at, "admin", self.admin, &self.token, found);
         tokens(at, &self.token, found);
+        read_token(at, self.require_read_token, &self.token, found);
+        proxy_protocol(at, self.proxy_protocol, &self.trusted_proxies, found);
+        if let Some(file) = &self.token_file {
+            path(&at.key("token_file"), file, found);
+        }
         if let Some(site) = self.site {
             listener_apart(at, "site", site, "listen", self.listen, found);
             listener_apart(at, "site", site, "admin", self.admin, found);
@@ -276,7 +291,7 @@ impl Role for Front {
         }
         tls::resolve_files(self.tls.as_mut(), &mut self.certificate, folder);
         let files = [&mut self.holder, &mut self.secret_file, &mut self.seal_file, &mut self.state];
-        for file in files.into_iter().flatten() {
+        for file in files.into_iter().chain([&mut self.token_file]).flatten() {
             resolve(file, folder);
         }
         for token in &mut self.token {

@@ -9,7 +9,8 @@ use crate::edge::purge::Purge;
 use crate::edge::resilience::FirstByte;
 use crate::edge::{Accept, Cache, Edge, Follow, MOST_RANGES, Site, Upstream};
 use crate::limits::{
-    guarded, listeners_differ, path, reachable, replicas, time_limit, tokens, unique, within,
+    guarded, listeners_differ, path, proxy_protocol, reachable, read_token, replicas, time_limit,
+    tokens, unique, within,
 };
 use crate::places::place;
 use crate::reload;
@@ -49,6 +50,7 @@ impl Role for Edge {
         listeners_differ(at, self.listen, self.admin, found);
         guarded(at, "admin", self.admin, &self.token, found);
         tokens(at, &self.token, found);
+        read_token(at, self.require_read_token, &self.token, found);
         let most = NonZeroU32::new(1_000_000).unwrap_or(NonZeroU32::MAX); // same as for clients
         let key = at.key("admin_connections");
         within(&key, self.admin_connections, NonZeroU32::MIN, most, found);
@@ -272,6 +274,7 @@ impl Accept {
         let count = |n: u32| NonZeroU32::new(n).unwrap_or(NonZeroU32::MIN);
         let key = |name: &str| at.key(name);
         let one = NonZeroU32::MIN;
+        proxy_protocol(at, self.proxy_protocol, &self.trusted_proxies, found);
         // Beyond a million, ports and kernel tables run out before memory.
         within(&key("max_connections"), self.max_connections, one, count(1_000_000), found);
         // RFC 9113 §5.1.1 limits stream ids to 31 bits anyway.
