@@ -4,7 +4,7 @@
 //! - [`listener`] accepts connections, detects their protocol, bounds them and drains them
 //! - [`http3`] HTTP/3, for edges and front doors
 //! - [`http2_frames`] which frames of HTTP/2 belong to messages, and a limit for the others
-//! - [`forwarded`] the client behind trusted proxies
+//! - [`forwarded`] the client behind trusted proxies · [`connection_auth`] NTLM and Negotiate
 //! - [`loopback`] refuses requests that a web page may have sent
 //! - [`tokens`] bearer tokens and their secrets
 //! - [`problem`] errors as `application/problem+json`; [`response`] responses that no cache stores
@@ -20,6 +20,7 @@
 //! storage.
 
 pub mod client;
+pub mod connection_auth;
 pub mod forwarded;
 pub mod http2_frames;
 pub mod http3;

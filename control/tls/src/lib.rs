@@ -12,6 +12,7 @@
 //! - [`config`] what rustls needs for each kind of connection · `verify` which certificates origins may show
 //! - [`connect`] makes an open connection one of TLS · [`handshake`] why it cannot
 //! - [`seal`] secrets that are stored and sent to other nodes · [`sealed_sites`] those within sites
+//! - [`redacted_sites`] placeholders for secrets that are not encrypted
 //! - [`error`] all errors · `crypto` the library below
 //!
 //! Absent on purpose: sockets, clocks and tasks. Time comes in as a value, since 1970.
@@ -30,6 +31,7 @@ pub mod kept_secrets;
 pub mod local;
 pub mod names;
 pub mod node_role;
+pub mod redacted_sites;
 pub mod roots;
 pub mod seal;
 pub mod sealed_sites;

@@ -188,10 +188,13 @@ pub struct PurgeStatus {
 }
 
 /// Connection between edge and control plane.
-#[derive(Debug, Clone, Copy, PartialEq, Default, Serialize, Deserialize, JsonSchema)]
+#[derive(Debug, Clone, PartialEq, Default, Serialize, Deserialize, JsonSchema)]
 pub struct ControlStatus {
     /// Whether a replica answers.
     pub reachable: bool,
+    /// Why the control plane refuses to register this edge; absent if it does not.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub refused: Option<String>,
     /// Whether the purge stream is open.
     pub stream_open: bool,
     /// Every purge acknowledged longer ago than this is applied. `null` if unknown.

@@ -176,6 +176,13 @@ impl Endpoint {
         (matches!(name, "key" | "path") || !value.contains('/')).then_some(value)
     }
 
+    /// Whether it is a read that needs no token unless `require_read_token` is set. Health checks never need one.
+    pub fn is_plain_read(&self) -> bool {
+        self.method == "GET"
+            && matches!(self.access, [] | [Access::Front])
+            && !matches!(self.path, "/healthz" | "/readyz")
+    }
+
     /// The methods that it answers.
     pub fn methods(&self) -> &'static [&'static str] {
         let is_endless = self.response.is_some_and(|content| content.media_type == EVENTS);

@@ -258,6 +258,9 @@ pub struct Edges {
     /// missing.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub recovering: bool,
+    /// Edges whose registration was refused in the last seconds, by the names that they claim. They get no purges.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub refused: Vec<NodeName>,
 }
 
 /// One registered edge, as a replica sees it.

@@ -129,6 +129,9 @@ pub struct PurgeView {
     pub edges: Delivery,
     /// Each registered edge.
     pub delivery: Vec<EdgeDelivery>,
+    /// Edges whose registration was refused in the last seconds, by the names that they claim. They get no purges.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub refused: Vec<NodeName>,
 }
 
 /// One purge at one edge.

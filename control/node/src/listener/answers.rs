@@ -6,6 +6,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use http::{Request, Response};
 use hyper::body::{Body, Incoming};
+use meridian_config::network::ProxyProtocol;
 
 use crate::listener::connection::Connection;
 use crate::listener::limits::Overdue;
@@ -30,6 +31,11 @@ pub trait Answers: Clone + Send + Sync + 'static {
     /// names their client.
     fn trusts_proxy(&self, _address: IpAddr) -> bool {
         false
+    }
+
+    /// Whether trusted proxies must send that header.
+    fn proxy_protocol(&self) -> ProxyProtocol {
+        ProxyProtocol::Optional
     }
 
     /// Counts a connection: the result is dropped when the connection ends.

@@ -9,6 +9,7 @@
 //! - A response is timed only while the client reads nothing, not while the service produces it.
 //! - A connection that closes after a number of bytes has passed all of them to the kernel.
 
+use std::any::Any;
 use std::fmt;
 use std::net::IpAddr;
 use std::pin::Pin;
@@ -62,6 +63,8 @@ pub struct Connection {
     is_reset: AtomicBool,
     closes_when_flushed: AtomicBool,
     tunnel: Mutex<Option<Tunnel>>,
+    /// State of the service that lives as long as this connection.
+    attached: Mutex<Option<Box<dyn Any + Send>>>,
 }
 
 #[derive(Debug)]
@@ -117,12 +120,23 @@ impl Connection {
             is_reset: AtomicBool::new(false),
             closes_when_flushed: AtomicBool::new(false),
             tunnel: Mutex::new(None),
+            attached: Mutex::new(None),
         })
     }
 
     /// A trusted proxy has named its client.
     pub(super) fn is_announced(&self, client: IpAddr) {
         let _set_once = self.announced.set(client);
+    }
+
+    /// Keeps `state` for the next request on this connection.
+    pub fn attach<T: Any + Send>(&self, state: T) {
+        *self.attached.lock() = Some(Box::new(state));
+    }
+
+    /// Takes the state that an earlier request attached.
+    pub fn detach<T: Any + Send>(&self) -> Option<T> {
+        self.attached.lock().take()?.downcast().ok().map(|state| *state)
     }
 
     /// The client's address.

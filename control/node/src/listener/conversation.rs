@@ -80,7 +80,8 @@ impl<S: Answers> Conversations<S> {
     async fn begin(&self, socket: &mut Socket, connection: &Connection) -> io::Result<Protocol> {
         if self.service.trusts_proxy(connection.from()) {
             let mut early = BytesMut::new();
-            if let Some(client) = client_behind(socket, &mut early).await? {
+            let mode = self.service.proxy_protocol();
+            if let Some(client) = client_behind(socket, &mut early, mode).await? {
                 connection.is_announced(client.ip().to_canonical());
             }
             socket.unread(early);

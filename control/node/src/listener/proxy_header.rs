@@ -2,8 +2,10 @@
 
 use std::io;
 use std::net::SocketAddr;
+use std::sync::Once;
 
 use bytes::{Buf, BytesMut};
+use meridian_config::network::ProxyProtocol;
 use proxy_header::{Error, ParseConfig, ProxyHeader};
 use tokio::io::{AsyncRead, AsyncReadExt};
 
@@ -17,17 +19,23 @@ const LONGEST: usize = 4_096;
 /// read beyond it is left in `early`. The caller bounds the time.
 ///
 /// # Errors
-/// When the connection breaks, or begins like a header and is none.
+/// When the connection breaks, or begins like a header and is none, or lacks a required header.
 pub async fn client_behind(
     stream: &mut (impl AsyncRead + Unpin),
     early: &mut BytesMut,
+    mode: ProxyProtocol,
 ) -> io::Result<Option<SocketAddr>> {
+    if mode == ProxyProtocol::Off {
+        return Ok(None);
+    }
     loop {
         if stream.read_buf(early).await? == 0 {
             return Ok(None);
         }
         let start = STARTS.into_iter().find(|start| agree(early, start));
-        let Some(start) = start else { return Ok(None) };
+        let Some(start) = start else {
+            return if mode == ProxyProtocol::Required { Err(report_missing()) } else { Ok(None) };
+        };
         if early.len() < start.len() {
             continue;
         }
@@ -39,6 +47,14 @@ pub async fn client_behind(
         early.advance(length);
         return Ok(client);
     }
+}
+
+/// The error for a missing header. Warns once, since clients can cause it at will.
+fn report_missing() -> io::Error {
+    const WHY: &str = "a trusted proxy sent no PROXY header, and proxy_protocol is \"required\"";
+    static WARNED: Once = Once::new();
+    WARNED.call_once(|| tracing::warn!("connection closed: {WHY}"));
+    io::Error::new(io::ErrorKind::InvalidData, WHY)
 }
 
 /// Whether two texts are the same as far as both go.
@@ -54,7 +70,7 @@ mod tests {
     use bytes::BytesMut;
     use tokio::io::AsyncWriteExt;
 
-    use super::client_behind;
+    use super::{ProxyProtocol, client_behind};
 
     async fn read(bytes: &[u8]) -> io::Result<(Option<String>, Vec<u8>)> {
         let mut early = BytesMut::new();
@@ -64,7 +80,7 @@ mod tests {
             far.write_all(bytes).await.ok();
         };
         let receive = async {
-            let client = client_behind(&mut near, &mut early).await;
+            let client = client_behind(&mut near, &mut early, ProxyProtocol::Optional).await;
             drop(near);
             client
         };

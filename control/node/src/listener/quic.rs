@@ -9,6 +9,7 @@ use std::net::{SocketAddr, UdpSocket};
 use std::sync::Arc;
 
 use http::{Request, Response};
+use meridian_config::network::ProxyProtocol;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio_util::sync::CancellationToken;
 
@@ -92,6 +93,12 @@ impl<S: AnswersHttp3> Listener for Beside<S> {
     type Entry = (OwnedSemaphorePermit, Box<dyn Send>);
 
     fn enter(&self, peer: SocketAddr) -> Option<Entered<Answering<S>, Self::Entry>> {
+        // QUIC has no PROXY header.
+        if self.service.proxy_protocol() == ProxyProtocol::Required
+            && self.service.trusts_proxy(peer.ip())
+        {
+            return None;
+        }
         let permit = Arc::clone(&self.permits).try_acquire_owned().ok()?;
         let service = self.service.clone();
         let connection = Conveyed {
