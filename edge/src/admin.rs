@@ -6,6 +6,7 @@
 //! # Invariants
 //! - Changes need a token, except over loopback: the scope `operate` for breakers, `publish` for
 //!   stored responses, `purge` for purges.
+//! - With `require_read_token`, everything but health checks needs a token, also over loopback.
 //! - Requests that a web page may have caused are refused: see [`meridian_config::loopback`].
 
 mod disk_metrics;
@@ -29,12 +30,15 @@ mod tls_metrics;
 use std::net::SocketAddr;
 use std::sync::Arc;
 
-use http::{HeaderValue, Method, Request, Response, StatusCode, header};
+use http::{HeaderMap, HeaderValue, Method, Request, Response, StatusCode, header};
+use meridian_config::shared::Scope;
 use meridian_control_node::identity::IN_CLEAR_TEXT;
 use meridian_control_node::loopback;
-use meridian_control_wire::endpoint::Found;
+use meridian_control_node::tokens::Denied;
+use meridian_control_tls::node_role::NodeRole;
+use meridian_control_wire::endpoint::{Endpoint, Found};
 
-use crate::admin::handlers::{Admin, Call, Change};
+use crate::admin::handlers::{Admin, Call, Change, denied};
 use crate::admin::routes::{Handler as RouteHandler, ROUTES};
 use crate::downstream::body::Body;
 use crate::downstream::connection::Connection;
@@ -44,6 +48,8 @@ use crate::request::serve::Answer;
 use crate::respond::problem;
 
 impl Handler for Admin {
+    const IS_ADMIN: bool = true;
+
     type Answer = Answer;
 
     fn answer(
@@ -61,6 +67,12 @@ impl Handler for Admin {
                 problem(method, StatusCode::FORBIDDEN, "forbidden", IN_CLEAR_TEXT)
             }
             Ok(()) => match Found::of(ROUTES, method.as_str(), path) {
+                Found::Route(route, _)
+                    if let Err(denial) =
+                        self.authorize_read(&route.endpoint, request.headers(), connection) =>
+                {
+                    denied(method, &denial)
+                }
                 Found::Route(route, name) => match route.handler {
                     RouteHandler::Read(read) => {
                         let query = request.uri().query().unwrap_or_default();
@@ -85,6 +97,23 @@ impl Handler for Admin {
         };
         response.body_mut().hold(busy);
         Answer::Ready(Some(response))
+    }
+}
+
+impl Admin {
+    /// Applies `require_read_token`. Control replicas pass `explain` on, and show their certificate instead.
+    fn authorize_read(
+        &self,
+        endpoint: &Endpoint,
+        headers: &HeaderMap,
+        connection: &Connection,
+    ) -> Result<(), Denied> {
+        let role = connection.node().and_then(|handshake| NodeRole::of(&handshake.peer_names));
+        let is_replica = role == Some(NodeRole::Control) && endpoint.path == "/v1/explain";
+        if !self.require_read_token || !endpoint.is_plain_read() || is_replica {
+            return Ok(());
+        }
+        self.authorize(headers, Scope::Read).map(drop)
     }
 }
 

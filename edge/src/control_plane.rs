@@ -1,6 +1,6 @@
 //! The edge as a client of the control plane: it registers, sends heartbeats, and follows changes.
 //!
-//! - [`registration`] and [`heartbeat`] talk to the control replicas
+//! - [`registration`] and [`heartbeat`] talk to the control replicas · [`token_file`] the token for that
 //! - [`purge_stream`] receives purges and site changes, in order · [`site_updates`] applies site
 //!   changes · [`site_building`] makes what requests use · [`stored_sites`] keeps them on disk
 //! - [`function_updates`] takes over the code of functions · [`stored_code`] keeps it on disk
@@ -24,3 +24,4 @@ mod site_building;
 pub(crate) mod site_updates;
 mod stored_code;
 mod stored_sites;
+pub(crate) mod token_file;

@@ -5,6 +5,7 @@
 //! - [`handshake`] begins HTTPS · [`node_handshakes`] TLS with other nodes · [`secured`] its bytes
 //! - [`idle`] connections between two requests · [`uncounted`] requests that no figure has
 //! - [`client_request`] a request as the client sent it, [`inner`] or as a function did · [`body`] response bodies
+//! - [`login`] clients that authenticate their connection
 //! - [`from_disk`] those that stay on disk
 //! - [`http1_response`] responses written without hyper, [`http_library`] what it needs · [`tunnel`] after a protocol switch
 //! - [`record`] what is known of a request at its end: metrics and the [`access_log`] · [`counters`]
@@ -24,6 +25,7 @@ mod http2;
 mod http_library;
 mod idle;
 pub(crate) mod inner;
+pub(crate) mod login;
 pub(crate) mod node_handshakes;
 pub(crate) mod record;
 mod secured;

@@ -8,6 +8,7 @@ use std::task::Poll;
 use http::{Request, Response};
 use http_body_util::BodyExt as _;
 use http_body_util::combinators::BoxBody;
+use meridian_config::network::ProxyProtocol;
 use meridian_control_node::http2_frames::Motion;
 use meridian_control_node::http3::Server;
 use meridian_control_node::http3::connection::Connection as QuicConnection;
@@ -58,7 +59,11 @@ impl<H: Handler> served::Listener for OverQuic<H> {
     type Handler = Answering<H>;
     type Entry = (Entry<H>, OwnedSemaphorePermit);
 
-    fn enter(&self, _peer: SocketAddr) -> Option<Entered<Answering<H>, Self::Entry>> {
+    fn enter(&self, peer: SocketAddr) -> Option<Entered<Answering<H>, Self::Entry>> {
+        let settings = self.listener.settings.load();
+        if settings.accept.proxy_protocol == ProxyProtocol::Required && settings.trusts(peer.ip()) {
+            return None; // QUIC has no PROXY header
+        }
         let permit = Arc::clone(&self.listener.permits).try_acquire_owned().ok()?;
         let number = self.number.fetch_add(1, Ordering::Relaxed);
         let (connection, entry) = self.listener.enter(number, &self.open);

@@ -4,6 +4,7 @@
 //!   bodies
 //! - [`connect`] a connection for a request · [`origin_tls`] files for its TLS
 //! - [`http1`] HTTP/1.1 on a connection · [`pool`] idle ones, per core · [`http2`](mod@http2) HTTP/2
+//! - [`pinned`] connections that belong to one client · [`pin_key`] their owners
 //! - [`repeat`] which requests may be sent more than once
 //! - [`resilience`] breaker, retries, limits, deadlines · [`checks`] active health checks
 //! - [`stale_patience`] how long a client with a stale alternative waits
@@ -18,6 +19,8 @@ mod http1;
 mod http2;
 pub(crate) mod origin_tls;
 pub(crate) mod peer_edges;
+pub(crate) mod pin_key;
+pub(crate) mod pinned;
 mod pool;
 pub(crate) mod repeat;
 pub(crate) mod request;
@@ -48,6 +51,7 @@ use crate::sys::clock::SharedClock;
 use crate::upstream::http2::connections::Connections;
 use crate::upstream::origin_tls::OriginTls;
 use crate::upstream::peer_edges::TIME;
+use crate::upstream::pinned::PinnedConnections;
 use crate::upstream::pool::Pools;
 use crate::upstream::resilience::bulkhead::{Bulkhead, Size};
 use crate::upstream::resilience::guard::Guard;
@@ -77,6 +81,7 @@ pub(crate) struct Upstream {
     /// The field that tells it the time limit of a response.
     pub(crate) deadline_field: Option<HeaderName>,
     pub(crate) pools: Pools,
+    pub(crate) pinned: PinnedConnections,
     /// Set if it may choose HTTP/2.
     pub(crate) http2: Option<Connections>,
     /// The longest request body that is buffered.
@@ -205,9 +210,8 @@ impl Upstream {
         let is_shield = shields.contains(&config.name);
         let field = |name: &String| HeaderName::try_from(name.as_str());
         let deadline_field = config.deadline_field.as_ref().filter(|_| !is_shield);
-        let deadline_field = deadline_field.map(field).transpose();
-        let deadline_field = deadline_field
-            .map_err(|_invalid| breaks("its deadline_field is not a valid field name"))?;
+        let invalid = |_| breaks("its deadline_field is not a valid field name");
+        let deadline_field = deadline_field.map(field).transpose().map_err(invalid)?;
         Ok(Arc::new(Self {
             name: config.name.to_string(),
             is_shield,
@@ -243,6 +247,7 @@ impl Upstream {
             checks: config.health.clone(),
             deadline_field: deadline_field.or(is_shield.then_some(TIME)),
             pools: Pools::new(cores, config.max_idle.get(), config.idle_timeout.get()),
+            pinned: PinnedConnections::new(config.max_requests.get(), config.idle_timeout.get()),
             http2: http2(config, cores),
             retry_buffer: config.retry_buffer.get(),
             counters: known.map(|known| Arc::clone(&known.counters)).unwrap_or_default(),
@@ -254,6 +259,7 @@ impl Upstream {
     /// Closes connections that were idle for too long.
     pub(crate) fn reap(&self, now: Instant) {
         self.pools.reap(now);
+        self.pinned.reap(now);
         if let Some(http2) = &self.http2 {
             http2.reap(now);
         }

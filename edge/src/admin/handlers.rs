@@ -53,6 +53,7 @@ pub(crate) struct Admin {
     pub(crate) guard: Arc<Guard>,
     /// Applies a changed configuration file.
     pub(crate) reloads: Arc<Reloads<EdgeConfig>>,
+    pub(crate) require_read_token: bool,
 }
 
 /// A request without a body.
@@ -82,7 +83,8 @@ impl Admin {
         stop: CancellationToken,
     ) -> Self {
         let registry = Arc::new(metrics::registry(Arc::clone(edge)));
-        Self { edge: Arc::clone(edge), registry, stop, guard, reloads }
+        let require_read_token = reloads.running().require_read_token;
+        Self { edge: Arc::clone(edge), registry, stop, guard, reloads, require_read_token }
     }
 
     /// Stores an uploaded response: see [`crate::seeding::push`].
@@ -186,9 +188,9 @@ impl Admin {
         }
     }
 
-    /// The name of the token that authorizes a change; loopback needs none.
+    /// The name of the token that authorizes a change; loopback needs none, unless reads do.
     pub(super) fn authorize(&self, fields: &HeaderMap, scope: Scope) -> Result<String, Denied> {
-        if self.guard.is_loopback() {
+        if self.guard.is_loopback() && !self.require_read_token {
             return Ok("loopback".to_owned());
         }
         self.edge.settings().tokens.authorize(fields, scope).map(ToOwned::to_owned)
@@ -198,6 +200,10 @@ impl Admin {
         if self.stop.is_cancelled() {
             let detail = "this edge is stopping";
             return problem(call.method, StatusCode::SERVICE_UNAVAILABLE, "stopping", detail);
+        }
+        if let Some(reason) = &*self.edge.counters.control_refusal.lock() {
+            let detail = format!("the control plane refuses this edge: {reason}");
+            return problem(call.method, StatusCode::SERVICE_UNAVAILABLE, "refused", &detail);
         }
         if !self.edge.is_attached() {
             let detail = "this edge waits for the purges of the control plane";
@@ -221,9 +227,8 @@ impl Admin {
         }
     }
 
-    pub(super) fn status(&self, _call: &Call<'_>) -> Response<Body> {
-        let ready = !self.stop.is_cancelled() && self.edge.is_attached();
-        as_json(&status(&self.edge, ready))
+    pub(super) fn status(&self, call: &Call<'_>) -> Response<Body> {
+        as_json(&status(&self.edge, self.ready(call).status().is_success()))
     }
 
     /// `GET /v1/uncounted`, for the console.

@@ -99,6 +99,7 @@ pub(super) static ROUTES: &[Route] = &[
     Route {
         endpoint: Endpoint::get("/v1/sites/{name}", "Shows the configuration of a site")
             .access(OPERATE)
+            .parameters(&[Parameter::query("secrets", "`stored`: no placeholders for secrets")])
             .returns::<Value>(),
         handler: Handler::Read(Admin::site),
     },

@@ -1,10 +1,11 @@
 //! `GET /v1/sites/{name}`: the configuration that a site has now, from the control plane or from the
-//! edge's file. Its secrets are sealed, if this edge has a seal file; without one they are not, so that reading takes a
-//! token.
+//! edge's file. Its secrets are sealed, if this edge has a seal file; without one they are placeholders, unless
+//! `?secrets=stored` asks for them in order to move the site to the control plane.
 
 use http::{Response, StatusCode};
 use meridian_config::edge::Site as SiteConfig;
 use meridian_config::shared::Scope;
+use meridian_control_tls::redacted_sites::redact;
 use meridian_control_tls::sealed_sites::conceal;
 use serde_json::{Value, json};
 
@@ -23,6 +24,8 @@ impl Admin {
                 let mut shown = without_defaults(&site.config);
                 if let Some(seals) = self.edge.secrets.seals() {
                     conceal(seals, call.name, &mut shown);
+                } else if call.query != "secrets=stored" {
+                    redact(&mut shown);
                 }
                 as_json(&shown)
             }

@@ -126,6 +126,7 @@ fn of_control(edge: &Edge) -> ControlStatus {
     let lease = edge.lag.lease_left(edge.clock.mono());
     ControlStatus {
         reachable: load(&edge.counters.control_reachable) == 1,
+        refused: edge.counters.control_refusal.lock().clone(),
         stream_open: load(&edge.counters.stream_open) == 1,
         staleness_seconds: edge.control_staleness().map(|known| known.as_secs_f64()),
         lease_seconds: lease.map(|left| left.as_secs_f64()),

@@ -8,23 +8,27 @@
 //!
 //! Requests never wait for the control plane: while it is unreachable, the edge serves with its
 //! current state, and reports this in its metrics and once in its log.
+//!
+//! A refusal is different: the control plane then accepts purges without waiting for this edge. So the edge applies
+//! `control_loss` at once, and is not ready until it has registered.
 
 use std::convert::Infallible;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use http::{HeaderValue, StatusCode};
+use http::StatusCode;
+use meridian_control_node::sys;
 use meridian_control_node::sys::handover::{self, Speaking, Step};
 use meridian_control_wire::operation::Pong;
-use meridian_control_wire::secret::Secret;
 use meridian_control_wire::{DiskHistory, FailClosed, Leaving, Ping, Registered, Registration};
+use serde_json::Value;
 use tokio::sync::{Notify, watch};
 use tokio::time::{sleep, timeout};
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
-use tracing::{debug, info, warn};
+use tracing::{debug, error, info, warn};
 
 use crate::control_plane::heartbeat::{Heartbeats, load};
 use crate::control_plane::limit_exchange::LimitExchange;
@@ -34,6 +38,7 @@ use crate::control_plane::replica_connection::{
 };
 use crate::control_plane::replica_rotation::{Pauses, Ring};
 use crate::control_plane::seed_orders::Seeder;
+use crate::control_plane::token_file::{Token, TokenFile};
 use crate::error::RunError;
 use crate::state::Edge;
 
@@ -48,7 +53,7 @@ pub(crate) struct Registrar {
     edge: Arc<Edge>,
     registration: Registration,
     replicas: Arc<[Replica]>,
-    token: HeaderValue,
+    pub(crate) token: Arc<TokenFile>,
     beat: Duration,
     stream: Stream,
     seeder: Seeder,
@@ -73,17 +78,6 @@ struct Beats {
     has_compared: bool,
 }
 
-/// Reads the only line of a token file.
-///
-/// # Errors
-/// If the file cannot be read, or its content is not a valid secret.
-fn token(path: &Path) -> Result<HeaderValue, RunError> {
-    let refuse = |reason: String| RunError::Token { path: PathBuf::from(path), reason };
-    let text = std::fs::read_to_string(path).map_err(|error| refuse(error.to_string()))?;
-    let secret = Secret::new(text.trim().to_owned()).map_err(&refuse)?;
-    bearer(&secret).map_err(|error| refuse(error.to_string()))
-}
-
 impl Registrar {
     /// # Errors
     /// If the token file is invalid.
@@ -100,7 +94,7 @@ impl Registrar {
             edge,
             registration,
             replicas: replicas.into(),
-            token: token(token_file)?,
+            token: Arc::new(TokenFile::new(Token::read(token_file)?)),
             beat,
             stream,
             seeder,
@@ -199,8 +193,9 @@ impl Registrar {
             self.edge.counters.rotations.fetch_add(1, Ordering::Relaxed);
             let pause = beats.ring.failed(&mut rand::rng());
             // At the start, the control plane may come up a moment after its edges.
-            let is_lost =
-                beats.ring.has_failed_whole() && (beats.has_answered || beats.ring.is_patient());
+            let is_lost = beats.ring.has_failed_whole()
+                && (beats.has_answered || beats.ring.is_patient())
+                && self.edge.counters.control_refusal.lock().is_none();
             if is_lost && !std::mem::replace(&mut beats.lost, true) {
                 warn!(
                     target: "event",
@@ -250,7 +245,11 @@ impl Registrar {
         let disk = self.edge.journal.history();
         let registration = Registration { disk, ..self.registration.clone() };
         let registration = serde_json::to_vec(&registration).unwrap_or_default();
-        let (status, body) = connection.call("/v1/edges", &self.token, registration.into()).await?;
+        let token = self.token.bearer();
+        let (status, body) = connection.call("/v1/edges", &token, registration.into()).await?;
+        if matches!(status, StatusCode::UNAUTHORIZED | StatusCode::FORBIDDEN) {
+            self.record_refusal(replica, &body).await;
+        }
         if !status.is_success() {
             return Err(CallError::Refused { status, body: lossy(&body) });
         }
@@ -264,10 +263,28 @@ impl Registrar {
             self.compare_disk(&known, beats);
         }
         self.has_answered(replica, beats);
+        *self.edge.counters.control_refusal.lock() = None;
         self.edge.counters.registrations.fetch_add(1, Ordering::Relaxed);
         self.identity.send_replace(Some(Arc::clone(&identity)));
         info!(replica = replica.name, "registered with the control plane");
         Ok(identity)
+    }
+
+    /// Records that the control plane refuses this edge, and looks for a new token.
+    async fn record_refusal(&self, replica: &Replica, answer: &[u8]) {
+        let problem: Value = serde_json::from_slice(answer).unwrap_or_default();
+        let detail = problem.get("detail").and_then(Value::as_str);
+        let reason = lossy(detail.map_or(answer, str::as_bytes));
+        self.edge.lag.forget();
+        if self.edge.counters.control_refusal.lock().replace(reason.clone()).is_none() {
+            error!(
+                target: "event",
+                replica = replica.name, reason,
+                "the control plane refuses this edge, so it gets no purges: check control.token_file"
+            );
+        }
+        let token = Arc::clone(&self.token);
+        drop(sys::blocking(move || token.reread()).await);
     }
 
     /// Drops everything that was stored before the start if the disk lacks purges that only this edge had made: it

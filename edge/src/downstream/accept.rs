@@ -11,6 +11,7 @@ use std::time::Duration;
 
 use bytes::BytesMut;
 use meridian_config::edge::Accept;
+use meridian_config::network::ProxyProtocol;
 use meridian_control_node::listener::proxy_header::client_behind;
 use meridian_control_node::sys::{Reserved, TcpStream, handover};
 use parking_lot::Mutex;
@@ -239,7 +240,7 @@ impl<H: Handler> Listener<H> {
             let serving = async {
                 let mut early = BytesMut::new();
                 let peer = if is_new {
-                    let client = client_of(&mut stream, &limits, peer, &mut early);
+                    let client = client_of::<H>(&mut stream, &limits, peer, &mut early);
                     connection.unless_retired(client).await??
                 } else {
                     peer
@@ -321,7 +322,7 @@ pub(crate) fn retire(open: &Open) {
 
 /// The address of the client on a connection from `peer`: what a trusted proxy says, if it does. `None`: the
 /// connection is of no use.
-async fn client_of(
+async fn client_of<H: Handler>(
     stream: &mut TcpStream,
     limits: &Accept,
     peer: SocketAddr,
@@ -330,7 +331,11 @@ async fn client_of(
     if !limits.trusted_proxies.iter().any(|proxy| proxy.contains(peer.ip())) {
         return Some(peer);
     }
-    match client_behind(stream, early).await {
+    let mode = match limits.proxy_protocol {
+        ProxyProtocol::Required if H::IS_ADMIN => ProxyProtocol::Optional,
+        mode => mode,
+    };
+    match client_behind(stream, early, mode).await {
         Ok(client) => Some(client.unwrap_or(peer)),
         Err(error) => {
             debug!(%error, %peer, "a trusted proxy sent no readable PROXY header");

@@ -14,6 +14,7 @@ use meridian_edge_rules::target::write_target;
 
 use crate::downstream::connection::Connection;
 use crate::downstream::inner::Inner;
+use crate::downstream::login::{Login, Sender};
 use crate::http::host;
 use crate::http::unkeyed_input::is_override;
 use crate::purge::seen_as::SeenAs;
@@ -90,6 +91,15 @@ impl<'c> Peer<'c> {
             (Some(inner), _) => inner.said.as_ref(),
             (None, child) => child.and_then(|child| child.said.as_ref()),
         }
+    }
+
+    /// Whether the request belongs to an NTLM or Negotiate login, and must bypass the cache.
+    pub(crate) fn is_logged_in(&self, headers: &HeaderMap) -> bool {
+        self.connection.logins.is_private(self.sender(), headers)
+    }
+
+    fn sender(&self) -> Sender {
+        Sender { is_proxy: self.trusted || self.child.is_some(), is_function: self.inner.is_some() }
     }
 
     /// The scheme that the client used. It is part of the cache key, as responses differ by it.
@@ -176,6 +186,8 @@ pub(crate) struct ClientRequest {
     pub(crate) seen_as: Option<Arc<SeenAs>>,
     /// See [`Peer::said`].
     pub(crate) said: Option<Arc<str>>,
+    /// See [`Peer::is_logged_in`].
+    pub(crate) login: Option<Login>,
 }
 
 impl ClientRequest {
@@ -184,6 +196,7 @@ impl ClientRequest {
         let authority = host::authority(&uri, &headers).map(str::to_owned);
         let scheme = peer.scheme(&headers);
         let takes_trailers = takes_trailers(&headers);
+        let login = peer.connection.logins.join(peer.sender(), version, &headers);
         remove_hop_by_hop(&mut headers);
         let mut target = String::with_capacity(64);
         write_target(&mut target, uri.path(), uri.query());
@@ -204,6 +217,7 @@ impl ClientRequest {
             is_plain: peer.is_plain,
             seen_as: peer.seen_as.cloned(),
             said: peer.said().cloned(),
+            login,
         }
     }
 

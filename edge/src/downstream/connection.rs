@@ -23,6 +23,7 @@ use meridian_edge_access::limit::in_flight::Places;
 use parking_lot::Mutex;
 use rustls::ProtocolVersion;
 
+use crate::downstream::login::Logins;
 use crate::downstream::tunnel::Tunnel;
 use crate::http::http1_framing::Follows;
 use crate::http::interim::Interim;
@@ -102,6 +103,7 @@ pub(crate) struct Connection {
     node: OnceLock<Box<Handshake>>,
     /// Interim responses to send before the current response.
     pub(crate) interim: Interim,
+    pub(crate) logins: Logins,
     /// The tunnel that starts after the last response.
     tunnel: Mutex<Option<Tunnel>>,
     /// What ended responses hold until their last byte has reached the socket.
@@ -141,6 +143,7 @@ impl Connection {
             tls: AtomicU8::new(0),
             node: OnceLock::new(),
             interim: Interim::default(),
+            logins: Logins::default(),
             tunnel: Mutex::default(),
             places: Mutex::default(),
             has_places: AtomicBool::new(false),

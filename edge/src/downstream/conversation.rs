@@ -40,6 +40,9 @@ const OWN_FIELDS: usize = 100;
 
 /// Answers the requests of a connection.
 pub(crate) trait Handler: Clone + Send + Sync + Unpin + 'static {
+    /// Whether it serves the admin listener, which probes and scrapers reach without a load balancer.
+    const IS_ADMIN: bool = false;
+
     /// The future of the response.
     type Answer: Future<Output = Response<Body>> + Send + Unpin + 'static;
 
@@ -177,7 +180,9 @@ async fn serve_http1<S: Socket + Send + 'static, H: Handler>(
             next = poll_fn(|context| watched.poll_alone(context)) => next?,
             () = connection.retire.raised() => {
                 if !connection.is_retiring() {
-                    if watched.is_at_rest() && connection.is_at_rest() {
+                    // Without its task, the connection would lose its login.
+                    let is_pinned = connection.logins.is_pinned();
+                    if watched.is_at_rest() && connection.is_at_rest() && !is_pinned {
                         return Ok(Some(watched.into_socket()));
                     }
                     continue;

@@ -2,6 +2,8 @@
 
 use std::sync::atomic::{AtomicI64, AtomicU64, Ordering};
 
+use parking_lot::Mutex;
+
 use crate::downstream::connection::Overdue;
 use crate::downstream::uncounted::Mark;
 
@@ -28,6 +30,8 @@ pub(crate) struct EdgeCounters {
     pub(crate) site_refusals: AtomicU64,
     /// 1 while the control plane answers this edge.
     pub(crate) control_reachable: AtomicU64,
+    /// Why the control plane refuses to register this edge, while it does.
+    pub(crate) control_refusal: Mutex<Option<String>>,
     /// What marks requests that none of this counts.
     pub(crate) uncounted: Mark,
 }

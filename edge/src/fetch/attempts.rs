@@ -24,6 +24,7 @@ use tokio::time::{sleep, timeout};
 use tracing::debug;
 
 use crate::downstream::client_request::ClientRequest;
+use crate::downstream::login::Login;
 use crate::downstream::tunnel::{Far, is_to};
 use crate::downstream::uncounted::UNCOUNTED;
 use crate::error::{BodyError, FetchError};
@@ -42,6 +43,7 @@ use crate::upstream::Upstream;
 use crate::upstream::body::UpstreamBody;
 use crate::upstream::exchange::{Failed, Lease, exchange};
 use crate::upstream::peer_edges::{is_signed, remove_internal};
+use crate::upstream::pin_key::PinKey;
 use crate::upstream::repeat::is_repeatable;
 use crate::upstream::request::{OriginRequest, set};
 use crate::upstream::resilience::bulkhead::{Full, Rank};
@@ -184,14 +186,26 @@ fn ordered<'a>(
     client: &ClientRequest,
     purpose: Purpose<'_>,
 ) -> Vec<&'a Arc<Upstream>> {
-    let origins = origins(core, site, client);
-    // A request from another edge only goes to origins; a tunnel does not use shields.
-    if !site.shielded || client.child.is_some() || matches!(purpose, Purpose::Upgrade(_)) {
+    let mut origins = origins(core, site, client);
+    if let Some(key) = pin_key(site, client, purpose) {
+        origins.sort_by_key(|origin| !origin.pinned.contains(&key));
+    }
+    // A request from another edge only goes to origins; tunnels and logins do not use shields.
+    let is_direct = client.login.is_some() || matches!(purpose, Purpose::Upgrade(_));
+    if !site.shielded || client.child.is_some() || is_direct {
         return origins;
     }
     let mut order = shields.in_order(&site.name, &client.target, core.mono());
     order.extend(origins);
     order
+}
+
+/// The key of the client's pinned connections. A response that others may get never comes over one.
+fn pin_key(site: &Site, client: &ClientRequest, purpose: Purpose<'_>) -> Option<PinKey> {
+    match &client.login {
+        Some(Login::Pinned(owner)) if !purpose.is_shared() => Some(PinKey::new(owner, &site.name)),
+        Some(Login::Pinned(_) | Login::Unpinned) | None => None,
+    }
 }
 
 /// As for any origin. A failed shield is skipped for the next one or the origin, if the request can
@@ -521,6 +535,9 @@ impl Asking<'_> {
             }
             None => site.rules.amend_request(client.matched, &mut request.fields),
         }
+        // Credentials that a rule sets are the site's: the client must not inherit their login.
+        request.pin = pin_key(site, client, self.purpose)
+            .filter(|_| request.credentials().eq(client.headers.get_all(header::AUTHORIZATION)));
         Ok(request)
     }
 

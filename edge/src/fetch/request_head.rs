@@ -172,7 +172,7 @@ pub(crate) fn request_head(
     connect(&mut fields, client, purpose)?;
     count_down(&mut fields, client);
     fields.extend(body.announced(client.headers.contains_key(header::CONTENT_LENGTH)));
-    Ok(OriginRequest { method: client.method.clone(), target, fields, body })
+    Ok(OriginRequest { method: client.method.clone(), target, fields, body, pin: None })
 }
 
 /// HTTP/2 clients may send each cookie in a separate field, but HTTP/1.1 allows only one field (RFC

@@ -93,6 +93,12 @@ impl ControlLag {
     /// that.
     pub(crate) fn replace(&self) {
         self.is_replaced.store(true, Ordering::Relaxed);
+        self.forget();
+    }
+
+    /// Purges may be missing, however recent the last contact was: `control_loss` applies until the next
+    /// [`Self::set`].
+    pub(crate) fn forget(&self) {
         self.fresh.store(0, Ordering::Release);
     }
 

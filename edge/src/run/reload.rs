@@ -6,6 +6,7 @@ use meridian_config::edge::Edge as EdgeConfig;
 use meridian_control_node::reload::Reloads;
 use tokio_util::sync::CancellationToken;
 
+use crate::control_plane::token_file::Token;
 use crate::error::RunError;
 use crate::run::{Bound, bind};
 
@@ -25,9 +26,16 @@ impl Bound {
     #[must_use]
     pub fn reloaded_by(self, reloads: Arc<Reloads<EdgeConfig>>) -> Self {
         let (edge, book) = (Arc::downgrade(&self.edge), Arc::clone(&self.book));
+        let token_file = self.registrar.as_ref().map(|registrar| Arc::clone(&registrar.token));
         reloads.taken_by(move |config| {
             let edge = edge.upgrade().ok_or("the edge has stopped")?;
-            book.reload(&edge, config)
+            let token = config.control.as_ref().map(|control| Token::read(&control.token_file));
+            let token = token.transpose().map_err(|error| error.to_string())?;
+            book.reload(&edge, config)?;
+            if let (Some(file), Some(token)) = (&token_file, token) {
+                file.replace(token);
+            }
+            Ok(())
         });
         Self { reloads, ..self }
     }

@@ -22,6 +22,7 @@ use crate::upstream::connect::{Found, connect_http1, find};
 use crate::upstream::http1::connection::{Broken, Interims, Wire};
 use crate::upstream::http2::answer::{Answer, Unanswered, ask};
 use crate::upstream::http2::connections::Connections;
+use crate::upstream::pinned::Reuse;
 use crate::upstream::pool::kept_for;
 use crate::upstream::repeat::is_repeatable;
 use crate::upstream::request::{OriginRequest, set};
@@ -47,6 +48,7 @@ pub(crate) struct Lease {
     upstream: Arc<Upstream>,
     core: usize,
     line: Line,
+    reuse: Reuse,
     /// How long the origin keeps the idle connection, if it says so.
     kept: Option<Duration>,
     /// Receives reports about the body.
@@ -57,7 +59,7 @@ pub(crate) struct Lease {
 impl Lease {
     fn of_http2(upstream: &Arc<Upstream>, core: usize, answer: Box<Answer>, place: Permit) -> Self {
         let (upstream, line) = (Arc::clone(upstream), Line::Http2(answer));
-        Self { upstream, core, line, kept: None, call: None, place }
+        Self { upstream, core, line, reuse: Reuse::Pool, kept: None, call: None, place }
     }
 
     /// Returns the connection for reuse after a complete exchange.
@@ -71,7 +73,11 @@ impl Lease {
             && let Some(wire) = wire.idle()
         {
             let kept = self.kept.unwrap_or(Duration::MAX);
-            self.upstream.pools.put(self.core, wire, kept, now);
+            match self.reuse {
+                Reuse::Pool => self.upstream.pools.put(self.core, wire, kept, now),
+                Reuse::Pin(key) => self.upstream.pinned.put(key, wire, kept, now),
+                Reuse::Close => {}
+            }
         }
     }
 
@@ -174,8 +180,10 @@ pub(crate) async fn exchange(
     let mut now = upstream.clock.mono();
     let names = request.fields.iter().map(|(name, _)| name);
     let may_repeat = is_repeatable(&request.method, names) && request.body.again().is_some();
-    let mut kept = None;
-    if let Some(all) = upstream.http2.as_ref().filter(|_| !request.is_upgrade()) {
+    let (reuse, pinned) = choose_reuse(upstream, &mut request, now);
+    let is_pooled = matches!(reuse, Reuse::Pool);
+    let mut kept = pinned.map(|wire| (wire, may_repeat));
+    if let Some(all) = upstream.http2.as_ref().filter(|_| is_pooled && !request.is_upgrade()) {
         let asked = over_http2(upstream, all, core, may_repeat, &mut request, deadline);
         // Boxed, like a new connection: they would be most of the future of each fetch.
         match Box::pin(asked).await? {
@@ -189,7 +197,7 @@ pub(crate) async fn exchange(
         }
         now = upstream.clock.mono();
     }
-    if may_repeat && kept.is_none() {
+    if is_pooled && may_repeat && kept.is_none() {
         kept = upstream.pools.take(core, now).map(|wire| (wire, true));
     }
     loop {
@@ -212,7 +220,8 @@ pub(crate) async fn exchange(
                 // The origin may need the rest of the request, even after its response (RFC 9112
                 // §9.5).
                 let line = Line::Http1(wire.sending_apart(tasks, upstream.limits.between_bytes));
-                return Ok((response, Lease { upstream, core, line, kept, call: None, place }));
+                let lease = Lease { upstream, core, line, reuse, kept, call: None, place };
+                return Ok((response, lease));
             }
             Err(Broken::Ended(source)) => {
                 let Some(body) = spare else {
@@ -227,6 +236,19 @@ pub(crate) async fn exchange(
             Err(broken) => return Err(failure(upstream, broken).into()),
         }
     }
+}
+
+/// Where the connection of `request` goes afterwards, and the pinned connection that it must use, if any.
+fn choose_reuse(
+    upstream: &Upstream,
+    request: &mut OriginRequest,
+    now: Instant,
+) -> (Reuse, Option<Box<Wire>>) {
+    let pinned = request.pin.as_ref().and_then(|key| upstream.pinned.take(key, now));
+    if pinned.is_none() && !request.has_connection_auth() {
+        return (Reuse::Pool, None);
+    }
+    (request.pin.take().map_or(Reuse::Close, Reuse::Pin), pinned)
 }
 
 /// What came of a request that may go over HTTP/2.

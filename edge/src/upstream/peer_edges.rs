@@ -25,6 +25,7 @@ use std::time::Duration;
 
 use http::header::{HeaderMap, HeaderName, HeaderValue};
 use meridian_config::edge::shield::Shield;
+use meridian_control_node::connection_auth::DEDICATED;
 use meridian_control_node::tokens::secret_in;
 use meridian_control_wire::cursor::Cursor;
 use sha2::{Digest, Sha256};
@@ -115,6 +116,8 @@ pub(crate) struct FrontClient {
     pub(crate) address: IpAddr,
     /// Where it finds the front door over HTTPS.
     pub(crate) https_port: Option<u16>,
+    /// The front door uses the connection for this client only.
+    pub(crate) is_dedicated: bool,
 }
 
 /// Another edge that sends a request.
@@ -196,7 +199,8 @@ impl Nodes {
         }
         fields.remove(SECRET);
         let port = fields.get(HTTPS_PORT).and_then(|port| port.to_str().ok()?.parse().ok());
-        Some(FrontClient { address: client, https_port: port })
+        let is_dedicated = fields.contains_key(DEDICATED);
+        Some(FrontClient { address: client, https_port: port, is_dedicated })
     }
 
     /// Turns a request into one for a shield of this CDN.

@@ -4,9 +4,11 @@ use bytes::BytesMut;
 use http::Method;
 use http::header::{self, HeaderName, HeaderValue};
 use http_body::Body as _;
+use meridian_control_node::connection_auth::authenticates_connection;
 
 use crate::http::message_writer::{Outgoing, write_field};
 use crate::http::request_body::RequestBody;
+use crate::upstream::pin_key::PinKey;
 
 /// Room for the parts of a head other than target and fields.
 const MORE: usize = 32;
@@ -23,12 +25,25 @@ pub(crate) struct OriginRequest {
     pub(crate) target: String,
     pub(crate) fields: FieldLines,
     pub(crate) body: RequestBody,
+    /// Set if it may use and leave a pinned connection.
+    pub(crate) pin: Option<PinKey>,
 }
 
 impl OriginRequest {
     /// A GET for `target`.
     pub(crate) fn get(target: String, fields: FieldLines) -> Self {
-        Self { method: Method::GET, target, fields, body: RequestBody::Empty }
+        Self { method: Method::GET, target, fields, body: RequestBody::Empty, pin: None }
+    }
+
+    /// Its `Authorization` values.
+    pub(crate) fn credentials(&self) -> impl Iterator<Item = &HeaderValue> {
+        let lines = self.fields.iter().filter(|(name, _)| *name == header::AUTHORIZATION);
+        lines.map(|(_, value)| value)
+    }
+
+    /// Whether its credentials authenticate the connection that carries it.
+    pub(crate) fn has_connection_auth(&self) -> bool {
+        self.credentials().any(authenticates_connection)
     }
 
     /// Whether it asks for another protocol than HTTP.

@@ -62,6 +62,14 @@ impl Reader {
             None,
             load(&self.0.counters.control_reachable),
         )?;
+        gauge(
+            encoder,
+            "edge_control_refused",
+            "1 while the control plane refuses this edge, which then gets no purges: check \
+             control.token_file",
+            None,
+            u64::from(self.0.counters.control_refusal.lock().is_some()),
+        )?;
         counter(
             encoder,
             "edge_registrations",

@@ -1,0 +1,64 @@
+//! The token with which the edge registers: `control.token_file`. It is read again at each reload, and after the
+//! control plane has refused it.
+
+use std::path::{Path, PathBuf};
+
+use http::HeaderValue;
+use meridian_control_wire::secret::Secret;
+use parking_lot::Mutex;
+
+use crate::control_plane::replica_connection::bearer;
+use crate::error::RunError;
+
+/// A valid token and its file.
+#[derive(Clone)]
+pub(crate) struct Token {
+    path: PathBuf,
+    bearer: HeaderValue,
+}
+
+impl Token {
+    /// Reads the only line of a token file. Blocks.
+    ///
+    /// # Errors
+    /// If the file cannot be read, or its content is not a valid secret.
+    pub(crate) fn read(path: &Path) -> Result<Self, RunError> {
+        let refuse = |reason: String| RunError::Token { path: path.to_owned(), reason };
+        let text = std::fs::read_to_string(path).map_err(|error| refuse(error.to_string()))?;
+        let secret = Secret::new(text.trim().to_owned()).map_err(&refuse)?;
+        let bearer = bearer(&secret).map_err(|error| refuse(error.to_string()))?;
+        Ok(Self { path: path.to_owned(), bearer })
+    }
+}
+
+/// The current token.
+pub(crate) struct TokenFile(Mutex<Token>);
+
+impl TokenFile {
+    pub(crate) fn new(token: Token) -> Self {
+        Self(Mutex::new(token))
+    }
+
+    /// The value of `Authorization`.
+    pub(crate) fn bearer(&self) -> HeaderValue {
+        self.0.lock().bearer.clone()
+    }
+
+    pub(crate) fn replace(&self, token: Token) {
+        let mut current = self.0.lock();
+        if current.bearer != token.bearer {
+            tracing::info!(target: "event", "control.token_file has a new token");
+        }
+        *current = token;
+    }
+
+    /// Reads the file again; keeps the token if that fails. Blocks.
+    pub(crate) fn reread(&self) {
+        let path = self.0.lock().path.clone();
+        match Token::read(&path) {
+            Ok(token) if self.0.lock().path == path => self.replace(token),
+            Ok(_) => {} // a reload has named another file meanwhile
+            Err(error) => tracing::debug!(%error, "cannot read control.token_file again"),
+        }
+    }
+}
