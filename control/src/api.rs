@@ -6,7 +6,7 @@
 //!   `tls`, `admin` the handlers, one file per resource · `config`, `siblings` registers in `cp` and `ap`
 //!   mode · `exchange` calls between replicas in `ap` mode
 //! - `site_secrets` what is sealed in requests and answers · `checks` what values have to be
-//! - `caller` certificates of callers · `levels` the consistency of answers · `conditions` `Idempotency-Key`, `If-Match` · `forward`
+//! - `caller` certificates and read tokens · `levels` the consistency of answers · `conditions` `Idempotency-Key`, `If-Match` · `forward`
 //!   requests that the leader must answer · `input` bodies and parameters with their limits · `span` traces
 //!
 //! # Invariants
@@ -137,6 +137,7 @@ async fn answered(
         }
     };
     caller::check(&context.identity, &route.endpoint, connection)?;
+    caller::authorize_read(context, route, request.headers(), connection)?;
     let begun = sys::now();
     let is_local = route.levels == Levels::Edges && levels::is_local(request.headers());
     let request = if route.answered_by.is_any(request.uri().query()) || is_local {

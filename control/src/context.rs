@@ -4,13 +4,17 @@ use std::sync::{Arc, OnceLock};
 use std::time::Instant;
 
 use arc_swap::ArcSwap;
+use bytes::Bytes;
+use http::header::AUTHORIZATION;
+use http::{Request, Uri};
 use meridian_config::control::Control;
 use meridian_config::control::consistency::{Class, Engine};
 use meridian_config::control::etcd::CpEngine;
 use meridian_control_node::identity::Identity;
 use meridian_control_node::reload::Reloads;
-use meridian_control_node::tokens::CurrentTokens;
+use meridian_control_node::tokens::{CurrentTokens, bearer_of};
 use meridian_control_tls::seal::Seals;
+use meridian_control_wire::secret::Secret;
 use parking_lot::{Mutex, MutexGuard};
 
 use crate::edges::feed::Hub;
@@ -44,6 +48,8 @@ pub(crate) struct Context {
     pub(crate) metrics: Arc<ControlMetrics>,
     pub(crate) pacelc: Pacelc,
     pub(crate) peers: Arc<Peers>,
+    /// `raft.secret`, if this replica uses it.
+    pub(crate) replica_secret: Option<Secret>,
     /// `None`: this replica is alone, or uses another engine.
     pub(crate) raft: Option<Arc<Replication>>,
     /// Seals the secrets of sites, and the registers below `tls/`; `None`: there is no seal file.
@@ -64,6 +70,15 @@ impl Context {
     /// What edges have told each other of clients. Held only for short operations in memory.
     pub(crate) fn limit_board(&self) -> MutexGuard<'_, LimitBoard> {
         self.limits.lock()
+    }
+
+    /// A GET for another replica, which may have `require_read_token`.
+    pub(crate) fn replica_request(&self, path: &'static str) -> Request<Bytes> {
+        let mut request = Request::new(Bytes::new());
+        *request.uri_mut() = Uri::from_static(path);
+        let bearer = self.replica_secret.as_ref().and_then(|secret| bearer_of(secret.expose()));
+        request.headers_mut().extend(bearer.map(|bearer| (AUTHORIZATION, bearer)));
+        request
     }
 
     /// The store of a class of data.

@@ -1,6 +1,6 @@
 //! What a replica knows of edges, and what it sends them.
 //!
-//! - [`ledger`] holds the [`registry`] of edges in memory
+//! - [`ledger`] holds the [`registry`] of edges in memory, and recent [`refusals`]
 //! - [`health`] this replica's judgement of an edge · [`verdict`] the majority's
 //! - [`feed`] the streams to edges · [`delivery`] which purges each edge has applied, exchanged by
 //!   [`ack_gossip`] · [`leases`] which silent edges have stopped serving
@@ -13,6 +13,7 @@ mod health;
 mod leases;
 pub(crate) mod ledger;
 pub(crate) mod limit_board;
+pub(crate) mod refusals;
 pub(crate) mod registry;
 pub(crate) mod seed_schedule;
 mod verdict;

@@ -11,8 +11,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use bytes::Bytes;
-use http::{Request, StatusCode};
+use http::StatusCode;
 use meridian_config::units::NodeName;
 use meridian_control_node::sys;
 use meridian_control_wire::observation::Observations;
@@ -71,8 +70,7 @@ async fn ask(
     name: &NodeName,
     limit: Duration,
 ) -> Result<Observations, Unobserved> {
-    let mut request = Request::new(Bytes::new());
-    *request.uri_mut() = http::Uri::from_static("/v1/observations");
+    let request = context.replica_request("/v1/observations");
     let answer = context.peers.call(name, request, ANSWER_SIZE, limit).await?;
     if answer.status() != StatusCode::OK {
         return Err(Unobserved::Status(answer.status()));

@@ -193,6 +193,7 @@ pub async fn bind(config: Control) -> Result<Bound, RunError> {
         metrics,
         pacelc: Pacelc::default(),
         peers,
+        replica_secret: secret,
         raft,
         seals,
         seeds: Mutex::default(),

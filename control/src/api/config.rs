@@ -24,7 +24,7 @@ use crate::api::conditions::condition;
 use crate::api::input::body_of;
 use crate::api::levels::denied;
 use crate::api::route::Call;
-use crate::api::site_secrets::{self, Storable};
+use crate::api::site_secrets::{self, Secrets, Storable};
 use crate::certificates::records::is_own;
 use crate::context::Context;
 use crate::net::refusal::Refusal;
@@ -56,7 +56,7 @@ pub(super) async fn put(call: Call<'_>) -> Result<Answer, Refusal> {
     let condition = condition(request.headers())?;
     let trace = TraceContext::of(request.headers());
     let NewValue { value } = body_of(context, request).await?;
-    let Storable { value, clear } = Storable::new(context, key, value)?;
+    let Storable { value, clear } = Storable::new(context, key, value).await?;
     let change = Change { key: key.to_owned(), value: Some(value), condition, by: by.clone() };
     let revision = if key.starts_with(SECRETS) {
         set_unless_secret(context, &change).await?
@@ -143,13 +143,19 @@ fn trace_site(
 }
 
 /// The register as clients see it.
-pub(super) fn shown(context: &Context, key: &str, revision: &Revision) -> SingleValue {
-    let value = site_secrets::shown(context, key, revision.value.clone().unwrap_or_default());
+pub(super) fn shown(
+    context: &Context,
+    key: &str,
+    revision: &Revision,
+    secrets: Secrets,
+) -> SingleValue {
+    let value =
+        site_secrets::shown(context, key, revision.value.clone().unwrap_or_default(), secrets);
     SingleValue { key: key.to_owned(), value, position: Position::of(revision.seq) }
 }
 
 fn view(context: &Context, key: &str, revision: &Revision) -> Answer {
-    let mut answer = json(StatusCode::OK, &shown(context, key, revision));
+    let mut answer = json(StatusCode::OK, &shown(context, key, revision, Secrets::Redacted));
     if let Ok(tag) = HeaderValue::try_from(format!("\"{}\"", revision.seq)) {
         answer.headers_mut().insert(ETAG, tag);
     }

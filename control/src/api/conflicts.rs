@@ -17,7 +17,7 @@ use crate::api::route::Call;
 use crate::api::siblings::{
     Precondition, RegisterWrite, at, conflict, precondition, tag, view, write_register,
 };
-use crate::api::site_secrets::Storable;
+use crate::api::site_secrets::{Secrets, Storable};
 use crate::context::Context;
 use crate::disk_histories::PREFIX as DISKS;
 use crate::net::refusal::Refusal;
@@ -35,7 +35,7 @@ pub(super) async fn list(context: &Context) -> Result<Answer, Refusal> {
     let mut conflicts: Vec<Conflict> = registers
         .iter()
         .map(|(key, register)| Conflict::Siblings {
-            register: conflict(context, store, key, register),
+            register: conflict(context, store, key, register, Secrets::Redacted),
             etag: tag(register),
         })
         .collect();
@@ -82,7 +82,7 @@ pub(super) async fn resolve(call: Call<'_>) -> Result<Answer, Refusal> {
         request_condition => precondition(request_condition)?,
     };
     let NewValue { value } = body_of(context, request).await?;
-    let value = Some(Storable::new(context, key, value)?);
+    let value = Some(Storable::new(context, key, value).await?);
     let write = RegisterWrite { key, value, precondition, by };
     let register = write_register(context, store, write, level).await?;
     Ok(view(context, store, key, &register))

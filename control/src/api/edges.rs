@@ -11,7 +11,7 @@ use meridian_control_node::client::{CallError, Connection};
 use meridian_control_node::response::{Answer, bytes_of, empty, json};
 use meridian_control_node::sys;
 use meridian_control_node::sys::millis;
-use meridian_control_node::tokens::{Fingerprint, bearer};
+use meridian_control_node::tokens::{Denied, Fingerprint, bearer};
 use meridian_control_tls::node_role::NodeRole;
 use meridian_control_wire::cursor::Cursor;
 use meridian_control_wire::frame::ByeReason;
@@ -43,7 +43,8 @@ pub(super) fn list(context: &Context) -> Answer {
     };
     let is_empty = observers.is_some() && context.ledger.position() == 0;
     let recovering = is_empty || !context.store(Class::Health).has_recovered();
-    json(StatusCode::OK, &Edges { edges, observers, recovering })
+    let refused = context.ledger.refusals.lock().list(now);
+    json(StatusCode::OK, &Edges { edges, observers, recovering, refused })
 }
 
 /// `GET /v1/observations`.
@@ -56,7 +57,18 @@ pub(super) fn observations(context: &Context) -> Answer {
 /// `POST /v1/edges`: 201 for a new name, 200 for a known one, whose old secret becomes invalid.
 pub(super) async fn register(call: Call<'_>) -> Result<Answer, Refusal> {
     let Call { context, request, .. } = call;
-    let token = context.tokens.authorize(request.headers(), Scope::Edge)?;
+    let token = match context.tokens.authorize(request.headers(), Scope::Edge) {
+        Ok(token) => token,
+        Err(denied) => {
+            if denied != Denied::NoToken
+                && let Ok(Registration { name, .. }) = body_of(context, request).await
+                && context.ledger.refusals.lock().record(name.clone(), sys::now())
+            {
+                tracing::warn!(edge = %name, %denied, "edge refused: it gets no purges");
+            }
+            return Err(denied.into());
+        }
+    };
     let mut registration: Registration = body_of(context, request).await?;
     let secret = new_secret()?;
     let disk = registration.disk.take();
@@ -74,6 +86,7 @@ pub(super) async fn register(call: Call<'_>) -> Result<Answer, Refusal> {
     disk_histories::remember(context, id.as_str(), history).await;
     spread(context, &id).await;
     context.hub.forget(id.as_str(), ByeReason::Replaced); // it tells anew what it has applied
+    context.ledger.refusals.lock().forget(&id);
     context.metrics.registrations.inc();
     tracing::info!(token, edge = %id, %region, %url, known, "edge registered");
     let status = if known { StatusCode::OK } else { StatusCode::CREATED };

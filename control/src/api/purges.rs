@@ -134,6 +134,9 @@ pub(super) async fn purge(call: Call<'_>) -> Result<Answer, Refusal> {
             seq: seq.unwrap_or(context.store(Class::Purges).state().low_water),
         };
     };
+    if edges.total == 0 {
+        tracing::warn!(purge = id, "the purge reached no edge: none is registered");
+    }
     let receipt = PurgeReceipt { id, position: Position::of(place.seq), replayed, edges };
     let mut answer = json(StatusCode::ACCEPTED, &receipt);
     if replayed {
@@ -186,7 +189,8 @@ pub(super) async fn one(call: Call<'_>) -> Result<Answer, Refusal> {
             one.state = DeliveryState::Unreachable;
         }
     }
-    Ok(json(StatusCode::OK, &PurgeView { purge, edges, delivery }))
+    let refused = context.ledger.refusals.lock().list(sys::now());
+    Ok(json(StatusCode::OK, &PurgeView { purge, edges, delivery, refused }))
 }
 
 /// The registered edges without heartbeats.

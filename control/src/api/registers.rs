@@ -13,6 +13,7 @@ use meridian_control_wire::register::{Register, Registers};
 use crate::api::input::{only, parameter};
 use crate::api::levels::denied;
 use crate::api::route::Call;
+use crate::api::site_secrets::Secrets;
 use crate::api::{config, siblings};
 use crate::disk_histories::PREFIX as DISKS;
 use crate::net::refusal::Refusal;
@@ -28,7 +29,7 @@ pub(super) async fn list(call: Call<'_>) -> Result<Answer, Refusal> {
     let Call { context, request, .. } = call;
     context.tokens.authorize(request.headers(), Scope::Config)?;
     let query = request.uri().query();
-    only(query, &["after", "only"])?;
+    only(query, &["after", "only", "secrets"])?;
     let after = parameter(query, "after").transpose()?.unwrap_or_default();
     let only_keys = match parameter(query, "only").transpose()?.as_deref() {
         None => false,
@@ -38,13 +39,23 @@ pub(super) async fn list(call: Call<'_>) -> Result<Answer, Refusal> {
             return Err(Refusal::new(ErrorCode::BadRequest, detail));
         }
     };
+    let secrets = match parameter(query, "secrets").transpose()?.as_deref() {
+        None => Secrets::Redacted,
+        Some("stored") => Secrets::Stored,
+        Some(other) => {
+            let detail = format!("secrets={other}: must be stored");
+            return Err(Refusal::new(ErrorCode::BadRequest, detail));
+        }
+    };
     let mut page = if let Some(store) = context.exchanged(Class::Config) {
         store.catch_up().await.map_err(denied)?; // a copy needs what only other replicas have
-        page(store.log.registers(), &after, |key, held| siblings::shown(context, store, key, held))
+        page(store.log.registers(), &after, |key, held| {
+            siblings::shown(context, store, key, held, secrets)
+        })
     } else {
         let mut all = context.store(Class::Config).registers("");
         all.retain(|(key, revision)| !config::is_secret(key, revision));
-        page(all, &after, |key, held| Register::Single(config::shown(context, key, held)))
+        page(all, &after, |key, held| Register::Single(config::shown(context, key, held, secrets)))
     };
     if only_keys {
         page.keys = Some(page.registers.drain(..).map(|register| register.key()).collect());

@@ -223,6 +223,7 @@ pub(super) static ROUTES: &[Route] = &[
             .parameters(&[
                 Parameter::query("after", "The key after which the page starts"),
                 Parameter::query("only", "`keys`: without the values"),
+                Parameter::query("secrets", "`stored`: no placeholders for secrets, for a backup"),
                 CONSISTENCY,
             ])
             .returns::<Registers>(),

@@ -23,7 +23,7 @@ use crate::api::config::check_key;
 use crate::api::input::body_of;
 use crate::api::levels::{Level, denied, durable};
 use crate::api::route::Call;
-use crate::api::site_secrets::{self, Storable};
+use crate::api::site_secrets::{self, Secrets, Storable};
 use crate::context::Context;
 use crate::net::refusal::Refusal;
 use crate::replication::ap::draft::Demand;
@@ -63,7 +63,7 @@ pub(super) async fn put(store: &ApStore, call: Call<'_>) -> Result<Answer, Refus
     let by = context.tokens.authorize(request.headers(), Scope::Config)?;
     let precondition = precondition(request_condition(request.headers())?)?;
     let NewValue { value } = body_of(context, request).await?;
-    let value = Some(Storable::new(context, key, value)?);
+    let value = Some(Storable::new(context, key, value).await?);
     let write = RegisterWrite { key, value, precondition, by };
     let register = write_register(context, store, write, level).await?;
     Ok(view(context, store, key, &register))
@@ -140,21 +140,22 @@ pub(super) fn shown(
     store: &ApStore,
     key: &str,
     register: &Register,
+    secrets: Secrets,
 ) -> RegisterView {
     let position = Position::of(store.state().last);
     let first = register.siblings().first().and_then(|first| first.value.clone());
     match first.filter(|_| !register.is_in_conflict()) {
         Some(value) => {
-            let value = site_secrets::shown(context, key, value);
+            let value = site_secrets::shown(context, key, value, secrets);
             RegisterView::Single(SingleValue { key: key.to_owned(), value, position })
         }
-        None => RegisterView::Conflict(conflict(context, store, key, register)),
+        None => RegisterView::Conflict(conflict(context, store, key, register, secrets)),
     }
 }
 
 /// The answer with [`shown`] and its entity tag.
 pub(super) fn view(context: &Context, store: &ApStore, key: &str, register: &Register) -> Answer {
-    let mut answer = json(StatusCode::OK, &shown(context, store, key, register));
+    let mut answer = json(StatusCode::OK, &shown(context, store, key, register, Secrets::Redacted));
     if let Ok(tag) = HeaderValue::try_from(tag(register)) {
         answer.headers_mut().insert(ETAG, tag);
     }
@@ -167,8 +168,10 @@ pub(super) fn conflict(
     store: &ApStore,
     key: &str,
     register: &Register,
+    secrets: Secrets,
 ) -> SiblingValues {
-    let shown = |value: Option<Value>| value.map(|value| site_secrets::shown(context, key, value));
+    let shown =
+        |value: Option<Value>| value.map(|value| site_secrets::shown(context, key, value, secrets));
     let sibling = |write: &Arc<Write>| {
         let sibling = sibling(write);
         Sibling { value: shown(sibling.value), ..sibling }

@@ -1,15 +1,18 @@
 //! The secrets of sites in requests and answers: what is stored, and what clients see.
 //!
 //! # Invariants
-//! - A replica with a seal file stores no secret that is not sealed, unless another replica could not read that. It
-//!   shows none, however they are stored.
+//! - A replica with a seal file stores no secret that is not sealed, unless another replica could not read that.
+//! - No replica shows a secret: without a seal file it shows placeholders. Only a backup gets what is stored.
 
+use meridian_config::control::consistency::Class;
 use meridian_config::site_secrets::has_sealed;
+use meridian_control_tls::redacted_sites::{is_redacted, redact, restore};
 use meridian_control_tls::sealed_sites::{conceal, opened};
 use meridian_control_wire::problem::ErrorCode;
 use serde_json::Value;
 
 use crate::api::checks::check_value;
+use crate::api::levels::denied;
 use crate::context::Context;
 use crate::net::refusal::Refusal;
 use crate::sealing::SITE;
@@ -23,12 +26,20 @@ pub(super) struct Storable {
 }
 
 impl Storable {
-    /// Checks what a client wants to store. Sealed secrets, as it has read them, stay valid.
-    pub(super) fn new(context: &Context, key: &str, value: Value) -> Result<Self, Refusal> {
+    /// Checks what a client wants to store. Sealed secrets and placeholders, as it has read them, stay valid.
+    pub(super) async fn new(
+        context: &Context,
+        key: &str,
+        mut value: Value,
+    ) -> Result<Self, Refusal> {
         let Some(site) = key.strip_prefix(SITE) else {
             check_value(context, key, &value)?;
             return Ok(Self { value, clear: None });
         };
+        if is_redacted(&value) {
+            restore(&mut value, &read_stored(context, key).await?)
+                .map_err(|error| Refusal::new(ErrorCode::InvalidValue, error.to_string()))?;
+        }
         let seals = context.seals.as_deref();
         let clear = opened(seals, site, &value)
             .map_err(|error| Refusal::new(ErrorCode::InvalidValue, error.to_string()))?
@@ -43,10 +54,31 @@ impl Storable {
     }
 }
 
+/// The stored value of a register, or all values that are in conflict.
+async fn read_stored(context: &Context, key: &str) -> Result<Vec<Value>, Refusal> {
+    if let Some(store) = context.exchanged(Class::Config) {
+        let register = store.log.register(key);
+        let siblings = register.iter().flat_map(|register| register.siblings());
+        return Ok(siblings.filter_map(|write| write.value.clone()).collect());
+    }
+    let found = context.store(Class::Config).register(key).await.map_err(denied)?;
+    Ok(found.and_then(|found| found.value.clone()).into_iter().collect())
+}
+
+/// How a replica without a seal file shows secrets.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Secrets {
+    Redacted,
+    /// For a backup, which would be useless with placeholders.
+    Stored,
+}
+
 /// The value of the register `key` as clients see it.
-pub(super) fn shown(context: &Context, key: &str, mut value: Value) -> Value {
-    if let (Some(seals), Some(site)) = (&context.seals, key.strip_prefix(SITE)) {
-        conceal(seals, site, &mut value);
+pub(super) fn shown(context: &Context, key: &str, mut value: Value, secrets: Secrets) -> Value {
+    match (key.strip_prefix(SITE), &context.seals, secrets) {
+        (Some(site), Some(seals), _) => conceal(seals, site, &mut value),
+        (Some(_), None, Secrets::Redacted) => redact(&mut value),
+        (Some(_), None, Secrets::Stored) | (None, ..) => {}
     }
     value
 }

@@ -4,8 +4,6 @@ use std::pin::Pin;
 use std::sync::Arc;
 use std::time::Duration;
 
-use bytes::Bytes;
-use http::{Request, Uri};
 use meridian_config::control::consistency::{Class, Engine};
 use meridian_config::units::NodeName;
 use meridian_control_node::sys;
@@ -119,8 +117,7 @@ impl Board for Arc<Context> {
 
 /// The `acme.directory` of another replica, if it answers.
 async fn directory_of(context: Arc<Context>, name: NodeName) -> Option<String> {
-    let mut request = Request::new(Bytes::new());
-    *request.uri_mut() = Uri::from_static("/v1/status");
+    let request = context.replica_request("/v1/status");
     let limit = context.config.limits.call_timeout.get();
     let answer = context.peers.call(&name, request, STATUS, limit).await.ok()?;
     serde_json::from_slice::<Said>(answer.body()).ok()?.acme_directory

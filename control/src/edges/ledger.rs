@@ -22,6 +22,7 @@ use parking_lot::{Mutex, MutexGuard};
 
 use crate::edges::feed::Hub;
 use crate::edges::health::Rules;
+use crate::edges::refusals::Refusals;
 use crate::edges::registry::{Member, Register, Turn};
 use crate::replication::command::{EdgeChange, EdgeRecord, Outcome, Refused};
 use crate::replication::edge_observer::{EdgeEvent, EdgeRow, EdgeWatcher, EdgesSaved};
@@ -34,6 +35,7 @@ const RECORDS: usize = 1_000;
 #[derive(Debug)]
 pub(crate) struct Ledger {
     register: Mutex<Register>,
+    pub(crate) refusals: Mutex<Refusals>,
     position: AtomicU64,
     /// Closes the stream of an edge that registers again or is removed, on any replica.
     hub: OnceLock<Weak<Hub>>,
@@ -49,7 +51,12 @@ impl Ledger {
         let most = usize::try_from(config.limits.max_edges.get()).unwrap_or(usize::MAX);
         let observers = config.replicas.len().max(1);
         let register = Register::new(rules, config.health.edge_expiry.get(), most, observers);
-        Self { register: Mutex::new(register), position: AtomicU64::new(0), hub: OnceLock::new() }
+        Self {
+            register: Mutex::new(register),
+            refusals: Mutex::default(),
+            position: AtomicU64::new(0),
+            hub: OnceLock::new(),
+        }
     }
 
     /// Connects the streams of `hub`, so that each ends with its registration.
