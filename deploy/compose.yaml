@@ -25,7 +25,7 @@ x-control: &control
   command: [control]
   mem_limit: 512m
   cpus: 1
-  secrets: [token, edge-token, replica-secret, ca.pem, control.pem, control.key]
+  secrets: [token, edge-token, read-token, replica-secret, ca.pem, control.pem, control.key]
   networks: [control, front, iad, fra, nrt]
 
 x-edge: &edge
@@ -33,7 +33,7 @@ x-edge: &edge
   command: [edge]
   mem_limit: 768m
   cpus: 2
-  secrets: [edge-token, admin-token, ca.pem, edge.pem, edge.key]
+  secrets: [edge-token, admin-token, read-token, ca.pem, edge.pem, edge.key]
   depends_on:
     origin-1: {condition: service_healthy}
     control-1: {condition: service_healthy}
@@ -49,7 +49,7 @@ x-front: &front
     MERIDIAN_CONFIG: /etc/meridian/front.toml
     HOLDER: /data/holder
     TRUST_FROM: "${MERIDIAN_TRUST_FROM:-true}" # clients are on this machine
-  secrets: [admin-token, ca.pem, front.pem, front.key]
+  secrets: [admin-token, read-token, ca.pem, front.pem, front.key]
   depends_on:
     front: {condition: service_started}
     iad-1: {condition: service_healthy}
@@ -154,6 +154,7 @@ secrets:
   token: {file: .meridian/token} # operators
   edge-token: {file: .meridian/edge-token} # edges, to register
   admin-token: {file: .meridian/admin-token} # breakers and stored responses at edges
+  read-token: {file: .meridian/read-token} # Prometheus, and people who only look
   replica-secret: {file: .meridian/replica-secret} # replicas among themselves
   # Certificates of nodes: one for each role
   ca.pem: {file: .meridian/identity/ca.pem}

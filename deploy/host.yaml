@@ -35,7 +35,7 @@ x-front: &front
     HOLDER: /data/holder
     DEFAULT_FROM: ${REGION:?}
     LISTEN: ${CLIENTS:-0.0.0.0}:8000
-  secrets: [admin-token, ca.pem, front.pem, front.key]
+  secrets: [admin-token, read-token, ca.pem, front.pem, front.key]
   depends_on:
     front: {condition: service_started}
   volumes: ["./config:/etc/meridian:ro", "front:/data"]
@@ -55,7 +55,7 @@ services:
       RAFT_1: ${HOST_1:?}:7082
       RAFT_2: ${HOST_2:?}:7082
       RAFT_3: ${HOST_3:?}:7082
-    secrets: [token, edge-token, replica-secret, ca.pem, control.pem, control.key]
+    secrets: [token, edge-token, read-token, replica-secret, ca.pem, control.pem, control.key]
     volumes: ["./config:/etc/meridian:ro", "control:/data"]
 
   edge:
@@ -73,7 +73,7 @@ services:
       ADMIN_URL: http://${HOST:?}:9080
       ORIGIN: ${HOST_1:?}:8085
       ORIGIN_TLS: "${ORIGIN_TLS:-false}"
-    secrets: [edge-token, admin-token, ca.pem, edge.pem, edge.key]
+    secrets: [edge-token, admin-token, read-token, ca.pem, edge.pem, edge.key]
     volumes: ["./config:/etc/meridian:ro", "edge:/data"]
 
   origin:
@@ -108,6 +108,7 @@ secrets:
   token: {file: .meridian/token}
   edge-token: {file: .meridian/edge-token}
   admin-token: {file: .meridian/admin-token}
+  read-token: {file: .meridian/read-token} # Prometheus, and people who only look
   replica-secret: {file: .meridian/replica-secret}
   # Certificates of nodes: one for each role
   ca.pem: {file: .meridian/identity/ca.pem}

@@ -83,6 +83,7 @@ spec:
               - {key: token, path: token}
               - {key: edge-token, path: edge-token}
               - {key: replica-secret, path: replica-secret}
+              - {key: read-token, path: read-token}
               - {key: ca.pem, path: ca.pem}
               - {key: control.pem, path: control.pem}
               - {key: control.key, path: control.key}

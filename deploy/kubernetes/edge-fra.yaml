@@ -77,6 +77,7 @@ spec:
             items:
               - {key: edge-token, path: edge-token}
               - {key: admin-token, path: admin-token}
+              - {key: read-token, path: read-token}
               - {key: ca.pem, path: ca.pem}
               - {key: edge.pem, path: edge.pem}
               - {key: edge.key, path: edge.key}

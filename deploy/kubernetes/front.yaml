@@ -63,6 +63,7 @@ spec:
             defaultMode: 0440
             items:
               - {key: admin-token, path: admin-token}
+              - {key: read-token, path: read-token}
               - {key: ca.pem, path: ca.pem}
               - {key: front.pem, path: front.pem}
               - {key: front.key, path: front.key}

@@ -10,6 +10,7 @@ rule_files: [alerts.yml]
 
 scrape_configs:
   - job_name: meridian # the dashboard and the alerts ask for this name
+    authorization: {credentials_file: ../.meridian/read-token} # deploy/prepare makes it
     static_configs:
       - {targets: ["localhost:8081"], labels: {instance: front-1, role: front}}
       - {targets: ["localhost:8093"], labels: {instance: front-2, role: front}}

@@ -13,6 +13,7 @@ use meridian_config::control::consistency::Engine;
 use meridian_config::site_secrets::hidden;
 use meridian_config::text::text_in;
 use meridian_config::units::Region;
+use meridian_control_tls::redacted_sites::is_redacted;
 use meridian_control_wire::register::{Register, Registers};
 use meridian_control_wire::replica_status::ReplicaStatus;
 use meridian_control_wire::{Intent, IntentOrder, Regions};
@@ -54,10 +55,22 @@ struct Backup {
 impl Backup {
     /// The current state of the control plane.
     async fn of(control: &Client) -> Result<Self, CommandError> {
+        let backup = Self::fetch(control, None).await?;
+        if !backup.registers().values().flatten().any(|value| is_redacted(value)) {
+            return Ok(backup);
+        }
+        // Only now: older replicas refuse the parameter.
+        Self::fetch(control, Some("secrets=stored")).await
+    }
+
+    async fn fetch(control: &Client, parameter: Option<&str>) -> Result<Self, CommandError> {
         let at = humantime::format_rfc3339_seconds(SystemTime::now()).to_string();
         let mut backup = Self { meridian_backup: VERSION, at, ..Self::default() };
-        let mut target = "/v1/config".to_owned();
+        let mut after = None;
         loop {
+            let query: Vec<&str> = parameter.into_iter().chain(after.as_deref()).collect();
+            let mark = if query.is_empty() { "" } else { "?" };
+            let target = format!("/v1/config{mark}{}", query.join("&"));
             let page: Registers = control.get(&target).await?;
             for register in page.registers {
                 match register {
@@ -70,7 +83,7 @@ impl Backup {
                 }
             }
             let Some(next) = page.next else { break };
-            target = format!("/v1/config?after={}", query_value(&next));
+            after = Some(format!("after={}", query_value(&next)));
         }
         let Regions { regions } = control.get("/v1/regions").await?;
         let drained = regions.into_iter().filter(|one| one.intent == Intent::Drained);

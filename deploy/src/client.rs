@@ -63,6 +63,8 @@ pub(crate) struct Client {
     /// Listeners to try next, in this order.
     others: Vec<Base>,
     token: Option<String>,
+    /// Sent only after a 401, so that nodes which need no token never see it.
+    challenge_token: Option<String>,
     /// What the node has to be, if its URL is `https`.
     role: NodeRole,
     /// Set if its URL is `https` and it is no node: what it has to prove.
@@ -113,6 +115,7 @@ impl Client {
             base,
             others: Vec::new(),
             token,
+            challenge_token: None,
             role: NodeRole::Control,
             site: None,
             limit,
@@ -154,6 +157,12 @@ impl Client {
             Base::parse(url).map_err(|rule| ClientError::Url { url: url.to_owned(), rule })?;
         self.others.push(base);
         Ok(self)
+    }
+
+    /// Repeats a request with `token` if the node answers 401.
+    #[must_use]
+    pub(crate) fn when_challenged(self, token: Option<String>) -> Self {
+        Self { challenge_token: token, ..self }
     }
 
     /// Sets the time limit of each call.
@@ -392,8 +401,12 @@ impl Client {
 
     async fn call(&self, ask: Ask<'_>) -> Result<Answer, ClientError> {
         let target = ask.target;
-        let request = self.request(ask)?;
-        self.sent(target, request).await
+        let answer = self.sent(target, self.request(ask.clone())?).await?;
+        if answer.status != StatusCode::UNAUTHORIZED || self.challenge_token.is_none() {
+            return Ok(answer);
+        }
+        let again = Self { token: self.challenge_token.clone(), ..self.clone() };
+        self.sent(target, again.request(ask)?).await
     }
 
     async fn sent(&self, target: &str, mut request: Request<Bytes>) -> Result<Answer, ClientError> {

@@ -13,6 +13,7 @@ use std::path::Path;
 
 use http::StatusCode;
 use meridian_config::text::{look_alike, text, text_in};
+use meridian_control_tls::redacted_sites::{is_redacted, restore};
 use meridian_control_wire::register::{Conflict, Conflicts, NewValue, Register};
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
@@ -25,7 +26,7 @@ use crate::client::error::ClientError;
 use crate::client::{Client, query_value};
 use crate::config::assign::assign;
 use crate::config::example::example;
-use crate::config::site::{check_origins, in_force};
+use crate::config::site::{WITH_SECRETS, check_origins, in_force};
 use crate::error::CommandError;
 use crate::output::{Format, notice, write_result};
 use crate::run::runtime;
@@ -61,7 +62,7 @@ fn get(args: &ConfigGetArgs) -> Result<(), CommandError> {
     let (format, runtime) = (Format::of(args.target.json), runtime(1)?);
     let read = runtime.block_on(target.control.get_tagged(&path(&args.key)));
     if read.as_ref().is_err_and(ClientError::is_missing)
-        && let Some((edge, site)) = runtime.block_on(in_force(&target, &args.key))?
+        && let Some((edge, site)) = runtime.block_on(in_force(&target, &args.key, ""))?
     {
         notice(&format!("from the configuration file of {edge}; `put` and `set` replace it"));
         let found = json!({"key": args.key, "value": site, "edge": edge});
@@ -76,9 +77,17 @@ fn get(args: &ConfigGetArgs) -> Result<(), CommandError> {
 }
 
 fn put(args: &ConfigPutArgs) -> Result<(), CommandError> {
-    let value = read(&args.value, io::stdin())?;
+    let mut value = read(&args.value, io::stdin())?;
     let target = Target::find(&args.target)?;
     let written = runtime(1)?.block_on(async {
+        // The placeholders of a site from an edge's file mean nothing to the control plane.
+        if is_redacted(&value)
+            && current_in(&target.control, &args.key).await?.is_none()
+            && let Some((_edge, filed)) = in_force(&target, &args.key, WITH_SECRETS).await?
+        {
+            restore(&mut value, &[filed])
+                .map_err(|error| CommandError::Usage(error.to_string()))?;
+        }
         check_origins(&target, &args.key, &value).await?;
         let seen = match &args.if_match {
             Some(tag) => Some(tag.clone()),
@@ -116,7 +125,7 @@ pub(crate) async fn current(
     if let Some(found) = current_in(&target.control, key).await? {
         return Ok(found);
     }
-    let filed = in_force(target, key).await?;
+    let filed = in_force(target, key, WITH_SECRETS).await?;
     Ok((filed.map_or_else(|| json!({}), |(_edge, site)| site), None))
 }
 

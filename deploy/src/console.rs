@@ -21,7 +21,7 @@ use crate::output::{notice, write_text};
 use crate::reachable::reachable;
 use crate::run::{Signals, follow_stdin, refuse_taken, runtime};
 use crate::running;
-use crate::target::TOKEN_VARIABLE;
+use crate::target::{READ_TOKEN_VARIABLE, TOKEN_VARIABLE};
 use crate::telemetry;
 
 /// Random bytes in a key: too many to be guessed, and few enough for a link.
@@ -152,8 +152,9 @@ fn replicas(urls: &[String]) -> Result<Shown, CommandError> {
             url,
         });
     }
-    let token = env::var(TOKEN_VARIABLE).ok();
-    Ok(Shown { nodes, edge_token: token.clone(), token, ..Shown::default() })
+    let read_token = env::var(READ_TOKEN_VARIABLE).ok();
+    let token = env::var(TOKEN_VARIABLE).ok().or_else(|| read_token.clone());
+    Ok(Shown { nodes, edge_token: token.clone(), token, read_token, ..Shown::default() })
 }
 
 /// The cluster of the `up` in `dir`, if it is ready.
@@ -181,8 +182,10 @@ fn shown(dir: &Path) -> Option<Shown> {
     let token = secret_in(&cluster.token_file).ok();
     // In containers, edges have a token of their own in a file next to the other one.
     let of_edges = secret_in(&cluster.token_file.with_file_name("admin-token")).ok();
+    let edge_token = of_edges.or_else(|| token.clone());
     Some(Shown {
-        edge_token: of_edges.or_else(|| token.clone()),
+        read_token: env::var(READ_TOKEN_VARIABLE).ok().or_else(|| edge_token.clone()),
+        edge_token,
         token,
         site: Some(cluster.site.unwrap_or(cluster.front)),
         consistency: cluster.consistency,

@@ -12,7 +12,7 @@ use serde::Deserialize;
 use serde_json::Value;
 
 use crate::cli::ExplainArgs;
-use crate::client::{Client, query_value};
+use crate::client::query_value;
 use crate::error::{CommandError, chain};
 use crate::function::names::short;
 use crate::output::{Format, notice, write_result};
@@ -39,7 +39,7 @@ pub(crate) fn explain(args: &ExplainArgs) -> Result<(), CommandError> {
         let mut answers: Vec<Value> = Vec::new();
         let mut silent = 0;
         for edge in target.edges_in(region).await? {
-            match Client::of_edge(&edge.admin, None)?.get(&question).await {
+            match target.edge_reader(&edge)?.get(&question).await {
                 Ok(answer) => answers.push(answer),
                 Err(error) => {
                     silent += 1;

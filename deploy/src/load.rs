@@ -174,7 +174,9 @@ async fn options(args: &LoadRunArgs) -> Result<Options, CommandError> {
         let origins = target.cluster.iter().flat_map(|cluster| &cluster.origins);
         let origins = origins.filter_map(|origin| origin.admin.as_deref());
         let origins: Vec<Endpoint> = origins.map(endpoint).collect::<Result<_, _>>()?;
-        let regions = regions(target.edges_in(None).await?, args.regions.as_deref())?;
+        let token = target.read_token();
+        let regions =
+            regions(target.edges_in(None).await?, args.regions.as_deref(), token.as_deref())?;
         let listing = origins.first().cloned();
         (regions, origins.into_iter().map(Counts::of_origin).collect(), listing)
     };
@@ -254,6 +256,7 @@ fn add(regions: &mut Vec<RegionTarget>, name: Region, edge: EdgeTarget) {
 fn regions(
     edges: Vec<EdgeAddress>,
     named: Option<&str>,
+    token: Option<&str>,
 ) -> Result<Vec<RegionTarget>, CommandError> {
     let named: Option<Vec<&str>> = named
         .map(|text| text.split(',').map(|part| part.split('=').next().unwrap_or(part)).collect());
@@ -265,7 +268,7 @@ fn regions(
         let target = EdgeTarget {
             name: edge.name,
             url: endpoint(&edge.url)?,
-            admin: Some(endpoint(&edge.admin)?),
+            admin: Some(endpoint(&edge.admin)?.when_challenged(token)),
         };
         add(&mut regions, edge.region, target);
     }
@@ -403,13 +406,13 @@ mod tests {
     fn selects_edges_by_region() {
         let edges = || vec![edge("fra-1", "fra"), edge("iad-1", "iad"), edge("fra-2", "fra")];
         let summary = |named| {
-            let regions = regions(edges(), named).unwrap();
+            let regions = regions(edges(), named, None).unwrap();
             let summary = regions.iter().map(|r| format!("{}:{}", r.name, r.edges.len()));
             summary.collect::<Vec<_>>().join(" ")
         };
         assert_eq!(summary(None), "fra:2 iad:1");
         assert_eq!(summary(Some("fra=2")), "fra:2");
-        let error = regions(edges(), Some("fra,nrt")).unwrap_err();
+        let error = regions(edges(), Some("fra,nrt"), None).unwrap_err();
         assert!(error.to_string().contains("\"nrt\""), "{error}");
         assert_eq!(error.exit_code(), 2.into());
     }

@@ -26,7 +26,7 @@ pub(crate) async fn prices(target: &Target, limit: Duration) -> Result<Prices, C
     };
     let (mut replicas, mut notes) = (Vec::new(), Vec::new());
     for url in urls {
-        match Client::new(&url, None)?.within(limit).get("/v1/pacelc").await {
+        match Client::new(&url, target.token.clone())?.within(limit).get("/v1/pacelc").await {
             Ok(costs) => replicas.push(costs),
             Err(error) => notes.push(chain(&error)),
         }

@@ -3,7 +3,7 @@
 //! # Invariants
 //! - All attempts have the same `Idempotency-Key`, so there is only one purge.
 //! - The command ends soon after its timeout, even if no node answers.
-//! - It succeeds only if the edges in `--wait` have applied the purge.
+//! - It succeeds only if the edges in `--wait` have applied the purge, and if there is any edge to wait for.
 
 mod count;
 mod history;
@@ -49,6 +49,8 @@ const LONGEST_PAUSE: Duration = Duration::from_millis(400);
 
 /// Interval between progress requests.
 const LOOK: Duration = Duration::from_millis(50);
+
+const NO_EDGE: &str = "the purge reached no edge: none is registered";
 
 /// Purges, or shows past purges.
 pub(crate) fn purge(args: &PurgeArgs) -> Result<(), CommandError> {
@@ -149,6 +151,9 @@ pub(crate) struct Outcome {
     pub(crate) receipt: PurgeReceipt,
     /// The state of each edge, if the control plane reported it.
     delivery: Vec<EdgeDelivery>,
+    /// Edges that the control plane refuses, and that did not get it.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    refused: Vec<NodeName>,
     idempotency_key: String,
     wait: String,
     /// Edges that did not apply it in time.
@@ -171,13 +176,13 @@ impl Sent<'_> {
     async fn outcome(&self) -> Result<Outcome, CommandError> {
         let mut receipt = self.accepted().await?;
         let bar = bar(receipt.edges.total);
-        let mut delivery = Vec::new();
+        let (mut delivery, mut refused) = (Vec::new(), Vec::new());
         loop {
             bar.set_position(u64::try_from(receipt.edges.acked).unwrap_or(u64::MAX));
             // The progress may be available with the next request.
             if let Ok(view) = self.view(&receipt.id).await {
                 receipt.edges = view.edges;
-                delivery = view.delivery;
+                (delivery, refused) = (view.delivery, view.refused);
             }
             let missing = self.goal.missing(&receipt.edges);
             if missing.is_empty() || self.left() < LOOK {
@@ -185,6 +190,7 @@ impl Sent<'_> {
                 return Ok(Outcome {
                     receipt,
                     delivery,
+                    refused,
                     idempotency_key: self.key.clone(),
                     wait: self.goal.wait.to_string(),
                     missing,
@@ -272,6 +278,13 @@ fn text(order: &PurgeOrder, outcome: &Outcome) -> String {
     if !edges.lapsed.is_empty() {
         lines.push(format!("lapsed, and serving nothing purged: {}", joined(&edges.lapsed)));
     }
+    if !outcome.refused.is_empty() {
+        let names = joined(&outcome.refused);
+        lines.push(format!("not purged, because the control plane refuses them: {names}"));
+    }
+    if edges.total == 0 {
+        lines.push(NO_EDGE.to_owned());
+    }
     lines.push(format!("id {}", receipt.id));
     lines.join("\n")
 }
@@ -301,6 +314,9 @@ fn slowest(delivery: &[EdgeDelivery]) -> String {
 
 /// A missing acknowledgement is a failure, although the purge remains valid.
 fn judge(outcome: &Outcome, timeout: &str) -> Result<(), CommandError> {
+    if outcome.receipt.edges.total == 0 && outcome.wait != Wait::None.to_string() {
+        return Err(CommandError::Failed(format!("{NO_EDGE}; see `meridian status`")));
+    }
     if outcome.missing.is_empty() {
         return Ok(());
     }

@@ -18,7 +18,6 @@ use serde_json::{Value, json};
 use tokio::time::{Instant, sleep};
 
 use crate::cli::{RegionAction, RegionArgs};
-use crate::client::Client;
 use crate::error::CommandError;
 use crate::output::{Format, notice, write_result};
 use crate::run::runtime;
@@ -204,7 +203,7 @@ async fn warm(
     });
     let Some(nearest) = nearest else { return Ok(0) };
     let stored: Vec<SeedUrl> =
-        Client::of_edge(&nearest.admin, None)?.get(&format!("/v1/stored?most={WARM}")).await?;
+        target.edge_reader(nearest)?.get(&format!("/v1/stored?most={WARM}")).await?;
     if stored.is_empty() {
         notice(&format!("{} has no stored responses: {} starts empty", nearest.name, args.region));
         return Ok(0);

@@ -125,7 +125,7 @@ async fn gather(target: &Target) -> Result<Status, CommandError> {
     let (nodes, edges, regions) = if let Some(cluster) = &target.cluster {
         serving = serves(cluster).await;
         let (nodes, edges, regions) = tokio::join!(
-            ask_all(described(cluster)),
+            ask_all(target, described(cluster)),
             control.get_edge_state::<Edges>("/v1/edges"),
             control.get_edge_state::<Regions>("/v1/regions"),
         );
@@ -133,16 +133,21 @@ async fn gather(target: &Target) -> Result<Status, CommandError> {
             notes.push(format!("no information from the control plane: {}", chain(&error)));
             Vec::new()
         });
-        (nodes?, edges.map(|edges| edges.edges).unwrap_or_default(), regions)
+        (nodes?, edges.unwrap_or_default(), regions)
     } else {
         let edges: Edges = control.get_edge_state("/v1/edges").await?;
         let regions: Regions = control.get_edge_state("/v1/regions").await?;
-        let nodes = ask_all(registered(&target.control_url, &edges.edges)).await?;
-        (nodes, edges.edges, regions.regions)
+        let nodes = ask_all(target, registered(&target.control_url, &edges.edges)).await?;
+        (nodes, edges, regions.regions)
     };
+    notes.extend(edges.refused.iter().map(|edge| {
+        format!(
+            "the control plane refuses {edge}, which gets no purges: check its control.token_file"
+        )
+    }));
     notes.extend(nodes.iter().filter_map(|node| node.note.clone()));
     let front = target.cluster.as_ref().map(|cluster| cluster.front.clone());
-    let nodes = nodes.into_iter().map(|node| judged(node, &edges)).collect();
+    let nodes = nodes.into_iter().map(|node| judged(node, &edges.edges)).collect();
     Ok(Status {
         front,
         https: target.cluster.as_ref().and_then(|cluster| cluster.https.clone()),
@@ -212,10 +217,11 @@ fn judged(node: NodeStatus, edges: &[EdgeView]) -> NodeStatus {
 }
 
 /// Asks all nodes concurrently. Keeps their order.
-async fn ask_all(nodes: Vec<NodeStatus>) -> Result<Vec<NodeStatus>, CommandError> {
+async fn ask_all(target: &Target, nodes: Vec<NodeStatus>) -> Result<Vec<NodeStatus>, CommandError> {
     let mut asking = JoinSet::new();
     for (at, node) in nodes.into_iter().enumerate() {
-        asking.spawn(async move { (at, ask(node).await) });
+        let token = if node.role == "edge" { target.read_token() } else { target.token.clone() };
+        asking.spawn(async move { (at, ask(node, token).await) });
     }
     let mut answered = BTreeMap::new();
     while let Some(joined) = asking.join_next().await {
@@ -225,7 +231,7 @@ async fn ask_all(nodes: Vec<NodeStatus>) -> Result<Vec<NodeStatus>, CommandError
     Ok(answered.into_values().collect())
 }
 
-async fn ask(mut node: NodeStatus) -> NodeStatus {
+async fn ask(mut node: NodeStatus, token: Option<String>) -> NodeStatus {
     let (listener, target) = match (&node.admin, node.role) {
         (Some(admin), _) => (admin, "/readyz"),
         (None, "control") => (&node.url, "/readyz"),
@@ -252,6 +258,7 @@ async fn ask(mut node: NodeStatus) -> NodeStatus {
         Ok((_, why)) => format!("not ready: {why}"),
         Err(error) => chain(&error),
     };
+    let client = client.when_challenged(token);
     if node.role == "edge" {
         match client.get::<EdgeStatus>("/v1/status").await {
             Ok(status) => {
@@ -513,7 +520,7 @@ mod tests {
         let missing = Reaction::Answer(404, "", json!({"detail": "no endpoint at /v1/status"}));
         let admin = Scripted::start([ok(json!("ready")), missing]).await;
         let edge = node("fra-1", "edge", Some("fra"), "http://127.0.0.1:1");
-        let edge = ask(NodeStatus { admin: Some(admin.url().to_owned()), ..edge }).await;
+        let edge = ask(NodeStatus { admin: Some(admin.url().to_owned()), ..edge }, None).await;
         assert_eq!((edge.health.as_str(), &edge.traffic), ("ready", &None));
         let note = edge.note.unwrap();
         assert!(note.starts_with("no counters of fra-1: "), "{note}");
@@ -528,7 +535,7 @@ mod tests {
             let status = EdgeStatus { disk: Some(disk), ..EdgeStatus::default() };
             let admin = Scripted::start([ok(json!("ready")), ok(json!(status))]).await;
             let edge = node("fra-1", "edge", Some("fra"), "http://127.0.0.1:1");
-            let edge = ask(NodeStatus { admin: Some(admin.url().to_owned()), ..edge }).await;
+            let edge = ask(NodeStatus { admin: Some(admin.url().to_owned()), ..edge }, None).await;
             assert_eq!(edge.note, want);
         }
     }

@@ -10,12 +10,16 @@ use meridian_control_wire::Edges;
 use crate::cli::target::TargetArgs;
 use crate::client::Client;
 use crate::client::base::Base;
+use crate::client::error::ClientError;
 use crate::cluster::{Cluster, ClusterError};
 use crate::error::CommandError;
 use crate::running;
 
 /// The environment variable with the token for `--control`.
 pub(crate) const TOKEN_VARIABLE: &str = "MERIDIAN_TOKEN";
+
+/// The environment variable with a token of scope `read`. Unlike the other one, it is safe to show to edges.
+pub(crate) const READ_TOKEN_VARIABLE: &str = "MERIDIAN_READ_TOKEN";
 
 #[derive(Debug)]
 pub(crate) struct Target {
@@ -49,6 +53,7 @@ impl Target {
             let own =
                 || Cluster::read(&args.dir).ok().and_then(|cluster| own_token(&cluster, &base));
             let token = env::var(TOKEN_VARIABLE).ok().or_else(own);
+            let token = token.or_else(|| env::var(READ_TOKEN_VARIABLE).ok());
             let control = Client::new(url, token.clone())?;
             let dir = args.dir.clone();
             return Ok(Self { cluster: None, dir, control, control_url: url.clone(), token });
@@ -63,7 +68,7 @@ impl Target {
             return Err(ClusterError::NoControl { dir }.into());
         };
         let url = first.url.clone();
-        // Reading works without the token; a replica refuses everything else.
+        // Reading may work without the token; a replica refuses everything else.
         let token = token_of(&cluster);
         let control = Client::new(&url, token.clone())?;
         let control = others.iter().try_fold(control, |control, other| control.or(&other.url))?;
@@ -76,6 +81,18 @@ impl Target {
         let cluster = self.cluster.as_ref();
         let own = cluster.map(|cluster| cluster.token_file.with_file_name("admin-token"));
         own.and_then(|file| secret_in(&file).ok()).or_else(|| self.token.clone())
+    }
+
+    /// The token for edges with `require_read_token`. Without a description of the cluster, edges name their own
+    /// addresses, and do not get the operator's token.
+    pub(crate) fn read_token(&self) -> Option<String> {
+        let of_cluster = || self.cluster.as_ref().and_then(|_| self.edge_token());
+        env::var(READ_TOKEN_VARIABLE).ok().or_else(of_cluster)
+    }
+
+    /// A client for reads at the admin listener of an edge.
+    pub(crate) fn edge_reader(&self, edge: &EdgeAddress) -> Result<Client, ClientError> {
+        Ok(Client::of_edge(&edge.admin, None)?.when_challenged(self.read_token()))
     }
 
     /// The edges of the cluster: from its description, or else from the control plane.

@@ -4,7 +4,7 @@
 //! - A request that may have changed something is sent once, on a connection of its own.
 //! - At most [`MOST_KEPT`] idle connections are kept, one for each listener.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
@@ -12,12 +12,13 @@ use http::header::{ACCEPT, AUTHORIZATION, HeaderValue, USER_AGENT};
 use http::{HeaderName, Method, Request, Response, StatusCode};
 use meridian_control_node::client::{CallError, Connection, Trusted};
 use meridian_control_node::sys;
+use meridian_control_node::tokens::bearer_of;
 use meridian_control_tls::node_role::NodeRole;
 use meridian_control_wire::base_url::BaseUrl;
 use parking_lot::Mutex;
 use serde::de::DeserializeOwned;
 
-use crate::cluster::Role;
+use crate::cluster::{Cluster, Role};
 
 /// Idle connections.
 const MOST_KEPT: usize = 1_024;
@@ -52,6 +53,23 @@ pub(crate) struct Calls {
     kept: Mutex<BTreeMap<String, Connection>>,
     /// What `https` URLs of nodes need.
     trusted: Option<Trusted>,
+    read_tokens: Mutex<ReadTokens>,
+}
+
+/// For nodes with `require_read_token`.
+#[derive(Debug, Default)]
+struct ReadTokens {
+    of_replicas: Option<HeaderValue>,
+    of_edges: Option<HeaderValue>,
+    /// The URLs that have answered 401. Only these get a token.
+    challengers: BTreeSet<String>,
+}
+
+impl ReadTokens {
+    fn find(&self, role: Role, url: &str) -> Option<HeaderValue> {
+        let token = if role == Role::Edge { &self.of_edges } else { &self.of_replicas };
+        token.clone().filter(|_| self.challengers.contains(url))
+    }
 }
 
 /// Why there is no answer that can be used.
@@ -69,7 +87,42 @@ pub(crate) enum Failure {
 
 impl Calls {
     pub(crate) fn new(trusted: Option<Trusted>) -> Self {
-        Self { kept: Mutex::default(), trusted }
+        Self { kept: Mutex::default(), trusted, read_tokens: Mutex::default() }
+    }
+
+    /// Uses the tokens of `cluster` from now on.
+    pub(crate) fn set_read_tokens(&self, cluster: &Cluster) {
+        let mut tokens = self.read_tokens.lock();
+        tokens.of_replicas = cluster.token.as_deref().and_then(bearer_of);
+        tokens.of_edges = cluster.read_token.as_deref().and_then(bearer_of);
+        if tokens.challengers.len() > MOST_KEPT {
+            tokens.challengers.clear();
+        }
+    }
+
+    /// Like [`Self::send`] for a read at an API, with a token if the node requires one.
+    pub(crate) async fn read(
+        &self,
+        role: Role,
+        url: &str,
+        mut request: Request<Bytes>,
+        most: usize,
+        patience: Duration,
+    ) -> Result<Response<Bytes>, Failure> {
+        let mut token = self.read_tokens.lock().find(role, url);
+        if token.is_none() {
+            let answer = self.send(role, url, request.clone(), most, patience).await?;
+            if answer.status() == StatusCode::UNAUTHORIZED {
+                let mut tokens = self.read_tokens.lock();
+                tokens.challengers.insert(url.to_owned());
+                token = tokens.find(role, url);
+            }
+            if token.is_none() {
+                return Ok(answer);
+            }
+        }
+        request.headers_mut().extend(token.map(|token| (AUTHORIZATION, token)));
+        self.send(role, url, request, most, patience).await
     }
 
     /// Sends `request` to the listener at `url`, and reads an answer of at most `most` bytes.
@@ -120,7 +173,7 @@ impl Calls {
         };
         let request =
             request.body(Bytes::new()).map_err(|error| Failure::Url(error.to_string()))?;
-        let answer = self.send(role, url, request, LARGEST_STATE, patience).await?;
+        let answer = self.read(role, url, request, LARGEST_STATE, patience).await?;
         if !answer.status().is_success() {
             return Err(Failure::Status(answer.status()));
         }

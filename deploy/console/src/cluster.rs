@@ -20,6 +20,8 @@ pub struct Cluster {
     pub token: Option<String>,
     /// The token for edges, which may have one of their own.
     pub edge_token: Option<String>,
+    /// The token for edges that require one for reads.
+    pub read_token: Option<String>,
     /// The nodes that are known beforehand. Edges may be missing: control replicas know them, too.
     pub nodes: Vec<Node>,
 }

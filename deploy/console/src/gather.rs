@@ -106,6 +106,7 @@ impl Gatherer {
     /// Asks all nodes, and updates [`Self::seen`].
     pub(crate) async fn look(&mut self) {
         if let Some(described) = (self.describe)() {
+            self.calls.set_read_tokens(&described);
             self.described = described;
         }
         let mut asking = self.ask();

@@ -173,6 +173,10 @@ impl Nodes {
         mut request: Request<Bytes>,
         patience: Duration,
     ) -> Result<http::Response<Bytes>, Problem> {
+        if let (Role::Edge, Some(url), true) = (node.role, &node.api, request.method().is_safe()) {
+            let answer = self.calls.read(node.role, url, request, LARGEST, patience).await;
+            return answer.map_err(|failure| unanswered(&node.name, &failure));
+        }
         let cluster = self.cluster();
         let token = token_for(&cluster, node.role, request.method()).and_then(bearer_of);
         if let Some(token) = token {

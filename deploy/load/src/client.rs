@@ -311,6 +311,23 @@ pub(crate) async fn fetch(
     limit: usize,
     timeout: Duration,
 ) -> Result<Vec<u8>, String> {
+    let mut answer = fetch_once(server, path, limit, timeout, None).await?;
+    if answer.0 == StatusCode::UNAUTHORIZED && server.credentials.is_some() {
+        answer = fetch_once(server, path, limit, timeout, server.credentials.as_deref()).await?;
+    }
+    match answer {
+        (StatusCode::OK, whole) => Ok(whole),
+        (other, _) => Err(format!("the answer is {other}")),
+    }
+}
+
+async fn fetch_once(
+    server: &Endpoint,
+    path: &PathAndQuery,
+    limit: usize,
+    timeout: Duration,
+    credentials: Option<&HeaderValue>,
+) -> Result<(StatusCode, Vec<u8>), String> {
     let host = HeaderValue::try_from(server.address()).map_err(|error| error.to_string())?;
     let (mut whole, mut is_too_long) = (Vec::new(), false);
     let collect = |part: &[u8]| {
@@ -319,16 +336,17 @@ pub(crate) async fn fetch(
         if is_too_long { Err(io::ErrorKind::FileTooLarge.into()) } else { Ok(()) }
     };
     let mut own = Own::new(&host);
+    if let Some(credentials) = credentials {
+        own.fields.truncate(own.fields.len().saturating_sub(2)); // the empty line
+        own.fields.extend([b"Authorization: ", credentials.as_bytes(), b"\r\n\r\n"].concat());
+    }
     let asked = tokio::time::timeout(timeout, own.ask(server, path, collect)).await;
     let asked = asked.map_err(|_elapsed| format!("no answer within {timeout:?}"))?;
     if is_too_long {
         return Err(format!("the answer is larger than {limit} bytes"));
     }
     let (head, _) = asked.map_err(|failure| failure.to_string())?;
-    match head.status {
-        StatusCode::OK => Ok(whole),
-        other => Err(format!("the answer is {other}")),
-    }
+    Ok((head.status, whole))
 }
 
 impl std::fmt::Display for Failure {

@@ -4,7 +4,7 @@ use std::fmt;
 use std::path::Path;
 use std::str::FromStr;
 
-use http::Uri;
+use http::{HeaderValue, Uri};
 use meridian_control_tls::config::for_origins;
 use meridian_control_tls::connect::Connector;
 use meridian_control_tls::error::TlsError;
@@ -16,6 +16,8 @@ pub struct Endpoint {
     address: String,
     /// For `https`.
     tls: Option<Connector>,
+    /// The `Authorization` for an admin listener that answers 401.
+    pub(crate) credentials: Option<Box<HeaderValue>>,
 }
 
 impl PartialEq for Endpoint {
@@ -30,6 +32,14 @@ impl Endpoint {
     /// `host:port`, for connecting and as `Host`.
     pub fn address(&self) -> &str {
         &self.address
+    }
+
+    /// Sends `token` if this admin listener requires one.
+    #[must_use]
+    pub fn when_challenged(self, token: Option<&str>) -> Self {
+        let mut credentials = token.and_then(|token| format!("Bearer {token}").parse().ok());
+        credentials.iter_mut().for_each(|value: &mut HeaderValue| value.set_sensitive(true));
+        Self { credentials: credentials.map(Box::new), ..self }
     }
 
     /// What its connections become TLS by, if it has `https`.
@@ -69,7 +79,11 @@ impl FromStr for Endpoint {
         };
         let address = format!("{host}:{}", uri.port_u16().unwrap_or(port));
         let tls = is_https.then(|| connector(&address, None)).transpose();
-        Ok(Self { tls: tls.map_err(|error| format!("{text:?}: {error}"))?, address })
+        Ok(Self {
+            tls: tls.map_err(|error| format!("{text:?}: {error}"))?,
+            address,
+            credentials: None,
+        })
     }
 }
 

@@ -15,17 +15,21 @@ use crate::target::Target;
 /// Prefix of the keys that hold sites.
 const KEY: &str = "site/";
 
+/// The query for a site without placeholders, which is written to the control plane and never shown.
+pub(super) const WITH_SECRETS: &str = "?secrets=stored";
+
 /// Time limit for the answer of an edge.
 const ASK: Duration = Duration::from_secs(2);
 
 /// The site that `key` names as the first edge with an answer uses it, and that edge. `None`: no
-/// edge has it, or the key is not that of a site.
+/// edge has it, or the key is not that of a site. `query` is appended to the path.
 pub(super) async fn in_force(
     target: &Target,
     key: &str,
+    query: &str,
 ) -> Result<Option<(String, Value)>, CommandError> {
     let Some(name) = key.strip_prefix(KEY) else { return Ok(None) };
-    let path = format!("/v1/sites/{}", query_value(name));
+    let path = format!("/v1/sites/{}{query}", query_value(name));
     for edge in target.edges().await? {
         match Client::of_edge(&edge.admin, target.edge_token())?.within(ASK).get(&path).await {
             Ok(site) => return Ok(Some((edge.name.to_string(), site))),
@@ -48,7 +52,7 @@ pub(super) async fn check_origins(
     }
     let mut known = BTreeSet::new();
     for edge in target.edges().await? {
-        let client = Client::of_edge(&edge.admin, None)?.within(ASK);
+        let client = target.edge_reader(&edge)?.within(ASK);
         let Ok(status) = client.get::<Value>("/v1/status").await else { continue };
         known.extend(origins_in(&status));
         unknown.retain(|name| !known.contains(name));

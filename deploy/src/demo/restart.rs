@@ -161,7 +161,7 @@ async fn wait_for(
 /// Whether an edge has all purges that were accepted before `since`, which is before it was `asked`. A
 /// restarted edge remembers when it last had all, so that any answer would not do.
 fn knows_purges(status: &EdgeStatus, asked: Instant, since: Instant) -> bool {
-    let staleness = status.control.and_then(|control| control.staleness_seconds);
+    let staleness = status.control.as_ref().and_then(|control| control.staleness_seconds);
     staleness.is_some_and(|seconds| seconds < asked.duration_since(since).as_secs_f64())
 }
 

@@ -6,6 +6,7 @@
 //! token          the token with all scopes, readable only by its owner
 //! node-secret    the secret that edges share, with a shield; likewise
 //! replica-secret the secret that control replicas share; likewise
+//! encryption-key encrypts the secrets of sites; likewise. A fresh start keeps it, so that backups stay usable
 //! console-key    the key of the console, new at each start; likewise
 //! console.html   leads a browser to the console, with the key; written by `meridian open`; likewise
 //! up.sock        receives orders for the running `up`
@@ -44,6 +45,7 @@ const SCRAPE_TARGETS: &str = "prometheus.json";
 const TOKEN: &str = "token";
 const NODE_SECRET: &str = "node-secret";
 const REPLICA_SECRET: &str = "replica-secret";
+const ENCRYPTION_KEY: &str = "encryption-key";
 const IDENTITY: &str = "identity";
 const NODES: &str = "nodes";
 const LOG: &str = "log";
@@ -212,11 +214,17 @@ impl ClusterDir {
         self.path.join(REPLICA_SECRET)
     }
 
+    /// The path of the key that encrypts the secrets of sites.
+    pub(crate) fn encryption_key_file(&self) -> PathBuf {
+        self.path.join(ENCRYPTION_KEY)
+    }
+
     /// Creates the token and the secrets, unless they exist from an earlier run, and a new key for the console.
     pub(crate) fn ensure_secrets(&self) -> Result<(), UpError> {
         ensure_secret(self.token_file())?;
         ensure_secret(self.node_secret_file())?;
         ensure_secret(self.replica_secret_file())?;
+        ensure_secret(self.encryption_key_file())?;
         write_secret(self.console_key_file(), &console::new_key())
     }
 

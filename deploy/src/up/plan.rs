@@ -26,6 +26,7 @@ use meridian_config::edge::shield::Shield;
 use meridian_config::edge::{Accept, Cache, Edge, Follow, Upstream, default_admin_connections};
 use meridian_config::identity::Identity;
 use meridian_config::load::check;
+use meridian_config::network::ProxyProtocol;
 use meridian_config::origin::{Content, Limits as OriginLimits, Orders, Origin, Releases, Rule};
 use meridian_config::places::Place;
 use meridian_config::role::Role;
@@ -239,9 +240,12 @@ impl Planner<'_> {
             site_timeout: HumanDuration::secs(300),
             secret_file: Some(self.dir.node_secret_file()),
             trusted_proxies: self.options.trusted_proxies.clone(),
+            proxy_protocol: ProxyProtocol::Optional,
             admin,
             admin_hosts: Vec::new(),
             holder: None,
+            require_read_token: false,
+            token_file: None,
             peers: self.peers(&name, &self.replicas()),
             replicas: self.replicas(),
             trust_from: true, // it only chooses an edge
@@ -275,6 +279,7 @@ impl Planner<'_> {
             watch: false,
             listen,
             admin_hosts: Vec::new(),
+            require_read_token: false,
             data: self.dir.data(&name),
             peers: self.peers(&name, dialled),
             replicas: replicas.clone(),
@@ -294,7 +299,7 @@ impl Planner<'_> {
             journal: Journal::default(),
             stream: Stream::default(),
             seeds: Seeds::default(),
-            seal_file: None,
+            seal_file: Some(self.dir.encryption_key_file()),
             acme: None,
             prefix: Vec::new(),
             identity: self.identity(&name),
@@ -377,6 +382,7 @@ impl Planner<'_> {
             public_url: Some(url(listen)),
             admin_url: Some(url(admin)),
             admin_hosts: Vec::new(),
+            require_read_token: false,
             admin_connections: default_admin_connections(),
             cores: None,
             tls: self.ground.https.as_ref().zip(edge.https).map(|(https, at)| https.tls(at)),
@@ -398,6 +404,7 @@ impl Planner<'_> {
             control: Some(Follow {
                 token_file: self.dir.token_file(),
                 state: Some(self.dir.data(&edge.name)),
+                seal_file: Some(self.dir.encryption_key_file()),
                 replicas: replicas.clone(),
                 ..table("replicas = []\ntoken_file = \"\"")
             }),
@@ -535,7 +542,8 @@ fn console_at(listen: SocketAddr) -> Node {
 
 /// The tokens that nodes accept.
 fn tokens(dir: &ClusterDir) -> Vec<Token> {
-    let scopes = vec![Scope::Purge, Scope::Publish, Scope::Config, Scope::Operate, Scope::Edge];
+    let scopes =
+        vec![Scope::Read, Scope::Purge, Scope::Publish, Scope::Config, Scope::Operate, Scope::Edge];
     vec![Token { name: TOKEN_NAME.to_owned(), scopes, file: dir.token_file() }]
 }
 
