@@ -9,6 +9,8 @@ import sys
 import time
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
+from shutil import copytree
+from tempfile import TemporaryDirectory
 
 from prometheus_client import parser as classic
 from prometheus_client.openmetrics import parser as open_metrics
@@ -164,12 +166,21 @@ def check_ports():
         raise Failed(f"prometheus-containers.yml does not name {sorted(wanted)}")
 
 
+def check_containers_config():
+    """Checks a copy, next to the token file that it names."""
+    with TemporaryDirectory() as name:
+        copy = copytree(MONITORING, Path(name) / "monitoring")
+        (Path(name) / ".meridian").mkdir()
+        (Path(name) / ".meridian/read-token").write_text("0123456789abcdef")
+        promtool("check", "config", str(copy / "prometheus-containers.yml"))
+
+
 def check(stage):
     tests = "tests/monitoring/alerts.yml"
     with ThreadPoolExecutor(1) as pool:
         rules = pool.submit(promtool, "test", "rules", tests)  # much of its time it waits
         promtool("check", "rules", str(MONITORING / "alerts.yml"))
-        promtool("check", "config", str(MONITORING / "prometheus-containers.yml"))
+        check_containers_config()
         check_ports()
         cluster, targets = stage.cluster()
         prometheus = stage.prometheus()

@@ -18,6 +18,7 @@ mod console_files;
 mod control_input;
 mod demos;
 mod eviction;
+mod fail_closed;
 mod foreign_pages;
 mod front_door;
 mod functions;

@@ -12,6 +12,7 @@ use http::Method;
 use meridian_tests::binary::meridian;
 use meridian_tests::client::Client;
 use meridian_tests::cluster::Cluster;
+use meridian_tests::control::Control;
 use meridian_tests::edge::{EdgeProcess, bound, port};
 use meridian_tests::origin::ScriptedOrigin;
 use meridian_tests::process::Process;
@@ -59,10 +60,13 @@ async fn client(dir: &Path, action: &str) -> Answers {
 
 /// Unpacks the data of the release into the folder `meridian`.
 async fn unpacked(kind: &str) -> TempDir {
+    unpack(&released(&format!("{kind}.tar.gz"))).await
+}
+
+async fn unpack(archive: &Path) -> TempDir {
     let home = tempfile::tempdir().unwrap();
     let dir = home.path().join("meridian");
     fs::create_dir(&dir).unwrap();
-    let archive = released(&format!("{kind}.tar.gz"));
     let unpack = Command::new("tar").arg("-xzf").arg(archive).arg("-C").arg(dir).status();
     assert!(unpack.await.unwrap().success());
     home
@@ -177,6 +181,53 @@ async fn opens_data_of_a_released_mixed_cluster() {
 #[tokio::test]
 async fn opens_data_of_a_released_single_replica() {
     opens("single").await;
+}
+
+/// Checks that the edge has the function secret and the signing key that `6eb5281c/record` stored.
+async fn assert_secrets_work(cluster: &Cluster, key_file: &Path) {
+    let edge = cluster.edge("fra").url;
+    eventually("the function has its secret", PATIENCE, async || {
+        let reply = Client::try_get(&format!("{edge}/key")).await.ok()?;
+        (reply.text() == "terces-noitcnuf").then_some(())
+    })
+    .await;
+    let url = format!("{edge}/styles.css");
+    let signed = Process::run(&["sign", &url, "--key", key_file.to_str().unwrap()]).await;
+    assert_eq!(Client::get(signed.stdout.trim()).await.status, 200, "{signed:?}");
+    assert_eq!(Client::get(&url).await.status, 403);
+}
+
+#[tokio::test]
+async fn encrypts_the_secrets_that_a_released_up_stored_in_clear_text() {
+    let home = unpack(&released("../6eb5281c/secrets.tar.gz")).await;
+    let secrets = ["signing-key-of-thirty-two-letters", "function-secret"];
+    let key_file = home.path().join("key");
+    fs::write(&key_file, secrets[0]).unwrap();
+    let arguments = ["--regions", "fra", "--replicas", "1"];
+    let mut cluster = Cluster::start_in(home, &arguments).await;
+    assert_secrets_work(&cluster, &key_file).await;
+
+    let site =
+        Client::get(&format!("{}/v1/config/site/default", Control::of(&cluster).url())).await;
+    let at_edge = Client::get(&format!("{}/v1/sites/default", cluster.edge("fra").admin())).await;
+    for reply in [&site, &at_edge] {
+        let is_shown = secrets.iter().any(|secret| reply.text().contains(secret));
+        assert!(reply.status == 200 && !is_shown, "{reply:?}");
+    }
+
+    // An edit keeps the secrets, and the next start has the same encryption key.
+    let mut edited = site.json()["value"].clone();
+    edited["stale_max"] = json!("2d");
+    let (edited, dir) = (edited.to_string(), cluster.dir().to_str().unwrap().to_owned());
+    let put = Process::run(&["config", "put", "site/default", &edited, "--dir", &dir]).await;
+    assert!(put.status.success(), "{put:?}");
+    cluster.crash(&arguments).await;
+    let url = format!("{}/v1/sites/default", cluster.edge("fra").admin());
+    eventually("the edge has the edited site", PATIENCE, async || {
+        Client::get(&url).await.json().get("stale_max").map(drop)
+    })
+    .await;
+    assert_secrets_work(&cluster, &key_file).await;
 }
 
 /// Starts one role, and waits until it is ready at `admin`.

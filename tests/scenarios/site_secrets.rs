@@ -1,8 +1,7 @@
 //! Secrets of a site, while all is done with it that commands and APIs offer: no output and no file has them.
 
 use std::convert::Infallible;
-use std::fs::{self, Permissions};
-use std::os::unix::fs::PermissionsExt;
+use std::fs;
 use std::path::{Path, PathBuf};
 
 use http::Method;
@@ -14,6 +13,8 @@ use meridian_tests::origin::{ScriptedOrigin, Seen, ok, status};
 use meridian_tests::process::Process;
 use meridian_tests::wait::{PATIENCE, eventually};
 use serde_json::{Value, json};
+
+use crate::fail_closed::{reconfigure, run};
 
 /// What the origin asks for.
 const CREDENTIALS: &str = "Basic b3JpZ2luOnNlY3JldC1vbmU";
@@ -63,33 +64,6 @@ fn with(folder: &Path, text: &str) -> Vec<PathBuf> {
         }
     }
     found
-}
-
-/// Gives all nodes a seal file, the edge a folder for its state, and lets them log all they can.
-async fn seal(cluster: &mut Cluster) {
-    let seal = cluster.home().join("seal");
-    fs::write(&seal, "0123456789abcdef0123456789abcdef").unwrap();
-    fs::set_permissions(&seal, Permissions::from_mode(0o600)).unwrap();
-    let file = cluster.file();
-    for node in file.controls.iter().chain(&file.edges) {
-        let config = cluster.dir().join("nodes").join(format!("{}.toml", node.name));
-        let mut table: toml::Table = fs::read_to_string(&config).unwrap().parse().unwrap();
-        let seal_file = toml::Value::from(seal.to_str().unwrap());
-        match table.get_mut("control").and_then(toml::Value::as_table_mut) {
-            Some(control) => {
-                control.insert("seal_file".to_owned(), seal_file);
-                let state = cluster.home().join(format!("state-{}", node.name));
-                control.insert("state".to_owned(), state.to_str().unwrap().into());
-            }
-            None => drop(table.insert("seal_file".to_owned(), seal_file)),
-        }
-        table.insert("log".to_owned(), toml::toml! { level = "debug" access = true }.into());
-        fs::write(&config, table.to_string()).unwrap();
-    }
-    for node in file.controls.iter().chain(&file.edges) {
-        let killed = cluster.kill(&node.name);
-        cluster.restarted(&killed).await;
-    }
 }
 
 /// Waits until the edge shows the origin its credentials.
@@ -184,7 +158,10 @@ async fn no_output_or_file_has_a_secret(arguments: &[&str]) {
     let url = origin.url();
     let all = [&[url.as_str(), "--regions", "fra", "--disk", "1GiB"], arguments].concat();
     let mut cluster = Cluster::start(&all).await;
-    seal(&mut cluster).await;
+    reconfigure(&mut cluster, |node| {
+        node.insert("log".to_owned(), toml::toml! { level = "debug" access = true }.into());
+    })
+    .await;
     let known = Client::get(&format!("{}/v1/status", cluster.edge("fra").admin())).await.json();
     let good = site(known["origins"][0]["name"].as_str().unwrap());
     let mut said = by_commands(&cluster, &good).await;
@@ -212,4 +189,32 @@ async fn secrets_of_sites_stay_secret() {
 #[tokio::test]
 async fn secrets_of_sites_stay_secret_with_ap_replicas() {
     no_output_or_file_has_a_secret(&["--replicas", "2", "--consistency", "ap"]).await;
+}
+
+#[tokio::test]
+async fn without_an_encryption_key_edits_and_backups_keep_redacted_secrets() {
+    let mut cluster = Cluster::start(&["--regions", "fra", "--replicas", "1"]).await;
+    reconfigure(&mut cluster, |node| {
+        node.remove("seal_file");
+        let Some(control) = node.get_mut("control") else { return };
+        control.as_table_mut().unwrap().remove("seal_file");
+        let line = format!("Authorization: {CREDENTIALS}");
+        let rules = toml::Value::try_from(json!([{"name": "origin", "request_set": [line]}]));
+        node["site"][0].as_table_mut().unwrap().insert("rule".to_owned(), rules.unwrap());
+    })
+    .await;
+    // First from the edge's file, then from the control plane.
+    for stale_max in ["2d", "3d"] {
+        let shown = run(&cluster, &["config", "get", "site/default"]).await;
+        assert!(!shown.contains(CREDENTIALS), "{shown}");
+        let mut site: Value = serde_json::from_str(&shown).unwrap();
+        site["stale_max"] = json!(stale_max);
+        run(&cluster, &["config", "put", "site/default", &site.to_string()]).await;
+    }
+    let backup = cluster.home().join("backup.json");
+    run(&cluster, &["backup", backup.to_str().unwrap()]).await;
+    let saved: Value = serde_json::from_slice(&fs::read(backup).unwrap()).unwrap();
+    let site = &saved["config"]["site/default"];
+    assert_eq!(site["stale_max"], "3d");
+    assert_eq!(site["rule"][0]["request_set"][0], format!("Authorization: {CREDENTIALS}"));
 }

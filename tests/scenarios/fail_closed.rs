@@ -1,0 +1,54 @@
+//! Logins, tokens and proxies: what must not reach another client, and what must not fail open.
+
+mod connection_auth;
+mod proxy_protocol;
+mod read_token;
+mod refused_edge;
+
+use std::fs;
+use std::net::SocketAddr;
+
+use meridian_tests::client::Client;
+use meridian_tests::cluster::Cluster;
+use meridian_tests::process::Process;
+use meridian_tests::wait::{PATIENCE, eventually};
+
+/// Restarts the replicas and edges after `change` has edited their configuration.
+pub(crate) async fn reconfigure(cluster: &mut Cluster, change: impl Fn(&mut toml::Table)) {
+    let file = cluster.file();
+    for node in file.controls.iter().chain(&file.edges) {
+        edit_node(cluster, &node.name, &change);
+    }
+    for node in file.controls.iter().chain(&file.edges) {
+        let killed = cluster.kill(&node.name);
+        cluster.restarted(&killed).await;
+    }
+}
+
+/// Edits the configuration file of a node.
+fn edit_node(cluster: &Cluster, name: &str, change: impl FnOnce(&mut toml::Table)) {
+    let config = cluster.dir().join("nodes").join(format!("{name}.toml"));
+    let mut table: toml::Table = fs::read_to_string(&config).unwrap().parse().unwrap();
+    change(&mut table);
+    fs::write(&config, table.to_string()).unwrap();
+}
+
+/// Runs a command for `cluster` that must succeed, and returns its output.
+pub(crate) async fn run(cluster: &Cluster, words: &[&str]) -> String {
+    let ended = Process::run(&[words, &["--dir", cluster.dir().to_str().unwrap()]].concat()).await;
+    assert!(ended.status.success(), "{words:?}: {ended:?}");
+    ended.stdout
+}
+
+/// Restarts the front door, waits until it knows an edge, and returns its admin URL.
+async fn restart_front(cluster: &Cluster) -> String {
+    let mut admin = None::<SocketAddr>;
+    edit_node(cluster, "front", |front| admin = front["admin"].as_str().unwrap().parse().ok());
+    let (admin, killed) = (format!("http://{}", admin.unwrap()), cluster.kill_front());
+    eventually("the new front door knows an edge", PATIENCE, async || {
+        cluster.front_pid().filter(|pid| *pid != killed)?;
+        Client::try_get(&format!("{admin}/readyz?edges=1")).await.ok().filter(|it| it.status == 200)
+    })
+    .await;
+    admin
+}
