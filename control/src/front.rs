@@ -165,7 +165,8 @@ pub async fn bind(config: Front) -> Result<Bound, RunError> {
         None => None,
     };
     let doubts = Doubts { full_at: steering.full_at, ..Doubts::default() };
-    let door = Door {
+    let door = Arc::new(Door {
+        read_token: Mutex::new(follow::read_token(&config)?),
         config,
         identity,
         listen: address,
@@ -184,8 +185,7 @@ pub async fn bind(config: Front) -> Result<Bound, RunError> {
         loads: Mutex::new(Loads::new(sys::now())),
         metrics: FrontMetrics::new(),
         ready: watch::Sender::new(false),
-    };
-    let door = Arc::new(door);
+    });
     let site = site.map(|(listener, _)| (listener, Site::new(&door, secret.as_deref())));
     Ok(Bound { door, listener, address, admin_listener, admin, site, https, nameserver, sockets })
 }

@@ -41,6 +41,9 @@ impl Answers for Admin {
             let answer = match path {
                 "/v1/reload" => self.reload(&request, &connection).await,
                 "/v1/upgrade" => self.upgrade(&request, &connection).await,
+                "/metrics" if self.door.config.require_read_token => self
+                    .authorize(&request, &connection, Scope::Read)
+                    .and_then(|_by| answered(&self.door, &request)),
                 _ => answered(&self.door, &request),
             };
             let answer = answer.unwrap_or_else(Refusal::into_answer);
@@ -52,18 +55,27 @@ impl Answers for Admin {
 impl Admin {
     /// The name of the operator who asks for a change.
     fn operator(&self, request: &Request<()>, connection: &Connection) -> Result<String, Refusal> {
-        let (door, fields) = (&self.door, request.headers());
         if *request.method() != Method::POST {
             return Err(Refusal::method(request.method(), "POST"));
         }
+        self.authorize(request, connection, Scope::Operate)
+    }
+
+    fn authorize(
+        &self,
+        request: &Request<()>,
+        connection: &Connection,
+        scope: Scope,
+    ) -> Result<String, Refusal> {
+        let (door, fields) = (&self.door, request.headers());
         let takes_tokens = door.identity.takes_tokens(connection.handshake(), connection.from());
         if !takes_tokens && fields.contains_key(AUTHORIZATION) {
             return Err(Refusal::new(ErrorCode::Forbidden, IN_CLEAR_TEXT));
         }
-        if self.is_loopback {
+        if self.is_loopback && !door.config.require_read_token {
             return Ok("loopback".to_owned());
         }
-        Ok(door.tokens.authorize(fields, Scope::Operate)?)
+        Ok(door.tokens.authorize(fields, scope)?)
     }
 
     async fn reload(

@@ -57,6 +57,8 @@ pub(super) struct Door {
     pub(super) steering: ArcSwap<SteeringSettings>,
     /// The tokens of operators.
     pub(super) tokens: CurrentTokens,
+    /// What this node shows replicas that require a read token.
+    pub(super) read_token: Mutex<Option<header::HeaderValue>>,
     /// Applies a changed configuration file, if there is one.
     pub(super) reloads: OnceLock<Arc<Reloads<Front>>>,
     pub(super) view: ArcSwap<View>,

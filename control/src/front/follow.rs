@@ -11,15 +11,18 @@ use std::time::{Duration, Instant};
 use bytes::Bytes;
 use http::header::{AUTHORIZATION, ETAG, IF_NONE_MATCH};
 use http::{HeaderValue, Request, Response, StatusCode, Uri};
+use meridian_config::control::Front;
 use meridian_config::units::{Address, NodeName};
 use meridian_control_node::client::{CallError, Connection};
 use meridian_control_node::sys;
+use meridian_control_node::tokens::{bearer_of, secret_in};
 use meridian_control_tls::node_role::NodeRole;
 use meridian_control_wire::Edges;
 use meridian_control_wire::front_tls::{FrontTls, LocalHosts};
 use meridian_control_wire::observation::Observers;
 use tokio_util::sync::CancellationToken;
 
+use crate::error::RunError;
 use crate::front::door::Door;
 
 /// The local state of a replica is enough: a quorum read might wait for an election.
@@ -148,7 +151,7 @@ impl Follower {
         let limit = patience.min(door.config.limits.call_timeout.get());
         let most = door.config.limits.body_size.to_usize();
         let answer = self
-            .get(door, address, &request(), most, sys::now() + limit)
+            .get(door, address, &request(door), most, sys::now() + limit)
             .await
             .map_err(|source| PollError::Call { address: address.clone(), source })?;
         if answer.status() != StatusCode::OK {
@@ -239,8 +242,7 @@ impl Follower {
             return;
         }
         self.asked_for_hosts = Some(now);
-        let mut request = Request::new(Bytes::new());
-        *request.uri_mut() = Uri::from_static("/v1/tls/hosts");
+        let request = read_request(door, "/v1/tls/hosts");
         let limits = &door.config.limits;
         let (most, deadline) = (limits.body_size.to_usize(), now + limits.call_timeout.get());
         let answer = self.get(door, address, &request, most, deadline).await;
@@ -252,9 +254,25 @@ impl Follower {
     }
 }
 
-fn request() -> Request<Bytes> {
+/// A GET with the token of `token_file`, if there is one.
+fn read_request(door: &Door, path: &'static str) -> Request<Bytes> {
     let mut request = Request::new(Bytes::new());
-    *request.uri_mut() = Uri::from_static("/v1/edges");
+    *request.uri_mut() = Uri::from_static(path);
+    request
+        .headers_mut()
+        .extend(door.read_token.lock().clone().map(|token| (AUTHORIZATION, token)));
+    request
+}
+
+/// The `Authorization` for replicas that require a read token. Blocks.
+pub(super) fn read_token(config: &Front) -> Result<Option<HeaderValue>, RunError> {
+    let Some(file) = &config.token_file else { return Ok(None) };
+    let broken = |why| RunError::Secret { key: "token_file", file: file.clone(), why };
+    Ok(bearer_of(&secret_in(file).map_err(broken)?))
+}
+
+fn request(door: &Door) -> Request<Bytes> {
+    let mut request = read_request(door, "/v1/edges");
     request.headers_mut().insert("consistency", LEVEL);
     request
 }

@@ -12,6 +12,7 @@ use tokio_util::sync::CancellationToken;
 
 use crate::error::RunError;
 use crate::front::door::Door;
+use crate::front::follow::read_token;
 use crate::front::{Bound, bind};
 use crate::steering::settings::SteeringSettings;
 
@@ -49,12 +50,14 @@ fn take(
     certificates: &mut Vec<CertificateFiles>,
 ) -> Result<(), RunError> {
     let tokens = Tokens::read_distinct(&config.token)?;
+    let read_token = read_token(config)?;
     let steering = SteeringSettings::of_front(config)?;
     if let Some((tls, _)) = door.tls.as_ref().filter(|_| *certificates != config.certificate) {
         tls.shown.show(ClientTls::open(&config.certificate)?);
         certificates.clone_from(&config.certificate);
     }
     door.tokens.replace(tokens);
+    *door.read_token.lock() = read_token;
     door.steer_with(steering);
     Ok(())
 }

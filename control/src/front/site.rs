@@ -3,7 +3,7 @@
 //!
 //! - `site/fields.rs`: header fields for edges and clients. `site/client.rs`: who the client is
 //! - `site/upload.rs`: a request's body, for one edge after the other. `site/tries.rs`: from edge to edge
-//! - `site/connector.rs`: connections to edges
+//! - `site/connector.rs`: connections to edges. `site/dedicated.rs`: one for a client that logs in with NTLM
 //!
 //! Requests come over TCP, or over HTTP/3 at the address for HTTPS.
 //!
@@ -16,6 +16,7 @@
 
 mod client;
 mod connector;
+mod dedicated;
 mod fields;
 mod tries;
 mod upload;
@@ -33,6 +34,8 @@ use hyper::body::{Frame, Incoming, SizeHint};
 use hyper::upgrade::OnUpgrade;
 use hyper_util::rt::TokioIo;
 use meridian_config::control::Front;
+use meridian_config::network::ProxyProtocol;
+use meridian_control_node::connection_auth::is_single_client;
 use meridian_control_node::http3::content::Content;
 use meridian_control_node::listener::answers::Answers;
 use meridian_control_node::listener::connection::Connection;
@@ -99,6 +102,10 @@ impl Answers for Site {
 
     fn trusts_proxy(&self, address: IpAddr) -> bool {
         self.0.door.config.trusted_proxies.iter().any(|network| network.contains(address))
+    }
+
+    fn proxy_protocol(&self) -> ProxyProtocol {
+        self.0.door.config.proxy_protocol
     }
 
     async fn answer(
@@ -193,9 +200,11 @@ impl Parts {
         self.sender.refuse_loop(request.headers())?;
         let near = wants_upgrade(&request).then(|| hyper::upgrade::on(&mut request));
         let (mut head, body) = request.into_parts();
+        let is_single = !client.is_trusted && is_single_client(head.version, &head.headers);
         self.sender.introduce(&mut head, &client, near.is_some());
         let upload = Upload::new(received(body));
-        let mut answer = self.tries.exchange(&self.door, &asked, &head, &upload).await?;
+        let single = is_single.then_some(connection);
+        let mut answer = self.tries.exchange(&self.door, &asked, &head, &upload, single).await?;
         if answer.status() == StatusCode::SWITCHING_PROTOCOLS {
             let near = near.ok_or_else(|| {
                 let detail = "the edge changed the protocol, which the client had not asked for";

@@ -113,13 +113,22 @@ async fn no_file_and_no_answer_has_a_secret() {
 }
 
 #[tokio::test]
-async fn without_a_seal_file_sites_stay_as_they_are() {
+async fn without_a_seal_file_secrets_are_redacted_and_survive_an_edit() {
     for mode in modes() {
         let replica =
             Replica::start_with(|config| config.consistency = mode.parse().unwrap()).await;
         let clear = site(&[&credentials()]);
-        assert_eq!(put(&replica, SITE, &clear, "").await.json()["value"], clear);
-        assert_eq!(replica.get(SITE).await.json()["value"], clear);
+        let list = |target| ask(replica.address, "GET", target).bearer(CONFIGURER).send();
+        let (written, read) = (put(&replica, SITE, &clear, "").await, replica.get(SITE).await);
+        for answer in [&written, &read, &list("/v1/config").await] {
+            assert!(answer.status == 200 && !answer.text().contains(SECRET), "{answer:?}");
+        }
+        let (mut edited, mut want) = (read.json()["value"].clone(), clear);
+        (edited["stale_max"], want["stale_max"]) = (json!("2d"), json!("2d"));
+        assert_eq!(put(&replica, SITE, &edited, read.header("etag")).await.status, 200);
+        assert_eq!(put(&replica, "/v1/config/site/blog", &edited, "").await.status, 422);
+        let backup = list("/v1/config?secrets=stored").await.json();
+        assert_eq!(backup["registers"][0]["value"], want);
         let is_found = is_on_disk(&replica.folder.path().join("data"), SECRET);
         assert!(is_found || is_ordered_elsewhere(), "the search of the other test finds nothing");
         let sealed = put(&replica, SITE, &site(&["Authorization sealed:1:AAAA"]), "").await;

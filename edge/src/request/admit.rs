@@ -333,6 +333,7 @@ fn is_absent(decision: &Decision<Stored>) -> bool {
 fn may_use_store(request: &Request<ClientBody>, peer: Peer<'_>) -> bool {
     request.body().is_end_stream()
         && !is_ambiguous(request.uri().path())
+        && !peer.is_logged_in(request.headers())
         && !peer.child.is_some_and(|child| child.passes)
 }
 

@@ -42,6 +42,9 @@ impl Clients {
         let nodes = edge.nodes.as_ref().filter(|_| is_front());
         match nodes.and_then(|nodes| nodes.client_of_front(request.headers_mut())) {
             Some(client) => {
+                if client.is_dedicated {
+                    connection.logins.dedicate();
+                }
                 let peer = Peer::new(connection, SocketAddr::new(client.address, 0));
                 Peer { trusted: true, https_port: client.https_port, ..peer }
             }

@@ -87,7 +87,7 @@ fn is_shareable(core: &Core, site: &Site, client: &ClientRequest) -> bool {
     let host = client.effective_host();
     let is_known = host.is_none_or(|host| core.edge.knows(site, host))
         || (site.preserve_host && host == client.authority.as_deref());
-    is_known && !says_more(site, client)
+    is_known && client.login.is_none() && !says_more(site, client)
 }
 
 /// The target as the client named it and as the origin knows it. An origin that gets its own

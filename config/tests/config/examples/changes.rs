@@ -54,6 +54,7 @@ const TEXTS: &[&str] = &[
     "json",
     "continue",
     "link",
+    "required",
     "sha256:486ea46224d1bb4fb680f34f7c9ad96a8f24ec88be73ea8e5a6c65260e9cb8a7",
 ];
 

@@ -16,6 +16,7 @@ use meridian_config::edge::seeding::Seeding;
 use meridian_config::edge::shield::Shield;
 use meridian_config::edge::{Accept, Cache, Edge, Follow, Profile, RangeFill, Site, Upstream};
 use meridian_config::identity::Identity;
+use meridian_config::network::ProxyProtocol;
 use meridian_config::query::Query;
 use meridian_config::shared::traces::{ClientTraces, Traces};
 use meridian_config::shared::{Location, Log, Scope, Token};
@@ -59,6 +60,7 @@ pub(crate) fn full_traces() -> Traces {
 /// An edge with every key. Without `..`, so that new fields must be added here.
 pub(crate) fn full_edge() -> Edge {
     Edge {
+        require_read_token: true,
         name: "e".parse().unwrap(),
         region: "fra".parse().unwrap(),
         watch: true,
@@ -73,7 +75,7 @@ pub(crate) fn full_edge() -> Edge {
         cores: NonZeroU16::new(2),
         tls: Some(full_tls()),
         certificate: vec![CertificateFiles { chain: "c".into(), key: "k".into() }],
-        accept: Accept::default(),
+        accept: Accept { proxy_protocol: ProxyProtocol::Off, ..Accept::default() },
         countries: Countries { field: Some("a".to_owned()), file: Some("f".into()) },
         cache: Cache::default(),
         disk: Some(Disk { patience: Some(HumanDuration::secs(2)), ..Disk::at("d".into()) }),

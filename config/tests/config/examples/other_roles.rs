@@ -10,6 +10,7 @@ use meridian_config::control::raft::Raft;
 use meridian_config::control::seeds::Seeds;
 use meridian_config::control::steering::{Dns, Steering};
 use meridian_config::control::{Control, Front, Health, Journal, Prefix, Stream};
+use meridian_config::network::ProxyProtocol;
 use meridian_config::origin::{Content, Origin, Rule};
 use meridian_config::shared::Log;
 use meridian_config::tls::CertificateFiles;
@@ -49,6 +50,7 @@ pub(crate) fn full_origin() -> Origin {
 
 pub(crate) fn full_control() -> Control {
     Control {
+        require_read_token: true,
         name: "c".parse().unwrap(),
         region: "iad".parse().unwrap(),
         watch: true,
@@ -105,6 +107,9 @@ pub(crate) fn full_front() -> Front {
         admin: "127.0.0.1:2".parse().unwrap(),
         admin_hosts: vec!["a".parse().unwrap()],
         holder: Some("h".into()),
+        proxy_protocol: ProxyProtocol::Off,
+        require_read_token: true,
+        token_file: Some("r".into()),
         replicas: vec!["c".parse().unwrap()],
         peers: [("c".parse().unwrap(), "c:1".parse().unwrap())].into(),
         trust_from: true,

@@ -291,7 +291,7 @@ fn checks_tokens() {
             ),
             (
                 &token("token[0].scopes = ['edges']"),
-                "token[0].scopes[0] = 'edges': must be one of 'purge', 'publish', 'config', \
+                "token[0].scopes[0] = 'edges': must be one of 'read', 'purge', 'publish', 'config', \
                  'operate', 'edge'; did you mean 'edge'?",
             ),
         ],

@@ -32,6 +32,11 @@ fn checks_replicas_of_a_front_door() {
                 "admin = '127.0.0.1:8080': must not be the port of listen = '127.0.0.1:8080'",
             ),
             ("admin = '10.0.0.1:1'", "must be a loopback address as long as there is no [[token]]"),
+            ("require_read_token = true", "needs a [[token]] with the scope 'read'"),
+            (
+                "proxy_protocol = 'required'",
+                "needs the addresses of the load balancers in trusted_proxies",
+            ),
             ("site = '0.0.0.0:8082'", ""),
             (
                 "site = '127.0.0.1:8080'",

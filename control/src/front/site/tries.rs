@@ -17,11 +17,14 @@ use hyper::body::Incoming;
 use hyper_util::client::legacy::{Client, Error};
 use hyper_util::rt::{TokioExecutor, TokioTimer};
 use meridian_config::units::NodeName;
+use meridian_control_node::connection_auth::has_connection_auth;
+use meridian_control_node::listener::connection::Connection;
 use meridian_control_wire::problem::ErrorCode;
 
 use crate::front::door::Door;
 use crate::front::redirect::{Asked, no_edge};
 use crate::front::site::connector::Connector;
+use crate::front::site::dedicated::Dedicated;
 use crate::front::site::upload::{Lent, Upload};
 use crate::net::refusal::Refusal;
 
@@ -39,6 +42,7 @@ const MOST_IDLE: usize = 1_024;
 pub(super) struct Tries {
     pooled: Client<Connector, Lent>,
     fresh: Client<Connector, Lent>,
+    connector: Connector,
     /// Without a byte of the request, until the answer begins.
     patience: Duration,
 }
@@ -62,24 +66,45 @@ impl Tries {
                 .build(connector.clone())
         };
         let patience = config.site_timeout.get();
-        Self { pooled: client(MOST_IDLE), fresh: client(0), patience }
+        Self { pooled: client(MOST_IDLE), fresh: client(0), connector, patience }
     }
 
-    /// The answer of the first edge that gives one.
+    /// The answer of the first edge that gives one. `single`: the client's connection, if it carries one client.
     pub(super) async fn exchange(
         &self,
         door: &Door,
         asked: &Asked,
         head: &Parts,
         upload: &Upload,
+        single: Option<&Connection>,
     ) -> Result<Response<Incoming>, Refusal> {
         tokio::select! { // dropping the exchange closes its connection
-            answer = self.ask_edges(door, asked, head, upload) => answer,
+            answer = self.ask_edges(door, asked, head, upload, single) => answer,
             () = upload.silence(self.patience) => {
                 let detail = format!("no edge began to answer within {:?}", self.patience);
                 Err(Refusal::new(ErrorCode::UpstreamTimeout, detail))
             }
         }
+    }
+
+    /// The connection of a client that has logged in, or does so now.
+    async fn find_dedicated(
+        &self,
+        door: &Door,
+        asked: &Asked,
+        head: &Parts,
+        client: &Connection,
+    ) -> Option<Dedicated> {
+        if let Some(known) = client.detach::<Dedicated>()
+            && let Some(ready) = known.ready().await
+        {
+            return Some(ready);
+        }
+        if !has_connection_auth(&head.headers) {
+            return None;
+        }
+        let authority = next(door, asked, &[])?.authority?;
+        Dedicated::open(&self.connector, &authority).await?.ready().await
     }
 
     async fn ask_edges(
@@ -88,10 +113,18 @@ impl Tries {
         asked: &Asked,
         head: &Parts,
         upload: &Upload,
+        single: Option<&Connection>,
     ) -> Result<Response<Incoming>, Refusal> {
         let path: PathAndQuery = asked.path.parse().map_err(|error| {
             Refusal::new(ErrorCode::BadRequest, format!("the target cannot be sent on: {error}"))
         })?;
+        if let Some(client) = single
+            && let Some(mut dedicated) = self.find_dedicated(door, asked, head, client).await
+        {
+            let answer = dedicated.send(head, path.into(), upload.lent()).await;
+            client.attach(dedicated);
+            return answer;
+        }
         let is_safe = head.method.is_idempotent() && upload.is_empty();
         let (mut tried, mut again, mut failure) = (Vec::new(), None, None);
         while tried.len() < MOST
