@@ -32,87 +32,41 @@ mod words;
 
 #[cfg(test)]
 mod workspace {
-    use crate::breach::Breach;
     use crate::tree::Tree;
     use crate::{folders, functions, imports, layout, manifests, parameters, words};
 
-    /// Fails with all violations, one per line.
-    fn obeys(breaches: Vec<Breach>) {
-        let reported: Vec<String> = breaches.iter().map(ToString::to_string).collect();
-        assert!(reported.is_empty(), "{} breaches:\n{}", reported.len(), reported.join("\n"));
-    }
-
+    /// One test for all rules: parsing the workspace is most of the work, and nextest would repeat
+    /// it in a process for each test.
     #[test]
-    fn top_level_is_as_documented() {
-        obeys(layout::top_level(&Tree::of_workspace().top));
-    }
-
-    #[test]
-    fn files_have_good_names_lengths_and_headers() {
+    fn follows_all_rules() {
         let tree = Tree::of_workspace();
+        let crates = tree.crates();
         assert!(tree.sources.len() > 50, "{} sources: is this the workspace?", tree.sources.len());
-        obeys(tree.sources.iter().flat_map(layout::source).collect());
-    }
-
-    #[test]
-    fn functions_are_short() {
-        obeys(Tree::of_workspace().sources.iter().flat_map(functions::lengths).collect());
-    }
-
-    #[test]
-    fn parameters_have_names() {
-        obeys(Tree::of_workspace().sources.iter().flat_map(parameters::tuples).collect());
-    }
-
-    #[test]
-    fn imports_are_in_three_blocks() {
-        obeys(Tree::of_workspace().sources.iter().flat_map(imports::blocks).collect());
-    }
-
-    #[test]
-    fn imports_have_no_cycles_and_name_the_defining_module() {
-        let tree = Tree::of_workspace();
-        obeys(tree.crates().iter().flat_map(imports::graph).collect());
-    }
-
-    #[test]
-    fn folders_import_downwards_and_have_few_files() {
-        let tree = Tree::of_workspace();
-        let promising = tree.crates().iter().filter(|one| folders::has_order(one)).count();
-        assert_eq!(promising, 2, "edge and control promise an order");
-        let upwards = tree.crates().iter().flat_map(folders::order).collect::<Vec<_>>();
-        obeys(upwards.into_iter().chain(folders::sizes(&tree.sources)).collect());
-    }
-
-    #[test]
-    fn each_source_belongs_to_a_crate() {
-        let tree = Tree::of_workspace();
-        obeys(layout::orphans(&tree.sources, &tree.crates()));
-    }
-
-    #[test]
-    fn no_forbidden_words() {
-        let tree = Tree::of_workspace();
-        let in_code = tree.sources.iter().flat_map(words::in_code);
-        obeys(in_code.chain(tree.texts.iter().flat_map(words::in_text)).collect());
-    }
-
-    #[test]
-    fn comments_use_plain_words() {
-        obeys(Tree::of_workspace().sources.iter().flat_map(words::in_comments).collect());
-    }
-
-    #[test]
-    fn packages_inherit_names_and_versions() {
-        let tree = Tree::of_workspace();
         assert!(tree.packages.len() >= 8, "{} packages", tree.packages.len());
-        let found = tree.packages.iter().flat_map(manifests::package);
-        obeys(found.chain(manifests::unused(&tree.manifest, &tree.packages)).collect());
-    }
+        let ordered = crates.iter().filter(|one| folders::has_order(one)).count();
+        assert_eq!(ordered, 2, "edge and control promise an order");
 
-    #[test]
-    fn packages_have_no_forbidden_dependencies() {
-        let tree = Tree::of_workspace();
-        obeys(manifests::knowledge(&manifests::RESTRAINTS, &tree.lock));
+        let mut breaches = layout::top_level(&tree.top);
+        for source in &tree.sources {
+            breaches.extend(layout::source(source));
+            breaches.extend(functions::lengths(source));
+            breaches.extend(parameters::tuples(source));
+            breaches.extend(imports::blocks(source));
+            breaches.extend(words::in_code(source));
+            breaches.extend(words::in_comments(source));
+        }
+        for one in &crates {
+            breaches.extend(imports::graph(one));
+            breaches.extend(folders::order(one));
+        }
+        breaches.extend(folders::sizes(&tree.sources));
+        breaches.extend(layout::orphans(&tree.sources, &crates));
+        breaches.extend(tree.texts.iter().flat_map(words::in_text));
+        breaches.extend(tree.packages.iter().flat_map(manifests::package));
+        breaches.extend(manifests::unused(&tree.manifest, &tree.packages));
+        breaches.extend(manifests::knowledge(&manifests::RESTRAINTS, &tree.lock));
+
+        let lines: Vec<String> = breaches.iter().map(ToString::to_string).collect();
+        assert!(lines.is_empty(), "{} breaches:\n{}", lines.len(), lines.join("\n"));
     }
 }
