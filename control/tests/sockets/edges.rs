@@ -16,7 +16,8 @@ async fn lists_edges_with_their_data() {
     let answer = register(replica.address, &registration("fra-1", "fra")).await;
     assert_eq!(answer.status, 201);
     let registered = answer.json();
-    assert_eq!((&registered["id"], &registered["beat_ms"]), (&json!("fra-1"), &json!(500)));
+    let beat_ms = crate::kit::timer(500).get().as_millis(); // a quarter of `health.edge_lapse`
+    assert_eq!((&registered["id"], &registered["beat_ms"]), (&json!("fra-1"), &json!(beat_ms)));
     let secret = registered["secret"].as_str().unwrap();
     assert_eq!(secret.len(), 64);
 
