@@ -5,6 +5,7 @@
 // Redirects are not followed: each test that gets one asks for that.
 
 import http2 from 'node:http2'
+import { PassThrough } from 'node:stream'
 import zlib from 'node:zlib'
 
 const DECODERS = {
@@ -67,7 +68,13 @@ function answer (nodeFetch, request, stream, status, raw) {
   }
   const decoder = DECODERS[headers.get('content-encoding')?.toLowerCase()]
   const hasBody = request.method !== 'HEAD' && ![204, 304].includes(status)
-  const body = decoder && hasBody ? stream.pipe(decoder()) : stream
-  if (body !== stream) stream.on('error', error => body.destroy(error))
+  // Buffered: a stream may end before the test reads its body, and node-fetch would wait for that end forever.
+  const body = decoder && hasBody ? decoder() : new PassThrough()
+  stream.on('data', chunk => body.write(chunk))
+  stream.on('end', () => body.end())
+  stream.on('error', error => body.destroy(error))
+  stream.on('close', () => {
+    if (!stream.readableEnded) body.destroy(new Error(`the body is incomplete, code ${stream.rstCode}`))
+  })
   return new nodeFetch.Response(body, { url: request.url, status, headers })
 }

@@ -14,7 +14,6 @@ import { meridian, suiteOrigin } from './servers.mjs'
 const HERE = path.dirname(fileURLToPath(import.meta.url))
 const TABLE = path.join(HERE, 'expected.txt')
 const RUN_LIMIT = 120_000 // milliseconds for one run of the suite, which takes 15 s
-const FORGOTTEN = 13 // how Node.js ends when nothing will settle what a program awaits
 
 const { values: options } = parseArgs({
   options: {
@@ -53,26 +52,12 @@ export async function run (folder, base, protocol, id, env) {
   const late = setTimeout(() => client.signal('SIGKILL'), RUN_LIMIT)
   const code = await client.ended
   clearTimeout(late)
-  if (code !== 0) {
-    const failure = new Failed(`the suite's client ended with ${code}:\n${client.said}`)
-    throw Object.assign(failure, { isForgotten: code === FORGOTTEN })
-  }
+  if (code !== 0) throw new Failed(`the suite's client ended with ${code}:\n${client.said}`)
   return JSON.parse(fs.readFileSync(file))
 }
 
-// One run in front of a fresh edge and a fresh origin. On a busy machine the HTTP client of the suite sometimes
-// forgets a request whose connection has ended; then it runs once more.
+// One run in front of a fresh edge and a fresh origin.
 async function edgeRun (profile, protocol, id) {
-  try {
-    return await edgeRunOnce(profile, protocol, id)
-  } catch (error) {
-    if (!error.isForgotten) throw error
-    console.log(`profile ${profile}, ${protocol}: the client of the suite forgot a request; once more`)
-    return edgeRunOnce(profile, protocol, id)
-  }
-}
-
-async function edgeRunOnce (profile, protocol, id) {
   const origin = await suiteOrigin(options.package, { echo: id !== undefined })
   const edge = await meridian(options.meridian, profile, origin.port, options.https, options.function)
   try {
