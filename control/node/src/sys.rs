@@ -281,6 +281,7 @@ pub async fn blocking<T: Send + 'static>(
 
 /// Runs `work` at once: there is one thread, and simulated time does not pass.
 #[cfg(feature = "simulation")]
+#[expect(clippy::unused_async, reason = "the real one waits")]
 pub async fn blocking<T: Send + 'static>(
     work: impl FnOnce() -> T + Send + 'static,
 ) -> Result<T, tokio::task::JoinError> {

@@ -274,6 +274,7 @@ where
 
 /// Runs `work` on the simulator's only thread.
 #[cfg(feature = "simulation")]
+#[expect(clippy::disallowed_methods, reason = "like a thread, it reports its end on the channel")]
 pub(crate) fn start<F>(_name: String, work: F) -> io::Result<oneshot::Receiver<io::Result<()>>>
 where
     F: Future<Output = io::Result<()>> + Send + 'static,

@@ -3,9 +3,9 @@
 //! 1. Registers and positions of purges are linearizable.
 //! 2. A key gives one purge, and every accepted purge is once in the history of every replica.
 //! 3. In the end all replicas have the same history and work normally. In AP mode they have the
-//! same purges, registers hold exactly the values that were not replaced, and no answer lacks a
-//! change that its reported staleness requires. In a quarter of the runs replicas keep few
-//! operations and join their states after a cut: then only registers and edges are compared.
+//!    same purges, registers hold exactly the values that were not replaced, and no answer lacks a
+//!    change that its reported staleness requires. In a quarter of the runs replicas keep few
+//!    operations and join their states after a cut: then only registers and edges are compared.
 //! 4. Requests to an edge after an effective purge never get older content.
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -101,7 +101,8 @@ pub(crate) fn begin(
         if !forgetful {
             histories(&recorder, available).await;
         }
-        for path in recorder.versions.borrow().clone().keys() {
+        let versions = recorder.versions.borrow().clone();
+        for path in versions.keys() {
             for edge in EDGES {
                 if page(&recorder, edge, path).await.is_none() {
                     recorder.fault(format!("{edge} does not answer for {path} in the end"));
