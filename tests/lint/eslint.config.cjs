@@ -4,5 +4,9 @@ const globals = require('globals')
 
 module.exports = [
   js.configs.recommended,
-  { languageOptions: { globals: { ...globals.browser, ...globals.node } } }
+  {
+    languageOptions: { globals: { ...globals.browser, ...globals.node } },
+    // Destructuring with a rest is the usual way to omit a property.
+    rules: { 'no-unused-vars': ['error', { ignoreRestSiblings: true }] }
+  }
 ]
