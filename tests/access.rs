@@ -5,7 +5,7 @@
 //! - [`signers`] the signers of `edge/access/README.md`, in the languages that this machine has
 //! - [`site_rules`], [`fixtures`] how tests write rules and sites
 //! - [`rewrites`], [`subrequests`], [`spellings`] access rules on each URL that a request takes
-//! - [`effective_request`] key, `Vary` and origin see one request · [`cookies`] and `default_lifetime`
+//! - [`effective_request`] key, `Vary` and origin see one request · [`cookies`] and `default_ttl`
 //! - [`rule_origins`] the origin of a rule is no failover · [`failing_closed`] settings that protect nothing
 //! - [`run_time`] rules that change while edges run; front doors, seeds
 

@@ -5,7 +5,7 @@ use std::num::{NonZeroU16, NonZeroU32};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use serde::{Deserialize, Deserializer, Serialize};
+use serde::{Deserialize, Serialize};
 
 use crate::control::acme::Acme;
 use crate::control::ap::Ap;
@@ -13,115 +13,136 @@ use crate::control::consistency::Consistency;
 use crate::control::etcd::{Cp, CpEngine, Etcd};
 use crate::control::raft::Raft;
 use crate::control::seeds::Seeds;
-use crate::control::steering::{Dns, Steering};
+use crate::control::steering::Steering;
 use crate::countries::country;
 use crate::identity::Identity;
-use crate::network::{Network, ProxyProtocol};
 use crate::places::{Place, named_place};
 use crate::shared::traces::Traces;
 use crate::shared::{Location, Log, Peers, Token};
-use crate::tls::{CertificateFiles, Tls};
-use crate::units::{
-    ByteSize, Host, HumanDuration, NodeName, Region, listen_address, some_listen_address,
-};
+use crate::units::{ByteSize, Host, HumanDuration, NodeName, Region, listen_address};
 
 pub mod acme;
 pub mod ap;
 mod check;
 pub mod consistency;
 pub mod etcd;
+mod front;
 pub mod raft;
 pub mod seeds;
 pub mod steering;
 
-/// A control replica.
+pub use crate::control::front::Front;
+
+/// A control replica tracks the health of edges, stores purges and configuration, and serves the
+/// control API.
 #[derive(Debug, Clone, PartialEq, Deserialize, Serialize)]
 pub struct Control {
-    /// Its name.
+    /// The name of this replica.
+    /// Example: `"control-1"`
     pub name: NodeName,
     /// Its region.
+    /// Example: `"iad"`
     pub region: Region,
-    /// Whether a changed file counts without a signal. Default: no.
+    /// Reloads this file automatically once a change has been stable for a second. Otherwise SIGHUP
+    /// or `meridian reload` applies changes.
     #[serde(default)]
     pub watch: bool,
-    /// Listener for the API, metrics and health.
+    /// The listener for the API, metrics and health checks. It must be on loopback unless there is
+    /// a `[[token]]`.
+    /// Example: `"127.0.0.1:8090"`
     #[serde(deserialize_with = "listen_address")]
     pub listen: SocketAddr,
-    /// Additional names for a loopback `listen`: see [`crate::loopback`].
+    /// Additional host names for `listen`. On loopback, browsers may otherwise only use an IP
+    /// address, `localhost` or this replica's host in `[peers]`, because a web page could reach the
+    /// listener under any other name (DNS rebinding). Programs other than browsers, and listeners
+    /// beyond loopback, are not restricted.
     #[serde(default)]
     pub admin_hosts: Vec<Host>,
-    /// Whether reads need a token with the scope `read`, except health checks. Default: no.
+    /// Requires a `[[token]]` with the scope `read` for all reads except `/healthz` and `/readyz`,
+    /// also on loopback. Several replicas then need `[identity]` or `raft.secret`, because they
+    /// read from each other.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub require_read_token: bool,
-    /// Folder of the durable state.
+    /// The directory for its persistent state.
+    /// Example: `"control-1"`
     pub data: PathBuf,
-    /// All replicas by name, including this one. Several decide by majority.
+    /// The names of all replicas, including this one, at most 9. If empty, this is the only one.
+    /// Changes need a majority: three replicas tolerate one failure, five tolerate two, and an even
+    /// number tolerates no more than one replica fewer. The first one creates the cluster once all
+    /// of them respond.
+    /// Example: `["control-1"]`
     #[serde(default)]
     pub replicas: Vec<NodeName>,
-    /// Addresses of other replicas and of the admin listeners of edges, by name.
+    /// The addresses (`host:port`) of the nodes that this replica connects to, by name: the other
+    /// replicas, and the admin listeners of edges.
+    /// Example: `{ fra-1 = "127.0.0.1:9081" }`
     #[serde(default)]
     pub peers: Peers,
-    /// Locations of clients, `[[prefix]]`, for `GET /v1/steer`: as at the front doors.
+    /// See [`Prefix`]. It is used for `GET /v1/steer`.
     #[serde(default)]
     pub prefix: Vec<Prefix>,
-    /// More locations of clients, and when an edge is full.
+    /// See [`Steering`].
     #[serde(default)]
     pub steering: Steering,
-    /// CP or AP, by data class.
+    /// See [`Consistency`].
     #[serde(default)]
     pub consistency: Consistency,
-    /// The engine that orders changes of several replicas.
+    /// See [`Cp`].
     #[serde(default)]
     pub cp: Cp,
-    /// Timing and limits of Raft.
+    /// See [`Raft`].
     #[serde(default)]
     pub raft: Raft,
-    /// Timing and limits of AP replicas.
+    /// See [`Ap`].
     #[serde(default)]
     pub ap: Ap,
-    /// The etcd engine.
+    /// See [`Etcd`].
     #[serde(default)]
     pub etcd: Etcd,
-    /// When an edge is unhealthy.
+    /// See [`Health`].
     #[serde(default)]
     pub health: Health,
-    /// The log of purges and configuration registers.
+    /// See [`Journal`].
     #[serde(default)]
     pub journal: Journal,
-    /// The streams to the edges.
+    /// See [`Stream`].
     #[serde(default)]
     pub stream: Stream,
-    /// Content that edges fetch before clients ask for it.
+    /// See [`Seeds`].
     #[serde(default)]
     pub seeds: Seeds,
-    /// The file with the secret that seals passwords and keys of sites; see [`Self::seal_file`].
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub seal_file: Option<PathBuf>,
-    /// Certificates for sites, ordered from a CA. Default: none.
+    /// The file with the key that encrypts the passwords and keys of sites, in the format of
+    /// `acme.encryption_key_file`. All replicas and edges need the same one. With `[acme]`, omit it
+    /// or name the same file. Without either, these secrets are stored in cleartext.
+    /// Example: `"encryption-key"`
+    #[serde(default, skip_serializing_if = "Option::is_none", alias = "seal_file")]
+    pub encryption_key_file: Option<PathBuf>,
+    /// See [`Acme`].
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub acme: Option<Acme>,
-    /// Its certificate for other nodes. Default: none.
+    /// See [`Identity`]. With `strict`, it rejects node-to-node requests in cleartext or without a
+    /// certificate, and tokens that other machines send in cleartext.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub identity: Option<Identity>,
-    /// Limits of the API.
+    /// See [`Limits`].
     #[serde(default)]
     pub limits: Limits,
-    /// Tokens for changes.
+    /// See [`Token`].
     #[serde(default)]
     pub token: Vec<Token>,
-    /// The log.
+    /// See [`Log`].
     #[serde(default)]
     pub log: Log,
-    /// Traces for a collector.
+    /// See [`Traces`].
     #[serde(default)]
     pub telemetry: Traces,
 }
 
 impl Control {
-    /// `seal_file`, or that of `[acme]`, which seals more. Without either, all is stored in clear text.
-    pub fn seal_file(&self) -> Option<&Path> {
-        let of_acme = self.acme.as_ref().map(|acme| &acme.seal_file);
-        self.seal_file.as_ref().or(of_acme).map(PathBuf::as_path)
+    /// `encryption_key_file`, or that of `[acme]`. Without either, secrets are stored in cleartext.
+    pub fn encryption_key_file(&self) -> Option<&Path> {
+        let of_acme = self.acme.as_ref().map(|acme| &acme.encryption_key_file);
+        self.encryption_key_file.as_ref().or(of_acme).map(PathBuf::as_path)
     }
 
     /// How long a call may wait for a majority before it is refused.
@@ -133,26 +154,33 @@ impl Control {
     }
 }
 
-/// `[health]`: evaluation of heartbeats.
+/// The health of edges, judged by their heartbeats.
 #[derive(Debug, Clone, PartialEq, Deserialize, Serialize)]
 #[serde(default)]
 pub struct Health {
-    /// Without a heartbeat for this long, an edge is unhealthy. Must be above the edges' `beat`.
-    pub edge_lapse: HumanDuration,
-    /// After heartbeats for this long, it is healthy again.
+    /// An edge is unhealthy after this time without a heartbeat. It must be above
+    /// `control.heartbeat_interval` of the edges.
+    /// Range: 10ms to 1h.
+    #[serde(alias = "edge_lapse")]
+    pub heartbeat_timeout: HumanDuration,
+    /// An edge is healthy again after it has sent heartbeats for this long.
+    /// Range: 0s to 1h.
     pub edge_recovery: HumanDuration,
-    /// Without a heartbeat for this long, it is removed from the register, and must start empty
-    /// when it returns.
+    /// An edge is removed after this time without a heartbeat, and must start with an empty cache
+    /// when it returns. It must be above `heartbeat_timeout`.
+    /// Range: 10ms to 365d.
     pub edge_expiry: HumanDuration,
-    /// How long an edge may use stored responses on `fail_closed` routes without contact to the
-    /// control plane. `ack=effective` waits no longer than this for an isolated edge.
+    /// How long an edge without contact to the control plane may use cached responses on
+    /// `fail_closed` routes. A purge with `?ack=effective` waits no longer than this for a
+    /// disconnected edge that has only such routes. Use the same value on all replicas.
+    /// Range: 100ms to 1h.
     pub lease: HumanDuration,
 }
 
 impl Default for Health {
     fn default() -> Self {
         Self {
-            edge_lapse: HumanDuration::secs(1), // four heartbeats of 250 ms: clients move within 2 s
+            heartbeat_timeout: HumanDuration::secs(1), // four heartbeats of 250 ms: clients move within 2 s
             edge_recovery: HumanDuration::millis(500), // two heartbeats, not just the first
             edge_expiry: HumanDuration::secs(86_400),
             lease: HumanDuration::secs(3), // an election and a dozen heartbeats
@@ -160,31 +188,43 @@ impl Default for Health {
     }
 }
 
-/// `[journal]`: how much history is kept.
+/// The history of purges and configuration changes on disk.
 #[derive(Debug, Clone, PartialEq, Deserialize, Serialize)]
 #[serde(default)]
 pub struct Journal {
-    /// Purges and configuration changes that are kept individually. An edge that missed only these
-    /// gets exactly them; older ones are folded into a snapshot.
+    /// Number of purges and configuration changes that are kept individually, for the history and
+    /// for edges that reconnect. Older ones are merged into a snapshot. At least 10000
+    /// configuration changes are kept if configuration uses `"cp"` and purges do not.
+    /// Range: 1 to 10000000.
     pub keep: NonZeroU32,
-    /// The bytes of these changes; beyond this the oldest are folded early.
+    /// Maximum size of these changes. Beyond it, the oldest are merged early.
+    /// Range: 1MiB to 16GiB.
     pub keep_size: ByteSize,
-    /// Selectors in the snapshot. An edge that missed older ones drops all stored responses.
+    /// Maximum number of purge selectors in the snapshot. An edge that has missed even older ones
+    /// drops its whole cache.
+    /// Range: 1 to 1000000.
     pub max_folded: NonZeroU32,
-    /// How long a repeated `Idempotency-Key` gets the first answer.
+    /// How long a repeated `Idempotency-Key` gets the original response.
+    /// Range: 10ms to 365d.
     pub key_expiry: HumanDuration,
-    /// Remembered `Idempotency-Key`s; beyond this the oldest are dropped early.
+    /// Maximum number of remembered idempotency keys. Beyond it, the oldest expire early.
+    /// Range: 1 to 100000000.
     pub max_keys: NonZeroU32,
-    /// Configuration registers, including deleted ones that edges must still learn about.
+    /// Maximum number of configuration registers, including deleted ones that edges have yet to
+    /// learn about.
+    /// Range: 1 to 100000.
     pub max_registers: NonZeroU32,
-    /// Size of a register's value as JSON.
+    /// Maximum size of one register, such as a site, as JSON.
+    /// Range: 1KiB to 1MiB.
     pub register_size: ByteSize,
-    /// Changes in the write queue; more wait at the API.
+    /// Maximum number of changes waiting for the disk. Further ones wait at the API.
+    /// Range: 1 to 65536.
     pub max_queue: NonZeroU32,
-    /// Page cache of each database file.
+    /// The page cache of each database file.
+    /// Range: 1MiB to 4GiB.
     pub page_cache: ByteSize,
-    /// Changes are refused while the disk has less room than this, which is left for writes that
-    /// are under way.
+    /// Changes are rejected (`disk_full`) while the disk of `data` has less free space than this.
+    /// Range: 0B to 1TiB.
     pub min_free: ByteSize,
 }
 
@@ -206,22 +246,31 @@ impl Default for Journal {
     }
 }
 
-/// `[stream]`: the streams to edges.
+/// The change streams that deliver purges and sites to edges.
 #[derive(Debug, Clone, PartialEq, Deserialize, Serialize)]
 #[serde(default)]
 pub struct Stream {
-    /// Longest time between two frames.
+    /// Maximum time between two frames.
+    /// Range: 10ms to 1m.
     pub heartbeat: HumanDuration,
-    /// After sending a change, further ones are gathered for this time. The first change after a
-    /// pause is sent at once; while eight or more arrive in this time, it is doubled.
-    pub gather: HumanDuration,
-    /// Queued pieces per edge, each with at most 1,000 frames.
+    /// Changes within this time after the last one are sent together, so that an edge does not need
+    /// one read per purge. The first change after an idle period is sent at once. With eight or
+    /// more changes in a batch, the delay is doubled.
+    /// Range: 0s to 1s.
+    #[serde(alias = "gather")]
+    pub batch_delay: HumanDuration,
+    /// Maximum number of queued messages per edge, each with up to 1000 frames.
+    /// Range: 1 to 1024.
     pub queue: NonZeroU32,
-    /// An edge that reads nothing for this long must reconnect.
-    pub patience: HumanDuration,
-    /// Longest time that a purge may wait for edges, `?timeout=`.
+    /// Timeout for an edge that does not read its stream. It must then reconnect.
+    /// Range: 10ms to 1m.
+    #[serde(alias = "patience")]
+    pub send_timeout: HumanDuration,
+    /// The maximum `?timeout=` for which a purge may wait for edges.
+    /// Range: 10ms to 1h.
     pub max_wait: HumanDuration,
-    /// Purges whose delivery and latency are tracked per edge.
+    /// Number of purges whose progress and latency on each edge are remembered.
+    /// Range: 1 to 1000000.
     pub tracked: NonZeroU32,
 }
 
@@ -230,39 +279,54 @@ impl Default for Stream {
         let some = |n: u32| NonZeroU32::new(n).unwrap_or(NonZeroU32::MIN);
         Self {
             heartbeat: HumanDuration::millis(250), // an edge notices within a second that it is isolated
-            gather: HumanDuration::millis(20),     // at most 50 reads per second for an edge
+            batch_delay: HumanDuration::millis(20), // at most 50 reads per second for an edge
             queue: some(16),                       // a few MiB for an edge that catches up
-            patience: HumanDuration::secs(5),      // longer than a pause of a busy machine
+            send_timeout: HumanDuration::secs(5),  // longer than a pause of a busy machine
             max_wait: HumanDuration::secs(60),     // what clients and proxies tolerate
             tracked: some(1_024),
         }
     }
 }
 
-/// `[limits]` of a control replica.
+/// Limits and timeouts for the API of a control replica, or for the clients of a front door.
 #[derive(Debug, Clone, PartialEq, Deserialize, Serialize)]
 #[serde(default)]
 pub struct Limits {
-    /// Connections; more wait in the backlog.
+    /// Maximum number of open connections. Further ones wait in the listen backlog.
+    /// Range: 1 to 1000000.
     pub max_connections: NonZeroU32,
-    /// Size of a request's head.
-    pub head_size: ByteSize,
-    /// Header fields per request.
-    pub head_fields: NonZeroU16,
-    /// Concurrent streams per HTTP/2 connection.
+    /// Maximum size of the request line and all request headers together.
+    /// Range: 8KiB to 1MiB.
+    #[serde(alias = "head_size")]
+    pub max_header_size: ByteSize,
+    /// Maximum number of request headers.
+    /// Range: 1 to 4096.
+    #[serde(alias = "head_fields")]
+    pub max_headers: NonZeroU16,
+    /// Maximum number of concurrent streams on one HTTP/2 connection.
+    /// Range: 1 to 65536.
     pub max_streams: NonZeroU32,
-    /// Time for a head from its first byte.
-    pub head_timeout: HumanDuration,
-    /// Size of a request's body.
+    /// Timeout for receiving the request headers, from their first byte.
+    /// Range: 10ms to 5m.
+    #[serde(alias = "head_timeout")]
+    pub header_timeout: HumanDuration,
+    /// Maximum size of a request body. A front door that redirects a request reads and discards its
+    /// body.
+    /// Range: 4KiB to 64MiB.
     pub body_size: ByteSize,
-    /// Registered edges.
+    /// Maximum number of edges that a replica registers, or a front door remembers.
+    /// Range: 1 to 100000.
     pub max_edges: NonZeroU32,
-    /// Time for an API call, including forwarding.
+    /// On a replica, the timeout for an API call, including forwarding. On a front door, the
+    /// timeout for a call to a replica.
+    /// Range: 10ms to 5m.
     pub call_timeout: HumanDuration,
-    /// Time between the stop and the closing of idle connections: until then requests are answered
-    /// and clients told to reconnect.
+    /// How long idle connections stay open at shutdown. A request in this time is answered, and
+    /// then its connection is closed. This helps when another node takes over. It must not exceed
+    /// `drain_timeout`.
     pub lame_duck: HumanDuration,
-    /// Time between the stop and the cutting of requests in flight.
+    /// Graceful shutdown: how long requests in flight may take to finish.
+    /// Range: 0s to 1h.
     pub drain_timeout: HumanDuration,
 }
 
@@ -271,10 +335,10 @@ impl Default for Limits {
         let some = |n: u32| NonZeroU32::new(n).unwrap_or(NonZeroU32::MIN);
         Self {
             max_connections: some(4_096),
-            head_size: ByteSize::kib(32),
-            head_fields: NonZeroU16::new(128).unwrap_or(NonZeroU16::MIN), // proxies add a few
+            max_header_size: ByteSize::kib(32),
+            max_headers: NonZeroU16::new(128).unwrap_or(NonZeroU16::MIN), // proxies add a few
             max_streams: some(128), // RFC 9113 §6.5.2 advises no less than 100
-            head_timeout: HumanDuration::secs(10),
+            header_timeout: HumanDuration::secs(10),
             body_size: ByteSize::mib(1),
             max_edges: some(1_000),
             call_timeout: HumanDuration::secs(2),
@@ -284,127 +348,15 @@ impl Default for Limits {
     }
 }
 
-/// The front door.
-#[derive(Debug, Clone, PartialEq, Deserialize, Serialize)]
-pub struct Front {
-    /// Its name.
-    pub name: NodeName,
-    /// Whether a changed file counts without a signal. Default: no.
-    #[serde(default)]
-    pub watch: bool,
-    /// Listener for clients.
-    #[serde(deserialize_with = "listen_address")]
-    pub listen: SocketAddr,
-    /// The address that browsers stay on: requests are passed on to the nearest edge. Default: none.
-    #[serde(
-        default,
-        deserialize_with = "some_listen_address",
-        skip_serializing_if = "Option::is_none"
-    )]
-    pub site: Option<SocketAddr>,
-    /// How long a client of `site` waits for the beginning of an answer, after its last byte. Default 5m.
-    #[serde(default = "default_site_timeout")]
-    pub site_timeout: HumanDuration,
-    /// The file with the secret that nodes of this CDN show each other, `shield.secret_file` of the edges:
-    /// with it they believe what `site` says of its clients.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub secret_file: Option<PathBuf>,
-    /// Whose word `site` takes on where a request comes from: `X-Forwarded-*` and `Forwarded` of these are
-    /// kept and added to. Default: none.
-    #[serde(default)]
-    pub trusted_proxies: Vec<Network>,
-    /// Whether they send a PROXY protocol header.
-    #[serde(default, skip_serializing_if = "ProxyProtocol::is_default")]
-    pub proxy_protocol: ProxyProtocol,
-    /// Listener for metrics and health. Must be loopback unless a token is configured.
-    #[serde(deserialize_with = "listen_address")]
-    pub admin: SocketAddr,
-    /// Additional names for a loopback `admin`: see [`crate::loopback`].
-    #[serde(default)]
-    pub admin_hosts: Vec<Host>,
-    /// Whether reads need a token with the scope `read`, except health checks. Default: no.
-    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
-    pub require_read_token: bool,
-    /// Socket of `meridian hold`, which keeps the sockets of `listen`, `site` and `dns.listen`
-    /// open during restarts. Default, or if empty: none.
-    #[serde(default, deserialize_with = "unless_empty", skip_serializing_if = "Option::is_none")]
-    pub holder: Option<PathBuf>,
-    /// Control replicas by name, in the order in which they are tried.
-    pub replicas: Vec<NodeName>,
-    /// The file with a token of scope `read`, for replicas that require one. Not needed with `[identity]`.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub token_file: Option<PathBuf>,
-    /// Their addresses, by name.
-    #[serde(default)]
-    pub peers: Peers,
-    /// Trusts a client's `Meridian-From` header.
-    #[serde(default)]
-    pub trust_from: bool,
-    /// Locations of clients, `[[prefix]]`: the longest match wins.
-    #[serde(default)]
-    pub prefix: Vec<Prefix>,
-    /// Location of clients if nothing else is known. Default: the first region.
-    #[serde(default)]
-    pub default_from: Option<Region>,
-    /// Interval between requests for the edges. Default 200ms.
-    #[serde(default = "default_poll")]
-    pub poll: HumanDuration,
-    /// More locations of clients, and when an edge is full.
-    #[serde(default)]
-    pub steering: Steering,
-    /// HTTPS for clients. Default: none.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub tls: Option<Tls>,
-    /// Certificates from files, `[[certificate]]`.
-    #[serde(default)]
-    pub certificate: Vec<CertificateFiles>,
-    /// The file with the secret that seals private keys: the same as `acme.seal_file` of the replicas. Default: none;
-    /// then only edges show the certificates that the control plane orders.
-    #[serde(default, deserialize_with = "unless_empty", skip_serializing_if = "Option::is_none")]
-    pub seal_file: Option<PathBuf>,
-    /// The folder for certificates of the control plane, and for the secrets of TLS sessions. Default: none.
-    #[serde(default, deserialize_with = "unless_empty", skip_serializing_if = "Option::is_none")]
-    pub state: Option<PathBuf>,
-    /// Host names that resolve to the nearest edges. Default: none.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub dns: Option<Dns>,
-    /// Its certificate for other nodes. Default: none.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub identity: Option<Identity>,
-    /// Limits for clients.
-    #[serde(default)]
-    pub limits: Limits,
-    /// Tokens for changes at the admin listener.
-    #[serde(default)]
-    pub token: Vec<Token>,
-    /// The log.
-    #[serde(default)]
-    pub log: Log,
-    /// Traces for a collector.
-    #[serde(default)]
-    pub telemetry: Traces,
-}
-
-fn default_site_timeout() -> HumanDuration {
-    HumanDuration::secs(300) // edges give up sooner: this is for one that hangs
-}
-
-fn default_poll() -> HumanDuration {
-    HumanDuration::millis(200)
-}
-
-/// Reads an empty path as `None`, because an environment variable cannot omit a key.
-fn unless_empty<'de, D: Deserializer<'de>>(from: D) -> Result<Option<PathBuf>, D::Error> {
-    let path = PathBuf::deserialize(from)?;
-    Ok((!path.as_os_str().is_empty()).then_some(path))
-}
-
-/// `[[prefix]]`: the location of a network.
+/// The location of the clients in a network. There may be any number, and the longest matching
+/// prefix wins. Use the same ones on replicas and front doors.
 #[derive(Debug, Clone, PartialEq, Deserialize, Serialize)]
 pub struct Prefix {
-    /// Addresses in CIDR form: `"192.0.2.0/24"`, `"2001:db8::/32"`.
+    /// The network in CIDR notation.
+    /// Example: `"192.0.2.0/24"`
     pub net: String,
-    /// A place by code or city, a country such as `"DE"`, or `"lat,lon"`.
+    /// Its location: a place by code or city, a country such as `"DE"`, or `"latitude,longitude"`.
+    /// Example: `"nrt"`
     pub from: String,
 }
 
@@ -416,15 +368,15 @@ impl Prefix {
         let address: IpAddr = address.parse().map_err(|error| format!("{rule}: {error}"))?;
         let length: u32 = length.parse().map_err(|error| format!("{rule}: {error}"))?;
         // The address, aligned to the left of 128 bits.
-        let (bits, most) = match address {
+        let (bits, max) = match address {
             IpAddr::V4(address) => (u128::from(address.to_bits()) << 96, 32),
             IpAddr::V6(address) => (address.to_bits(), 128),
         };
-        if length > most {
-            return Err(format!("must have a prefix of at most {most} bits"));
+        if length > max {
+            return Err(format!("must have a prefix of at most {max} bits"));
         }
         if bits.checked_shl(length).unwrap_or(0) != 0 {
-            return Err(format!("must have no bit set after the first {length}"));
+            return Err(format!("must have no host bits set after the first {length}"));
         }
         Ok((address, length))
     }

@@ -4,16 +4,16 @@ use serde::{Deserialize, Serialize};
 
 use crate::units::HumanDuration;
 
-/// How to use stored responses while the control plane has been silent for too long.
+/// How to use cached responses while the control plane has been unreachable for too long.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Default, Deserialize, Serialize)]
 #[serde(rename_all = "snake_case")]
 pub enum ControlLoss {
-    /// Use them as usual; `Cache-Status` reports the possible age of purge information.
+    /// Use them as usual, with a note in `Cache-Status` such as `detail="control-lag=41s"`.
     #[default]
     ServeStale,
-    /// Validate them before each use; if that fails, the rules of `stale_if_error` decide.
+    /// Revalidate before each use. If that fails, `stale_if_error` applies.
     Revalidate,
-    /// Do not use them; without an origin the answer is 503.
+    /// Do not use them. Without an origin, clients get a 503.
     FailClosed,
 }
 
@@ -34,7 +34,7 @@ pub(crate) fn default_max_lag() -> HumanDuration {
 }
 
 /// The minimum of `max_control_lag`: it must exceed a few heartbeats.
-pub(crate) const LEAST_LAG: HumanDuration = HumanDuration::millis(100);
+pub(crate) const MIN_LAG: HumanDuration = HumanDuration::millis(100);
 
 /// The maximum.
-pub(crate) const MOST_LAG: HumanDuration = HumanDuration::secs(365 * 86_400);
+pub(crate) const MAX_LAG: HumanDuration = HumanDuration::secs(365 * 86_400);

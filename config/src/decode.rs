@@ -25,6 +25,7 @@ use toml::de::{DeTable, DeValue};
 use crate::document::Document;
 use crate::fault::{Fault, nearest};
 use crate::key::{Key, Step};
+use crate::renamed::RENAMED;
 use crate::violation::{KeyPath, Violation};
 
 /// Limit of rounds. Each records an error or tries another substitute.
@@ -37,21 +38,37 @@ pub(crate) struct Decoded<T> {
     /// The errors.
     pub(crate) found: Vec<Violation>,
     /// Keys that were skipped or replaced.
-    pub(crate) aside: BTreeSet<Key>,
+    aside: BTreeSet<Key>,
 }
 
-/// Reads a `T`; stops after `most` violations.
+impl<T> Decoded<T> {
+    /// Adds the violations of the value's own checks, with keys as `document` spells them. Drops
+    /// those that involve a substitute.
+    pub(crate) fn add_checked(&mut self, document: &Document<'_>, broken: Vec<Violation>) {
+        for mut violation in broken {
+            violation.at = document.respell(&violation.at);
+            violation.key = violation.at.to_string();
+            let others = violation.with.iter().map(|key| document.respell(key));
+            let mut keys = others.chain([violation.at.clone()]);
+            if !keys.any(|key| self.aside.iter().any(|aside| key.touches(aside))) {
+                self.found.push(violation);
+            }
+        }
+    }
+}
+
+/// Reads a `T`; stops after `max` violations.
 pub(crate) fn decode<T: DeserializeOwned>(
     file: &str,
     document: &Document<'_>,
-    most: usize,
+    max: usize,
 ) -> Decoded<T> {
     let mut found = Vec::new();
     let mut repairs = Repairs::new();
     let mut unknown = BTreeMap::new();
     let mut value = None;
     for _ in 0..ROUNDS {
-        let notes = Notes { repairs: &repairs, unknown: RefCell::default(), most };
+        let notes = Notes { repairs: &repairs, unknown: RefCell::default(), max };
         let root = Node { value: Source::Root(document.root()), at: Key::default(), notes: &notes };
         let outcome = T::deserialize(root);
         unknown.append(&mut notes.unknown.into_inner());
@@ -60,7 +77,7 @@ pub(crate) fn decode<T: DeserializeOwned>(
                 value = Some(read);
                 break;
             }
-            Err(fault) => match repair(&mut repairs, fault) {
+            Err(fault) => match repair(&mut repairs, document, fault) {
                 Repaired::First(key, Some(rule)) => found.push(KeyPath::at(file, &key).lacks(rule)),
                 Repaired::First(key, None) => {
                     found.push(KeyPath::at(file, &key).misfit("is required".to_owned()));
@@ -69,14 +86,15 @@ pub(crate) fn decode<T: DeserializeOwned>(
                 Repaired::Not => break,
             },
         }
-        if found.len() >= most {
+        if found.len() >= max {
             break;
         }
     }
-    let unknown = unknown.into_iter().take(most.saturating_sub(found.len()));
-    found.extend(
-        unknown.map(|(key, known)| KeyPath::at(file, &key).misfit(unknown_key(&key, known))),
-    );
+    let unknown = unknown.into_iter().take(max.saturating_sub(found.len()));
+    found.extend(unknown.map(|(key, why)| match why {
+        Unwanted::Unknown(known) => KeyPath::at(file, &key).misfit(unknown_key(&key, known)),
+        Unwanted::OldNameOf(new) => KeyPath::at(file, &key).repeats(new),
+    }));
     Decoded { value, found, aside: repairs.into_keys().collect() }
 }
 
@@ -86,10 +104,25 @@ fn unknown_key(key: &Key, known: &[&str]) -> String {
         Some(Step::Name(name)) => name.as_str(),
         Some(Step::Index(_)) | None => "",
     };
-    match nearest(name, known) {
-        Some(known) => format!("is not a key here; did you mean `{known}`?"),
-        None => format!("is not a key here; known are {}", known.join(", ")),
+    if let Some(similar) = nearest(name, known) {
+        let similar = find_new_name(similar, known).unwrap_or(similar);
+        return format!("unknown key; did you mean `{similar}`?");
     }
+    let current = known.iter().copied().filter(|name| find_new_name(name, known).is_none());
+    format!("unknown key; expected one of {}", current.collect::<Vec<_>>().join(", "))
+}
+
+/// The new name of `name`, if that is an alias among the `known` keys of a table.
+fn find_new_name(name: &str, known: &[&str]) -> Option<&'static str> {
+    RENAMED.iter().find(|key| key.old == name && known.contains(&key.new)).map(|key| key.new)
+}
+
+/// Why a key is left out before serde sees it.
+enum Unwanted {
+    /// The table has only these keys.
+    Unknown(&'static [&'static str]),
+    /// The table also has the same key under this new name.
+    OldNameOf(&'static str),
 }
 
 /// How invalid or missing keys are handled.
@@ -113,8 +146,9 @@ enum Repaired {
 }
 
 /// Decides how the next round handles `fault`.
-fn repair(repairs: &mut Repairs, fault: Fault) -> Repaired {
+fn repair(repairs: &mut Repairs, document: &Document<'_>, fault: Fault) -> Repaired {
     let (key, rule) = fault.into_parts();
+    let key = document.respell(&key); // serde reports a missing key by its new name
     let next = match (repairs.get(&key), &rule) {
         (Some(Repair::StandIn(candidate)), _) => Repair::StandIn(candidate + 1),
         (_, None) => Repair::StandIn(0), // missing, possibly because it was skipped
@@ -158,9 +192,9 @@ enum StandIn {
 /// Data shared within one round.
 struct Notes<'d> {
     repairs: &'d Repairs,
-    /// At most `most` unknown keys, with the known keys of their table.
-    unknown: RefCell<BTreeMap<Key, &'static [&'static str]>>,
-    most: usize,
+    /// At most `max` keys that were left out.
+    unknown: RefCell<BTreeMap<Key, Unwanted>>,
+    max: usize,
 }
 
 impl Notes<'_> {
@@ -177,10 +211,10 @@ impl Notes<'_> {
         }
     }
 
-    fn refuse(&self, key: Key, known: &'static [&'static str]) {
+    fn refuse(&self, key: Key, why: Unwanted) {
         let mut unknown = self.unknown.borrow_mut();
-        if unknown.len() < self.most {
-            unknown.insert(key, known);
+        if unknown.len() < self.max {
+            unknown.insert(key, why);
         }
     }
 }
@@ -210,11 +244,15 @@ impl<'d, 't> Node<'d, 't> {
         let mut left: Vec<(&'d str, Source<'d, 't>)> = Vec::new();
         for (name, value) in table.into_iter().flatten() {
             let name: &'d str = name.get_ref();
-            match fields {
+            let new_name = fields.and_then(|known| find_new_name(name, known));
+            let repeated =
+                new_name.filter(|new| table.is_some_and(|table| table.contains_key(*new)));
+            match (fields, repeated) {
                 _ if repairs.contains_key(name) => {}
-                Some(known) if !known.contains(&name) => {
-                    self.notes.refuse(self.at.name(name), known);
+                (Some(known), _) if !known.contains(&name) => {
+                    self.notes.refuse(self.at.name(name), Unwanted::Unknown(known));
                 }
+                (_, Some(new)) => self.notes.refuse(self.at.name(name), Unwanted::OldNameOf(new)),
                 _ => left.push((name, Source::Written(value.get_ref()))),
             }
         }
@@ -238,7 +276,7 @@ impl<'d, 't> Node<'d, 't> {
         let value = visitor.visit_seq(&mut elements)?;
         match elements.left.len() {
             0 => Ok(value),
-            left => Err(Fault::custom(format!("must have {} elements at most", count - left))),
+            left => Err(Fault::custom(format!("must have at most {} elements", count - left))),
         }
     }
 }

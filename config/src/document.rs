@@ -8,6 +8,7 @@ use toml::Spanned;
 use toml::de::{DeTable, DeValue};
 
 use crate::key::{Key, Step};
+use crate::renamed::{find_renamed, join_path};
 use crate::text::look_alike;
 use crate::violation::{KeyPath, Violation, shown};
 
@@ -16,28 +17,54 @@ pub(crate) struct Document<'t> {
     text: &'t str,
     lines: Lines,
     root: DeTable<'t>,
+    /// The path of the root table in a node's file: empty, or `site` for a site on its own.
+    base: &'static str,
 }
 
 impl<'t> Document<'t> {
-    /// Parses `text`, or returns at most `most` syntax errors.
-    pub(crate) fn parse(file: &str, text: &'t str, most: usize) -> Result<Self, Vec<Violation>> {
+    /// Parses `text`, or returns at most `max` syntax errors.
+    pub(crate) fn parse(file: &str, text: &'t str, max: usize) -> Result<Self, Vec<Violation>> {
         let (root, errors) = DeTable::parse_recoverable(text);
         let lines = Lines::of(text);
         if errors.is_empty() {
-            return Ok(Self { text, lines, root: root.into_inner() });
+            return Ok(Self { text, lines, root: root.into_inner(), base: "" });
         }
         let violation = |error: toml::de::Error| {
             let line = error.span().map(|span| lines.at(span.start));
             let alike = line.map_or_else(String::new, |line| look_alike(text, line));
-            let rule = format!("is not TOML: {}{alike}", error.message());
+            let rule = format!("is not valid TOML: {}{alike}", error.message());
             Violation { line, ..KeyPath::root(file).lacks(rule) }
         };
-        Err(errors.into_iter().take(most).map(violation).collect())
+        Err(errors.into_iter().take(max).map(violation).collect())
     }
 
     /// The table of the whole file.
     pub(crate) fn root(&self) -> &DeTable<'t> {
         &self.root
+    }
+
+    /// Treats the document as the table at `base` of a node's file.
+    pub(crate) fn rooted_at(self, base: &'static str) -> Self {
+        Self { base, ..self }
+    }
+
+    /// `key` as this document spells it: with the old name wherever the document has only that.
+    pub(crate) fn respell(&self, key: &Key) -> Key {
+        let mut path = self.base.to_owned();
+        let mut spelled = Key::default();
+        for step in key.steps() {
+            spelled = match step {
+                Step::Index(index) => spelled.index(*index),
+                Step::Name(name) => {
+                    let renamed = find_renamed(&path, name);
+                    path = join_path(&path, renamed.map_or(name, |key| key.new));
+                    let is_written = |name: &str| self.find(&spelled.name(name)).is_some();
+                    let old = renamed.filter(|key| !is_written(name) && is_written(key.old));
+                    spelled.name(old.map_or(name, |key| key.old))
+                }
+            };
+        }
+        spelled
     }
 
     /// Adds the line and the value as written to a violation.

@@ -62,14 +62,16 @@ fn replaced(inside: &str, value: impl Fn(&str) -> Option<String>) -> Result<Stri
     };
     let is_name = !name.is_empty() && name.bytes().all(|b| b.is_ascii_alphanumeric() || b == b'_');
     if !is_name {
-        return Err(format!("${{{inside}}}: must hold the name of a variable"));
+        return Err(format!("${{{inside}}}: must contain the name of a variable"));
     }
     // As in a shell, an empty variable counts as unset.
     let set = value(name).filter(|value| !value.is_empty());
     let value = set.or_else(|| default.map(str::to_owned));
     let value = value.ok_or_else(|| format!("${{{name}}}: this variable is not set"))?;
     if value.chars().any(|c| c.is_control() || c == '"' || c == '\\') {
-        return Err(format!("${{{name}}}: must hold no quotes, backslashes or control characters"));
+        return Err(format!(
+            "${{{name}}}: must not contain quotes, backslashes or control characters"
+        ));
     }
     Ok(value)
 }
@@ -95,7 +97,7 @@ mod tests {
             ("\na = \"${NOBODY}\"", Err("f: ${NOBODY}: this variable is not set (line 2)")),
             ("a = \"${EMPTY}\"", Err("f: ${EMPTY}: this variable is not set (line 1)")),
             ("a = \"${RE GION}\"", Err("the name of a variable")),
-            ("a = \"${BAD}\"", Err("no quotes")),
+            ("a = \"${BAD}\"", Err("must not contain quotes")),
             ("a = \"${REGION", Err("no closing brace")),
         ];
         for (text, want) in rows {

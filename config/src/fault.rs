@@ -87,6 +87,9 @@ fn plain(expected: &dyn Expected) -> String {
     match text.as_str() {
         "a nonzero u16" => "a whole number from 1 to 65535".to_owned(),
         "a nonzero u32" => "a whole number from 1 to 4294967295".to_owned(),
+        "u8" => "a whole number from 0 to 255".to_owned(),
+        "u16" => "a whole number from 0 to 65535".to_owned(),
+        "u32" => "a whole number from 0 to 4294967295".to_owned(),
         "a boolean" => "true or false".to_owned(),
         "path string" => "a path".to_owned(),
         "f64" => "a number".to_owned(),

@@ -9,14 +9,19 @@ use crate::limits::path;
 use crate::role::resolve;
 use crate::violation::{KeyPath, Violation};
 
-/// The certificate of this node, and the authority that all nodes trust.
+/// mTLS between nodes. The node uses TLS with other nodes that have an identity, with certificates
+/// from the cluster's own CA (`meridian identity`). Changed certificate files take effect without a
+/// restart. Without this table, connections between nodes are cleartext.
 #[derive(Debug, Clone, PartialEq, Eq, Deserialize, Serialize)]
 pub struct Identity {
-    /// Where its certificate and its key are: `own` with `.pem` and with `.key`.
+    /// The path of the node's certificate and key, without the extensions `.pem` and `.key`. Only
+    /// its owner may read the key.
+    /// Example: `"identity/node"`
     pub own: PathBuf,
-    /// The certificate of the cluster's authority.
+    /// The certificate of the cluster's CA.
+    /// Example: `"identity/ca.pem"`
     pub authority: PathBuf,
-    /// Refuses nodes without a certificate, and clear text between nodes.
+    /// Requires mTLS between nodes. Use it once every node has an identity.
     #[serde(default)]
     pub strict: bool,
 }
@@ -38,7 +43,7 @@ impl Identity {
         }
         let ending = self.own.extension().filter(|ending| *ending == "pem" || *ending == "key");
         if ending.is_some() {
-            let rule = "must be without .pem or .key: there are two files";
+            let rule = "must not end in .pem or .key: both extensions are added";
             found.push(at.key("own").breaks(&self.own, rule));
         }
     }

@@ -35,6 +35,14 @@ impl Key {
         &self.0
     }
 
+    /// The names along this key, without the indexes.
+    pub(crate) fn names(&self) -> impl Iterator<Item = &str> {
+        self.0.iter().filter_map(|step| match step {
+            Step::Name(name) => Some(name.as_str()),
+            Step::Index(_) => None,
+        })
+    }
+
     /// The name of this key, if it is directly in the table at `table`.
     pub(crate) fn name_within(&self, table: &Self) -> Option<&str> {
         match self.0.split_last()? {

@@ -3,6 +3,7 @@
 //! - [`load`]: reads a file as a checked role; [`violation`]: errors
 //! - [`together`]: rules for the files of several nodes
 //! - [`reload`]: what a changed file changes in a running node
+//! - [`renamed`]: the old names of keys
 //! - [`role`]: common parts of roles; [`edge`], [`origin`], [`control`] (with the front door): one
 //!   role each, with its defaults and checks
 //! - [`site_rule`]: exceptions for some requests of a site; [`site_function`]: code that handles them;
@@ -20,11 +21,15 @@
 //! translates serde's messages, `key` is the path of a value, `limits` has common checks,
 //! `environment` inserts variables.
 //!
+//! The doc comments of the configuration structs are the source of the reference page, the example
+//! files and the JSON Schemas. `tests/config/generated.rs` describes their format.
+//!
 //! Absent on purpose: sockets, tasks, and other files. Whether a port is free, a folder exists or a
 //! token file is valid is checked by the code that uses it, before it binds any listener.
 
 pub mod load;
 pub mod reload;
+pub mod renamed;
 pub mod together;
 pub mod violation;
 

@@ -11,32 +11,32 @@ use crate::shared::{Peers, Scope, Token};
 use crate::units::{HumanDuration, NodeName};
 use crate::violation::{KeyPath, Violation};
 
-/// Checks that `value` is between `least` and `most`, inclusive.
+/// Checks that `value` is between `min` and `max`, inclusive.
 pub(crate) fn within<T: PartialOrd + Display + Serialize>(
     at: &KeyPath<'_>,
     value: T,
-    least: T,
-    most: T,
+    min: T,
+    max: T,
     found: &mut Vec<Violation>,
 ) {
-    if value < least {
-        found.push(at.breaks(&value, format!("must be at least {least}")));
-    } else if value > most {
-        found.push(at.breaks(&value, format!("must be at most {most}")));
+    if value < min {
+        found.push(at.breaks(&value, format!("must be at least {min}")));
+    } else if value > max {
+        found.push(at.breaks(&value, format!("must be at most {max}")));
     }
 }
 
 /// The shortest time limit: below it, scheduling on a busy machine would exceed it.
-pub(crate) const SHORTEST_LIMIT: HumanDuration = HumanDuration::millis(10);
+pub(crate) const MIN_TIMEOUT: HumanDuration = HumanDuration::millis(10);
 
-/// Checks that `value` is between [`SHORTEST_LIMIT`] and `most`.
+/// Checks that `value` is between [`MIN_TIMEOUT`] and `max`.
 pub(crate) fn time_limit(
     at: &KeyPath<'_>,
     value: HumanDuration,
-    most: HumanDuration,
+    max: HumanDuration,
     found: &mut Vec<Violation>,
 ) {
-    within(at, value, SHORTEST_LIMIT, most, found);
+    within(at, value, MIN_TIMEOUT, max, found);
 }
 
 /// Checks that the two listeners of a node have different ports.
@@ -86,7 +86,7 @@ pub(crate) fn guarded(
     found: &mut Vec<Violation>,
 ) {
     if !address.ip().to_canonical().is_loopback() && tokens.is_empty() {
-        let rule = "must be a loopback address as long as there is no [[token]]";
+        let rule = "must be a loopback address unless a [[token]] is configured";
         found.push(at.key(listener).breaks(&address, rule).with(&at.key("token")));
     }
 }
@@ -131,7 +131,7 @@ pub(crate) fn unique<'n>(
     let mut first: BTreeMap<&str, usize> = BTreeMap::new();
     for (index, name) in names.into_iter().enumerate() {
         if let Some(earlier) = first.get(name) {
-            let rule = format!("is there already, at index {earlier}");
+            let rule = format!("duplicates the entry at index {earlier}");
             found.push(place(index).breaks(&name, rule).with(&place(*earlier)));
         } else {
             first.insert(name, index);
@@ -192,7 +192,7 @@ pub(crate) fn tokens(root: &KeyPath<'_>, tokens: &[Token], found: &mut Vec<Viola
 pub(crate) fn path(at: &KeyPath<'_>, path: &std::path::Path, found: &mut Vec<Violation>) {
     let bytes = path.as_os_str().as_encoded_bytes();
     if bytes.is_empty() || bytes.contains(&0) {
-        found.push(at.breaks(&path, "must be a path, without NUL"));
+        found.push(at.breaks(&path, "must be a non-empty path without NUL characters"));
     }
 }
 

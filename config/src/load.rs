@@ -18,10 +18,10 @@ use crate::text::{TextError, text_in};
 use crate::violation::{KeyPath, Violation, Violations};
 
 /// Size limit of a file: a hundred times that of a long one.
-const LARGEST_FILE: u64 = 1 << 20;
+const MAX_FILE_SIZE: u64 = 1 << 20;
 
 /// Limit of reported violations.
-const MOST_VIOLATIONS: usize = 100;
+const MAX_VIOLATIONS: usize = 100;
 
 /// Reads the file at `path` as the role `T`. Relative paths in it start at its folder.
 pub fn load<T: Role>(path: &Path) -> Result<T, Violations> {
@@ -95,7 +95,7 @@ pub fn parse_any(text: &str, path: &Path) -> Result<AnyRole, Violations> {
     for outcome in tries {
         match (outcome, &best) {
             (Ok(role), _) => return Ok(role),
-            (Err(found), Some(least)) if misfit(&found) >= misfit(least) => {}
+            (Err(found), Some(min)) if misfit(&found) >= misfit(min) => {}
             (Err(found), _) => best = Some(found), // the first of equal ones
         }
     }
@@ -112,25 +112,21 @@ fn document<'t>(file: &str, text: &'t str) -> Result<Document<'t>, Violations> {
     let is_key = |line: &str| !line.trim_start().starts_with('#');
     let sealed = text.lines().position(|line| is_key(line) && line.contains(SEALED));
     if let Some(before) = sealed {
-        let rule = "has a text that the control plane has sealed: write the secret itself";
+        let rule = "contains a value that the control plane has encrypted: write the plaintext secret instead";
         return Err(Violation { line: Some(before + 1), ..KeyPath::root(file).lacks(rule) }.into());
     }
-    Document::parse(file, text, MOST_VIOLATIONS).map_err(|found| violations(file, found))
+    Document::parse(file, text, MAX_VIOLATIONS).map_err(|found| violations(file, found))
 }
 
 /// Reads and checks a role; violations are in the order of the file.
 fn judge<T: Role>(file: &str, path: &Path, document: &Document<'_>) -> Result<T, Vec<Violation>> {
-    let decoded = decode::<T>(file, document, MOST_VIOLATIONS);
-    let mut found = decoded.found;
+    let mut decoded = decode::<T>(file, document, MAX_VIOLATIONS);
+    let mut broken = Vec::new();
     if let Some(role) = &decoded.value {
-        let mut broken = Vec::new();
         role.check(&KeyPath::root(file), &mut broken);
-        broken.retain(|violation| {
-            let keys = violation.with.iter().chain([&violation.at]);
-            !keys.clone().any(|key| decoded.aside.iter().any(|aside| key.touches(aside)))
-        });
-        found.append(&mut broken);
     }
+    decoded.add_checked(document, broken);
+    let mut found = decoded.found;
     for violation in &mut found {
         document.locate(violation);
     }
@@ -146,17 +142,22 @@ fn judge<T: Role>(file: &str, path: &Path, document: &Document<'_>) -> Result<T,
 
 /// Converts `found` to an error, limited to the number that is reported.
 fn violations(file: &str, mut found: Vec<Violation>) -> Violations {
-    found.truncate(MOST_VIOLATIONS);
+    found.truncate(MAX_VIOLATIONS);
     match Violations::none_of(found) {
         Err(violations) => violations,
-        Ok(()) => KeyPath::root(file).lacks("fits no role").into(),
+        Ok(()) => KeyPath::root(file)
+            .lacks(
+                "is not the configuration of an edge, origin, control \
+                                             replica or front door",
+            )
+            .into(),
     }
 }
 
 /// Reads the text of a file.
 fn read(path: &Path) -> Result<String, Violations> {
     let file = path.display().to_string();
-    let text = text_in(path, LARGEST_FILE).map_err(|error| {
+    let text = text_in(path, MAX_FILE_SIZE).map_err(|error| {
         let rule = match error {
             TextError::TooLong { .. } => "must be at most 1MiB".to_owned(),
             error => error.to_string(),

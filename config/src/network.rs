@@ -14,12 +14,12 @@ use serde::{Deserialize, Deserializer, Serialize, Serializer, de};
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Deserialize, Serialize)]
 #[serde(rename_all = "snake_case")]
 pub enum ProxyProtocol {
-    /// They may. Behind a TCP load balancer that sends none, a client can send its own.
+    /// The header is accepted, but not required.
     #[default]
     Optional,
-    /// They must; other connections from trusted proxies are closed.
+    /// Connections from trusted proxies without the header are closed.
     Required,
-    /// No header is accepted.
+    /// The header is never accepted.
     Off,
 }
 
@@ -93,7 +93,7 @@ impl FromStr for Network {
             None => bits,
         };
         if number & host_bits(bits, length) != 0 {
-            return Err(format!("must have no bit behind the first {length}"));
+            return Err(format!("must have no host bits set after the first {length}"));
         }
         Ok(Self { first: first.to_canonical(), length })
     }

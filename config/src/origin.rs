@@ -1,4 +1,4 @@
-//! An origin: its content and header fields.
+//! An origin: its content and response headers.
 
 use std::net::SocketAddr;
 use std::num::NonZeroU32;
@@ -14,109 +14,133 @@ use crate::units::{ByteSize, Host, HumanDuration, NodeName, Region, listen_addre
 
 mod check;
 
-/// An origin node.
+/// Meridian's own origin server. It serves a directory, the objects of a request trace, or the
+/// built-in sample site.
 #[derive(Debug, Clone, PartialEq, Deserialize, Serialize)]
 pub struct Origin {
-    /// Its name.
+    /// The name of this origin.
+    /// Example: `"origin-1"`
     pub name: NodeName,
     /// Its region.
+    /// Example: `"iad"`
     pub region: Region,
-    /// Whether a changed file counts without a signal. Default: no.
+    /// Reloads this file automatically once a change has been stable for a second. Otherwise SIGHUP
+    /// or `meridian reload` applies changes.
     #[serde(default)]
     pub watch: bool,
-    /// Listener for edges.
+    /// The listener for edges. Port 0 selects a free port.
+    /// Example: `"127.0.0.1:8070"`
     #[serde(deserialize_with = "listen_address")]
     pub listen: SocketAddr,
-    /// Listener for faults, request counts, metrics and health. Must be loopback unless a token is
-    /// configured.
+    /// The admin listener: fault injection, request counts, metrics and health checks. It must be
+    /// on loopback unless there is a `[[token]]`.
+    /// Example: `"127.0.0.1:9070"`
     #[serde(deserialize_with = "listen_address")]
     pub admin: SocketAddr,
-    /// Additional names for a loopback `admin`: see [`crate::loopback`].
+    /// Additional host names for `admin`. On loopback, browsers may otherwise only use an IP
+    /// address or `localhost`, because a web page could reach the listener under any other name
+    /// (DNS rebinding). Programs other than browsers, and listeners beyond loopback, are not
+    /// restricted.
     #[serde(default)]
     pub admin_hosts: Vec<Host>,
-    /// Its content.
+    /// See [`Content`].
     pub content: Content,
-    /// Header fields by path, `[[rule]]`: the first that matches wins, field by field.
+    /// See [`Rule`].
     #[serde(default)]
     pub rule: Vec<Rule>,
-    /// The order book at `/v1/orders`.
+    /// See [`Orders`].
     #[serde(default)]
     pub orders: Orders,
-    /// Releases of `meridian publish`.
+    /// See [`Releases`].
     #[serde(default)]
     pub releases: Releases,
-    /// Its certificate for edges. Default: none.
+    /// See [`Identity`]. With `strict`, it only serves edges with a certificate.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub identity: Option<Identity>,
-    /// Limits for clients.
+    /// See [`Limits`].
     #[serde(default)]
     pub limits: Limits,
-    /// Tokens for changes at the admin listener.
+    /// See [`Token`].
     #[serde(default)]
     pub token: Vec<Token>,
-    /// The log.
+    /// See [`Log`].
     #[serde(default)]
     pub log: Log,
-    /// Traces for a collector.
+    /// See [`Traces`].
     #[serde(default)]
     pub telemetry: Traces,
 }
 
-/// `[content]`: exactly one of the three.
+/// What the origin serves: exactly one of `folder`, `trace` and `sample`.
 #[derive(Debug, Clone, PartialEq, Default, Deserialize, Serialize)]
 #[serde(default)]
 pub struct Content {
-    /// A folder of files.
+    /// A directory of static files.
+    /// Example: `"site"`
     pub folder: Option<PathBuf>,
-    /// The synthetic objects of a trace: a CSV file with the columns `key`, `size` and optionally
-    /// `lifetime` (seconds), or the log of a web server.
+    /// A request trace whose objects are generated on demand: a CSV file with the columns `key`,
+    /// `size` and optionally `lifetime` (in seconds), or the access log of a web server.
+    /// Example: `"trace.csv"`
     pub trace: Option<PathBuf>,
     /// The built-in sample site.
+    /// Example: `true`
     pub sample: bool,
-    /// Size of objects without a size in the trace. Default 1KiB.
+    /// The size of objects that have none in the trace. Requires `trace`.
+    /// Range: 0B to 1GiB.
+    /// Default: `"1KiB"`.
     pub default_size: Option<ByteSize>,
 }
 
-/// `[[rule]]`: header fields for matching paths.
+/// Response headers by path. There may be any number of rules, and each header comes from the first
+/// matching rule that sets it.
 #[derive(Debug, Clone, PartialEq, Deserialize, Serialize)]
 pub struct Rule {
-    /// The matching paths.
+    /// The pattern for the path. `*` matches any characters, including `/`.
+    /// Example: `"/assets/*"`
     pub path: PathPattern,
-    /// Their `Cache-Control`. Without any rule: `max-age=60`.
+    /// The `Cache-Control` header. Paths without a matching rule get `max-age=60`.
+    /// Example: `"public, max-age=31536000, immutable"`
     #[serde(default)]
     pub cache_control: Option<String>,
-    /// Their `Surrogate-Key`: tags separated by spaces.
+    /// The `Surrogate-Key` header: cache tags, separated by spaces.
+    /// Example: `"assets"`
     #[serde(default)]
     pub surrogate_key: Option<String>,
 }
 
-/// `[orders]`: an order book that demonstrates lost replies and idempotency keys.
+/// The order service at `/v1/orders`, which demonstrates lost responses and idempotency keys.
 #[derive(Debug, Clone, PartialEq, Deserialize, Serialize)]
 #[serde(default)]
 pub struct Orders {
-    /// The file for orders and keys. Without it no orders are accepted.
+    /// The database file for orders and keys. Without it there is no order service.
+    /// Example: `"orders.redb"`
     pub file: Option<PathBuf>,
-    /// What a duplicate gets while the first request is being processed.
+    /// What happens to a request whose `Idempotency-Key` is still being processed.
     pub duplicates: Duplicates,
-    /// How long a duplicate waits for the first request.
+    /// How long such a request waits.
+    /// Range: 10ms to 1h.
     pub max_wait: HumanDuration,
-    /// How long a key is remembered.
+    /// How long an idempotency key is remembered.
+    /// Range: 10ms to 365d.
     pub key_expiry: HumanDuration,
-    /// Remembered keys; beyond this, orders with a key are refused.
+    /// Maximum number of remembered keys. Beyond it, orders with a key are rejected.
+    /// Range: 1 to 100000000.
     pub max_keys: NonZeroU32,
-    /// Orders in the book; beyond this they are refused.
+    /// Maximum number of stored orders. Beyond it, new ones are rejected.
+    /// Range: 1 to 100000000.
     pub max_orders: NonZeroU32,
-    /// Simulated processing time of an order.
+    /// The simulated processing time of an order, not including the disk.
+    /// Range: 0s to 1h.
     pub work: HumanDuration,
 }
 
-/// `orders.duplicates`.
+/// What happens to a duplicate of a request that is still being processed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Deserialize, Serialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Duplicates {
-    /// It waits for the answer to the first request.
+    /// It waits for the response to the first request.
     Wait,
-    /// 409.
+    /// It gets a 409.
     Refuse,
 }
 
@@ -135,23 +159,31 @@ impl Default for Orders {
     }
 }
 
-/// `[releases]`: sites with versioned URLs, published by `meridian publish`.
+/// Releases with versioned URLs, from `meridian publish`. The latest release replaces `[content]`.
+/// Publishing needs a `[[token]]` with the scope `publish`.
 #[derive(Debug, Clone, PartialEq, Deserialize, Serialize)]
 #[serde(default)]
 pub struct Releases {
-    /// Folder of the releases. Without it nothing can be published.
+    /// The directory for releases. Without it, publishing is disabled.
+    /// Example: `"releases"`
     pub folder: Option<PathBuf>,
-    /// Number of releases whose assets stay available.
+    /// Number of releases whose assets stay available, for pages that are still open in browsers.
+    /// Range: 2 to 1000.
     pub keep: NonZeroU32,
-    /// Files per release.
+    /// Maximum number of files per release.
+    /// Range: 1 to 1000000.
     pub max_files: NonZeroU32,
-    /// Size of a file.
+    /// Maximum size of a file.
+    /// Range: 1KiB to 1TiB.
     pub max_file: ByteSize,
-    /// Size of a manifest.
+    /// Maximum size of the manifest of a release.
+    /// Range: 1KiB to 1GiB.
     pub max_manifest: ByteSize,
-    /// Size of an uploaded piece.
+    /// Maximum size of one uploaded part of a file.
+    /// Range: 4MiB to 1GiB.
     pub max_piece: ByteSize,
-    /// Concurrent uploads; more are rejected.
+    /// Maximum number of concurrent uploads of parts and manifests. Further ones are shed.
+    /// Range: 1 to 1000.
     pub max_uploads: NonZeroU32,
 }
 
@@ -170,37 +202,57 @@ impl Default for Releases {
     }
 }
 
-/// `[limits]` of an origin.
+/// Limits and timeouts for the clients of an origin.
 #[derive(Debug, Clone, PartialEq, Deserialize, Serialize)]
 #[serde(default)]
 pub struct Limits {
-    /// Connections; more wait in the backlog.
+    /// Maximum number of open connections. Further ones wait in the listen backlog.
+    /// Range: 1 to 1000000.
     pub max_connections: NonZeroU32,
-    /// Size of a request's head.
-    pub head_size: ByteSize,
-    /// Time for a head from its first byte.
-    pub head_timeout: HumanDuration,
-    /// Time without a request. Longer than at edges, so that these close first.
+    /// Maximum size of the request line and all request headers together. Keep it above the limit
+    /// of the edges, which add headers.
+    /// Range: 8KiB to 1MiB.
+    #[serde(alias = "head_size")]
+    pub max_header_size: ByteSize,
+    /// Timeout for receiving the request headers, from their first byte.
+    /// Range: 10ms to 5m.
+    #[serde(alias = "head_timeout")]
+    pub header_timeout: HumanDuration,
+    /// Keep-alive timeout: how long a connection may stay open without a request. Keep it above
+    /// `origin.idle_timeout` of the edges, so that they close first.
+    /// Range: 10ms to 1h.
     pub idle_timeout: HumanDuration,
-    /// Time without the client reading any byte of its response.
+    /// Timeout for a client that reads nothing of its response.
+    /// Range: 10ms to 1h.
     pub send_timeout: HumanDuration,
-    /// Concurrent streams per HTTP/2 connection.
+    /// Maximum number of concurrent streams on one HTTP/2 connection.
+    /// Range: 1 to 10000.
     pub max_streams: NonZeroU32,
-    /// Size of a request body at the admin listener.
+    /// Maximum size of a request body at the admin listener.
+    /// Range: 1KiB to 1MiB.
     pub body_size: ByteSize,
-    /// Ranges per request; with more the complete file is sent (RFC 9110 §14.2).
+    /// Maximum number of ranges in a request. A request with more gets the whole content (RFC 9110
+    /// §14.2).
+    /// Range: 1 to 1000.
     pub max_ranges: NonZeroU32,
-    /// Paths that are counted separately; the others are counted together.
+    /// Maximum number of paths with their own request count. The rest are counted together.
+    /// Range: 1 to 10000000.
     pub max_counted_paths: NonZeroU32,
-    /// Edges that are counted separately; the others are counted together.
+    /// Maximum number of edges with their own request count. The rest are counted together.
+    /// Range: 1 to 10000.
     pub max_counted_edges: NonZeroU32,
-    /// Remembered content hashes; beyond this the oldest are computed again.
+    /// Maximum number of files whose content hash is remembered. Beyond it, the oldest are hashed
+    /// again.
+    /// Range: 1 to 10000000.
     pub max_hashed_files: NonZeroU32,
-    /// Active faults.
+    /// Maximum number of active injected faults.
+    /// Range: 1 to 1000.
     pub max_faults: NonZeroU32,
-    /// Requests delayed by faults; more are rejected.
+    /// Maximum number of requests that faults delay or block. Further ones are shed.
+    /// Range: 1 to 1000000.
     pub max_held: NonZeroU32,
-    /// Time between the stop and the cutting of requests in flight.
+    /// Graceful shutdown: how long requests in flight may take to finish.
+    /// Range: 0s to 1h.
     pub drain_timeout: HumanDuration,
 }
 
@@ -209,8 +261,8 @@ impl Default for Limits {
         let some = |n: u32| NonZeroU32::new(n).unwrap_or(NonZeroU32::MIN);
         Self {
             max_connections: some(8_192), // edges have their own limits; this is the last defence
-            head_size: ByteSize::kib(64), // twice the edge's limit, because edges add fields
-            head_timeout: HumanDuration::secs(10),
+            max_header_size: ByteSize::kib(64), // twice the edge's limit, because edges add fields
+            header_timeout: HumanDuration::secs(10),
             idle_timeout: HumanDuration::secs(75), // edges keep them 30 s, common proxies 60 s
             send_timeout: HumanDuration::secs(30), // a stalled reader keeps a file open
             max_streams: some(128),                // RFC 9113 §6.5.2 advises no less than 100

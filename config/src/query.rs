@@ -5,15 +5,18 @@ use serde::{Deserialize, Serialize};
 use crate::limits::unique;
 use crate::violation::{KeyPath, Violation};
 
-/// `[site.query]`: parameters in the cache key, and their order.
+/// The query parameters in the cache key.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Deserialize, Serialize)]
 #[serde(default)]
 pub struct Query {
-    /// Uses only these parameters. Default: all. A `*` at the end matches any rest.
+    /// Uses only these parameters. A `*` at the end of a name matches any suffix.
+    /// Default: all parameters.
+    /// Example: `["id", "page"]`
     pub keep: Option<Vec<String>>,
-    /// Ignores these parameters (`utm_*`).
+    /// Ignores these parameters.
+    /// Example: `["utm_*"]`
     pub drop: Vec<String>,
-    /// Sorts parameters by name; equal names keep their order.
+    /// Sorts the parameters by name. Parameters with the same name keep their order.
     pub sort: bool,
 }
 
@@ -28,7 +31,7 @@ impl Query {
                 let stem = name.strip_suffix('*').unwrap_or(name);
                 let fits = stem.bytes().all(|b| b.is_ascii_graphic() && !b"*&=#".contains(&b));
                 if name.is_empty() || !fits {
-                    let rule = "must be a parameter's name, with a '*' at its end at most";
+                    let rule = "must be a parameter name, optionally ending in '*'";
                     found.push(here.index(index).breaks(name, rule));
                 }
             }

@@ -1,26 +1,27 @@
 //! What a changed configuration changes in a running node.
 //!
 //! # Invariants
-//! - Both configurations are compared as a whole: each changed key counts at once, or is named as one that needs a
-//!   restart. None is ignored in silence.
-//! - What counts then is a configuration, too: the running one with all changes of the first kind.
+//! - Both configurations are compared as a whole: each changed key takes effect at once, or is reported as
+//!   needing a restart. None is silently ignored.
+//! - The result is itself a configuration: the running one with all changes of the first kind.
 
 use serde_json::{Map, Value};
 
+use crate::renamed::use_new_names;
 use crate::role::Role;
 
-/// The keys of an edge that count without a restart, each with all keys below it. [`Role::fixed`] has exceptions.
+/// The keys of an edge that a reload applies, each with all keys below it. [`Role::fixed`] has exceptions.
 pub(crate) const EDGE: &[&str] = &[
     "access_log",
     "accept.body_size",
-    "accept.head_fields",
-    "accept.head_size",
-    "accept.head_timeout",
+    "accept.header_timeout",
     "accept.idle_timeout",
-    "accept.least_rate",
+    "accept.max_header_size",
+    "accept.max_headers",
     "accept.max_ranges",
     "accept.max_requests",
     "accept.max_streams",
+    "accept.min_rate",
     "accept.proxy_protocol",
     "accept.rate_grace",
     "accept.send_timeout",
@@ -33,8 +34,8 @@ pub(crate) const EDGE: &[&str] = &[
     "cache.max_parts",
     "certificate",
     "control.token_file",
-    "countries",
     "disk.capacity",
+    "geoip",
     "log",
     "origin",
     "peers",
@@ -66,20 +67,23 @@ pub(crate) const FRONT: &[&str] = &[
 /// The difference between the running configuration and another one.
 #[derive(Debug, Clone, PartialEq)]
 pub struct Changes<C> {
-    /// What can count now.
+    /// The configuration that can take effect now.
     pub now: C,
-    /// The keys that count then.
+    /// The changed keys that take effect.
     pub applied: Vec<String>,
     /// The keys that need a restart.
     pub restart: Vec<String>,
 }
 
-/// Compares the configuration that counts with the one that is `wanted`.
+/// Compares the running configuration with the one that is `wanted`.
 ///
 /// # Errors
 /// If the result is no configuration of this role.
 pub fn changes<C: Role>(running: &C, wanted: C) -> Result<Changes<C>, serde_json::Error> {
-    let (before, after) = (serde_json::to_value(running)?, serde_json::to_value(&wanted)?);
+    let mut before = serde_json::to_value(running)?;
+    let mut after = serde_json::to_value(&wanted)?;
+    use_new_names(&mut before);
+    use_new_names(&mut after);
     let mut merge = Merge { live: C::LIVE, fixed: running.fixed(), ..Merge::default() };
     let merged = merge.at("", &before, &after);
     let Merge { applied, restart, .. } = merge;
@@ -96,7 +100,7 @@ struct Merge {
 }
 
 impl Merge {
-    /// The value at `key` that counts from now on.
+    /// The value at `key` that applies from now on.
     fn at(&mut self, key: &str, before: &Value, after: &Value) -> Value {
         if before == after {
             return before.clone();
@@ -122,6 +126,11 @@ impl Merge {
         differences(key, before, after, &mut self.restart);
         before.clone()
     }
+}
+
+/// Whether a reload of the role `C` applies a change of the dotted `key`, unless [`Role::fixed`] names it.
+pub fn is_reloadable<C: Role>(key: &str) -> bool {
+    C::LIVE.iter().any(|live| is_within(key, live))
 }
 
 /// Whether `key` is `table`, or a key below it.
@@ -206,8 +215,8 @@ mod tests {
             (format!("{a}{x}{y}"), format!("{a}{y}{x}"), "site.a.rule", ""),
             (
                 format!("{a}{x}"),
-                format!("{a}{}", rule("x", "edge_lifetime = '1m'")),
-                "site.a.rule.x.bypass site.a.rule.x.edge_lifetime",
+                format!("{a}{}", rule("x", "ttl = '1m'")),
+                "site.a.rule.x.bypass site.a.rule.x.ttl",
                 "",
             ),
             (

@@ -12,7 +12,7 @@ pub trait Role: DeserializeOwned + Serialize {
     /// Its name on the command line.
     const NAME: &'static str;
 
-    /// The keys that count without a restart, each with all keys below it: see [`crate::reload`].
+    /// The keys that a reload applies, each with all keys below it: see [`crate::reload`].
     const LIVE: &'static [&'static str];
 
     /// Adds violations of ranges, and of rules for several keys. Types have checked single values

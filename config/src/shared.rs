@@ -15,14 +15,19 @@ pub mod traces;
 /// that a test can cut a link by changing one address.
 pub type Peers = BTreeMap<NodeName, Address>;
 
-/// `[[token]]`: a bearer token that this node accepts.
+/// A bearer token that the node accepts for changes at its admin listener or API. There may be any
+/// number.
 #[derive(Debug, Clone, PartialEq, Eq, Deserialize, Serialize)]
 pub struct Token {
-    /// Its owner, logged with every change.
+    /// The owner of the token, which is logged with every operation: 1 to 63 visible ASCII
+    /// characters.
+    /// Example: `"operator"`
     pub name: String,
     /// Its permissions.
+    /// Example: `["operate"]`
     pub scopes: Vec<Scope>,
-    /// The file with the secret: one line of at least 16 visible characters.
+    /// The file with the token: one line of at least 16 visible characters.
+    /// Example: `"token"`
     pub file: PathBuf,
 }
 
@@ -32,13 +37,13 @@ pub struct Token {
 pub enum Scope {
     /// Read status, metrics, purges and configuration where `require_read_token` is set.
     Read,
-    /// Purge stored responses.
+    /// Purge cached responses.
     Purge,
-    /// Publish and roll back releases, seed.
+    /// Publish and roll back releases, and seed.
     Publish,
-    /// Write configuration registers.
+    /// Write configuration, such as sites.
     Config,
-    /// Drain regions, set faults and breakers, remove edges.
+    /// Drain regions, set faults and circuit breakers, remove edges.
     Operate,
     /// Register as an edge.
     Edge,
@@ -58,13 +63,13 @@ impl Scope {
     }
 }
 
-/// `[log]` of a node.
+/// The node's log, on standard error.
 #[derive(Debug, Clone, PartialEq, Eq, Deserialize, Serialize)]
 #[serde(default)]
 pub struct Log {
     /// The lowest level that is logged.
     pub level: Level,
-    /// One line per request. Off by default, because it costs time.
+    /// Logs one line per request, at some cost in throughput.
     pub access: bool,
 }
 
@@ -74,17 +79,17 @@ impl Default for Log {
     }
 }
 
-/// Levels of logging.
+/// Log levels.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Deserialize, Serialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Level {
-    /// A person must act.
+    /// An operator must act.
     Error,
-    /// A problem was handled.
+    /// A problem that the node has handled.
     Warn,
     /// Actions of operators, and important events.
     Info,
-    /// Inputs of decisions.
+    /// The inputs of decisions.
     Debug,
 }
 

@@ -15,40 +15,53 @@ use crate::units::{CodeName, Ratio, Region};
 use crate::violation::{KeyPath, Violation};
 
 /// Limit of versions that some clients get in place of the usual one.
-const MOST_CANARIES: usize = 8;
+const MAX_CANARIES: usize = 8;
 /// Limit of values in `env`.
-const MOST_VALUES: usize = 64;
+const MAX_VALUES: usize = 64;
 /// Size limit of `env`, names and values together: it is copied into every instance of the function.
-const LARGEST_ENV: usize = 32 << 10;
+const MAX_ENV_SIZE: usize = 32 << 10;
 
-/// See the module.
+/// A JavaScript module that handles the site's requests, in the form
+/// `export default { async fetch(request, env) { return fetch(request) } }`. It needs exactly one
+/// of `code` and `file`.
 #[derive(Clone, PartialEq, Deserialize, Serialize)]
 pub struct Function {
-    /// Its code in the control plane. `meridian function deploy` writes both.
+    /// The hash of its code, which the control plane stores as `code/HASH`.
+    /// `meridian function deploy` writes both.
+    /// Example: `"sha256:2cf24dba5fb0a30e26e83b2ac5b9e29e1b161e5c1fa7425e73043362938b9824"`
     #[serde(default)]
     pub code: Option<CodeName>,
-    /// A file with its code, which counts as soon as it is saved and can be loaded.
+    /// A file with its code. A change takes effect as soon as the file is saved and loads. A site
+    /// that is set at run time can only use files that the edge's own file names.
+    /// Example: `"hello.js"`
     #[serde(default)]
     pub file: Option<PathBuf>,
-    /// What clients get if it fails.
+    /// What clients get if the function fails or reaches a limit.
     #[serde(default)]
     pub on_error: OnError,
-    /// Which requests it handles. Default: all.
+    /// The requests that the function handles; by default all. The conditions are those of rules,
+    /// except that `status` and `response_header` cannot be used: the response is not known yet.
     #[serde(default)]
     pub when: When,
-    /// Values that it gets as `env`.
+    /// Strings that the function gets as `env`. Together with `secrets`, at most 64 values and
+    /// 32KiB.
+    /// Example: `{ GREETING = "hello" }`
     #[serde(default)]
     pub env: BTreeMap<String, String>,
-    /// Further values in `env` that are not shown: they are sealed in the control plane, and masked in its log.
+    /// Like `env`, for secret values. They are encrypted in the control plane, and masked in what
+    /// the function logs.
+    /// Example: `{ API_KEY = "a-secret-key" }`
     #[serde(default)]
     pub secrets: BTreeMap<String, String>,
-    /// Passes ranges and conditions of clients on to its `fetch()`, as other platforms do.
+    /// Passes the client's `Range` and conditional headers on to the function's `fetch()`, so that
+    /// it sees 206 and 304 responses, as on other platforms. Otherwise it sees whole responses, and
+    /// the edge applies ranges and conditions to what it returns.
     #[serde(default)]
     pub sees_ranges: bool,
-    /// Which URLs identify in the store what it fetches.
+    /// Which URLs identify the responses that the function fetches in the cache.
     #[serde(default)]
     pub key_url: KeyUrl,
-    /// Other versions for some clients. The first one that takes a client counts.
+    /// See [`Canary`].
     #[serde(default)]
     pub canary: Vec<Canary>,
 }
@@ -73,30 +86,38 @@ pub enum OnError {
     /// A 500 with the code `function_failed`.
     #[default]
     Fail,
-    /// The answer without the function.
+    /// The response without the function, unless the function has already sent a request that must
+    /// not be repeated.
     Pass,
 }
 
-/// Which URLs identify a stored response that a function has fetched.
+/// Which URLs identify a cached response that a function has fetched.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Deserialize, Serialize)]
 #[serde(rename_all = "snake_case")]
 pub enum KeyUrl {
-    /// That of the client, and the fetched one: purges of both hold.
+    /// The client's URL and the fetched one. A purge of either removes the response.
     #[default]
     Both,
-    /// The fetched one: clients that lead to it share the response, and purges of their URLs do not hold.
+    /// Only the fetched URL. Clients that lead to the same URL share the response, and only a purge
+    /// of that URL removes it.
     Fetched,
 }
 
-/// `[[site.function.canary]]`: another version for some clients.
+/// A canary release: another version of the function for some clients. It needs `regions` or
+/// `share`. There may be 8, and the first that selects a client wins.
 #[derive(Debug, Clone, PartialEq, Deserialize, Serialize)]
 pub struct Canary {
-    /// Its code in the control plane.
+    /// The hash of its code in the control plane.
+    /// Example: `"sha256:486ea46224d1bb4fb680f34f7c9ad96a8f24ec88be73ea8e5a6c65260e9cb8a7"`
     pub code: CodeName,
-    /// The regions whose edges use it. Default: all.
+    /// The regions whose edges use it. If empty, all do.
+    /// Example: `["nrt"]`
     #[serde(default)]
     pub regions: Vec<Region>,
-    /// The share of clients that get it; a client keeps its version. Default: all.
+    /// The fraction of clients that get it, selected by IP address, so that a client keeps its
+    /// version.
+    /// Default: all clients.
+    /// Example: `0.05`
     #[serde(default)]
     pub share: Option<Ratio>,
 }
@@ -121,13 +142,14 @@ impl Function {
             found.push(here.key(condition.name()).lacks("is not known before the function runs"));
         }
         self.check_env(at, found);
-        if self.canary.len() > MOST_CANARIES {
-            let rule = format!("must be at most {MOST_CANARIES} versions");
+        if self.canary.len() > MAX_CANARIES {
+            let rule = format!("must have at most {MAX_CANARIES} entries");
             found.push(at.key("canary").breaks(&self.canary.len(), rule));
         }
         for (index, canary) in self.canary.iter().enumerate() {
             if canary.regions.is_empty() && canary.share.is_none() {
-                let rule = "needs regions or share: without them it would replace all others";
+                let rule =
+                    "needs regions or share: without them it would replace all other versions";
                 found.push(at.key("canary").index(index).lacks(rule));
             }
         }
@@ -136,15 +158,15 @@ impl Function {
     fn check_env(&self, at: &KeyPath<'_>, found: &mut Vec<Violation>) {
         let (here, secrets) = (at.key("env"), at.key("secrets"));
         let count = self.env.len() + self.secrets.len();
-        if count > MOST_VALUES {
-            let rule = format!("must have at most {MOST_VALUES} values, with secrets");
+        if count > MAX_VALUES {
+            let rule = format!("must have at most {MAX_VALUES} values, with secrets");
             found.push(here.breaks(&count, rule).with(&secrets));
         }
         let all = self.env.iter().chain(&self.secrets);
         let size: usize = all.map(|(name, value)| name.len() + value.len()).sum();
-        if size > LARGEST_ENV {
+        if size > MAX_ENV_SIZE {
             let rule =
-                format!("must have at most {LARGEST_ENV} bytes of names and values, with secrets");
+                format!("must have at most {MAX_ENV_SIZE} bytes of names and values, with secrets");
             found.push(here.breaks(&size, rule).with(&secrets));
         }
         for (at, values) in [(&here, &self.env), (&secrets, &self.secrets)] {
@@ -153,7 +175,7 @@ impl Function {
             }
         }
         if let Some(name) = self.secrets.keys().find(|name| self.env.contains_key(*name)) {
-            found.push(secrets.key(name).lacks("is in env, too").with(&here));
+            found.push(secrets.key(name).lacks("is also set in env").with(&here));
         }
     }
 }
@@ -183,7 +205,7 @@ mod tests {
             (format!("{code}env = {{ \"\" = \"a\" }}"), "env: must not have a value"),
             (
                 format!("{code}env = {{ A = \"a\" }}\nsecrets = {{ A = \"b\" }}"),
-                "secrets.A: is in env",
+                "secrets.A: is also set in env",
             ),
         ];
         for (text, want) in rows {

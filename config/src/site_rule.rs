@@ -4,172 +4,327 @@
 //! (fields, parts of the key) are combined.
 
 use std::collections::BTreeMap;
+use std::fmt;
 
 use serde::{Deserialize, Serialize};
 
 use crate::control_loss::ControlLoss;
 use crate::pattern::PathPattern;
 use crate::query::Query;
+use crate::site_rule::basic_auth::BasicAuth;
 use crate::site_rule::cors::Cors;
-use crate::site_rule::limits::Limit;
 use crate::site_rule::networks::Networks;
-use crate::site_rule::passwords::Passwords;
+use crate::site_rule::rate_limits::RateLimit;
 use crate::site_rule::redirect::Redirect;
-use crate::site_rule::security_fields::SecurityFields;
+use crate::site_rule::security_headers::SecurityHeaders;
 use crate::site_rule::signed::Signed;
 use crate::site_secrets::SecretFields;
 use crate::units::{Host, HumanDuration, NodeName, SiteName};
 
+pub mod basic_auth;
 pub(crate) mod check;
 pub mod condition;
 pub mod cors;
 pub mod error_pages;
-pub mod limits;
 pub mod networks;
-pub mod passwords;
+pub mod rate_limits;
 pub mod redirect;
 pub(crate) mod rewrite;
-pub mod security_fields;
+pub mod security_headers;
 pub mod signed;
 pub mod template;
 
-/// One rule of a site.
-#[derive(Debug, Clone, PartialEq, Deserialize, Serialize)]
+/// A rule changes what the site does for some requests or responses. A site may have 64.
+///
+/// All rules whose `when` matches apply, in order. If two set the same key, the later one wins, but
+/// lists of headers and parts of the cache key are combined. So put general rules first and
+/// exceptions last. A rule with a condition on the response cannot change what is decided before
+/// it: the origin, the cache key, request headers and access control.
+///
+/// The TTL of a response comes from the first of: `ttl` of a rule, `CDN-Cache-Control`,
+/// `Surrogate-Control`, `Cache-Control` (`s-maxage`, then `max-age`), `Expires`, the heuristic,
+/// `site.negative`, `site.default_ttl`.
+///
+/// Rules can change at run time. Their effects on requests (bypass, origin, cache key, request
+/// headers) apply from the next request. A cached response keeps the TTLs and headers of the
+/// earlier rules until it is fetched or revalidated again, which `meridian explain` shows. A change
+/// to the cache keys, also through origins and request headers, purges the site.
+///
+/// If a rule depends on a host, a request header or a query parameter, its name becomes part of the
+/// cache key, so that one client's headers never determine what others get. A purge of a URL covers
+/// all of these entries.
+#[derive(Clone, PartialEq, Deserialize, Serialize)]
 pub struct SiteRule {
-    /// Its name in `explain`, written like a site's name.
+    /// Its name, which `meridian explain` shows.
+    /// Example: `"images"`
     pub name: SiteName,
-    /// Conditions. Default: it always applies.
+    /// See [`When`].
     #[serde(default)]
     pub when: When,
-    /// Neither uses the store nor shares fetches; with conditions on the response, only prevents
-    /// storing. `false` cancels an earlier rule.
+    /// With `true`, the request bypasses the cache, and its response is neither cached nor shared.
+    /// If `when` depends on the response, the response is only not cached. `false` cancels an
+    /// earlier rule.
+    /// Example: `false`
     #[serde(default)]
     pub bypass: Option<bool>,
-    /// Uses only this origin. Unless it is the site's first or one of `backup_origins`, it serves no other requests.
+    /// Uses only this origin of the site. That origin then serves no other requests, unless it is
+    /// the first of `origins` or one of `backup_origins`.
+    /// Default: the other `origins`, in order.
+    /// Example: `"origin-1"`
     #[serde(default)]
     pub origin: Option<NodeName>,
-    /// Replaces the site's rules for the query string in the key.
+    /// The query parameters in the cache key, in place of `site.query`. The rule may only depend on
+    /// the path, because a purge knows nothing but the URL.
     #[serde(default)]
     pub query: Option<Query>,
-    /// Request fields whose values are part of the key.
+    /// Request headers whose values are part of the cache key.
+    /// Example: `["X-Device"]`
     #[serde(default)]
     pub key_headers: Vec<String>,
-    /// Cookies whose values are part of the key.
+    /// Cookies whose values are part of the cache key.
+    /// Example: `["currency"]`
     #[serde(default)]
     pub key_cookies: Vec<String>,
-    /// How long the edge reuses a response, counted from its arrival, whatever the origin says.
-    #[serde(default)]
-    pub edge_lifetime: Option<HumanDuration>,
-    /// With `edge_lifetime`: also stores responses with `no-store`, `no-cache` or `private`.
+    /// How long the edge serves a response after receiving it, in place of the origin's TTL. The
+    /// origin's other directives still apply: `no-store`, `private`, `no-cache` and
+    /// `must-revalidate`. Errors (4xx, 5xx) are not affected unless `when` names statuses.
+    /// Range: 0s to 365d.
+    /// Default: the origin's TTL.
+    /// Example: `"1d"`
+    #[serde(default, alias = "edge_lifetime", rename(serialize = "edge_lifetime"))]
+    pub ttl: Option<HumanDuration>,
+    /// With `ttl`: also caches responses with `no-store`, `no-cache` or `private`. All clients then
+    /// get a response that was made for one of them, so use it only if the origin sends these
+    /// directives needlessly.
     #[serde(default)]
     pub override_no_store: bool,
-    /// How long clients reuse a response, counted from when they get it.
-    #[serde(default)]
-    pub browser_lifetime: Option<HumanDuration>,
-    /// How long after its lifetime a response is served during a background fetch.
+    /// How long browsers may cache a response after receiving it. It replaces `max-age` in
+    /// `Cache-Control` and removes `Expires`. `no-store`, `no-cache` and `private` stay, unless
+    /// `override_no_store` has removed them.
+    /// Range: 0s to 365d.
+    /// Default: the origin's TTL.
+    /// Example: `"5m"`
+    #[serde(default, alias = "browser_lifetime", rename(serialize = "browser_lifetime"))]
+    pub browser_ttl: Option<HumanDuration>,
+    /// How long a response may be served stale while it is refreshed in the background, up to
+    /// `site.stale_max`. `must-revalidate` and `no-cache` still forbid it.
+    /// Range: 0s to 365d.
+    /// Default: the origin's value.
+    /// Example: `"1m"`
     #[serde(default)]
     pub stale_while_revalidate: Option<HumanDuration>,
-    /// How long after its lifetime a response is served instead of an error.
+    /// How long a response may be served stale in place of an error.
+    /// Range: 0s to 365d.
+    /// Default: the origin's value, or else `site.stale_if_error`.
+    /// Example: `"1d"`
     #[serde(default)]
     pub stale_if_error: Option<HumanDuration>,
-    /// Replaces the site's `control_loss`.
+    /// How to use cached responses while the edge may have missed purges. `when` must not depend on
+    /// the response.
+    /// Default: `site.control_loss`.
+    /// Example: `"fail_closed"`
     #[serde(default)]
     pub control_loss: Option<ControlLoss>,
-    /// Replaces the site's `max_control_lag`.
+    /// How long the edge may be without news of purges before `control_loss` applies.
+    /// Range: 100ms to 365d.
+    /// Default: `site.max_control_lag`.
+    /// Example: `"5s"`
     #[serde(default)]
     pub max_control_lag: Option<HumanDuration>,
-    /// Whether responses may be written to the edge's disk. Default: the site's setting.
+    /// Allows writing responses to the disk cache.
+    /// Default: `site.disk`.
+    /// Example: `false`
     #[serde(default)]
     pub disk: Option<bool>,
-    /// How to handle responses with `Set-Cookie`.
+    /// What to do with responses that have `Set-Cookie`.
+    /// Default: as `site.store_set_cookie` says.
+    /// Example: `"strip"`
     #[serde(default)]
     pub set_cookie: Option<SetCookie>,
-    /// Request fields for the origin, `Name: value`, which replace the client's.
+    /// Request headers for the origin. They replace the client's, and their values are treated as
+    /// secrets.
+    /// Example: `["X-Tenant: shop"]`
     #[serde(default)]
     pub request_set: SecretFields,
-    /// Client fields that are not forwarded to the origin.
+    /// Request headers that are not sent to the origin.
+    /// Example: `["Cookie"]`
     #[serde(default)]
     pub request_remove: Vec<String>,
-    /// Response fields for clients, `Name: value`, which replace the origin's.
+    /// Response headers for clients. They replace the origin's.
+    /// Example: `["X-Frame-Options: DENY"]`
     #[serde(default)]
     pub response_set: Vec<String>,
-    /// Origin fields that are not forwarded to clients.
+    /// Response headers that are not sent to clients.
+    /// Example: `["Server"]`
     #[serde(default)]
     pub response_remove: Vec<String>,
-    /// Sends clients to another URL.
+    /// See [`Redirect`].
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub redirect: Option<Redirect>,
-    /// The path by which the key and the origin know the request. Empty: cancels an earlier rule.
+    /// Rewrites the path for the cache key and the origin, with the variables of `redirect.to`.
+    /// Clients do not see it. The response is cached under the rules for the new path, and a purge
+    /// of either path removes it. `""` cancels an earlier rule.
+    /// Example: `"/img/$1"`
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub rewrite: Option<String>,
-    /// Where clients may come from.
+    /// See [`Networks`].
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub networks: Option<Networks>,
-    /// Which web pages of other origins may read responses.
+    /// See [`Cors`].
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub cors: Option<Cors>,
-    /// Adds response fields that tell browsers to be careful.
+    /// Adds security headers to responses, unless the origin sends them. `true` adds
+    /// `X-Content-Type-Options`, `X-Frame-Options` and `Referrer-Policy`. A table adds further
+    /// headers or replaces values, and `""` omits one of the three. `false` cancels an earlier
+    /// rule.
+    /// Example: `{ Content-Security-Policy = "default-src 'self'" }`
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub security_fields: Option<SecurityFields>,
-    /// Pages of the site in place of errors, by status (`404`) or class of statuses (`5xx`).
+    #[serde(alias = "security_fields", rename(serialize = "security_fields"))]
+    pub security_headers: Option<SecurityHeaders>,
+    /// Custom error pages: paths of the site by status or class, also for errors of the edge
+    /// itself. The edge keeps them while the origin is down. `{}` cancels an earlier rule.
+    /// Example: `{ 404 = "/404.html", 5xx = "/sorry.html" }`
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub error_pages: Option<BTreeMap<String, String>>,
-    /// Basic authentication.
+    /// See [`BasicAuth`].
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub passwords: Option<Passwords>,
-    /// Signed URLs and cookies.
+    #[serde(alias = "passwords", rename(serialize = "passwords"))]
+    pub basic_auth: Option<BasicAuth>,
+    /// See [`Signed`].
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub signed: Option<Signed>,
-    /// How often clients may ask.
+    /// See [`RateLimit`].
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub limits: Option<Vec<Limit>>,
+    #[serde(alias = "limits", rename(serialize = "limits"))]
+    pub rate_limits: Option<Vec<RateLimit>>,
 }
 
-/// `[site.rule.when]`: all conditions must match; for a list, one of its entries.
+/// Uses the old names: edges hash this text and keep the hash on disk with each cached response, to
+/// tell whether the rules have changed since.
+impl fmt::Debug for SiteRule {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let Self {
+            name,
+            when,
+            bypass,
+            origin,
+            query,
+            key_headers,
+            key_cookies,
+            ttl,
+            override_no_store,
+            browser_ttl,
+            stale_while_revalidate,
+            stale_if_error,
+            control_loss,
+            max_control_lag,
+            disk,
+            set_cookie,
+            request_set,
+            request_remove,
+            response_set,
+            response_remove,
+            redirect,
+            rewrite,
+            networks,
+            cors,
+            security_headers,
+            error_pages,
+            basic_auth,
+            signed,
+            rate_limits,
+        } = self;
+        f.debug_struct("SiteRule")
+            .field("name", name)
+            .field("when", when)
+            .field("bypass", bypass)
+            .field("origin", origin)
+            .field("query", query)
+            .field("key_headers", key_headers)
+            .field("key_cookies", key_cookies)
+            .field("edge_lifetime", ttl)
+            .field("override_no_store", override_no_store)
+            .field("browser_lifetime", browser_ttl)
+            .field("stale_while_revalidate", stale_while_revalidate)
+            .field("stale_if_error", stale_if_error)
+            .field("control_loss", control_loss)
+            .field("max_control_lag", max_control_lag)
+            .field("disk", disk)
+            .field("set_cookie", set_cookie)
+            .field("request_set", request_set)
+            .field("request_remove", request_remove)
+            .field("response_set", response_set)
+            .field("response_remove", response_remove)
+            .field("redirect", redirect)
+            .field("rewrite", rewrite)
+            .field("networks", networks)
+            .field("cors", cors)
+            .field("security_fields", security_headers)
+            .field("error_pages", error_pages)
+            .field("passwords", basic_auth)
+            .field("signed", signed)
+            .field("limits", rate_limits)
+            .finish()
+    }
+}
+
+/// The conditions of the rule. All must match, and by default there are none. For `path`, `host`,
+/// `method` and `status`, one matching entry is enough. Each list may have 64 entries.
 #[derive(Debug, Clone, PartialEq, Default, Deserialize, Serialize)]
 #[serde(default)]
 pub struct When {
-    /// Patterns for the normalised path.
+    /// Patterns for the path. `*` matches any characters, including `/`. The path is normalized as
+    /// in the cache key, so `%41` is `A`.
+    /// Example: `["/img/*", "*.png"]`
     pub path: Vec<PathPattern>,
-    /// Hosts of the request.
+    /// Hosts of the request, without port.
+    /// Example: `["shop.example"]`
     pub host: Vec<Host>,
-    /// Methods.
+    /// Request methods.
+    /// Example: `["GET"]`
     pub method: Vec<String>,
-    /// Conditions on request fields; all must match.
+    /// A condition on a request header. All must match.
     pub header: Vec<FieldTest>,
-    /// Conditions on query parameters; all must match.
+    /// A condition on a query parameter. All must match. Names and values are compared after
+    /// percent-decoding.
     pub query: Vec<FieldTest>,
-    /// Statuses of the response: `404`, `5xx`.
+    /// Response statuses, or classes of them.
+    /// Example: `["404", "5xx"]`
     pub status: Vec<String>,
-    /// Conditions on response fields; all must match.
+    /// A condition on a response header. All must match.
     pub response_header: Vec<FieldTest>,
 }
 
-/// A condition on a field or parameter; with only a name, it must exist.
+/// A condition on a header or query parameter.
 #[derive(Debug, Clone, PartialEq, Eq, Deserialize, Serialize)]
 pub struct FieldTest {
-    /// Its name; field names are case-insensitive.
+    /// The name of the header (in any case) or parameter. Set at most one of `present`, `equals`
+    /// and `matches`; with none, it only has to be present.
+    /// Example: `"x-beta"`
     pub name: String,
-    /// `false`: it must not exist.
+    /// With `false`, it must be absent.
+    /// Example: `false`
     #[serde(default)]
     pub present: Option<bool>,
-    /// The complete value.
+    /// The complete value. For a repeated header, one of its lines must have it.
+    /// Example: `"1"`
     #[serde(default)]
     pub equals: Option<String>,
-    /// A pattern for the value; a `*` matches any run of characters.
+    /// A pattern for the value. `*` matches any characters.
+    /// Example: `"1*"`
     #[serde(default)]
     pub matches: Option<String>,
 }
 
-/// How to handle responses with `Set-Cookie`.
+/// What to do with responses that have `Set-Cookie`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Deserialize, Serialize)]
 #[serde(rename_all = "snake_case")]
 pub enum SetCookie {
-    /// Do not store them.
+    /// Do not cache them.
     Pass,
-    /// Store them with the cookie: all clients get the same one.
+    /// Cache them with the header, so that all clients get the same cookie.
     Store,
-    /// Remove the field, and store them without it.
+    /// Remove the header and cache them.
     Strip,
 }
 

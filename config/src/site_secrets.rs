@@ -16,12 +16,14 @@ use std::ops::Deref;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
-use crate::key::{Key, Step};
+use crate::key::Key;
+use crate::renamed::is_new_site_name;
 
 /// A place in a site that holds secrets.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Place {
-    /// The names of its keys from the site on, without the indexes of arrays. `*`: any name.
+    /// The names of its keys from the site on, without the indexes of arrays. `*`: any name. Renamed keys have
+    /// their old names, which are part of what encrypted texts are authenticated with.
     pub path: &'static str,
     /// Its texts are fields, `Name: value`, of which only the value is secret.
     pub is_field: bool,
@@ -81,7 +83,7 @@ fn replace_within<E>(
             .try_for_each(|element| replace_within(element, steps, at, is_field, change)),
         (Value::Object(fields), [step, rest @ ..]) => {
             for (name, field) in fields.iter_mut().filter(|(name, _)| fits(step, name)) {
-                at.push(name.clone());
+                at.push(if *step == "*" { name.clone() } else { (*step).to_owned() });
                 let replaced = replace_within(field, rest, at, is_field, change);
                 at.pop();
                 replaced?;
@@ -116,7 +118,7 @@ fn field_parts(line: &str) -> Option<(&str, &str)> {
 }
 
 fn fits(step: &str, name: &str) -> bool {
-    step == "*" || step == name
+    step == "*" || step == name || is_new_site_name(name, step)
 }
 
 /// Whether any secret of `site` is sealed.
@@ -162,11 +164,7 @@ pub(crate) fn touched(key: &Key) -> Option<Touched> {
     if key.steps().is_empty() {
         return None; // the whole document is never shown
     }
-    let names = key.steps().iter().filter_map(|step| match step {
-        Step::Name(name) => Some(name.as_str()),
-        Step::Index(_) => None,
-    });
-    let names: Vec<&str> = names.collect();
+    let names: Vec<&str> = key.names().collect();
     let names = names.strip_prefix(&["site"]).unwrap_or(&names);
     let touches =
         |place: &&Place| place.path.split('.').zip(names).all(|(step, name)| fits(step, name));

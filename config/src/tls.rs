@@ -13,29 +13,40 @@ use crate::role::resolve;
 use crate::units::{HumanDuration, listen_address};
 use crate::violation::{KeyPath, Violation};
 
-/// `[tls]`: a listener for HTTPS, next to `listen`.
+/// HTTPS for clients, on a listener of its own: TLS 1.2 and 1.3, with HTTP/1.1 and HTTP/2. It needs
+/// a source of certificates: `[[certificate]]`, `local_authority`, or an `encryption_key_file` for
+/// those that the control plane orders. Without this table there is no HTTPS.
 #[derive(Debug, Clone, PartialEq, Eq, Deserialize, Serialize)]
 pub struct Tls {
-    /// Its address.
+    /// The listener for HTTPS. Port 0 selects a free port.
+    /// Example: `"127.0.0.1:8443"`
     #[serde(deserialize_with = "listen_address")]
     pub listen: SocketAddr,
-    /// The port that clients use, if it is not that of `listen`, as with containers. Redirects name it.
+    /// The port that clients connect to, if it differs from that of `listen`, as with containers.
+    /// Redirects use it.
+    /// Default: the port of `listen`.
+    /// Example: `443`
     #[serde(default)]
     pub public_port: Option<NonZeroU16>,
-    /// The oldest version of TLS that clients may use.
-    #[serde(default)]
-    pub least: TlsVersion,
-    /// Whether clients may use HTTP/3, over UDP at the port of `listen`. Responses over HTTPS announce it.
+    /// The oldest TLS version that clients may use.
+    #[serde(default, alias = "least")]
+    pub min_version: TlsVersion,
+    /// Serves HTTP/3 over UDP, on the port of `listen`. HTTPS responses announce it in `Alt-Svc`.
     #[serde(default)]
     pub http3: bool,
-    /// Time for a handshake, from the connection to its end.
+    /// Timeout for a TLS handshake, from the start of the connection.
+    /// Range: 10ms to 5m.
     #[serde(default = "default_handshake_timeout")]
     pub handshake_timeout: HumanDuration,
-    /// Handshakes at once on each core; more wait.
+    /// Maximum number of concurrent handshakes, per core on an edge and per listener on a front
+    /// door. Further ones wait.
+    /// Range: 1 to 65536.
     #[serde(default = "default_max_handshakes")]
     pub max_handshakes: NonZeroU32,
-    /// The folder of an authority that makes certificates for `localhost` and names below it, as `meridian up`
-    /// has it, and for sites that want theirs from there. Default: none.
+    /// The directory of a local CA, like that of `meridian up`, which issues certificates on
+    /// demand: for `localhost` and its subdomains, and for the hosts of sites with
+    /// `certificate = "local"`.
+    /// Example: `"ca"`
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub local_authority: Option<PathBuf>,
 }
@@ -60,25 +71,29 @@ pub enum TlsVersion {
     Tls13,
 }
 
-/// `[[certificate]]`: a certificate from files, shown for the names that it has.
+/// A certificate from files, which is served for the names that it contains. There may be any
+/// number. The files are checked every 10 seconds, and a change takes effect once they are complete
+/// and valid. Requires `[tls]`.
 #[derive(Debug, Clone, PartialEq, Eq, Deserialize, Serialize)]
 pub struct CertificateFiles {
-    /// The certificate, and those between it and the root, in PEM.
+    /// The PEM file with the certificate, followed by its intermediate certificates.
+    /// Example: `"shop.pem"`
     pub chain: PathBuf,
-    /// Its private key in PEM, which no other account may read.
+    /// The PEM file with its private key, without a passphrase. Only the node's user may read it.
+    /// Example: `"shop.key"`
     pub key: PathBuf,
 }
 
-/// What a site does with requests in clear text.
+/// What a site does with cleartext requests.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Deserialize, Serialize)]
 #[serde(rename_all = "snake_case")]
 pub enum ClearText {
-    /// Answers them.
+    /// Serve them.
     #[default]
     Allow,
-    /// Sends clients to the same URL over HTTPS.
+    /// Redirect to the same URL over HTTPS (308).
     Redirect,
-    /// Refuses them.
+    /// Reject them (403).
     Only,
 }
 
@@ -86,25 +101,25 @@ pub enum ClearText {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Deserialize, Serialize)]
 #[serde(rename_all = "snake_case")]
 pub enum CertificateSource {
-    /// From `[[certificate]]` of the node.
+    /// A `[[certificate]]` of the node.
     #[default]
     Files,
-    /// The control plane orders one for the hosts of the site (`[acme]` of the replicas). Only for sites
-    /// that the control plane has.
+    /// The control plane orders one for the site's hosts, for example from Let's Encrypt. It needs
+    /// `[acme]`, and must have the site (`meridian config put site/NAME`).
     Acme,
-    /// The authority in `tls.local_authority` of the node makes one for each host of the site.
+    /// The CA in `tls.local_authority` issues one for each host.
     Local,
 }
 
-/// Checks both tables of a node. `taken`: its other listeners, by key. `is_told`: the control plane sends it
-/// certificates, too, since it has `seal_file`, the key with this name.
+/// Checks both tables of a node. `taken`: its other listeners, by key. `has_encryption_key`: the control plane sends it
+/// certificates, too, since it has `encryption_key_file`, the key with this name.
 pub(crate) fn check(
     at: &KeyPath<'_>,
     tls: Option<&Tls>,
     certificates: &[CertificateFiles],
     taken: &[(&str, SocketAddr)],
-    seal_file: &str,
-    is_told: bool,
+    encryption_key_file: &str,
+    has_encryption_key: bool,
     found: &mut Vec<Violation>,
 ) {
     for (index, certificate) in certificates.iter().enumerate() {
@@ -120,10 +135,10 @@ pub(crate) fn check(
     let here = at.key("tls");
     if let Some(folder) = &tls.local_authority {
         path(&here.key("local_authority"), folder, found);
-    } else if certificates.is_empty() && !is_told {
+    } else if certificates.is_empty() && !has_encryption_key {
         let rule = format!(
-            "needs a [[certificate]] with chain and key, or {seal_file} for certificates that the control plane \
-             orders"
+            "needs a [[certificate]] with chain and key, or {encryption_key_file} for certificates \
+             that the control plane orders"
         );
         found.push(here.lacks(rule).with(&at.key("certificate")));
     }
@@ -136,8 +151,8 @@ pub(crate) fn check(
         HumanDuration::secs(300),
         found,
     );
-    let most = NonZeroU32::new(65_536).unwrap_or(NonZeroU32::MAX);
-    within(&here.key("max_handshakes"), tls.max_handshakes, NonZeroU32::MIN, most, found);
+    let max = NonZeroU32::new(65_536).unwrap_or(NonZeroU32::MAX);
+    within(&here.key("max_handshakes"), tls.max_handshakes, NonZeroU32::MIN, max, found);
 }
 
 /// Makes relative paths start at `folder`.

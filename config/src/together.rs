@@ -17,29 +17,34 @@ pub fn check_together(files: &[(String, AnyRole)]) -> Result<(), Violations> {
     for (file, role) in files {
         let name = node_name(role);
         if let Some(earlier) = first.get(name) {
-            let rule = format!("is the name of the node in {earlier} already");
+            let rule = format!("is already the name of the node in {earlier}");
             found.push(KeyPath::root(file).key("name").breaks(name, rule));
         } else {
             first.insert(name, file);
         }
         if let AnyRole::Edge(edge) = role {
-            check_beat(file, edge, files, &mut found);
+            check_heartbeat(file, edge, files, &mut found);
             check_tiers(file, edge, files, &mut found);
         }
     }
     Violations::none_of(found)
 }
 
-/// The interval of heartbeats must be shorter than the replicas' `edge_lapse`.
-fn check_beat(file: &str, edge: &Edge, files: &[(String, AnyRole)], found: &mut Vec<Violation>) {
+/// The interval of heartbeats must be shorter than the replicas' `heartbeat_timeout`.
+fn check_heartbeat(
+    file: &str,
+    edge: &Edge,
+    files: &[(String, AnyRole)],
+    found: &mut Vec<Violation>,
+) {
     let Some(follow) = &edge.control else { return };
     for (other, role) in files {
         let AnyRole::Control(control) = role else { continue };
-        let lapse = control.health.edge_lapse;
-        if follow.replicas.contains(&control.name) && follow.beat >= lapse {
-            let rule = format!("must be below health.edge_lapse = \"{lapse}\" of {other}");
-            let place = KeyPath::root(file).key("control").key("beat");
-            found.push(place.breaks(&follow.beat, rule));
+        let timeout = control.health.heartbeat_timeout;
+        if follow.replicas.contains(&control.name) && follow.heartbeat_interval >= timeout {
+            let rule = format!("must be below health.heartbeat_timeout = \"{timeout}\" of {other}");
+            let place = KeyPath::root(file).key("control").key("heartbeat_interval");
+            found.push(place.breaks(&follow.heartbeat_interval, rule));
         }
     }
 }
@@ -52,7 +57,7 @@ fn check_tiers(file: &str, edge: &Edge, files: &[(String, AnyRole)], found: &mut
             let AnyRole::Edge(shield) = role else { continue };
             let has_some = shield.shield.as_ref().is_some_and(|table| !table.nodes.is_empty());
             if shield.name == *name && has_some {
-                let rule = format!("has shields of its own in {other}, and so is none itself");
+                let rule = format!("has shields of its own in {other}, so it cannot be a shield");
                 let place = KeyPath::root(file).key("shield").key("nodes").index(index);
                 found.push(place.breaks(name, rule));
             }

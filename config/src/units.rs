@@ -166,7 +166,7 @@ impl<'de> Deserialize<'de> for Ratio {
         if (0.0..=1.0).contains(&value) {
             Ok(Self(value))
         } else {
-            Err(de::Error::custom(format!("{value} is not a ratio between 0 and 1")))
+            Err(de::Error::custom("must be between 0 and 1"))
         }
     }
 }
@@ -277,7 +277,7 @@ fn code_name(text: &str) -> Result<String, String> {
     if hash.len() == 64 && hash.bytes().all(|byte| byte.is_ascii_hexdigit()) {
         Ok(format!("{SHA256}{hash}"))
     } else {
-        Err("must be sha256: and the 64 hexadecimal digits of a hash".to_owned())
+        Err("must be sha256: followed by the 64 hexadecimal digits of a hash".to_owned())
     }
 }
 
@@ -288,8 +288,7 @@ fn protocol(text: &str) -> Result<String, String> {
         Err("must be the name of a protocol such as \"websocket\"".to_owned())
     } else if ["h2c", "h2", "tls"].contains(&text.as_str()) || text.starts_with("http/") {
         // Requests in an HTTP tunnel would bypass the edge.
-        Err("must not be HTTP or TLS again: requests in such a tunnel would pass the edge unseen"
-            .to_owned())
+        Err("must not be HTTP or TLS: requests in such a tunnel would bypass the edge".to_owned())
     } else {
         Ok(text)
     }
@@ -303,7 +302,7 @@ fn label(text: &str) -> Result<String, String> {
     if fits {
         Ok(text.to_owned())
     } else {
-        Err("must be 1-63 of a-z, 0-9 and '-', with no '-' at an end".to_owned())
+        Err("must be 1-63 of a-z, 0-9 and '-', with no '-' at either end".to_owned())
     }
 }
 

@@ -166,6 +166,11 @@ impl<'a> KeyPath<'a> {
         Violation { misfit: true, ..self.violation(None, rule) }
     }
 
+    /// A violation by the old name of a key that is also set under its `new` name.
+    pub(crate) fn repeats(&self, new: &str) -> Violation {
+        self.lacks(format!("is the old name of `{new}`, which is also set; remove one of them"))
+    }
+
     /// A violation by an access rule that is not `{}` but has nothing to check clients against.
     pub(crate) fn protects_nothing(&self, rule: &str) -> Violation {
         Violation { fails_closed: true, ..self.lacks(rule) }
@@ -201,11 +206,11 @@ pub(crate) fn shown(key: &Key, text: &str) -> Option<String> {
 
 /// A value on one line, limited to 60 characters.
 fn shortened(value: &str) -> String {
-    const LONGEST: usize = 60; // with file, key and rule it still fits into a wide terminal
+    const MAX_LENGTH: usize = 60; // with file, key and rule it still fits into a wide terminal
     let line = value.split_whitespace().collect::<Vec<_>>().join(" ");
     let visible = |c: char| if c.is_control() { '\u{fffd}' } else { c };
-    let mut shown: String = line.chars().take(LONGEST).map(visible).collect();
-    if shown.len() < line.len() && line.chars().nth(LONGEST).is_some() {
+    let mut shown: String = line.chars().take(MAX_LENGTH).map(visible).collect();
+    if shown.len() < line.len() && line.chars().nth(MAX_LENGTH).is_some() {
         shown.push('…');
     }
     shown

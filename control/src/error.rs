@@ -100,7 +100,7 @@ pub enum RunError {
         why: String,
     },
     /// The file that seals private keys cannot be used.
-    #[error("seal_file: {0}")]
+    #[error("encryption_key_file: {0}")]
     Seal(#[from] SealError),
     /// The CA's own certificate cannot be checked.
     #[error("acme.roots: {why}")]

@@ -1,4 +1,4 @@
-//! Collects the edge states of the other replicas several times per `edge_lapse`.
+//! Collects the edge states of the other replicas several times per `heartbeat_timeout`.
 //!
 //! Does not judge them: `verdict` does. Needs no leader, quorum or engine, only `replicas` and
 //! `[peers]`.
@@ -24,7 +24,7 @@ use crate::net::replica_client::CallError;
 /// The largest report: 100,000 edges.
 const ANSWER_SIZE: usize = 16 << 20;
 
-/// Requests to each replica per `edge_lapse`.
+/// Requests to each replica per `heartbeat_timeout`.
 const TIMES: u32 = 8;
 
 /// Why a report is unusable.
@@ -51,7 +51,7 @@ pub(crate) async fn observe(context: Arc<Context>, stop: CancellationToken) {
 }
 
 async fn listen_to(context: Arc<Context>, name: NodeName) {
-    let lapse = context.config.health.edge_lapse.get();
+    let lapse = context.config.health.heartbeat_timeout.get();
     let pause = (lapse / TIMES).max(Duration::from_millis(5));
     loop {
         let asked = sys::now();

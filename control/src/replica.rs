@@ -129,7 +129,7 @@ impl Files {
             let broken = |why| RunError::Secret { key: "raft.secret", file: file.clone(), why };
             secret_in(file).and_then(Secret::new).map_err(broken)
         });
-        let seals = config.seal_file().map(|file| Seals::read(file).map(Arc::new));
+        let seals = config.encryption_key_file().map(|file| Seals::read(file).map(Arc::new));
         let (secret, seals) = (secret.transpose()?, seals.transpose()?);
         Ok(Self { config, identity, tokens, steering, ledger, secret, seals })
     }
@@ -154,7 +154,7 @@ pub async fn bind(config: Control) -> Result<Bound, RunError> {
         tracing::warn!("no [[token]]: no edge can register, nobody can drain a region");
     }
     let metrics = Arc::new(ControlMetrics::new(&resources()));
-    let fresh = config.limits.head_timeout.get() / 2;
+    let fresh = config.limits.header_timeout.get() / 2;
     let peers = Arc::new(Peers::new(config.peers.clone(), identity.clone(), fresh));
     let parts = |engine| Parts {
         watcher: Arc::new(Part {
@@ -296,7 +296,7 @@ impl Bound {
         let api = Api(Arc::clone(&context));
         let (stopped, limits) = (stop.clone(), limits_of(&context.config.limits));
         // Change streams have their own time limit for edges that do not read.
-        let send_timeout = limits.send_timeout.max(context.config.stream.patience.get());
+        let send_timeout = limits.send_timeout.max(context.config.stream.send_timeout.get());
         let limits = Limits { send_timeout, tls: context.identity.tls(), ..limits };
         let hub = Arc::clone(&context.hub);
         let drained = CancellationToken::new();
@@ -419,9 +419,9 @@ async fn bid_farewell(hub: Arc<Hub>, stop: CancellationToken) {
 async fn watch(context: Arc<Context>, stop: CancellationToken) {
     const LEAST: Duration = Duration::from_millis(10);
     const MOST: Duration = Duration::from_secs(1);
-    // A change is recorded at most a quarter of `edge_lapse` late. Requests for edge states do not
+    // A change is recorded at most a quarter of `heartbeat_timeout` late. Requests for edge states do not
     // depend on this.
-    let period = (context.config.health.edge_lapse.get() / 4).clamp(LEAST, MOST);
+    let period = (context.config.health.heartbeat_timeout.get() / 4).clamp(LEAST, MOST);
     let (mut leads, mut silent) = (None, Silent::default());
     let forever = async {
         loop {

@@ -51,19 +51,19 @@ async fn reread(seals: Arc<Seals>) {
         match read {
             Ok(Ok(is_new)) => {
                 if is_new {
-                    tracing::info!("the secrets in seal_file have changed");
+                    tracing::info!("the secrets in encryption_key_file have changed");
                 }
                 is_broken = false;
             }
             Ok(Err(error)) => warn_once(&mut is_broken, &error),
-            Err(error) => tracing::error!(%error, "reading seal_file broke"),
+            Err(error) => tracing::error!(%error, "reading encryption_key_file broke"),
         }
     }
 }
 
 fn warn_once(is_broken: &mut bool, error: &SealError) {
     if !std::mem::replace(is_broken, true) {
-        tracing::warn!(%error, "cannot read seal_file again: the last good secrets are used");
+        tracing::warn!(%error, "cannot read encryption_key_file again: the last good secrets are used");
     }
 }
 

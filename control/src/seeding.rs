@@ -86,7 +86,7 @@ pub(crate) fn take_up(context: &Context) {
         .filter(|(_, revision)| is_running(revision))
         .map(|(key, revision)| (id(key), revision.seq))
         .collect();
-    let patience = context.config.seeds.patience.get();
+    let patience = context.config.seeds.edge_timeout.get();
     let workers = workers(&mut context.ledger.register(), patience);
     let mut desk = context.desk();
     desk.keep_only(&live);

@@ -206,7 +206,7 @@ mod tests {
         let rules: Vec<&str> = all.violations.iter().map(|found| found.text.as_str()).collect();
         assert!(rules.iter().any(|rule| rule.contains("regoin")), "{rules:?}");
         assert!(rules.iter().any(|rule| rule.contains("99999")), "{rules:?}");
-        assert!(rules.last().unwrap().contains("good.toml already"), "{rules:?}");
+        assert!(rules.last().unwrap().contains("already the name of the node in"), "{rules:?}");
     }
 
     #[test]

@@ -6,6 +6,7 @@ mod assign;
 mod example;
 pub(crate) mod reload;
 mod site;
+mod spelling;
 pub(crate) mod upgrade;
 
 use std::io::{self, Read};
@@ -24,9 +25,9 @@ use crate::cli::config::{
 };
 use crate::client::error::ClientError;
 use crate::client::{Client, query_value};
-use crate::config::assign::assign;
 use crate::config::example::example;
 use crate::config::site::{WITH_SECRETS, check_origins, in_force};
+use crate::config::spelling::{apply_changes, respell_error, to_stored};
 use crate::error::CommandError;
 use crate::output::{Format, notice, write_result};
 use crate::run::runtime;
@@ -108,9 +109,7 @@ fn set(args: &ConfigSetArgs) -> Result<(), CommandError> {
     let target = Target::find(&args.target)?;
     let written = runtime(1)?.block_on(async {
         let (mut value, etag) = current(&target, &args.key).await?;
-        for change in &args.changes {
-            assign(&mut value, change).map_err(CommandError::Usage)?;
-        }
+        apply_changes(&args.key, &mut value, &args.changes).map_err(CommandError::Usage)?;
         check_origins(&target, &args.key, &value).await?;
         write(&target.control, &args.key, &value, etag.as_deref()).await
     })?;
@@ -219,8 +218,9 @@ fn resolve(args: &ConfigResolveArgs) -> Result<(), CommandError> {
     let value = read(&args.value, io::stdin())?;
     let target = Target::find(&args.target)?;
     let resolving = format!("/v1/conflicts/{}/resolve", query_value(&args.key));
-    let body = NewValue { value };
-    let written: Register = runtime(1)?.block_on(target.control.post(&resolving, &body))?;
+    let body = NewValue { value: to_stored(&args.key, &value)? };
+    let written = runtime(1)?.block_on(target.control.post(&resolving, &body));
+    let written: Register = written.map_err(|error| respell_error(error, &value))?;
     write_result(&written, Format::of(args.target.json), |_| format!("resolved {}", args.key))
 }
 
@@ -231,7 +231,7 @@ pub(crate) async fn write(
     value: &Value,
     if_match: Option<&str>,
 ) -> Result<TaggedRegister, CommandError> {
-    let body = json!({ "value": value });
+    let body = json!({ "value": to_stored(key, value)? });
     match control.put_if(&path(key), &body, if_match).await {
         Ok((register, etag)) => tagged(register, etag),
         Err(error) if is_conflict(&error) => {
@@ -240,7 +240,7 @@ pub(crate) async fn write(
             ));
             Err(error.into())
         }
-        Err(error) => Err(error.into()),
+        Err(error) => Err(respell_error(error, value).into()),
     }
 }
 
@@ -390,6 +390,19 @@ mod tests {
             assert!(table.contains(want), "{want} in\n{table}");
         }
         assert_eq!(table_of_conflicts(&Conflicts::default()), "No conflicts.");
+    }
+
+    #[tokio::test]
+    async fn sends_old_key_names_and_reports_those_of_the_user() {
+        let violation = json!({"key": "rule[0].edge_lifetime", "value": "5", "rule": "is wrong"});
+        let invalid = json!({"code": "invalid_value", "detail": "no", "violations": [violation]});
+        let control = Scripted::start([Reaction::Answer(400, "", invalid)]).await;
+        let client = Client::new(control.url(), None).unwrap();
+        let site = json!({"rule": [{"ttl": 5}]});
+        let error = write(&client, "site/a", &site, None).await.unwrap_err().to_string();
+        assert!(error.contains("rule[0].ttl = 5: is wrong"), "{error}");
+        let requests = control.requests();
+        assert!(requests[0].contains("{\"rule\":[{\"edge_lifetime\":5}]}"), "{requests:?}");
     }
 
     #[tokio::test]

@@ -176,11 +176,11 @@ fn open_within(
 fn open_now(place: Place, has_control: bool, limits: Limits, clock: &SharedClock) -> Opened {
     let taken = place.take();
     let start = journal::Moment { now: clock.now(), since_boot: since_boot() };
-    let patience = has_control.then(|| place.config.effective_patience().get());
+    let patience = has_control.then(|| place.config.effective_purge_sync_timeout().get());
     let journal = match &taken {
         Some(taken) => {
             let journal = PurgeJournal::open(&taken.folder, limits, patience, &start);
-            if place.config.patience.is_none() && !taken.folder.same_boot() {
+            if place.config.purge_sync_timeout.is_none() && !taken.folder.same_boot() {
                 journal.gate.expect_replicas(REPLICA_START);
             }
             journal

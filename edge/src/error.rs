@@ -350,7 +350,7 @@ pub enum RunError {
     #[error("cannot offer HTTPS: {0}")]
     Tls(#[from] TlsError),
     /// The seal of the control plane's secrets cannot be used.
-    #[error("control.seal_file: {0}")]
+    #[error("control.encryption_key_file: {0}")]
     Seal(#[from] SealError),
     /// A token file could not be used.
     #[error("cannot use the token file {}: {reason}", path.display())]
@@ -369,7 +369,7 @@ pub enum RunError {
         source: io::Error,
     },
     /// The table with the countries of networks could not be used.
-    #[error("countries.file {}: {why}", file.display())]
+    #[error("geoip.file {}: {why}", file.display())]
     Countries {
         /// The file.
         file: PathBuf,

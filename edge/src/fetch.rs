@@ -277,7 +277,7 @@ pub(crate) fn prepare(site: &Site, head: &mut StoredHead, times: &Exchange) -> H
         for value in head.headers.get_all(&name) {
             surrogate.append(name.clone(), value.clone());
         }
-        if !site.expose_surrogate_fields {
+        if !site.expose_surrogate_headers {
             head.headers.remove(&name);
         }
     }
@@ -301,7 +301,7 @@ pub(crate) fn for_client(
     let status = response.status();
     let said = (matched != Matched::NONE)
         .then(|| site.rules.of_response(matched, &site.policy, status, response.headers()));
-    if !site.expose_surrogate_fields && child.is_none() {
+    if !site.expose_surrogate_headers && child.is_none() {
         for name in SURROGATE {
             response.headers_mut().remove(name);
         }
@@ -366,7 +366,7 @@ impl Goal<'_> {
     /// while, since the next fetch would probably fail, too.
     fn missed(&self, core: &Core, site: &Site, source: BodyError) {
         let is_covered = self.forward.is_some_and(|forward| is_covered(core, site, forward));
-        let lifetime = site.resilience.failure_lifetime;
+        let lifetime = site.resilience.failure_ttl;
         if source.is_of_upstream() && is_covered && !lifetime.is_zero() {
             let upstream = self.upstream.name.clone();
             let error = FetchError::HttpResponseIncomplete { upstream, source };

@@ -45,8 +45,8 @@ pub(crate) fn server<H: Handler>(
 ) -> Server<OverQuic<H>> {
     let accept = listener.limits();
     let limits = Limits {
-        head_size: accept.head_size.get(),
-        head_timeout: accept.head_timeout.get(),
+        head_size: accept.max_header_size.get(),
+        head_timeout: accept.header_timeout.get(),
         send_timeout: accept.send_timeout.get(),
         streams: accept.max_streams.get(),
         drain_timeout: accept.drain_timeout.get(),

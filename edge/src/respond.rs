@@ -16,7 +16,6 @@ use std::time::Duration;
 use bytes::{Bytes, BytesMut};
 use http::header::{self, Entry, HeaderName};
 use http::{HeaderMap, HeaderValue, Method, Response, StatusCode};
-use meridian_config::edge::MOST_RANGES;
 use meridian_edge_rules::cache_status::CacheStatus;
 use meridian_edge_rules::exchange::RequestView;
 use meridian_edge_rules::partial::ContentRange;
@@ -45,7 +44,7 @@ use crate::upstream::body::UpstreamBody;
 
 const CACHE_STATUS: HeaderName = HeaderName::from_static("cache-status");
 /// The most ranges in one response; `accept.max_ranges` is checked on arrival.
-pub(crate) const MAX_RANGES: usize = MOST_RANGES as usize;
+pub(crate) const MAX_RANGES: usize = meridian_config::edge::MAX_RANGES as usize;
 /// `Retry-After` of a shed request.
 const RETRY_AFTER: HeaderValue = HeaderValue::from_static("1");
 

@@ -173,7 +173,7 @@ pub fn bind(config: &EdgeConfig) -> Result<Bound, RunError> {
     let guard = Guard::of(addresses.admin).named(&config.admin_hosts, own);
     let registrar = match &config.control {
         Some(follow) => {
-            let (pause, patience) = (follow.ack_pause.get(), follow.patience.get());
+            let (pause, patience) = (follow.ack_pause.get(), follow.lag_timeout.get());
             let stream = Stream::new(Arc::clone(&edge), Arc::clone(&book), pause, patience);
             Some(registrar(config, follow, &edge, stream, addresses)?)
         }
@@ -288,7 +288,7 @@ fn via(name: &str) -> Result<Via, RunError> {
 fn shared_secrets(follow: Option<&Follow>) -> Result<SharedSecrets, SealError> {
     let file = |path: fn(&Follow) -> Option<&PathBuf>| follow.and_then(path).map(PathBuf::as_path);
     SharedSecrets::open(
-        file(|follow| follow.seal_file.as_ref()),
+        file(|follow| follow.encryption_key_file.as_ref()),
         file(|follow| follow.state.as_ref()),
     )
 }
@@ -339,7 +339,7 @@ fn registrar(
     };
     let replicas = replicas.collect::<Result<_, _>>()?;
     let seeder = Seeder::new(Arc::clone(edge), &config.seeding);
-    let (edge, beat) = (Arc::clone(edge), follow.beat.get());
+    let (edge, beat) = (Arc::clone(edge), follow.heartbeat_interval.get());
     Registrar::new(edge, stream, seeder, registration, replicas, &follow.token_file, beat)
 }
 

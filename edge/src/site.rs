@@ -58,7 +58,7 @@ pub(crate) struct Site {
     pub(crate) default_host: Option<String>,
     /// Its host names.
     pub(crate) hosts: Vec<String>,
-    pub(crate) expose_surrogate_fields: bool,
+    pub(crate) expose_surrogate_headers: bool,
     pub(crate) query: Query,
     pub(crate) languages: SiteLanguages,
     /// Protocols that clients may switch to.
@@ -73,7 +73,7 @@ pub(crate) struct Site {
     /// What each of them decides before the cache is asked ([`crate::gate`]); empty if none does.
     pub(crate) gate: Box<[Layers]>,
     /// The fields of the rules that tell browsers to be careful; empty if none has any.
-    pub(crate) careful: Box<[Option<Box<[FieldChange]>>]>,
+    pub(crate) security_headers: Box<[Option<Box<[FieldChange]>>]>,
     /// Code that handles its requests.
     pub(crate) function: Option<Box<SiteFunction>>,
     /// Behaviour while purges may be missing; `None`: there is no control plane.
@@ -167,8 +167,9 @@ impl Site {
     }
 
     /// What the response to a request that matches these rules says to make browsers careful.
-    pub(crate) fn careful(&self, matched: Matched) -> &[FieldChange] {
-        let rules = self.careful.iter().enumerate().rev().filter(|(place, _)| matched.has(*place));
+    pub(crate) fn select_security_headers(&self, matched: Matched) -> &[FieldChange] {
+        let rules =
+            self.security_headers.iter().enumerate().rev().filter(|(place, _)| matched.has(*place));
         rules.map(|(_, fields)| fields).find_map(Option::as_deref).unwrap_or_default()
     }
 
@@ -244,13 +245,13 @@ pub(crate) fn gate(site: &SiteConfig, before: Option<&Site>) -> Box<[Layers]> {
         && site
             .rule
             .iter()
-            .all(|rule| rule.security_fields.is_none() && rule.error_pages.is_none());
+            .all(|rule| rule.security_headers.is_none() && rule.error_pages.is_none());
     if is_open { Box::default() } else { layers.into() }
 }
 
 /// The response fields of each rule that tell browsers to be careful. Those of the origin count more.
-pub(crate) fn careful(site: &SiteConfig) -> Box<[Option<Box<[FieldChange]>>]> {
-    if site.rule.iter().all(|rule| rule.security_fields.is_none()) {
+pub(crate) fn build_security_headers(site: &SiteConfig) -> Box<[Option<Box<[FieldChange]>>]> {
+    if site.rule.iter().all(|rule| rule.security_headers.is_none()) {
         return Box::default();
     }
     let offer = |(name, value): (&str, &str)| {
@@ -258,7 +259,7 @@ pub(crate) fn careful(site: &SiteConfig) -> Box<[Option<Box<[FieldChange]>>]> {
         Some((name, Change::Offer(HeaderValue::from_str(value).ok()?)))
     };
     let of_rule = |rule: &SiteRule| {
-        let fields = rule.security_fields.as_ref()?.all();
+        let fields = rule.security_headers.as_ref()?.all();
         Some(fields.into_iter().filter_map(offer).collect())
     };
     site.rule.iter().map(of_rule).collect()
@@ -270,7 +271,7 @@ pub(crate) fn policy(site: &SiteConfig) -> Policy {
         Profile::Cdn => Policy::cdn(),
         Profile::Rfc => Policy::rfc(),
     };
-    policy.default_lifetime = site.default_lifetime.map(|lifetime| lifetime.get());
+    policy.default_lifetime = site.default_ttl.map(|lifetime| lifetime.get());
     if let Some(max) = site.heuristic_max {
         policy.heuristic_max = max.get();
     }
@@ -297,7 +298,7 @@ pub(crate) fn policy(site: &SiteConfig) -> Policy {
         policy.negative = Negative::new(ranges);
     }
     let set = |switch: &mut bool, said: Option<bool>| *switch = said.unwrap_or(*switch);
-    set(&mut policy.stale_beside_s_maxage, site.stale_beside_s_maxage);
+    set(&mut policy.stale_beside_s_maxage, site.stale_with_s_maxage);
     set(&mut policy.targeted, site.obey_cdn_cache_control);
     set(&mut policy.surrogate_control, site.obey_surrogate_control);
     set(&mut policy.store_post, site.store_post);
@@ -399,14 +400,14 @@ mod tests {
             profile,
             heuristic_fraction: Some(Ratio::new(heuristic_fraction)),
             heuristic_max: time(heuristic_max),
-            default_lifetime: default_lifetime.map(HumanDuration::from),
+            default_ttl: default_lifetime.map(HumanDuration::from),
             store_set_cookie: Some(store_set_cookie),
             store_provoked_errors: Some(store_provoked_errors),
             honour_client_directives: Some(honour_client_directives),
             stale_if_error: time(stale_if_error),
             stale_if_disconnected: time(stale_if_disconnected),
             stale_max: time(stale_max),
-            stale_beside_s_maxage: Some(stale_beside_s_maxage),
+            stale_with_s_maxage: Some(stale_beside_s_maxage),
             obey_surrogate_control: Some(surrogate_control),
             obey_cdn_cache_control: Some(targeted),
             store_post: Some(store_post),
@@ -422,6 +423,32 @@ mod tests {
         let negative = std::mem::take(&mut policy.negative);
         let codes = (200..600_u16).map(|code| http::StatusCode::from_u16(code).unwrap());
         (policy, codes.map(|code| negative.lifetime(code)).collect())
+    }
+
+    /// The schema has the defaults that the doc comments of the keys state.
+    #[test]
+    fn documented_defaults_are_those_of_the_profiles() {
+        use serde_json::{Value, json};
+
+        use crate::site::resilience::Resilience;
+
+        let schema: Value =
+            serde_json::from_str(include_str!("../../config/schema/site.json")).unwrap();
+        for profile in ["cdn", "rfc"] {
+            let plain = json!({"name": "s", "origins": [], "profile": profile});
+            let mut full = plain.clone();
+            for (name, key) in schema["properties"].as_object().unwrap() {
+                let default = key["x-profile-defaults"].get(profile).or_else(|| key.get("default"));
+                if let Some(default) = default.filter(|_| name != "profile") {
+                    full[name] = default.clone();
+                }
+            }
+            let plain: SiteConfig = serde_json::from_value(plain).unwrap();
+            let full: SiteConfig = serde_json::from_value(full).unwrap();
+            assert_ne!(full, plain);
+            assert_eq!(comparable(policy(&full)), comparable(policy(&plain)), "{profile}");
+            assert_eq!(Resilience::of(&full), Resilience::of(&plain), "{profile}");
+        }
     }
 
     #[test]

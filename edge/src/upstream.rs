@@ -79,7 +79,7 @@ pub(crate) struct Upstream {
     /// The configuration of its health checks, if any.
     pub(crate) checks: Health,
     /// The field that tells it the time limit of a response.
-    pub(crate) deadline_field: Option<HeaderName>,
+    pub(crate) deadline_header: Option<HeaderName>,
     pub(crate) pools: Pools,
     pub(crate) pinned: PinnedConnections,
     /// Set if it may choose HTTP/2.
@@ -209,9 +209,9 @@ impl Upstream {
         let authority = authority.strip_suffix(default_port).unwrap_or(authority);
         let is_shield = shields.contains(&config.name);
         let field = |name: &String| HeaderName::try_from(name.as_str());
-        let deadline_field = config.deadline_field.as_ref().filter(|_| !is_shield);
-        let invalid = |_| breaks("its deadline_field is not a valid field name");
-        let deadline_field = deadline_field.map(field).transpose().map_err(invalid)?;
+        let deadline_header = config.deadline_header.as_ref().filter(|_| !is_shield);
+        let invalid = |_| breaks("its deadline_header is not a valid field name");
+        let deadline_header = deadline_header.map(field).transpose().map_err(invalid)?;
         Ok(Arc::new(Self {
             name: config.name.to_string(),
             is_shield,
@@ -245,7 +245,7 @@ impl Upstream {
             guard: Guard::new(config, is_shield, clock.mono(), known.map(|known| &*known.guard)),
             silence: Silence::new(clock.mono()),
             checks: config.health.clone(),
-            deadline_field: deadline_field.or(is_shield.then_some(TIME)),
+            deadline_header: deadline_header.or(is_shield.then_some(TIME)),
             pools: Pools::new(cores, config.max_idle.get(), config.idle_timeout.get()),
             pinned: PinnedConnections::new(config.max_requests.get(), config.idle_timeout.get()),
             http2: http2(config, cores),

@@ -17,10 +17,10 @@ pub(crate) fn count(configured: u32) -> usize {
 pub(crate) fn limits_of(config: &origin::Limits) -> Limits {
     Limits {
         connections: count(config.max_connections.get()),
-        head_size: config.head_size.to_usize(),
+        head_size: config.max_header_size.to_usize(),
         head_fields: HEAD_FIELDS,
         streams: config.max_streams.get(),
-        head_timeout: config.head_timeout.get(),
+        head_timeout: config.header_timeout.get(),
         idle_timeout: config.idle_timeout.get(),
         send_timeout: config.send_timeout.get(),
         lame_duck: Duration::ZERO,

@@ -240,8 +240,8 @@ mod tests {
     fn errors_name_their_position() {
         let rows = [
             (r#"{"faults":[{"dely":"1s"}]}"#, "faults[0].dely: unknown field `dely`"),
-            (r#"{"faults":[{},{"share":1.5}]}"#, "faults[1].share: 1.5 is not a ratio between"),
-            (r#"{"faults":[{"share":-0.1}]}"#, "faults[0].share: -0.1 is not a ratio"),
+            (r#"{"faults":[{},{"share":1.5}]}"#, "faults[1].share: must be between 0 and 1"),
+            (r#"{"faults":[{"share":-0.1}]}"#, "faults[0].share: must be between 0 and 1"),
             (r#"{"faults":[{"status":99}]}"#, "faults[0].status: 99 is not a status between"),
             (r#"{"faults":[{"status":600}]}"#, "faults[0].status: 600 is not a status"),
             (r#"{"faults":[{"delay":"soon"}]}"#, "faults[0].delay: is not a duration"),

@@ -211,7 +211,7 @@ impl Origin {
                 .named(&config.admin_hosts, [config.name.as_str()]),
             max_faults: count(limits.max_faults.get()),
             body_size: limits.body_size,
-            body_timeout: limits.head_timeout,
+            body_timeout: limits.header_timeout,
         };
         let stop_admin = CancellationToken::new();
         let mut tasks = JoinSet::new();

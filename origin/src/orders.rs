@@ -121,8 +121,9 @@ impl Orders {
 
     async fn post(&self, head: &Parts, body: Incoming) -> Result<Response<Body>, Problem> {
         let key = key(&head.headers)?;
-        let body = whole(body, "limits.body_size", self.limits.body_size, self.limits.head_timeout)
-            .await?;
+        let body =
+            whole(body, "limits.body_size", self.limits.body_size, self.limits.header_timeout)
+                .await?;
         let order = order_in(&body)?;
         let expiry = u64::try_from(self.config.key_expiry.get().as_millis()).unwrap_or(u64::MAX);
         let fingerprint = hex(&Sha256::digest(&body));

@@ -34,13 +34,12 @@ impl Layer {
 }
 
 /// Protects nothing.
-const OPEN: Layer =
-    Layer { rule: "edge_lifetime = '1h'", function: "", query: "", field: None, free: 0 };
+const OPEN: Layer = Layer { rule: "ttl = '1h'", function: "", query: "", field: None, free: 0 };
 
 /// Each layer that refuses clients has a row.
 const LAYERS: [Layer; 5] = [
     Layer {
-        rule: "passwords = { htpasswd = 'anna:$2y$05$abcdefghijklmnopqrstuuVWu8RjbNovPZWAMRdd7iqaaG0mI53Uu' }",
+        rule: "basic_auth = { htpasswd = 'anna:$2y$05$abcdefghijklmnopqrstuuVWu8RjbNovPZWAMRdd7iqaaG0mI53Uu' }",
         field: Some(("authorization", "Basic YW5uYTpnZWhlaW0=")),
         ..OPEN
     },
@@ -56,7 +55,7 @@ const LAYERS: [Layer; 5] = [
         ..OPEN
     },
     Layer {
-        rule: "limits = [{ by = 'address', rate = '8/d' }]",
+        rule: "rate_limits = [{ by = 'address', rate = '8/d' }]",
         field: Some(("x-forwarded-for", "10.0.0.1")), // it has not asked so often
         free: 8,
         ..OPEN

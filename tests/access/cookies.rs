@@ -1,4 +1,4 @@
-//! `default_lifetime` caches no response to a request with an unknown cookie.
+//! `default_ttl` caches no response to a request with an unknown cookie.
 
 use meridian_tests::client::Client;
 use meridian_tests::edge::EdgeProcess;
@@ -16,7 +16,7 @@ async fn a_page_for_a_cookie_reaches_no_other_client() {
     let origin = ScriptedOrigin::start().await;
     echo_cookies(&origin, "/a");
     origin.script("/stated", cacheable("for all"));
-    let edge = EdgeProcess::start(&origin, site("default_lifetime = '1h'")).await;
+    let edge = EdgeProcess::start(&origin, site("default_ttl = '1h'")).await;
     let cookie = [("cookie", "comment_author_1=anna")];
     assert_eq!(get(&edge, "/a", &cookie).await.text(), "comment_author_1=anna");
     let explained = Client::get(&format!("{}/v1/explain?url=/a", edge.admin())).await.json();
@@ -33,7 +33,7 @@ async fn nor_does_an_error_page() {
     let origin = ScriptedOrigin::start().await;
     let edge = EdgeProcess::start(
         &origin,
-        site("negative = { 404 = '1h', 5xx = '1h' }\nfailure_lifetime = '0s'"),
+        site("negative = { 404 = '1h', 5xx = '1h' }\nfailure_ttl = '0s'"),
     )
     .await;
     for code in [404, 500] {
@@ -63,7 +63,7 @@ async fn harmless_keyed_and_removed_cookies_do_not_prevent_caching() {
     let origin = ScriptedOrigin::start().await;
     let rules = rule("/keyed*", "key_cookies = ['lang']")
         + &rule("/removed", "request_remove = ['Cookie']");
-    let text = format!("default_lifetime = '1h'\nharmless_cookies = ['_ga*', 'theme']\n{rules}");
+    let text = format!("default_ttl = '1h'\nharmless_cookies = ['_ga*', 'theme']\n{rules}");
     let edge = EdgeProcess::start(&origin, site(&text)).await;
     let rows = [
         ("/harmless", "_ga_1=x; theme=dark;", 1),

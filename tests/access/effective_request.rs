@@ -134,7 +134,7 @@ async fn start_shielded(origin: &ScriptedOrigin, text: &str) -> [EdgeProcess; 2]
 async fn rate_limits_and_shields_see_the_headers_that_rules_remove() {
     let text = "[[rule]]\nname = 'beta'\nwhen = { header = [{ name = 'x-key' }] }\n\
                 request_remove = ['X-Key']\nrequest_set = ['X-Tier: beta']\n\
-                limits = [{ by = 'header:x-key', rate = '1/d', count_hits = false }]";
+                rate_limits = [{ by = 'header:x-key', rate = '1/d', count_hits = false }]";
     let origin = ScriptedOrigin::start().await;
     echo_header(&origin, "/a", "x-tier");
     let [edge, _shield] = start_shielded(&origin, text).await;
@@ -168,7 +168,7 @@ async fn a_shield_that_would_miss_a_rule_is_skipped() {
         }
         let [edge, _shield] = start_shielded(&origin, &text).await;
         let mut headers = vec![("cookie", "s=anna")];
-        headers.extend(text.contains("passwords").then_some(ANNA));
+        headers.extend(text.contains("basic_auth").then_some(ANNA));
         assert_eq!(get(&edge, "/a?view", &headers).await.text(), "none", "{text}");
     }
 }

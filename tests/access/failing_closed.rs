@@ -15,12 +15,12 @@ const SITE: &str = "[[site]]\nname = 's'\ndefault = true\norigins = ['web']\n";
 async fn only_an_empty_table_cancels_a_rule() {
     let folder = tempfile::tempdir().unwrap();
     let rows = [
-        ("passwords = {}", true),
+        ("basic_auth = {}", true),
         ("signed = {}", true),
         ("networks = {}", true),
-        ("passwords = { htpasswd = '' }", false),
-        ("passwords = { users = {} }", false),
-        ("passwords = { realm = 'restricted' }", false),
+        ("basic_auth = { htpasswd = '' }", false),
+        ("basic_auth = { users = {} }", false),
+        ("basic_auth = { realm = 'restricted' }", false),
         ("signed = { keys = [] }", false),
         ("networks = { allow = [] }", false),
         ("networks = { deny_countries = [] }", false),
@@ -69,13 +69,13 @@ async fn a_stored_rule_that_protects_nothing_refuses_all() {
     }
     edge.process().signal(Signal::TERM);
     let log = edge.process().end().await.stderr;
-    assert!(log.contains("the rule refuses every client"), "{log}");
+    assert!(log.contains("the rule rejects every client"), "{log}");
 }
 
 #[tokio::test]
 async fn check_reads_the_files_that_a_node_reads() {
     let folder = tempfile::tempdir().unwrap();
-    let countries = "[countries]\nfile = 'named'";
+    let countries = "[geoip]\nfile = 'named'";
     let token = "[[token]]\nname = 't'\nscopes = ['purge']\nfile = 'named'";
     let rows = [
         (countries, "192.0.2.0/24,FR", None),

@@ -9,7 +9,7 @@ use meridian_tests::origin::{Script, ScriptedOrigin, Seen, ok};
 use meridian_tests::process::{Ended, Process};
 use tempfile::NamedTempFile;
 
-pub(crate) const PASSWORDS: &str = "passwords = { htpasswd = 'anna:$2y$05$abcdefghijklmnopqrstuuVWu8RjbNovPZWAMRdd7iqaaG0mI53Uu' }";
+pub(crate) const PASSWORDS: &str = "basic_auth = { htpasswd = 'anna:$2y$05$abcdefghijklmnopqrstuuVWu8RjbNovPZWAMRdd7iqaaG0mI53Uu' }";
 pub(crate) const SIGNED: &str =
     "signed = { keys = ['0123456789abcdef0123456789abcdef'], cookie = 'pass' }";
 pub(crate) const NETWORKS: &str = "networks = { allow = ['10.0.0.0/8'] }";

@@ -14,7 +14,7 @@ use tokio::task::JoinSet;
 use crate::access::site_rules::rules;
 
 /// Lines of `htpasswd`, for "geheim" each.
-const RULE: &str = "[[rule]]\nname = 'staff'\n[rule.passwords]\nrealm = 'staff'\nhtpasswd = '''
+const RULE: &str = "[[rule]]\nname = 'staff'\n[rule.basic_auth]\nrealm = 'staff'\nhtpasswd = '''
 anna:$2y$05$abcdefghijklmnopqrstuuVWu8RjbNovPZWAMRdd7iqaaG0mI53Uu\r
 # has left: ben:$apr1$abcdefgh$bw9gEObk10asetVLiysIZ0
 
@@ -99,7 +99,7 @@ async fn the_command_makes_hashes_that_edges_take() {
     assert!(line.starts_with("dora:$argon2id$"), "{line}");
     let origin = ScriptedOrigin::start().await;
     origin.script("/a", ok("a"));
-    let rule = format!("[[rule]]\nname = 'r'\npasswords.htpasswd = '''{line}'''");
+    let rule = format!("[[rule]]\nname = 'r'\nbasic_auth.htpasswd = '''{line}'''");
     let edge = EdgeProcess::start(&origin, rules(&rule)).await;
     assert_eq!(get(&edge, "/a", "Basic ZG9yYTpnZWjDqWltIA==").await.status, 200);
     assert_eq!(get(&edge, "/a", "Basic ZG9yYTpnZWjDqWlt").await.status, 401);

@@ -69,7 +69,8 @@ async fn one_password_passes_the_rules_of_both_urls() {
 #[tokio::test]
 async fn rate_limits_count_a_rewritten_request_once() {
     for path in ["/staff/*", "/*"] {
-        let text = rule(path, "limits = [{ rate = '2/d' }]") + &rule("/en/*", "rewrite = '/$1'");
+        let text =
+            rule(path, "rate_limits = [{ rate = '2/d' }]") + &rule("/en/*", "rewrite = '/$1'");
         let (_origin, edge) = start(&text).await;
         for want in [200, 200, 429] {
             assert_eq!(get(&edge, "/en/staff/pay", &[]).await.status, want, "{path}");

@@ -31,7 +31,7 @@ async fn put(cluster: &Cluster, rule: &Value) {
 
 async fn put_users(cluster: &Cluster, users: &Value) {
     let when = json!({"path": ["/staff/*"]});
-    put(cluster, &json!({"name": "staff", "when": when, "passwords": {"users": users}})).await;
+    put(cluster, &json!({"name": "staff", "when": when, "basic_auth": {"users": users}})).await;
 }
 
 async fn put_keys(cluster: &Cluster, keys: &[&str]) {

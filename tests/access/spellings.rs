@@ -83,7 +83,7 @@ async fn only_an_exact_path_opens_an_alias() {
 
 #[tokio::test]
 async fn rate_limits_count_aliases() {
-    let (_origin, edge) = start(&rule("/login", "limits = [{ rate = '2/d' }]")).await;
+    let (_origin, edge) = start(&rule("/login", "rate_limits = [{ rate = '2/d' }]")).await;
     for (path, want) in [("/login", 200), ("/login/", 200), ("/login.json", 429), ("/other", 200)] {
         assert_eq!(get(&edge, path, &[]).await.status, want, "{path}");
     }

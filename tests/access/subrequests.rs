@@ -57,7 +57,7 @@ async fn a_function_cannot_drop_the_country_of_its_client() {
     let origin = start_origin().await;
     let edge = EdgeProcess::start(&origin, |edge| {
         site(&text)(edge);
-        edge.countries.field = Some("X-Country".to_owned());
+        edge.geoip.header = Some("X-Country".to_owned());
     })
     .await;
     for (country, want) in [("FR", 403), ("DE", 200)] {

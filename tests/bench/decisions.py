@@ -42,7 +42,7 @@ def secure_link():
 DECISIONS = {
     "limit": Decision(
         "hit, 1KiB, under a limit by address, us",
-        meridian='limits = [{ by = "address", rate = "1000000/s" }]',
+        meridian='rate_limits = [{ by = "address", rate = "1000000/s" }]',
         nginx="limit_req_zone $binary_remote_addr zone=clients:10m rate=1000000r/s;",
         nginx_location="limit_req zone=clients burst=1000000 nodelay;",
         varnish="""

@@ -24,7 +24,7 @@ const WAITS: Duration = Duration::from_secs(3);
 /// An edge with stale responses, whose origin hangs from now on.
 async fn hanging(origin: &ScriptedOrigin, change: impl FnOnce(&mut Edge)) -> (EdgeProcess, Gate) {
     let edge = EdgeProcess::start(origin, |edge| {
-        edge.site[0].stale_patience = Some(scaled(WAITS).into());
+        edge.site[0].serve_stale_after = Some(scaled(WAITS).into());
         change(edge);
     })
     .await;
@@ -55,8 +55,8 @@ async fn many_timeouts_shorten_the_wait_for_others() {
     // Without the shorter wait the origin's timeout would fire first, and be the reported cause.
     let (edge, gate) = hanging(&origin, |edge| {
         edge.origin[0].first_byte_timeout = Some(FirstByte::Fixed(timer(7_000)));
-        edge.site[0].stale_patience = Some(timer(8_000));
-        let other = "name = 'b'\nhosts = ['b']\norigins = ['origin-1']\nstale_patience = '10m'";
+        edge.site[0].serve_stale_after = Some(timer(8_000));
+        let other = "name = 'b'\nhosts = ['b']\norigins = ['origin-1']\nserve_stale_after = '10m'";
         edge.site.push(toml::from_str(other).unwrap());
     })
     .await;
@@ -125,8 +125,8 @@ async fn stale_slices_replace_a_hanging_origin() {
     file.says("cache-control", "max-age=0");
     let edge = EdgeProcess::start(&origin, |edge| {
         slices(edge);
-        edge.site[0].stale_patience = Some(HumanDuration::millis(200));
-        // Longer than the client waits: only `stale_patience` can produce a response.
+        edge.site[0].serve_stale_after = Some(HumanDuration::millis(200));
+        // Longer than the client waits: only `serve_stale_after` can produce a response.
         edge.origin[0].first_byte_timeout = Some(FirstByte::Fixed(HumanDuration::secs(600)));
     })
     .await;

@@ -32,10 +32,10 @@ async fn edge(origin: &ScriptedOrigin, has_rate: bool) -> EdgeProcess {
         origin.max_requests = 1.try_into().unwrap();
         origin.least_rate = ByteSize::bytes(if has_rate { 100 } else { 0 });
         origin.rate_grace = timer(500);
-        edge.accept.least_rate = ByteSize::bytes(0);
+        edge.accept.min_rate = ByteSize::bytes(0);
         if has_rate {
-            edge.site[0].stale_patience = Some(HumanDuration::secs(600)); // the rate ends the wait
-            edge.site[0].failure_lifetime = Some(timer(1_000));
+            edge.site[0].serve_stale_after = Some(HumanDuration::secs(600)); // the rate ends the wait
+            edge.site[0].failure_ttl = Some(timer(1_000));
         }
     })
     .await
@@ -117,7 +117,7 @@ async fn slow_bodies_are_streamed_without_a_stale_response() {
     let strict = "max-age=0, must-revalidate";
     origin.script("/a", ok("kept").header("cache-control", strict));
     let edge = EdgeProcess::start(&origin, |edge| {
-        edge.site[0].stale_patience = Some(HumanDuration::secs(600));
+        edge.site[0].serve_stale_after = Some(HumanDuration::secs(600));
     })
     .await;
     assert_eq!(edge.get("/a").await.text(), "kept");

@@ -49,9 +49,9 @@ fn configure(edge: &mut Edge) {
         honour_client_directives = true\nnegative = {}\n\
         [[rule]]\nname = \"session\"\nbypass = true\n\
         when = { header = [{ name = \"cookie\", matches = \"*session=*\" }] }\n\
-        [[rule]]\nname = \"beta\"\nedge_lifetime = \"1h\"\n\
+        [[rule]]\nname = \"beta\"\nttl = \"1h\"\n\
         when = { header = [{ name = \"x-beta\" }] }\n\
-        [[rule]]\nname = \"missing\"\nwhen = { status = [\"404\"] }\nedge_lifetime = \"1h\"";
+        [[rule]]\nname = \"missing\"\nwhen = { status = [\"404\"] }\nttl = \"1h\"";
     edge.site[0] = toml::from_str(site).unwrap();
     // It opens by the time of failures, which the next request cannot repeat.
     edge.origin[0].breaker.enabled = Some(false);

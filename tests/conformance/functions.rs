@@ -83,7 +83,7 @@ async fn limits_count_what_it_fetches_from_upstream() {
     let file = file("export default { fetch(request) { return fetch(request); } };");
     let edge = EdgeProcess::start(&origin, |edge| {
         with(&file, "")(edge);
-        rules("[[rule]]\nname = 'all'\nlimits = [{ rate = '2/h', count_hits = false }]")(edge);
+        rules("[[rule]]\nname = 'all'\nrate_limits = [{ rate = '2/h', count_hits = false }]")(edge);
     })
     .await;
     for (path, want) in [("/a", 200), ("/a", 200), ("/a", 200), ("/b", 404), ("/c", 429)] {

@@ -37,7 +37,7 @@ async fn only_some_networks_and_countries_may_enter() {
     let edge = EdgeProcess::start(&origin, |edge| {
         behind_proxy(edge);
         rules(text)(edge);
-        edge.countries.field = Some("X-Country".to_owned());
+        edge.geoip.header = Some("X-Country".to_owned());
     })
     .await;
     let rows = [
@@ -76,7 +76,7 @@ async fn the_table_of_countries_is_read_again_when_it_changes() {
     let edge = EdgeProcess::start(&origin, |edge| {
         behind_proxy(edge);
         rules(text)(edge);
-        edge.countries.file = Some(file.clone());
+        edge.geoip.file = Some(file.clone());
     })
     .await;
     origin.script("/", ok("page"));
@@ -154,10 +154,10 @@ async fn pages_of_other_origins_read_what_they_may() {
 #[tokio::test]
 async fn browsers_are_told_to_be_careful() {
     let origin = ScriptedOrigin::start().await;
-    let text = "[[rule]]\nname = 'all'\nsecurity_fields = true\n\
+    let text = "[[rule]]\nname = 'all'\nsecurity_headers = true\n\
                 [[rule]]\nname = 'embed'\nwhen = { path = ['/embed'] }\n\
-                security_fields = { X-Frame-Options = '', Permissions-Policy = 'camera=()' }\n\
-                [[rule]]\nname = 'raw'\nsecurity_fields = false\nwhen = { path = ['/raw'] }";
+                security_headers = { X-Frame-Options = '', Permissions-Policy = 'camera=()' }\n\
+                [[rule]]\nname = 'raw'\nsecurity_headers = false\nwhen = { path = ['/raw'] }";
     let edge = EdgeProcess::start(&origin, rules(text)).await;
     let names =
         ["x-content-type-options", "x-frame-options", "referrer-policy", "permissions-policy"];

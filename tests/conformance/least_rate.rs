@@ -20,7 +20,7 @@ const LARGE: usize = 32 << 20;
 
 async fn edge(origin: &ScriptedOrigin, least_rate: ByteSize) -> EdgeProcess {
     EdgeProcess::start(origin, |edge| {
-        edge.accept.least_rate = least_rate;
+        edge.accept.min_rate = least_rate;
         edge.accept.rate_grace = timer(500);
     })
     .await
@@ -107,7 +107,7 @@ async fn pings_do_not_count_as_reading() {
 
     // Even without a minimum rate, and for stored responses, which occupy only a connection.
     let edge = EdgeProcess::start(&origin, |edge| {
-        edge.accept.least_rate = ByteSize::bytes(0);
+        edge.accept.min_rate = ByteSize::bytes(0);
         edge.accept.send_timeout = timer(400);
         let origin = &mut edge.origin[0];
         origin.connect_timeout = timer(400);

@@ -122,7 +122,7 @@ async fn cuts_clients_with_slow_heads() {
     let origin = ScriptedOrigin::start().await;
     origin.script("/a", ok("a"));
     let edge = EdgeProcess::start(&origin, |edge| {
-        edge.accept.head_timeout = timer(300);
+        edge.accept.header_timeout = timer(300);
         edge.accept.idle_timeout = HumanDuration::secs(60);
     })
     .await;

@@ -332,8 +332,8 @@ async fn accepts_heads_up_to_their_limits() {
     let origin = ScriptedOrigin::start().await;
     let edge = EdgeProcess::start(&origin, |edge| {
         edge.accept.target_size = ByteSize::kib(1);
-        edge.accept.head_size = ByteSize::kib(8);
-        edge.accept.head_fields = 8.try_into().unwrap();
+        edge.accept.max_header_size = ByteSize::kib(8);
+        edge.accept.max_headers = 8.try_into().unwrap();
     })
     .await;
     let get = |target: usize, head: usize, fields: usize| {

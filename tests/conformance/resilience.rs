@@ -294,7 +294,7 @@ async fn profile_rfc_has_no_retries_or_breaker_by_default() {
 async fn a_hanging_origin_does_not_block_stored_responses() {
     let origin = ScriptedOrigin::start().await;
     let edge = EdgeProcess::start(&origin, |edge| {
-        edge.site[0].stale_patience = Some(HumanDuration::millis(50));
+        edge.site[0].serve_stale_after = Some(HumanDuration::millis(50));
     })
     .await;
     let old = ok("old").header("cache-control", "max-age=0").header("etag", "\"1\"");
@@ -405,7 +405,7 @@ async fn the_adaptive_deadline_follows_measured_latency() {
         edge.origin[0].first_byte_timeout = Some(FirstByte::Adaptive);
         edge.origin[0].adaptive.min_samples = 20.try_into().unwrap();
         edge.origin[0].adaptive.ceiling = HumanDuration::secs(20);
-        edge.origin[0].deadline_field = Some("request-timeout".to_owned());
+        edge.origin[0].deadline_header = Some("request-timeout".to_owned());
     })
     .await;
     let deadline = "edge_upstream_first_byte_timeout_seconds";

@@ -30,9 +30,9 @@ fn hits(reply: &Reply) -> bool {
 #[tokio::test]
 async fn rules_override_lifetimes_but_not_prohibitions() {
     let origin = ScriptedOrigin::start().await;
-    let text = "[[rule]]\nname = 'page'\nwhen = { path = ['/page*'] }\nedge_lifetime = '1h'\n\
+    let text = "[[rule]]\nname = 'page'\nwhen = { path = ['/page*'] }\nttl = '1h'\n\
                 [[rule]]\nname = 'force'\nwhen = { path = ['/page-force*'] }\n\
-                edge_lifetime = '2h'\noverride_no_store = true";
+                ttl = '2h'\noverride_no_store = true";
     let edge = EdgeProcess::start(&origin, rules(text)).await;
     let rows = [
         ("/other", "max-age=60", Some(60)),
@@ -63,8 +63,8 @@ async fn rules_override_lifetimes_but_not_prohibitions() {
 #[tokio::test]
 async fn rules_can_store_errors() {
     let origin = ScriptedOrigin::start().await;
-    let text = "[[rule]]\nname = 'all'\nedge_lifetime = '1h'\n\
-                [[rule]]\nname = 'missing'\nwhen = { status = ['404'] }\nedge_lifetime = '9s'\n\
+    let text = "[[rule]]\nname = 'all'\nttl = '1h'\n\
+                [[rule]]\nname = 'missing'\nwhen = { status = ['404'] }\nttl = '9s'\n\
                 [[rule]]\nname = 'never'\nbypass = true\n\
                 when = { response_header = [{ name = 'x-kind', equals = 'once' }] }";
     let edge = EdgeProcess::start(&origin, rules(text)).await;
@@ -144,7 +144,7 @@ async fn single_clients_cannot_influence_shared_answers() {
 #[tokio::test]
 async fn client_lifetimes_count_from_delivery() {
     let origin = ScriptedOrigin::start().await;
-    let text = "[[rule]]\nname = 'r'\nbrowser_lifetime = '5m'\nresponse_remove = ['Server']";
+    let text = "[[rule]]\nname = 'r'\nbrowser_ttl = '5m'\nresponse_remove = ['Server']";
     let edge = EdgeProcess::start(&origin, rules(text)).await;
     let answer = ok("a")
         .header("cache-control", "public, max-age=3600")

@@ -206,7 +206,7 @@ async fn limits_number_and_idle_time_of_tunnels() {
 #[tokio::test]
 async fn tunnels_are_requests_in_flight() {
     let (origin, _heard, _serving) = echoing(SWITCHED).await;
-    let limit = rules("[[rule]]\nname = 'all'\nlimits = [{ in_flight = 1 }]");
+    let limit = rules("[[rule]]\nname = 'all'\nrate_limits = [{ in_flight = 1 }]");
     let edge = edge(origin, limit).await;
     let (first, head) = open(&edge).await;
     assert!(head.starts_with("HTTP/1.1 101 "), "{head}");

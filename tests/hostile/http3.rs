@@ -258,7 +258,7 @@ async fn half_handshakes_amplify_nothing_and_hold_up_no_client() {
 async fn endless_heads_take_no_memory() {
     let origin = RawOrigin::start(|_| panic!("no request is whole")).await;
     let mut edge = edge(&origin.address(), |edge| {
-        edge.accept.head_timeout = HumanDuration::secs(60);
+        edge.accept.header_timeout = HumanDuration::secs(60);
     })
     .await;
     let client = RawH3::connect(edge.https(), NAME).await;

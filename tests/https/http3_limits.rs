@@ -37,9 +37,9 @@ async fn time_limits_hold_over_http3() {
     let origin = ScriptedOrigin::start().await;
     origin.script("/large", ok(Bytes::from(vec![7; 64 << 20])));
     let edge = edge(&origin, |edge| {
-        edge.accept.head_timeout = timer(300);
+        edge.accept.header_timeout = timer(300);
         edge.accept.idle_timeout = timer(600);
-        edge.accept.least_rate = ByteSize::mib(1);
+        edge.accept.min_rate = ByteSize::mib(1);
         edge.accept.rate_grace = timer(500);
     })
     .await;
@@ -61,7 +61,7 @@ async fn time_limits_hold_over_http3() {
 async fn the_limits_of_heads_are_those_of_http2() {
     let origin = ScriptedOrigin::start().await;
     origin.script("/a", ok("a"));
-    let edge = edge(&origin, |edge| edge.accept.head_size = ByteSize::kib(8)).await;
+    let edge = edge(&origin, |edge| edge.accept.max_header_size = ByteSize::kib(8)).await;
     let client = RawH3::connect(edge.https(), "localhost").await;
     for (fields, length, status) in
         [(90, 10, 200), (101, 10, 431), (50, 100, 200), (60, 120, 431), (90, 120, 431)]

@@ -200,7 +200,7 @@ async fn limits_of_connections_hold_over_tls() {
     let origin = ScriptedOrigin::start().await;
     origin.script("/large", ok(Bytes::from(vec![7; 32 << 20])));
     let edge = EdgeProcess::secured(&origin, &[LOCAL], |edge| {
-        edge.accept.head_timeout = timer(300);
+        edge.accept.header_timeout = timer(300);
         edge.accept.idle_timeout = timer(600);
         edge.accept.send_timeout = timer(900);
         edge.cache.max_body = ByteSize::mib(64);

@@ -70,7 +70,7 @@ async fn clients_choose_protocol_and_version() {
 async fn old_versions_are_refused_where_a_newer_one_is_demanded() {
     let origin = ScriptedOrigin::start().await;
     let edge = EdgeProcess::secured(&origin, &[LOCAL], |edge| {
-        edge.tls.as_mut().unwrap().least = TlsVersion::Tls13;
+        edge.tls.as_mut().unwrap().min_version = TlsVersion::Tls13;
     })
     .await;
     let stream = TcpStream::connect(address(edge.https())).await.unwrap();

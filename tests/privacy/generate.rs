@@ -123,7 +123,7 @@ pub(super) const RULES: &[Feature] = {
 };
 
 const SETTINGS: [&str; 5] = [
-    "default_lifetime = \"1h\"",
+    "default_ttl = \"1h\"",
     "compression = { codings = [\"gzip\"], min_size = \"64B\" }",
     "range_fill = \"slices\"",
     "spread = true",

@@ -9,7 +9,7 @@ pub(super) struct Site {
     pub(super) origin: &'static str,
     /// The origin that may replace the first one.
     pub(super) backup: Option<&'static str>,
-    /// The cookie that does not keep `default_lifetime` from storing a response.
+    /// The cookie that does not keep `default_ttl` from storing a response.
     pub(super) harmless_cookie: Option<&'static str>,
     pub(super) shielded: bool,
     pub(super) disk: bool,
@@ -122,7 +122,7 @@ impl Action {
             Self::DropParameter(name) => format!("query = {{ drop = [{name:?}] }}"),
             Self::Bypass => "bypass = true".to_owned(),
             Self::Ttl { override_no_store } => {
-                format!("edge_lifetime = \"1h\"\noverride_no_store = {override_no_store}")
+                format!("ttl = \"1h\"\noverride_no_store = {override_no_store}")
             }
             Self::StripSetCookie => "set_cookie = \"strip\"".to_owned(),
             Self::Origin => "origin = \"api\"".to_owned(),

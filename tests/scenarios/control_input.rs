@@ -34,7 +34,7 @@ async fn valid_sites_reach_every_edge_and_invalid_ones_none() {
     }
 
     let site = |expose: &Value| {
-        json!({"default": true, "origins": ["origin-1"], "expose_surrogate_fields": expose})
+        json!({"default": true, "origins": ["origin-1"], "expose_surrogate_headers": expose})
             .to_string()
     };
     let put = async |value: &str, more: &[&str]| {
@@ -51,7 +51,7 @@ async fn valid_sites_reach_every_edge_and_invalid_ones_none() {
 
     let wrong = put(&site(&json!("perhaps")), &[]).await;
     assert_eq!(wrong.status.code(), Some(1), "{wrong:?}");
-    assert!(wrong.stderr.contains("expose_surrogate_fields"), "{}", wrong.stderr);
+    assert!(wrong.stderr.contains("expose_surrogate_headers"), "{}", wrong.stderr);
     let late = put(&site(&json!(false)), &["--if-match", "\"no-such-tag\""]).await;
     assert_eq!(late.status.code(), Some(1), "{late:?}");
     assert!(late.stderr.contains("rev_conflict"), "{}", late.stderr);

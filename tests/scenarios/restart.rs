@@ -105,7 +105,7 @@ impl World {
         let file = self.cluster.dir().join(format!("nodes/{edge}.toml"));
         let mut config: toml::Table = std::fs::read_to_string(&file).unwrap().parse().unwrap();
         let disk = config.get_mut("disk").and_then(toml::Value::as_table_mut).unwrap();
-        disk.insert("patience".to_owned(), "30s".into());
+        disk.insert("purge_sync_timeout".to_owned(), "30s".into());
         std::fs::write(&file, config.to_string()).unwrap();
     }
 

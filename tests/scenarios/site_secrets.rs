@@ -37,7 +37,7 @@ fn site(origin: &str) -> Value {
     let passwords = json!({"users": {"ann": hash}, "htpasswd": format!("bob:{other_hash}\n")});
     let site = json!({"hosts": [HOST], "origins": [origin], "rule": [
         {"name": "origin", "request_set": [format!("Authorization: {field}")]},
-        {"name": "login", "when": {"path": ["/private/*"]}, "passwords": passwords},
+        {"name": "login", "when": {"path": ["/private/*"]}, "basic_auth": passwords},
         {"name": "film", "when": {"path": ["/film/*"]}, "signed": {"keys": [key]}},
     ], "function": {"code": format!("sha256:{HASH}"), "when": {"path": ["/code/*"]}, "secrets": {"KEY": value}}});
     let mut texts = Vec::new();
@@ -86,7 +86,7 @@ async fn by_commands(cluster: &Cluster, good: &Value) -> Vec<String> {
     };
     let mut broken = good.clone();
     broken["rule"][0]["request_set"] = json!([format!("Host: {CREDENTIALS}"), CREDENTIALS]);
-    broken["rule"][1]["passwords"]["users"] = json!([TEXTS[1]]);
+    broken["rule"][1]["basic_auth"]["users"] = json!([TEXTS[1]]);
     broken["rule"][2]["signed"]["keys"] = json!([TEXTS[3], TEXTS[3], 7]);
     broken["function"]["env"] = json!({"KEY": 1});
     let (good_file, broken_file) =
@@ -195,9 +195,9 @@ async fn secrets_of_sites_stay_secret_with_ap_replicas() {
 async fn without_an_encryption_key_edits_and_backups_keep_redacted_secrets() {
     let mut cluster = Cluster::start(&["--regions", "fra", "--replicas", "1"]).await;
     reconfigure(&mut cluster, |node| {
-        node.remove("seal_file");
+        node.remove("encryption_key_file");
         let Some(control) = node.get_mut("control") else { return };
-        control.as_table_mut().unwrap().remove("seal_file");
+        control.as_table_mut().unwrap().remove("encryption_key_file");
         let line = format!("Authorization: {CREDENTIALS}");
         let rules = toml::Value::try_from(json!([{"name": "origin", "request_set": [line]}]));
         node["site"][0].as_table_mut().unwrap().insert("rule".to_owned(), rules.unwrap());

@@ -52,7 +52,7 @@ async fn a_hanging_origin_does_not_affect_stored_paths() {
     for path in stored().chain(unstored()) {
         origin.script(&path, ok("late").header("cache-control", "max-age=0").behind(&gate));
     }
-    // Concurrent requests: stored paths are answered stale after `stale_patience`.
+    // Concurrent requests: stored paths are answered stale after `serve_stale_after`.
     let (kept, lost) = tokio::join!(all(&edge.url, stored()), all(&edge.url, unstored()));
     assert!(kept.iter().all(|reply| reply.status == 200 && reply.text() == "kept"), "{kept:?}");
     assert!(lost.iter().all(|reply| [503, 504].contains(&reply.status.as_u16())), "{lost:?}");

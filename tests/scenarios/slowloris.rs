@@ -76,9 +76,9 @@ async fn slow_clients_delay_no_others_and_are_cut() {
     let most = u32::try_from(clients + ROOM).unwrap();
     let mut edge = EdgeProcess::start(&origin, |edge| {
         edge.accept.max_connections = most.try_into().unwrap();
-        edge.accept.head_timeout = timer(6_000);
+        edge.accept.header_timeout = timer(6_000);
         edge.accept.idle_timeout = timer(6_000);
-        edge.accept.least_rate = ByteSize::bytes(256);
+        edge.accept.min_rate = ByteSize::bytes(256);
         edge.accept.rate_grace = timer(6_000);
     })
     .await;

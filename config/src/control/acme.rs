@@ -12,36 +12,47 @@ use crate::violation::{KeyPath, Violation};
 /// The profile of a CA for certificates of six days, the only one for IP addresses.
 pub const SHORT_LIVED: &str = "shortlived";
 
-/// `[acme]`: without this table no certificate is ordered.
+/// Automatic certificates from Let's Encrypt or another ACME CA, for sites with
+/// `certificate = "acme"`. It requires `consistency.config = "cp"`. Without this table no
+/// certificate is ordered.
 #[derive(Debug, Clone, PartialEq, Deserialize, Serialize)]
 pub struct Acme {
-    /// The URL of the CA's directory.
+    /// The URL of the CA's directory. By ordering there you agree to its terms of service.
+    /// Example: `"https://acme-v02.api.letsencrypt.org/directory"`
     pub directory: String,
-    /// An e-mail address for the CA. Default: none.
+    /// An email address for the CA.
+    /// Example: `"ops@shop.example"`
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub contact: Option<String>,
-    /// The CA's profile, such as `shortlived`. Default: the usual one of the CA.
+    /// The CA's certificate profile. If empty, the CA uses its default. Let's Encrypt's
+    /// `"shortlived"` is valid for six days, and is the only one for IP addresses.
     #[serde(default)]
     pub profile: String,
-    /// How the CA checks that a name leads here.
+    /// How the CA validates a name. IP addresses are always validated over HTTP.
     #[serde(default)]
     pub challenge: Challenge,
-    /// The file with the secret that seals private keys. Edges have the same.
-    pub seal_file: PathBuf,
-    /// A file with the authorities that the directory's own certificate must come from. Default:
-    /// those of the system.
+    /// The file with the key that encrypts private keys and site secrets wherever they are stored
+    /// or sent: one line of at least 32 visible characters (`openssl rand -hex 32`), readable only
+    /// by its owner. All replicas and edges need the same one. Further lines hold earlier or later
+    /// keys, which only decrypt.
+    /// Example: `"encryption-key"`
+    #[serde(alias = "seal_file")]
+    pub encryption_key_file: PathBuf,
+    /// A PEM file with the CAs to trust for the directory's own certificate, for a private CA.
+    /// Default: the CAs of the system.
+    /// Example: `"roots.pem"`
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub roots: Option<PathBuf>,
 }
 
-/// How a CA checks a name. IP addresses are always checked by HTTP.
+/// How a CA validates a name. IP addresses are always validated over HTTP.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Deserialize, Serialize)]
 pub enum Challenge {
     /// By a request to port 80 (RFC 8555 §8.3).
     #[default]
     #[serde(rename = "http-01")]
     Http01,
-    /// By a handshake at port 443 (RFC 8737).
+    /// By a TLS handshake on port 443 (RFC 8737).
     #[serde(rename = "tls-alpn-01")]
     TlsAlpn01,
 }
@@ -85,20 +96,20 @@ impl Acme {
             let rule = "must be the name of a profile of the CA, such as \"shortlived\", or empty";
             found.push(key("profile").breaks(&self.profile, rule));
         }
-        path(&key("seal_file"), &self.seal_file, found);
+        path(&key("encryption_key_file"), &self.encryption_key_file, found);
         if let Some(roots) = &self.roots {
             path(&key("roots"), roots, found);
         }
         if consistency.config != Engine::Cp {
-            let rule = "must be \"cp\" with [acme]: replicas that do not agree would each order \
-                        certificates, and use up the limits of the CA";
+            let rule = "must be \"cp\" with [acme]: replicas without consensus would each order \
+                        certificates, and exhaust the rate limits of the CA";
             let violation = root.key("consistency").key("config");
             found.push(violation.breaks(&consistency.config, rule).with(&at));
         }
     }
 
     pub(super) fn resolve(&mut self, folder: &Path) {
-        resolve(&mut self.seal_file, folder);
+        resolve(&mut self.encryption_key_file, folder);
         if let Some(roots) = &mut self.roots {
             resolve(roots, folder);
         }

@@ -8,49 +8,62 @@ use std::num::NonZeroU32;
 use serde::{Deserialize, Serialize};
 
 use crate::limits::{time_limit, within};
+use crate::renamed::to_stored_path;
 use crate::units::{ByteSize, HumanDuration};
 use crate::violation::{KeyPath, Violation};
 
 /// Limit of merge rules.
-const MOST_RULES: usize = 1_000;
+const MAX_RULES: usize = 1_000;
 
-/// `[ap]`.
+/// Replication for the classes of data with `"ap"` in `[consistency]`. It also uses `raft.secret`.
 #[derive(Debug, Clone, PartialEq, Deserialize, Serialize)]
 #[serde(default)]
 pub struct Ap {
-    /// Two replicas compare their state at least this often; changes are sent at once.
+    /// Maximum time between two comparisons with another replica. New changes are sent at once.
+    /// Range: 10ms to 1m.
     pub interval: HumanDuration,
-    /// Time for an exchange with another replica.
+    /// Timeout for one exchange with another replica.
+    /// Range: 10ms to 1m.
     pub rpc_timeout: HumanDuration,
-    /// Time limit for calls with `quorum` or `all`.
+    /// Timeout for calls with the consistency `quorum` or `all`, which then fail or report the
+    /// level that they have reached. It must be below `limits.call_timeout`.
+    /// Range: 10ms to 1m.
     pub quorum_timeout: HumanDuration,
-    /// Size of a message. A single operation always fits.
+    /// Maximum size of a message. A single operation always fits.
+    /// Range: 64KiB to 64MiB.
     pub message_size: ByteSize,
-    /// Operations kept for an absent replica, beyond `journal.keep`. After a longer absence a
-    /// replica fetches a complete copy, and merges its own changes.
+    /// Number of operations that are kept for a replica that is down, in addition to
+    /// `journal.keep`. After a longer absence, the replica merges a full copy from another one into
+    /// its own data.
+    /// Range: 1 to 100000000.
     pub keep_absent: NonZeroU32,
-    /// The bytes of these operations, beyond `journal.keep_size`.
+    /// Maximum size of these operations, in addition to `journal.keep_size`.
+    /// Range: 1MiB to 4GiB.
     pub keep_absent_size: ByteSize,
-    /// Size limit of such a copy.
+    /// Maximum size of a full copy. Keep it above the sum of `keep_absent_size` and
+    /// `journal.keep_size`.
+    /// Range: 1MiB to 4GiB.
     pub copy_size: ByteSize,
-    /// Merge rules for registers with conflicting values, by the path of a field; `*` matches any
-    /// name. Fields without a rule keep their value from before the conflict. All replicas need the
-    /// same rules.
+    /// The value that edges use while a register has a conflict: up to 1000 merge rules, by the
+    /// dotted path of a field. `*` matches any one name. A field without a rule keeps its value
+    /// from before the conflict. Use the same rules on all replicas. A renamed key of a site may
+    /// have either name here.
+    /// Example: `{ default_ttl = "min", hosts = "union" }`
     pub merge: BTreeMap<String, MergeRule>,
 }
 
-/// How to merge values of a field.
+/// How to merge conflicting values of a field.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Deserialize, Serialize)]
 #[serde(rename_all = "snake_case")]
 pub enum MergeRule {
     /// The value from before the conflict.
     Hold,
-    /// The smallest number, time or size.
+    /// The smallest number, duration or size.
     Min,
-    /// The greatest.
+    /// The largest number, duration or size.
     Max,
-    /// The most restrictive: `drained` before `active`, `deny` before `allow`, false, the shorter
-    /// time.
+    /// The most restrictive value: `drained` over `active`, `deny` over `allow`, `false` over
+    /// `true`, or the shorter duration.
     Safest,
     /// The elements of all lists.
     Union,
@@ -73,6 +86,13 @@ impl Default for Ap {
 }
 
 impl Ap {
+    /// `merge`, and each path with new names once more as sites are stored. The path as written
+    /// stays, because other registers may have a field of that name.
+    pub fn merge_rules(&self) -> BTreeMap<String, MergeRule> {
+        let stored = self.merge.iter().map(|(path, rule)| (to_stored_path(path), *rule));
+        stored.chain(self.merge.clone()).collect()
+    }
+
     pub(super) fn check(&self, at: &KeyPath<'_>, found: &mut Vec<Violation>) {
         let count = |n: u32| NonZeroU32::new(n).unwrap_or(NonZeroU32::MIN);
         let key = |name: &str| at.key(name);
@@ -80,19 +100,25 @@ impl Ap {
         time_limit(&key("interval"), self.interval, minute, found);
         time_limit(&key("rpc_timeout"), self.rpc_timeout, minute, found);
         time_limit(&key("quorum_timeout"), self.quorum_timeout, minute, found);
-        let (least, most) = (ByteSize::kib(64), ByteSize::mib(64));
-        within(&key("message_size"), self.message_size, least, most, found);
+        let (min, max) = (ByteSize::kib(64), ByteSize::mib(64));
+        within(&key("message_size"), self.message_size, min, max, found);
         within(&key("keep_absent"), self.keep_absent, count(1), count(100_000_000), found);
-        let most = ByteSize::gib(4);
-        within(&key("keep_absent_size"), self.keep_absent_size, ByteSize::mib(1), most, found);
-        within(&key("copy_size"), self.copy_size, ByteSize::mib(1), most, found);
-        if self.merge.len() > MOST_RULES {
-            let rule = format!("must have at most {MOST_RULES} rules");
+        let max = ByteSize::gib(4);
+        within(&key("keep_absent_size"), self.keep_absent_size, ByteSize::mib(1), max, found);
+        within(&key("copy_size"), self.copy_size, ByteSize::mib(1), max, found);
+        if self.merge.len() > MAX_RULES {
+            let rule = format!("must have at most {MAX_RULES} rules");
             found.push(key("merge").breaks(&self.merge.len(), rule));
         }
         for path in self.merge.keys().filter(|path| path.split('.').any(str::is_empty)) {
-            let rule = "must be the path of a field: names, or *, with dots between them";
+            let rule = "must be a dotted path of field names or *";
             found.push(key("merge").breaks(path, rule));
+        }
+        for path in self.merge.keys() {
+            let stored = to_stored_path(path);
+            if stored != *path && self.merge.contains_key(&stored) {
+                found.push(key("merge").key(&stored).repeats(path));
+            }
         }
     }
 }

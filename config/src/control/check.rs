@@ -17,7 +17,7 @@ use crate::units::{ByteSize, HumanDuration, NodeName};
 use crate::violation::{KeyPath, Violation};
 
 /// More replicas add delay to every change, but hardly any safety.
-const MOST_REPLICAS: usize = 9;
+const MAX_REPLICAS: usize = 9;
 
 impl Role for Control {
     const NAME: &'static str = "control";
@@ -53,12 +53,13 @@ impl Role for Control {
             identity.check(&at.key("identity"), found);
         }
         self.limits.check(&at.key("limits"), found);
-        if let Some(file) = &self.seal_file {
-            let here = at.key("seal_file");
+        if let Some(file) = &self.encryption_key_file {
+            let here = at.key("encryption_key_file");
             path(&here, file, found);
-            if self.acme.as_ref().is_some_and(|acme| acme.seal_file != *file) {
-                let rule = "must be acme.seal_file, or be left out: all nodes have one";
-                found.push(here.breaks(file, rule).with(&at.key("acme").key("seal_file")));
+            if self.acme.as_ref().is_some_and(|acme| acme.encryption_key_file != *file) {
+                let rule = "must equal acme.encryption_key_file or be omitted: all nodes share one key file";
+                found
+                    .push(here.breaks(file, rule).with(&at.key("acme").key("encryption_key_file")));
             }
         }
         if let Some(acme) = &self.acme {
@@ -72,7 +73,7 @@ impl Role for Control {
             resolve(&mut token.file, folder);
         }
         resolve(&mut self.data, folder);
-        if let Some(file) = &mut self.seal_file {
+        if let Some(file) = &mut self.encryption_key_file {
             resolve(file, folder);
         }
         if let Some(acme) = &mut self.acme {
@@ -134,7 +135,7 @@ impl Control {
             };
             if !listen.ip().to_canonical().is_loopback() {
                 let rule =
-                    "must be a loopback address as long as several replicas have no raft.secret";
+                    "must be a loopback address if there are several replicas and no raft.secret";
                 found.push(key.breaks(&listen, rule).with(&raft.key("secret")));
             }
         }
@@ -144,11 +145,11 @@ impl Control {
         let here = at.key("replicas");
         unique(&here, None, self.replicas.iter().map(NodeName::as_str), found);
         if !self.replicas.is_empty() && !self.replicas.contains(&self.name) {
-            let rule = format!("must name this replica too, {}", self.name);
+            let rule = format!("must include this replica, {}", self.name);
             found.push(here.breaks(&self.replicas, rule).with(&at.key("name")));
         }
-        if self.replicas.len() > MOST_REPLICAS {
-            let rule = format!("must name at most {MOST_REPLICAS} replicas");
+        if self.replicas.len() > MAX_REPLICAS {
+            let rule = format!("must name at most {MAX_REPLICAS} replicas");
             found.push(here.breaks(&self.replicas, rule));
         }
         for (index, name) in
@@ -162,15 +163,16 @@ impl Control {
 impl Health {
     fn check(&self, at: &KeyPath<'_>, found: &mut Vec<Violation>) {
         let hour = HumanDuration::secs(3_600); // later steering would be useless
-        time_limit(&at.key("edge_lapse"), self.edge_lapse, hour, found);
+        time_limit(&at.key("heartbeat_timeout"), self.heartbeat_timeout, hour, found);
         within(&at.key("lease"), self.lease, HumanDuration::millis(100), hour, found);
         within(&at.key("edge_recovery"), self.edge_recovery, HumanDuration::millis(0), hour, found);
-        let most = HumanDuration::secs(365 * 86_400); // the register would only grow
-        time_limit(&at.key("edge_expiry"), self.edge_expiry, most, found);
-        if self.edge_expiry <= self.edge_lapse {
-            let rule = format!("must be above health.edge_lapse = \"{}\"", self.edge_lapse);
+        let max = HumanDuration::secs(365 * 86_400); // the register would only grow
+        time_limit(&at.key("edge_expiry"), self.edge_expiry, max, found);
+        if self.edge_expiry <= self.heartbeat_timeout {
+            let rule =
+                format!("must be above health.heartbeat_timeout = \"{}\"", self.heartbeat_timeout);
             let violation = at.key("edge_expiry").breaks(&self.edge_expiry, rule);
-            found.push(violation.with(&at.key("edge_lapse")));
+            found.push(violation.with(&at.key("heartbeat_timeout")));
         }
     }
 }
@@ -181,16 +183,16 @@ impl Journal {
         let key = |name: &str| at.key(name);
         let one = NonZeroU32::MIN;
         within(&key("keep"), self.keep, one, count(10_000_000), found); // gigabytes of disk
-        let (least, most) = (ByteSize::mib(1), ByteSize::gib(16));
-        within(&key("keep_size"), self.keep_size, least, most, found);
+        let (min, max) = (ByteSize::mib(1), ByteSize::gib(16));
+        within(&key("keep_size"), self.keep_size, min, max, found);
         within(&key("max_folded"), self.max_folded, one, count(1_000_000), found); // in memory
-        let most = HumanDuration::secs(365 * 86_400);
-        time_limit(&key("key_expiry"), self.key_expiry, most, found);
+        let max = HumanDuration::secs(365 * 86_400);
+        time_limit(&key("key_expiry"), self.key_expiry, max, found);
         within(&key("max_keys"), self.max_keys, one, count(100_000_000), found);
         within(&key("max_registers"), self.max_registers, one, count(100_000), found);
         // A value must fit into a frame of the stream, together with its key.
-        let (least, most) = (ByteSize::kib(1), ByteSize::mib(1));
-        within(&key("register_size"), self.register_size, least, most, found);
+        let (min, max) = (ByteSize::kib(1), ByteSize::mib(1));
+        within(&key("register_size"), self.register_size, min, max, found);
         within(&key("max_queue"), self.max_queue, one, count(65_536), found);
         within(&key("page_cache"), self.page_cache, ByteSize::mib(1), ByteSize::gib(4), found);
         within(&key("min_free"), self.min_free, ByteSize::bytes(0), ByteSize::tib(1), found);
@@ -203,9 +205,15 @@ impl Stream {
         let key = |name: &str| at.key(name);
         let minute = HumanDuration::secs(60);
         time_limit(&key("heartbeat"), self.heartbeat, minute, found);
-        within(&key("gather"), self.gather, HumanDuration::secs(0), HumanDuration::secs(1), found);
+        within(
+            &key("batch_delay"),
+            self.batch_delay,
+            HumanDuration::secs(0),
+            HumanDuration::secs(1),
+            found,
+        );
         within(&key("queue"), self.queue, NonZeroU32::MIN, count(1_024), found);
-        time_limit(&key("patience"), self.patience, minute, found);
+        time_limit(&key("send_timeout"), self.send_timeout, minute, found);
         time_limit(&key("max_wait"), self.max_wait, HumanDuration::secs(3_600), found);
         within(&key("tracked"), self.tracked, NonZeroU32::MIN, count(1_000_000), found);
     }
@@ -217,19 +225,19 @@ impl Limits {
         let one = NonZeroU32::MIN;
         let key = |name: &str| at.key(name);
         within(&key("max_connections"), self.max_connections, one, count(1_000_000), found);
-        let (least, most) = (ByteSize::kib(8), ByteSize::mib(1)); // same as for an edge
-        within(&key("head_size"), self.head_size, least, most, found);
-        let most = NonZeroU16::new(4_096).unwrap_or(NonZeroU16::MAX);
-        within(&key("head_fields"), self.head_fields, NonZeroU16::MIN, most, found);
+        let (min, max) = (ByteSize::kib(8), ByteSize::mib(1)); // same as for an edge
+        within(&key("max_header_size"), self.max_header_size, min, max, found);
+        let max = NonZeroU16::new(4_096).unwrap_or(NonZeroU16::MAX);
+        within(&key("max_headers"), self.max_headers, NonZeroU16::MIN, max, found);
         within(&key("max_streams"), self.max_streams, one, count(65_536), found);
-        time_limit(&key("head_timeout"), self.head_timeout, HumanDuration::secs(300), found);
+        time_limit(&key("header_timeout"), self.header_timeout, HumanDuration::secs(300), found);
         // A registration must fit; larger bodies are content and belong to an origin.
-        let (least, most) = (ByteSize::kib(4), ByteSize::mib(64));
-        within(&key("body_size"), self.body_size, least, most, found);
+        let (min, max) = (ByteSize::kib(4), ByteSize::mib(64));
+        within(&key("body_size"), self.body_size, min, max, found);
         within(&key("max_edges"), self.max_edges, one, count(100_000), found);
         time_limit(&key("call_timeout"), self.call_timeout, HumanDuration::secs(300), found);
-        let most = HumanDuration::secs(3_600);
-        within(&key("drain_timeout"), self.drain_timeout, HumanDuration::millis(0), most, found);
+        let max = HumanDuration::secs(3_600);
+        within(&key("drain_timeout"), self.drain_timeout, HumanDuration::millis(0), max, found);
         if self.lame_duck > self.drain_timeout {
             let rule = format!("must be at most limits.drain_timeout = \"{}\"", self.drain_timeout);
             let violation = key("lame_duck").breaks(&self.lame_duck, rule);
@@ -258,9 +266,19 @@ impl Role for Front {
         let site = self.site.map(|site| ("site", site));
         let taken = [Some(("listen", self.listen)), Some(("admin", self.admin)), site];
         let taken: Vec<_> = taken.into_iter().flatten().collect();
-        let (tls, is_told) = (self.tls.as_ref(), self.seal_file.is_some());
-        tls::check(at, tls, &self.certificate, &taken, "seal_file", is_told, found);
-        for (key, file) in [("seal_file", &self.seal_file), ("state", &self.state)] {
+        let (tls, has_encryption_key) = (self.tls.as_ref(), self.encryption_key_file.is_some());
+        tls::check(
+            at,
+            tls,
+            &self.certificate,
+            &taken,
+            "encryption_key_file",
+            has_encryption_key,
+            found,
+        );
+        for (key, file) in
+            [("encryption_key_file", &self.encryption_key_file), ("state", &self.state)]
+        {
             if let Some(file) = file {
                 path(&at.key(key), file, found);
             }
@@ -290,7 +308,12 @@ impl Role for Front {
             identity.resolve(folder);
         }
         tls::resolve_files(self.tls.as_mut(), &mut self.certificate, folder);
-        let files = [&mut self.holder, &mut self.secret_file, &mut self.seal_file, &mut self.state];
+        let files = [
+            &mut self.holder,
+            &mut self.secret_file,
+            &mut self.encryption_key_file,
+            &mut self.state,
+        ];
         for file in files.into_iter().chain([&mut self.token_file]).flatten() {
             resolve(file, folder);
         }

@@ -9,26 +9,30 @@ use std::str::FromStr;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-/// `[consistency]`: the engine of each class of data.
+/// How each class of data behaves when replicas cannot reach each other. It cannot be changed for
+/// an existing `data` directory. Usually only `purges = "ap"` is useful: purges are then always
+/// accepted, and configuration never has conflicts.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Deserialize, Serialize, JsonSchema)]
 #[serde(default)]
 pub struct Consistency {
-    /// Purges.
+    /// Purges, and their progress on the edges.
     pub purges: Engine,
-    /// Configuration registers, and orders to seed.
+    /// Configuration registers and seeds. Seeds need `"cp"`.
     pub config: Engine,
-    /// Registered edges, and operators' intents for regions.
+    /// Edge registrations and region drains. Every replica observes the health of edges itself.
+    /// With `"ap"` here and `purges = "cp"`, a purge waits for the edges that a majority of
+    /// replicas knows.
     pub health: Engine,
 }
 
-/// An engine.
+/// A consistency mode.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Deserialize, Serialize, JsonSchema)]
 #[serde(rename_all = "snake_case")]
 pub enum Engine {
-    /// Consistent: one agreed order; a minority refuses changes.
+    /// Consistent: all replicas share one log, and a minority rejects changes.
     #[default]
     Cp,
-    /// Available: every replica accepts changes; conflicting values are kept.
+    /// Available: every replica accepts changes, and conflicting values are kept.
     Ap,
 }
 

@@ -11,11 +11,11 @@ use crate::limits::{path, time_limit, within};
 use crate::units::{Address, ByteSize, HumanDuration};
 use crate::violation::{KeyPath, Violation};
 
-/// `[cp]`: how several replicas agree on one order.
+/// The engine behind the shared log of the `"cp"` classes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Deserialize, Serialize)]
 #[serde(default)]
 pub struct Cp {
-    /// The engine. It cannot change for an existing `data` folder.
+    /// The engine. It cannot be changed for an existing `data` directory.
     pub engine: CpEngine,
 }
 
@@ -23,43 +23,58 @@ pub struct Cp {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Deserialize, Serialize)]
 #[serde(rename_all = "snake_case")]
 pub enum CpEngine {
-    /// The replicas agree by Raft; a single replica decides alone.
+    /// The replicas agree by Raft. A single replica decides alone.
     #[default]
     Raft,
-    /// An etcd cluster keeps the order.
+    /// An etcd cluster orders the changes. The program must be built with the feature `etcd`.
     Etcd,
 }
 
-/// `[etcd]`: the etcd engine.
+/// Settings for `cp.engine = "etcd"`.
 #[derive(Debug, Clone, PartialEq, Deserialize, Serialize)]
 #[serde(default)]
 pub struct Etcd {
-    /// Client addresses of its members.
+    /// The client addresses of the etcd members. Connections are not encrypted, so use a private
+    /// network.
+    /// Example: `["127.0.0.1:2379"]`
     pub endpoints: Vec<Address>,
-    /// Prefix of all keys, different for each cluster of replicas.
+    /// The prefix of all keys, unique for each cluster of replicas: a slash, followed by letters,
+    /// digits, `/`, `-`, `_` and `.`.
     pub prefix: String,
-    /// The user name for etcd. Default: no authentication.
+    /// The etcd user. It needs `password`. Without it there is no authentication.
+    /// Example: `"meridian"`
     #[serde(skip_serializing_if = "Option::is_none")]
     pub user: Option<String>,
-    /// The file with the password.
+    /// The file with that user's password: one line.
+    /// Example: `"etcd-password"`
     #[serde(skip_serializing_if = "Option::is_none")]
     pub password: Option<PathBuf>,
-    /// How long a call waits for etcd before it is refused (`no_quorum`).
+    /// A call fails (`no_quorum`) if etcd has not answered after this time. It must be below
+    /// `limits.call_timeout`.
+    /// Range: 10ms to 1m.
     pub quorum_timeout: HumanDuration,
-    /// How long the replica that receives heartbeats may be silent before another takes over.
+    /// How long the replica that observes the edges may be silent before another takes over. etcd
+    /// needs at least 1.5 times its own election timeout.
+    /// Range: 1s to 1m.
     pub lease: HumanDuration,
-    /// Size of a request: changes in one entry, or a piece of a snapshot.
+    /// Maximum size of a request to etcd, with the changes of one log entry or a part of a
+    /// snapshot. Keep it below etcd's `--max-request-bytes`.
+    /// Range: 64KiB to 64MiB.
     pub request_size: ByteSize,
-    /// Answers `Consistency: local` from local data, marked as such.
+    /// Answers requests with `Consistency: local` from the replica's own state, marked as such.
     pub allow_local_reads: bool,
-    /// Entries between two snapshots.
+    /// Number of log entries after which a snapshot replaces them.
+    /// Range: 1 to 1000000.
     pub snapshot_every: NonZeroU32,
-    /// Entries kept before a snapshot, for replicas that were briefly away.
+    /// Number of log entries that are kept after a snapshot, for replicas that were briefly down.
+    /// Range: 1 to 1000000.
     pub keep_entries: NonZeroU32,
-    /// Bytes of entries after which a snapshot replaces all of them.
+    /// The size of the log at which a snapshot replaces all of it.
+    /// Range: 1MiB to 1GiB.
     pub log_size: ByteSize,
-    /// After a snapshot, etcd forgets the old revisions of all its keys. Otherwise they fill its
-    /// quota, unless etcd compacts itself.
+    /// Compacts etcd after each snapshot. This removes the old revisions of all keys, including
+    /// those of other programs that use the same etcd. With `false`, set etcd's
+    /// `--auto-compaction-retention`, or its quota fills up.
     pub compact: bool,
 }
 
@@ -88,7 +103,7 @@ impl Etcd {
         let count = |n: u32| NonZeroU32::new(n).unwrap_or(NonZeroU32::MIN);
         let key = |name: &str| at.key(name);
         if engine == CpEngine::Etcd && self.endpoints.is_empty() {
-            let rule = "must name a member of etcd where cp.engine = \"etcd\"";
+            let rule = "must name an etcd member if cp.engine = \"etcd\"";
             found.push(key("endpoints").breaks(&self.endpoints, rule));
         }
         let plain = |c: char| c.is_ascii_alphanumeric() || "/-_.".contains(c);
@@ -103,10 +118,10 @@ impl Etcd {
         }
         match (&self.user, &self.password) {
             (Some(user), None) if engine == CpEngine::Etcd => {
-                found.push(key("user").breaks(user, "must have an etcd.password"));
+                found.push(key("user").breaks(user, "requires etcd.password"));
             }
             (None, Some(password)) if engine == CpEngine::Etcd => {
-                found.push(key("password").breaks(password, "must have an etcd.user"));
+                found.push(key("password").breaks(password, "requires etcd.user"));
             }
             (Some(_) | None, Some(_) | None) => {}
         }
@@ -116,11 +131,11 @@ impl Etcd {
         let minute = HumanDuration::secs(60);
         time_limit(&key("quorum_timeout"), self.quorum_timeout, minute, found);
         within(&key("lease"), self.lease, HumanDuration::secs(1), minute, found);
-        let (least, most) = (ByteSize::kib(64), ByteSize::mib(64));
-        within(&key("request_size"), self.request_size, least, most, found);
+        let (min, max) = (ByteSize::kib(64), ByteSize::mib(64));
+        within(&key("request_size"), self.request_size, min, max, found);
         within(&key("snapshot_every"), self.snapshot_every, count(1), count(1_000_000), found);
         within(&key("keep_entries"), self.keep_entries, count(1), count(1_000_000), found);
-        let (least, most) = (ByteSize::mib(1), ByteSize::mib(1024));
-        within(&key("log_size"), self.log_size, least, most, found);
+        let (min, max) = (ByteSize::mib(1), ByteSize::mib(1024));
+        within(&key("log_size"), self.log_size, min, max, found);
     }
 }

@@ -14,45 +14,64 @@ use crate::shared::Peers;
 use crate::units::{ByteSize, HumanDuration, some_listen_address};
 use crate::violation::{KeyPath, Violation};
 
-/// `[raft]`.
+/// Replication by Raft. A single replica does not use it.
 #[derive(Debug, Clone, PartialEq, Deserialize, Serialize)]
 #[serde(default)]
 pub struct Raft {
-    /// Interval of the leader's messages. Use at least twice the longest round trip between
-    /// replicas, and raise the limits below in proportion; otherwise the leader changes constantly:
-    /// see [`Raft::apart`].
+    /// Time between the leader's heartbeats. Use at least twice the longest round trip between
+    /// replicas, or the leader changes constantly. For Frankfurt and Tokyo, use `"500ms"` with
+    /// `election_min = "1500ms"`, `election_max = "2500ms"`, `quorum_timeout = "1s"` and
+    /// `rpc_timeout = "1s"`.
+    /// Range: 10ms to 1m.
     pub heartbeat: HumanDuration,
-    /// A follower without a message for a random time between this and `election_max` starts an
-    /// election.
+    /// A follower without a leader starts an election after a random time between this and
+    /// `election_max`. It must be above `heartbeat`.
     pub election_min: HumanDuration,
-    /// Its upper limit; also how long an isolated leader may continue to accept changes.
+    /// The maximum election timeout, and also how long an isolated leader may keep accepting
+    /// changes. It must be above `election_min`.
+    /// Range: at most 1m.
     pub election_max: HumanDuration,
-    /// How long a call waits for a majority before it is refused (`no_quorum`).
+    /// A call fails (`no_quorum`) if it has no majority after this time. It must be below
+    /// `limits.call_timeout`.
+    /// Range: 10ms to 1m.
     pub quorum_timeout: HumanDuration,
-    /// Time for a message to another replica and its answer.
+    /// Timeout for a call to another replica.
+    /// Range: 10ms to 1m.
     pub rpc_timeout: HumanDuration,
-    /// Time for sending and installing a snapshot.
+    /// Timeout for sending a snapshot to another replica and installing it.
+    /// Range: 10ms to 1h.
     pub snapshot_timeout: HumanDuration,
-    /// Size of a message: entries, or a piece of a snapshot. A single entry always fits.
+    /// Maximum size of a message with log entries or a part of a snapshot. A single entry always
+    /// fits.
+    /// Range: 64KiB to 64MiB.
     pub message_size: ByteSize,
-    /// Bytes of changes in one log entry, which share a sync.
+    /// Maximum size of the changes in one log entry, which are written to disk together.
+    /// Range: 4KiB to 64MiB.
     pub batch_size: ByteSize,
-    /// Answers `Consistency: local` from local data, marked as such.
+    /// Answers requests with `Consistency: local` from the replica's own state, marked as such.
     pub allow_local_reads: bool,
-    /// Entries between two snapshots.
+    /// Number of log entries after which a snapshot is created.
+    /// Range: 1 to 10000000.
     pub snapshot_every: NonZeroU32,
-    /// Entries kept before a snapshot, for replicas that were briefly away.
+    /// Number of log entries that are kept after a snapshot, for replicas that were briefly down.
+    /// Range: 1 to 10000000.
     pub keep_entries: NonZeroU32,
-    /// Bytes of entries after which a snapshot replaces all of them.
+    /// The size of the log at which a snapshot replaces all of it.
+    /// Range: 1MiB to 16GiB.
     pub log_size: ByteSize,
-    /// The file with the secret that replicas share. Without it they must be on loopback.
+    /// The file with the secret that the replicas share: one line of at least 16 visible
+    /// characters. Without it, several replicas must listen on loopback.
+    /// Example: `"replicas"`
     #[serde(skip_serializing_if = "Option::is_none")]
     pub secret: Option<PathBuf>,
-    /// A separate listener for replicas, so that many API requests do not delay their messages.
-    /// Default: they use the API's listener.
+    /// A separate listener for the other replicas, so that heavy API traffic does not delay
+    /// replication.
+    /// Default: the replica's `listen`.
+    /// Example: `"127.0.0.1:8190"`
     #[serde(deserialize_with = "some_listen_address", skip_serializing_if = "Option::is_none")]
     pub listen: Option<SocketAddr>,
-    /// Addresses of these listeners. Replicas without an entry are contacted as in `[peers]`.
+    /// The addresses of these listeners, by name. For replicas without an entry, `[peers]` is used.
+    /// Example: `{ control-2 = "127.0.0.1:8191" }`
     pub peers: Peers,
 }
 
@@ -107,9 +126,9 @@ impl Raft {
         time_limit(&key("rpc_timeout"), self.rpc_timeout, minute, found);
         let hour = HumanDuration::secs(3_600);
         time_limit(&key("snapshot_timeout"), self.snapshot_timeout, hour, found);
-        let (least, most) = (ByteSize::kib(64), ByteSize::mib(64));
-        within(&key("message_size"), self.message_size, least, most, found);
-        within(&key("batch_size"), self.batch_size, ByteSize::kib(4), most, found);
+        let (min, max) = (ByteSize::kib(64), ByteSize::mib(64));
+        within(&key("message_size"), self.message_size, min, max, found);
+        within(&key("batch_size"), self.batch_size, ByteSize::kib(4), max, found);
         within(&key("snapshot_every"), self.snapshot_every, count(1), count(10_000_000), found);
         within(&key("keep_entries"), self.keep_entries, count(1), count(10_000_000), found);
         within(&key("log_size"), self.log_size, ByteSize::mib(1), ByteSize::gib(16), found);
@@ -119,17 +138,17 @@ impl Raft {
     }
 }
 
-/// Checks that `value`, the key `name`, is above `least`, the key `other`.
+/// Checks that `value`, the key `name`, is above `min`, the key `other`.
 fn above(
     at: &KeyPath<'_>,
     name: &str,
     value: HumanDuration,
     other: &str,
-    least: HumanDuration,
+    min: HumanDuration,
     found: &mut Vec<Violation>,
 ) {
-    if value <= least {
-        let rule = format!("must be above raft.{other} = \"{least}\"");
+    if value <= min {
+        let rule = format!("must be above raft.{other} = \"{min}\"");
         found.push(at.key(name).breaks(&value, rule).with(&at.key(other)));
     }
 }

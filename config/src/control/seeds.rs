@@ -8,28 +8,34 @@ use crate::limits::{time_limit, within};
 use crate::units::HumanDuration;
 use crate::violation::{KeyPath, Violation};
 
-/// `[seeds]`: orders to fetch content in advance.
+/// Limits for seeds (`POST /v1/seeds`): content that edges fetch before the first request for it.
 #[derive(Debug, Clone, PartialEq, Deserialize, Serialize)]
 #[serde(default)]
 pub struct Seeds {
-    /// URLs per order.
+    /// Maximum number of URLs per seed. They must also fit into `limits.body_size`.
+    /// Range: 1 to 100000.
     pub max_urls: NonZeroU32,
-    /// Remembered orders, including running ones.
+    /// Number of seeds that are remembered, each in a register. Beyond it, the oldest finished ones
+    /// are removed.
+    /// Range: 1 to 10000.
     pub keep: NonZeroU32,
-    /// How often an edge tries a URL after temporary failures, with growing pauses.
+    /// How often an edge tries a URL after temporary errors, with growing pauses.
+    /// Range: 1 to 100.
     pub tries: NonZeroU32,
-    /// Orders stop waiting for an edge after this time without a heartbeat.
-    pub patience: HumanDuration,
+    /// A seed stops waiting for an edge after this time without a heartbeat.
+    /// Range: 10ms to 1d.
+    #[serde(alias = "patience")]
+    pub edge_timeout: HumanDuration,
 }
 
 impl Default for Seeds {
     fn default() -> Self {
         let some = |n: u32| NonZeroU32::new(n).unwrap_or(NonZeroU32::MIN);
         Self {
-            max_urls: some(10_000),            // one log entry: 1 MiB with the hashes
-            keep: some(100),                   // they are registers, which share a common limit
-            tries: some(10),                   // tolerates half a minute without the origin
-            patience: HumanDuration::secs(30), // a restarted node is back by then
+            max_urls: some(10_000),                // one log entry: 1 MiB with the hashes
+            keep: some(100),                       // they are registers, which share a common limit
+            tries: some(10),                       // tolerates half a minute without the origin
+            edge_timeout: HumanDuration::secs(30), // a restarted node is back by then
         }
     }
 }
@@ -41,6 +47,6 @@ impl Seeds {
         within(&key("max_urls"), self.max_urls, NonZeroU32::MIN, count(100_000), found);
         within(&key("keep"), self.keep, NonZeroU32::MIN, count(10_000), found);
         within(&key("tries"), self.tries, NonZeroU32::MIN, count(100), found);
-        time_limit(&key("patience"), self.patience, HumanDuration::secs(86_400), found);
+        time_limit(&key("edge_timeout"), self.edge_timeout, HumanDuration::secs(86_400), found);
     }
 }

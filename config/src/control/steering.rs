@@ -11,16 +11,24 @@ use crate::role::resolve;
 use crate::units::{HumanDuration, listen_address};
 use crate::violation::{KeyPath, Violation};
 
-/// `[steering]`: equal at replicas and front doors.
+/// Further sources of client locations, and the load limit of edges. Use the same settings on
+/// replicas and front doors.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Deserialize, Serialize)]
 #[serde(default)]
 pub struct Steering {
-    /// A file with networks and their locations, in addition to `[[prefix]]`.
+    /// A CSV file with a network and its location on each line, as in `[[prefix]]`:
+    /// `192.0.2.0/24,nrt`. If it has a header row, other columns are ignored. `[[prefix]]` takes
+    /// precedence.
+    /// Example: `"prefixes.csv"`
     pub prefixes: Option<PathBuf>,
-    /// A database of cities or countries in MaxMind's format, for addresses without a prefix.
+    /// A MaxMind GeoIP database (`.mmdb`) of cities or countries, for addresses that match no
+    /// prefix. A country is located at its centre of population.
+    /// Example: `"cities.mmdb"`
     pub database: Option<PathBuf>,
-    /// An edge with this many active requests is full: new clients go to another one, first in the
-    /// same region. Default: never.
+    /// The number of concurrent requests at which an edge is full. New clients then go to another
+    /// edge in its region, or to the next region if all are full.
+    /// Default: unlimited.
+    /// Example: `1000`
     pub full_at: Option<NonZeroU32>,
 }
 
@@ -40,20 +48,28 @@ impl Steering {
     }
 }
 
-/// `[dns]` of a front door: a zone whose names resolve to the nearest edges.
+/// GeoDNS: the front door answers queries for a zone over UDP and TCP with the addresses of edges
+/// near the client's subnet (EDNS) or its resolver. Only edges whose URL has an IP address and the
+/// default port of its scheme are used. Without this table there is no DNS server.
 #[derive(Debug, Clone, PartialEq, Eq, Deserialize, Serialize)]
 pub struct Dns {
-    /// Listener for resolvers, UDP and TCP.
+    /// The listener for DNS queries.
+    /// Example: `"127.0.0.1:5300"`
     #[serde(deserialize_with = "listen_address")]
     pub listen: SocketAddr,
     /// The zone. Its own name and all names below it resolve to edges.
+    /// Example: `"cdn.example"`
     pub zone: String,
-    /// The name of this server, outside the zone, to which the zone is delegated.
+    /// The name of this server, for the delegation. It must be outside the zone.
+    /// Example: `"ns1.example"`
     pub server: String,
-    /// How long resolvers cache an answer, and thus may send clients to a failed edge.
+    /// How long resolvers may cache an answer, in whole seconds. Clients may use a dead edge for
+    /// this long.
+    /// Range: 10ms to 1d.
     #[serde(default = "default_ttl")]
     pub ttl: HumanDuration,
-    /// Edges per answer, so that clients can try another one.
+    /// Number of edges per answer, so that clients have an alternative.
+    /// Range: 1 to 8.
     #[serde(default = "default_answers")]
     pub answers: NonZeroU32,
 }
@@ -77,13 +93,13 @@ impl Dns {
         }
         if self.server == self.zone || self.server.ends_with(&format!(".{}", self.zone)) {
             let rule =
-                format!("must lie outside of the zone {}: names in it lead to edges", self.zone);
+                format!("must be outside the zone {}: names in it resolve to edges", self.zone);
             found.push(at.key("server").breaks(&self.server, rule).with(&at.key("zone")));
         }
         let day = HumanDuration::secs(86_400);
         time_limit(&at.key("ttl"), self.ttl, day, found);
-        let most = NonZeroU32::new(8).unwrap_or(NonZeroU32::MIN); // they fit into a datagram
-        within(&at.key("answers"), self.answers, NonZeroU32::MIN, most, found);
+        let max = NonZeroU32::new(8).unwrap_or(NonZeroU32::MIN); // they fit into a datagram
+        within(&at.key("answers"), self.answers, NonZeroU32::MIN, max, found);
         if self.listen == clients && clients.port() != 0 {
             let rule = format!("must not be listen = \"{clients}\"");
             found.push(at.key("listen").breaks(&self.listen, rule));

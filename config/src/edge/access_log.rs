@@ -18,19 +18,30 @@ const COMBINED: &str = "{client} - - [{time}] \"{method} {path} {protocol}\" {st
 /// Where programs listen for messages for the system's log.
 const SYSLOG: &str = "/dev/log";
 
-/// `[access_log]`. Default: none.
+/// The access log: one line per request, for people and for tools such as GoAccess. Without this
+/// table there is none.
 #[derive(Debug, Clone, PartialEq, Deserialize, Serialize)]
 #[serde(default)]
 pub struct AccessLog {
-    /// Where the lines go.
+    /// The destination: `"stdout"`, `"syslog"`, `"syslog:"` followed by the path of a socket, or
+    /// the path of a file. A file is reopened after it has been renamed or removed.
     pub to: Destination,
-    /// What is in them.
+    /// `"combined"` as in Apache httpd and nginx, `"json"` with OpenTelemetry's attribute names, or
+    /// a template. Write `{{` and `}}` for literal braces. The variables are `time`, `timestamp`,
+    /// `client`, `site`, `host`, `method`, `path`, `protocol`, `scheme`, `tls`, `status`, `bytes`,
+    /// `referer`, `user_agent`, `outcome`, `trace_id`, and in seconds `duration`, `first_byte` and
+    /// `upstream`.
+    /// Example: `'{client} {host} "{method} {path}" {status} {bytes} {outcome} {duration}'`
     pub format: Format,
-    /// The share of the requests that get a line.
+    /// The fraction of requests that are logged.
+    /// Range: above 0, at most 1.
     pub sample: Ratio,
-    /// Writes the queries of URLs.
+    /// Logs query strings, also those of referrers. Signatures, tokens and passwords in them are
+    /// masked.
     pub queries: bool,
-    /// Memory for lines that are not written yet; further ones are lost.
+    /// Memory for lines that have not been written yet. When it is full, lines are dropped and
+    /// counted: requests never wait for the log.
+    /// Range: 1MiB to 1GiB.
     pub buffer: ByteSize,
 }
 
@@ -52,11 +63,11 @@ impl AccessLog {
             path(&at.key("to"), file, found);
         }
         if self.sample.get() <= 0.0 {
-            let rule = "must be more than 0: to write no log, leave out [access_log]";
+            let rule = "must be above 0: to turn the log off, remove [access_log]";
             found.push(at.key("sample").breaks(&self.sample, rule));
         }
-        let (least, most) = (ByteSize::mib(1), ByteSize::gib(1));
-        within(&at.key("buffer"), self.buffer, least, most, found);
+        let (min, max) = (ByteSize::mib(1), ByteSize::gib(1));
+        within(&at.key("buffer"), self.buffer, min, max, found);
     }
 
     pub(super) fn resolve(&mut self, folder: &Path) {
@@ -206,7 +217,7 @@ fn parts(text: &str) -> Result<Vec<Part>, String> {
         }
         let field = from.strip_prefix('{').and_then(|from| from.split_once('}'));
         let Some((name, after)) = field else {
-            return Err("has a brace without its other one: write {{ or }} for a brace".to_owned());
+            return Err("has an unmatched brace: write {{ or }} for a literal brace".to_owned());
         };
         let field = Field::named(name).ok_or_else(|| unknown(name))?;
         if !before.is_empty() {
@@ -217,8 +228,8 @@ fn parts(text: &str) -> Result<Vec<Part>, String> {
     }
     before.push_str(rest);
     if !has_fields {
-        let rule = "must be \"combined\", \"json\", or a text with fields such as \
-                    \"{client} {status} {path}\"";
+        let rule = "must be \"combined\", \"json\", or a template such as \"{client} {status} \
+                    {path}\"";
         return Err(rule.to_owned());
     }
     if !before.is_empty() {
@@ -229,7 +240,7 @@ fn parts(text: &str) -> Result<Vec<Part>, String> {
 
 fn unknown(name: &str) -> String {
     let names = Field::ALL.map(Field::name).join(", ");
-    format!("has the unknown field {{{name}}}: there are {names}")
+    format!("has the unknown variable {{{name}}}: expected one of {names}")
 }
 
 /// Declares the fields with their names.
@@ -341,9 +352,9 @@ mod tests {
             ("", "must be \"combined\""),
             ("common", "must be \"combined\""),
             ("{{client}}", "must be \"combined\""),
-            ("{client", "a brace without its other one"),
-            ("client}", "a brace without its other one"),
-            ("{clinet}", "the unknown field {clinet}: there are time, timestamp, client"),
+            ("{client", "an unmatched brace"),
+            ("client}", "an unmatched brace"),
+            ("{clinet}", "the unknown variable {clinet}: expected one of time, timestamp, client"),
             ("{client}\n{path}", "must be one line"),
         ];
         for (text, want) in rows {

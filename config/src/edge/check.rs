@@ -4,10 +4,10 @@ use std::collections::BTreeMap;
 use std::num::{NonZeroU16, NonZeroU32};
 use std::path::Path;
 
-use crate::control_loss::{LEAST_LAG, MOST_LAG};
+use crate::control_loss::{MAX_LAG, MIN_LAG};
 use crate::edge::purge::Purge;
 use crate::edge::resilience::FirstByte;
-use crate::edge::{Accept, Cache, Edge, Follow, MOST_RANGES, Site, Upstream};
+use crate::edge::{Accept, Cache, Edge, Follow, MAX_RANGES, Site, Upstream};
 use crate::limits::{
     guarded, listeners_differ, path, proxy_protocol, reachable, read_token, replicas, time_limit,
     tokens, unique, within,
@@ -23,13 +23,13 @@ use crate::violation::{KeyPath, Violation};
 
 /// Limit of lifetimes and staleness: one year, the longest that HTTP recommended (RFC 2616 §14.21),
 /// and which means "forever".
-const LONGEST_LIFETIME: HumanDuration = HumanDuration::secs(365 * 86_400);
+const MAX_TTL: HumanDuration = HumanDuration::secs(365 * 86_400);
 
 /// Limit of `hsts`: what lists of browsers ask for at most.
-const LONGEST_HSTS: HumanDuration = HumanDuration::secs(2 * 365 * 86_400);
+const MAX_HSTS: HumanDuration = HumanDuration::secs(2 * 365 * 86_400);
 
 /// Each is compared with the client's field.
-const MOST_LANGUAGES: usize = 64;
+const MAX_LANGUAGES: usize = 64;
 
 impl Role for Edge {
     const NAME: &'static str = "edge";
@@ -40,7 +40,7 @@ impl Role for Edge {
         let mut fixed: Vec<String> = replicas.map(|name| format!("peers.{name}")).collect();
         if self.tls.as_ref().is_some_and(|tls| tls.http3) {
             // What the QUIC listener announces.
-            let limits = ["head_size", "head_timeout", "max_streams", "send_timeout"];
+            let limits = ["max_header_size", "header_timeout", "max_streams", "send_timeout"];
             fixed.extend(limits.map(|limit| format!("accept.{limit}")));
         }
         fixed
@@ -51,13 +51,13 @@ impl Role for Edge {
         guarded(at, "admin", self.admin, &self.token, found);
         tokens(at, &self.token, found);
         read_token(at, self.require_read_token, &self.token, found);
-        let most = NonZeroU32::new(1_000_000).unwrap_or(NonZeroU32::MAX); // same as for clients
+        let max = NonZeroU32::new(1_000_000).unwrap_or(NonZeroU32::MAX); // same as for clients
         let key = at.key("admin_connections");
-        within(&key, self.admin_connections, NonZeroU32::MIN, most, found);
+        within(&key, self.admin_connections, NonZeroU32::MIN, max, found);
         self.check_place(at, found);
         if let Some(cores) = self.cores {
-            let most = NonZeroU16::new(1_024).unwrap_or(NonZeroU16::MAX);
-            within(&at.key("cores"), cores, NonZeroU16::MIN, most, found);
+            let max = NonZeroU16::new(1_024).unwrap_or(NonZeroU16::MAX);
+            within(&at.key("cores"), cores, NonZeroU16::MIN, max, found);
         }
         for (key, url) in [("public_url", &self.public_url), ("admin_url", &self.admin_url)] {
             if let Some(url) = url.as_ref().filter(|url| !is_base_url(url)) {
@@ -66,12 +66,21 @@ impl Role for Edge {
             }
         }
         let taken = [("listen", self.listen), ("admin", self.admin)];
-        let is_told = self.control.as_ref().is_some_and(|control| control.seal_file.is_some());
-        let (tls, seal_file) = (self.tls.as_ref(), "control.seal_file");
-        tls::check(at, tls, &self.certificate, &taken, seal_file, is_told, found);
+        let has_encryption_key =
+            self.control.as_ref().is_some_and(|control| control.encryption_key_file.is_some());
+        let (tls, encryption_key_file) = (self.tls.as_ref(), "control.encryption_key_file");
+        tls::check(
+            at,
+            tls,
+            &self.certificate,
+            &taken,
+            encryption_key_file,
+            has_encryption_key,
+            found,
+        );
         self.accept.check(&at.key("accept"), found);
         let is_behind_proxy = !self.accept.trusted_proxies.is_empty() || self.shield.is_some();
-        self.countries.check(is_behind_proxy, &at.key("countries"), found);
+        self.geoip.check(is_behind_proxy, &at.key("geoip"), found);
         self.cache.check(&at.key("cache"), found);
         if let Some(disk) = &self.disk {
             let state = self.control.as_ref().and_then(|follow| follow.state.as_deref());
@@ -101,13 +110,13 @@ impl Role for Edge {
 
     fn resolve(&mut self, folder: &Path) {
         tls::resolve_files(self.tls.as_mut(), &mut self.certificate, folder);
-        self.countries.resolve(folder);
+        self.geoip.resolve(folder);
         for token in &mut self.token {
             resolve(&mut token.file, folder);
         }
         if let Some(follow) = &mut self.control {
             resolve(&mut follow.token_file, folder);
-            for path in follow.state.iter_mut().chain(&mut follow.seal_file) {
+            for path in follow.state.iter_mut().chain(&mut follow.encryption_key_file) {
                 resolve(path, folder);
             }
         }
@@ -162,14 +171,19 @@ impl Edge {
         if let Some(state) = &follow.state {
             path(&here.key("state"), state, found);
         }
-        if let Some(seal_file) = &follow.seal_file {
-            path(&here.key("seal_file"), seal_file, found);
+        if let Some(encryption_key_file) = &follow.encryption_key_file {
+            path(&here.key("encryption_key_file"), encryption_key_file, found);
         }
-        time_limit(&here.key("beat"), follow.beat, HumanDuration::secs(60), found);
-        let (least, most) = (HumanDuration::secs(0), HumanDuration::secs(1));
-        within(&here.key("ack_pause"), follow.ack_pause, least, most, found);
-        let (least, most) = (HumanDuration::millis(100), HumanDuration::secs(60));
-        within(&here.key("patience"), follow.patience, least, most, found);
+        time_limit(
+            &here.key("heartbeat_interval"),
+            follow.heartbeat_interval,
+            HumanDuration::secs(60),
+            found,
+        );
+        let (min, max) = (HumanDuration::secs(0), HumanDuration::secs(1));
+        within(&here.key("ack_pause"), follow.ack_pause, min, max, found);
+        let (min, max) = (HumanDuration::millis(100), HumanDuration::secs(60));
+        within(&here.key("lag_timeout"), follow.lag_timeout, min, max, found);
         time_limit(&here.key("ready_after"), follow.ready_after, HumanDuration::secs(3_600), found);
     }
 
@@ -191,7 +205,7 @@ impl Edge {
         for (index, site) in self.site.iter().enumerate() {
             let place = here.index(index);
             if let Some((first, name)) = default.filter(|_| site.default) {
-                let rule = format!("must be true for one site only, and site {name} is it already");
+                let rule = format!("only one site can be the default, and site {name} already is");
                 let violation = place.key("default").breaks(&true, rule);
                 found.push(violation.with(&here.index(first).key("default")));
             } else if site.default {
@@ -200,7 +214,7 @@ impl Edge {
             for (position, host) in site.hosts.iter().enumerate() {
                 let place = place.key("hosts").index(position);
                 if let Some((owner, first)) = claimed.get(host) {
-                    let rule = format!("is claimed by site {owner} already");
+                    let rule = format!("already belongs to site {owner}");
                     found.push(place.breaks(host, rule).with(first));
                 } else {
                     claimed.insert(host, (&site.name, place));
@@ -211,7 +225,7 @@ impl Edge {
             self.check_countries(site, at, &place, found);
             let has_authority = self.tls.as_ref().is_none_or(|tls| tls.local_authority.is_some());
             if site.certificate == CertificateSource::Local && !has_authority {
-                let rule = "needs tls.local_authority, the folder of the authority that makes it";
+                let rule = "needs tls.local_authority, the directory of the CA that issues it";
                 let violation = place.key("certificate").breaks(&site.certificate, rule);
                 found.push(violation.with(&at.key("tls").key("local_authority")));
             }
@@ -227,11 +241,11 @@ impl Edge {
     ) {
         let names = |networks: &Networks| networks.names_countries();
         for (index, rule) in site.rule.iter().enumerate() {
-            if rule.networks.as_ref().is_some_and(names) && !self.countries.are_known() {
+            if rule.networks.as_ref().is_some_and(names) && !self.geoip.is_enabled() {
                 let rule =
-                    "needs [countries], which says where this edge learns the country of a client";
+                    "needs [geoip], which tells the edge how to find the country of a client";
                 let at = at.key("rule").index(index).key("networks");
-                found.push(at.lacks(rule).with(&root.key("countries")));
+                found.push(at.lacks(rule).with(&root.key("geoip")));
             }
         }
     }
@@ -247,8 +261,8 @@ impl Edge {
         let sees_https =
             self.tls.is_some() || !self.accept.trusted_proxies.is_empty() || self.shield.is_some();
         if site.https == ClearText::Redirect && !sees_https {
-            let rule = "needs [tls], or the TLS proxy before this edge in accept.trusted_proxies: \
-                        otherwise every request counts as clear text";
+            let rule = "needs [tls], or the TLS proxy in front of this edge in \
+                        accept.trusted_proxies: otherwise every request is treated as cleartext";
             found.push(at.key("https").breaks(&site.https, rule).with(&root.key("tls")));
         }
     }
@@ -280,49 +294,49 @@ impl Accept {
         // RFC 9113 §5.1.1 limits stream ids to 31 bits anyway.
         within(&key("max_streams"), self.max_streams, one, count(65_536), found);
         // Common servers accept at least 8KiB; a megabyte of head is an attack.
-        let (least, most) = (ByteSize::kib(8), ByteSize::mib(1));
-        within(&key("head_size"), self.head_size, least, most, found);
+        let (min, max) = (ByteSize::kib(8), ByteSize::mib(1));
+        within(&key("max_header_size"), self.max_header_size, min, max, found);
         // hyper rejects targets of 64KiB or more.
         within(&key("target_size"), self.target_size, ByteSize::kib(1), ByteSize::kib(63), found);
-        let most = NonZeroU16::new(4_096).unwrap_or(NonZeroU16::MAX);
-        within(&key("head_fields"), self.head_fields, NonZeroU16::MIN, most, found);
-        let most = NonZeroU16::new(MOST_RANGES).unwrap_or(NonZeroU16::MAX); // each part has its own head
-        within(&key("max_ranges"), self.max_ranges, NonZeroU16::MIN, most, found);
-        time_limit(&key("head_timeout"), self.head_timeout, HumanDuration::secs(300), found);
+        let max = NonZeroU16::new(4_096).unwrap_or(NonZeroU16::MAX);
+        within(&key("max_headers"), self.max_headers, NonZeroU16::MIN, max, found);
+        let max = NonZeroU16::new(MAX_RANGES).unwrap_or(NonZeroU16::MAX); // each part has its own head
+        within(&key("max_ranges"), self.max_ranges, NonZeroU16::MIN, max, found);
+        time_limit(&key("header_timeout"), self.header_timeout, HumanDuration::secs(300), found);
         time_limit(&key("idle_timeout"), self.idle_timeout, HumanDuration::secs(3_600), found);
         time_limit(&key("send_timeout"), self.send_timeout, HumanDuration::secs(3_600), found);
         // A higher minimum would cut honest clients on slow lines.
-        let (least, most) = (ByteSize::bytes(0), ByteSize::mib(1));
-        within(&key("least_rate"), self.least_rate, least, most, found);
+        let (min, max) = (ByteSize::bytes(0), ByteSize::mib(1));
+        within(&key("min_rate"), self.min_rate, min, max, found);
         time_limit(&key("rate_grace"), self.rate_grace, HumanDuration::secs(3_600), found);
-        let most = ByteSize::gib(1_024);
-        within(&key("body_memory"), self.body_memory, ByteSize::bytes(0), most, found);
+        let max = ByteSize::gib(1_024);
+        within(&key("body_memory"), self.body_memory, ByteSize::bytes(0), max, found);
         within(&key("max_tunnels"), self.max_tunnels, one, count(1_000_000), found);
         let day = HumanDuration::secs(86_400);
         time_limit(&key("tunnel_idle_timeout"), self.tunnel_idle_timeout, day, found);
-        let most = HumanDuration::secs(3_600); // a longer upgrade has failed
-        within(&key("drain_timeout"), self.drain_timeout, HumanDuration::millis(0), most, found);
+        let max = HumanDuration::secs(3_600); // a longer upgrade has failed
+        within(&key("drain_timeout"), self.drain_timeout, HumanDuration::millis(0), max, found);
     }
 }
 
 impl Cache {
     fn check(&self, at: &KeyPath<'_>, found: &mut Vec<Violation>) {
-        let most = ByteSize::tib(1); // more than any machine has
-        within(&at.key("capacity"), self.capacity, ByteSize::mib(1), most, found);
+        let max = ByteSize::tib(1); // more than any machine has
+        within(&at.key("capacity"), self.capacity, ByteSize::mib(1), max, found);
         if self.max_body > self.capacity {
             let rule = format!("must be at most cache.capacity = \"{}\"", self.capacity);
             found.push(at.key("max_body").breaks(&self.max_body, rule).with(&at.key("capacity")));
         }
         // A single part of a body must fit.
-        within(&at.key("in_flight"), self.in_flight, ByteSize::kib(64), most, found);
-        let most = NonZeroU16::new(1_024).unwrap_or(NonZeroU16::MAX); // each lookup compares them
-        within(&at.key("max_variants"), self.max_variants, NonZeroU16::MIN, most, found);
-        within(&at.key("max_parts"), self.max_parts, NonZeroU16::MIN, most, found);
+        within(&at.key("in_flight"), self.in_flight, ByteSize::kib(64), max, found);
+        let max = NonZeroU16::new(1_024).unwrap_or(NonZeroU16::MAX); // each lookup compares them
+        within(&at.key("max_variants"), self.max_variants, NonZeroU16::MIN, max, found);
+        within(&at.key("max_parts"), self.max_parts, NonZeroU16::MIN, max, found);
         within(&at.key("memory_files"), self.memory_files, 0, 1_000_000, found); // same as connections
-        let most = NonZeroU32::new(65_536).unwrap_or(NonZeroU32::MAX); // ports to one origin
-        within(&at.key("max_background"), self.max_background, NonZeroU32::MIN, most, found);
-        let (least, most) = (HumanDuration::millis(0), HumanDuration::secs(86_400));
-        within(&at.key("uncacheable_for"), self.uncacheable_for, least, most, found);
+        let max = NonZeroU32::new(65_536).unwrap_or(NonZeroU32::MAX); // ports to one origin
+        within(&at.key("max_background"), self.max_background, NonZeroU32::MIN, max, found);
+        let (min, max) = (HumanDuration::millis(0), HumanDuration::secs(86_400));
+        within(&at.key("uncacheable_for"), self.uncacheable_for, min, max, found);
     }
 }
 
@@ -330,10 +344,10 @@ impl Purge {
     fn check(&self, at: &KeyPath<'_>, found: &mut Vec<Violation>) {
         let count = |n: u32| NonZeroU32::new(n).unwrap_or(NonZeroU32::MIN);
         // With fewer, a single batch would already be folded.
-        let (least, most) = (count(1_000), count(100_000_000));
-        within(&at.key("max_selectors"), self.max_selectors, least, most, found);
-        let most = count(10_000_000);
-        within(&at.key("max_operations"), self.max_operations, NonZeroU32::MIN, most, found);
+        let (min, max) = (count(1_000), count(100_000_000));
+        within(&at.key("max_selectors"), self.max_selectors, min, max, found);
+        let max = count(10_000_000);
+        within(&at.key("max_operations"), self.max_operations, NonZeroU32::MIN, max, found);
         time_limit(&at.key("sweep_pause"), self.sweep_pause, HumanDuration::secs(86_400), found);
     }
 }
@@ -350,12 +364,12 @@ impl Upstream {
         time_limit(&at.key("event_stream_timeout"), self.event_stream_timeout, day, found);
         self.check_total(at, hour, found);
         // A higher minimum would cut working origins on slow lines.
-        let (least, most) = (ByteSize::bytes(0), ByteSize::mib(1));
-        within(&at.key("least_rate"), self.least_rate, least, most, found);
+        let (min, max) = (ByteSize::bytes(0), ByteSize::mib(1));
+        within(&at.key("least_rate"), self.least_rate, min, max, found);
         time_limit(&at.key("rate_grace"), self.rate_grace, hour, found);
         time_limit(&at.key("idle_timeout"), self.idle_timeout, hour, found);
-        let most = ByteSize::mib(16); // kept for every request in flight
-        within(&at.key("retry_buffer"), self.retry_buffer, ByteSize::bytes(0), most, found);
+        let max = ByteSize::mib(16); // kept for every request in flight
+        within(&at.key("retry_buffer"), self.retry_buffer, ByteSize::bytes(0), max, found);
         self.adaptive.check(&at.key("adaptive"), found);
         self.retry.check(&at.key("retry"), found);
         self.breaker.check(&at.key("breaker"), found);
@@ -364,27 +378,27 @@ impl Upstream {
             tls.check(&at.key("tls"), found);
         }
         time_limit(&at.key("queue_timeout"), self.queue_timeout, hour, found);
-        if let Some(name) = &self.deadline_field
+        if let Some(name) = &self.deadline_header
             && (name.is_empty() || !name.bytes().all(|b| b.is_ascii_alphanumeric() || b == b'-'))
         {
-            let rule = "must be the name of a header field: letters, digits and '-'";
-            found.push(at.key("deadline_field").breaks(name, rule));
+            let rule = "must be a header name: letters, digits and '-'";
+            found.push(at.key("deadline_header").breaks(name, rule));
         }
-        let most = NonZeroU32::new(65_536).unwrap_or(NonZeroU32::MAX); // ports to one address
-        within(&at.key("max_requests"), self.max_requests, NonZeroU32::MIN, most, found);
-        let (least, most_bytes) = (ByteSize::kib(8), ByteSize::mib(1)); // same as for requests
-        within(&at.key("head_size"), self.head_size, least, most_bytes, found);
-        let most_fields = NonZeroU16::new(1_024).unwrap_or(NonZeroU16::MAX); // parsed on the stack
-        within(&at.key("head_fields"), self.head_fields, NonZeroU16::MIN, most_fields, found);
-        within(&at.key("max_idle"), self.max_idle, NonZeroU32::MIN, most, found);
-        let most = NonZeroU32::new(1_000_000).unwrap_or(NonZeroU32::MAX); // same as connections
-        within(&at.key("max_queue"), self.max_queue, NonZeroU32::MIN, most, found);
+        let max = NonZeroU32::new(65_536).unwrap_or(NonZeroU32::MAX); // ports to one address
+        within(&at.key("max_requests"), self.max_requests, NonZeroU32::MIN, max, found);
+        let (min, max_bytes) = (ByteSize::kib(8), ByteSize::mib(1)); // same as for requests
+        within(&at.key("head_size"), self.head_size, min, max_bytes, found);
+        let max_headers = NonZeroU16::new(1_024).unwrap_or(NonZeroU16::MAX); // parsed on the stack
+        within(&at.key("head_fields"), self.head_fields, NonZeroU16::MIN, max_headers, found);
+        within(&at.key("max_idle"), self.max_idle, NonZeroU32::MIN, max, found);
+        let max = NonZeroU32::new(1_000_000).unwrap_or(NonZeroU32::MAX); // same as connections
+        within(&at.key("max_queue"), self.max_queue, NonZeroU32::MIN, max, found);
     }
 
     /// Only limits that are both set can contradict each other: the others adapt.
-    fn check_total(&self, at: &KeyPath<'_>, most: HumanDuration, found: &mut Vec<Violation>) {
+    fn check_total(&self, at: &KeyPath<'_>, max: HumanDuration, found: &mut Vec<Violation>) {
         let Some(total) = self.total_timeout else { return };
-        time_limit(&at.key("total_timeout"), total, most, found);
+        time_limit(&at.key("total_timeout"), total, max, found);
         let first_byte = match self.first_byte() {
             FirstByte::Fixed(time) => ("first_byte_timeout", time),
             FirstByte::Adaptive => ("adaptive.ceiling", self.adaptive.ceiling),
@@ -434,24 +448,24 @@ impl Site {
         unique(&here, None, self.backup_origins.iter().map(NodeName::as_str), found);
         for (index, name) in self.backup_origins.iter().enumerate() {
             if self.origins.contains(name) {
-                let rule = "is one of origins already";
+                let rule = "is already in origins";
                 found.push(here.index(index).breaks(name, rule).with(&at.key("origins")));
             }
         }
         let times =
-            [("stale_patience", self.stale_patience), ("failure_lifetime", self.failure_lifetime)];
+            [("serve_stale_after", self.serve_stale_after), ("failure_ttl", self.failure_ttl)];
         for (key, time) in times {
             if let Some(time) = time {
-                let (none, most) = (HumanDuration::millis(0), HumanDuration::secs(3_600));
-                within(&at.key(key), time, none, most, found);
+                let (none, max) = (HumanDuration::millis(0), HumanDuration::secs(3_600));
+                within(&at.key(key), time, none, max, found);
             }
         }
         if let Some(time) = self.total_timeout {
             time_limit(&at.key("total_timeout"), time, HumanDuration::secs(3_600), found);
         }
-        within(&at.key("hsts"), self.hsts, HumanDuration::secs(0), LONGEST_HSTS, found);
+        within(&at.key("hsts"), self.hsts, HumanDuration::secs(0), MAX_HSTS, found);
         let lifetimes = [
-            ("default_lifetime", self.default_lifetime),
+            ("default_ttl", self.default_ttl),
             ("heuristic_max", self.heuristic_max),
             ("stale_if_error", self.stale_if_error),
             ("stale_if_disconnected", self.stale_if_disconnected),
@@ -460,27 +474,27 @@ impl Site {
         for (key, lifetime) in lifetimes {
             if let Some(lifetime) = lifetime {
                 let none = HumanDuration::millis(0);
-                within(&at.key(key), lifetime, none, LONGEST_LIFETIME, found);
+                within(&at.key(key), lifetime, none, MAX_TTL, found);
             }
         }
-        within(&at.key("max_control_lag"), self.max_control_lag, LEAST_LAG, MOST_LAG, found);
+        within(&at.key("max_control_lag"), self.max_control_lag, MIN_LAG, MAX_LAG, found);
         for (statuses, lifetime) in self.negative.iter().flatten() {
             let here = at.key("negative").key(&statuses.to_string());
-            within(&here, *lifetime, HumanDuration::millis(0), LONGEST_LIFETIME, found);
+            within(&here, *lifetime, HumanDuration::millis(0), MAX_TTL, found);
         }
         let here = at.key("languages");
         unique(&here, None, self.languages.iter().map(Language::as_str), found);
-        if self.languages.len() > MOST_LANGUAGES {
-            let rule = format!("must name at most {MOST_LANGUAGES} languages");
+        if self.languages.len() > MAX_LANGUAGES {
+            let rule = format!("must name at most {MAX_LANGUAGES} languages");
             found.push(here.breaks(&self.languages, rule));
         }
         unique(&at.key("upgrade"), None, self.upgrade.iter().map(Protocol::as_str), found);
-        let (least, most) = (ByteSize::kib(64), ByteSize::mib(64)); // 10,000 reads; limited by the core's time
-        within(&at.key("slice_size"), self.slice_size, least, most, found);
+        let (min, max) = (ByteSize::kib(64), ByteSize::mib(64)); // 10,000 reads; limited by the core's time
+        within(&at.key("slice_size"), self.slice_size, min, max, found);
         self.query.check(&at.key("query"), found);
         self.compression.check(&at.key("compression"), found);
         self.check_cookies(at, found);
-        check_rules(&self.rule, &self.ordered_origins(), &at.key("rule"), LONGEST_LIFETIME, found);
+        check_rules(&self.rule, &self.ordered_origins(), &at.key("rule"), MAX_TTL, found);
         if let Some(function) = &self.function {
             function.check(&at.key("function"), found);
         }

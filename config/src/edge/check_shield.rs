@@ -9,20 +9,20 @@ use crate::units::{HumanDuration, NodeName};
 use crate::violation::{KeyPath, Violation};
 
 /// Each fetch hashes the name of each of them.
-const MOST_NODES: usize = 64;
+const MAX_NODES: usize = 64;
 
 impl Shield {
     pub(super) fn check(&self, edge: &Edge, at: &KeyPath<'_>, found: &mut Vec<Violation>) {
         let here = at.key("shield");
         path(&here.key("secret_file"), &self.secret_file, found);
-        let most = HumanDuration::secs(10); // a longer wait costs more than asking the origin
-        within(&here.key("catch_up"), self.catch_up, HumanDuration::millis(0), most, found);
+        let max = HumanDuration::secs(10); // a longer wait costs more than asking the origin
+        within(&here.key("catch_up"), self.catch_up, HumanDuration::millis(0), max, found);
         let count = |n: u32| NonZeroU32::new(n).unwrap_or(NonZeroU32::MIN);
         within(&here.key("max_cursors"), self.max_cursors, count(16), count(10_000_000), found);
         let nodes = here.key("nodes");
         unique(&nodes, None, self.nodes.iter().map(NodeName::as_str), found);
-        if self.nodes.len() > MOST_NODES {
-            let rule = format!("must name at most {MOST_NODES} edges");
+        if self.nodes.len() > MAX_NODES {
+            let rule = format!("must name at most {MAX_NODES} edges");
             found.push(nodes.breaks(&self.nodes, rule));
         }
         for (index, name) in self.nodes.iter().enumerate() {
@@ -36,7 +36,7 @@ impl Shield {
                 found.push(place.breaks(name, rule).with(&at.key("origin")));
             }
             if edge.origin.iter().any(|origin| origin.name == *name && origin.tls.is_some()) {
-                let rule = "has [origin.tls], which is for origins: edges speak TLS by [identity]";
+                let rule = "has [origin.tls], which is for origins: edges use [identity] for TLS";
                 found.push(place.breaks(name, rule).with(&at.key("origin")));
             }
             self.check_apart(edge, name, &place, at, found);
@@ -54,7 +54,7 @@ impl Shield {
     ) {
         for (index, site) in edge.site.iter().enumerate() {
             if site.origins.contains(name) || site.backup_origins.contains(name) {
-                let rule = format!("is an origin of site {}: take it out there", site.name);
+                let rule = format!("is an origin of site {}: remove it there", site.name);
                 found.push(place.breaks(name, rule).with(&at.key("site").index(index)));
             }
         }

@@ -9,14 +9,17 @@ use crate::media::MediaPattern;
 use crate::units::ByteSize;
 use crate::violation::{KeyPath, Violation};
 
-/// `[compression]`: limits for all sites together.
+/// Resources for compressing cached responses, shared by all sites. See `site.compression`.
 #[derive(Debug, Clone, PartialEq, Eq, Deserialize, Serialize)]
 #[serde(default)]
 pub struct Compressor {
-    /// Threads that compress. Their priority is below that of serving threads, where the system
-    /// supports it.
+    /// Number of compression threads, in addition to the worker threads. On Linux they run with the
+    /// priority of `nice 10`.
+    /// Range: 1 to 256.
     pub workers: NonZeroU16,
-    /// Limit of waiting bodies; beyond it, responses are served uncompressed.
+    /// Maximum number of bodies waiting for compression. When the queue is full, further ones are
+    /// served uncompressed.
+    /// Range: 1 to 1000000.
     pub queue: NonZeroU32,
 }
 
@@ -29,24 +32,32 @@ impl Default for Compressor {
     }
 }
 
-/// `[site.compression]`: which responses the edge compresses, and how.
+/// Compression of cached responses. It runs in the background, once per requested encoding, and
+/// clients get the original until it is done. These are never compressed: responses with
+/// `Cache-Control: no-transform`, with their own `Content-Encoding` or with a status other than
+/// 200, and `text/event-stream`.
 #[derive(Debug, Clone, PartialEq, Eq, Deserialize, Serialize)]
 #[serde(default)]
 pub struct Compression {
-    /// In order of preference, for clients that accept several equally; empty: no compression.
-    /// Default: all three in `cdn`, none in `rfc`.
+    /// The encodings, in order of preference for clients that accept several equally. `[]` turns
+    /// compression off.
+    /// Default: `["br", "zstd", "gzip"]` with profile `cdn`, `[]` with `rfc`.
     pub codings: Option<Vec<Coding>>,
-    /// Media types to compress.
+    /// The media types to compress. `*` matches any characters.
     pub types: Vec<MediaPattern>,
-    /// Smaller bodies are not compressed.
+    /// The smallest body to compress. It must not exceed `max_size`.
     pub min_size: ByteSize,
-    /// Larger bodies are not compressed.
+    /// The largest body to compress.
+    /// Range: 1KiB to 256MiB.
     pub max_size: ByteSize,
-    /// 1-9.
+    /// The compression level for gzip.
+    /// Range: 1 to 9.
     pub gzip_level: u8,
-    /// 0-9.
+    /// The compression level for Brotli.
+    /// Range: 0 to 9.
     pub br_level: u8,
-    /// 1-19.
+    /// The compression level for Zstandard.
+    /// Range: 1 to 19.
     pub zstd_level: u8,
 }
 
@@ -54,11 +65,11 @@ pub struct Compression {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Deserialize, Serialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Coding {
-    /// RFC 1952.
+    /// gzip (RFC 1952).
     Gzip,
-    /// RFC 7932.
+    /// Brotli (RFC 7932).
     Br,
-    /// RFC 8878.
+    /// Zstandard (RFC 8878).
     Zstd,
 }
 
@@ -110,10 +121,10 @@ impl Coding {
 
 impl Compressor {
     pub(super) fn check(&self, at: &KeyPath<'_>, found: &mut Vec<Violation>) {
-        let most = NonZeroU16::new(256).unwrap_or(NonZeroU16::MAX);
-        within(&at.key("workers"), self.workers, NonZeroU16::MIN, most, found);
-        let most = NonZeroU32::new(1_000_000).unwrap_or(NonZeroU32::MAX);
-        within(&at.key("queue"), self.queue, NonZeroU32::MIN, most, found);
+        let max = NonZeroU16::new(256).unwrap_or(NonZeroU16::MAX);
+        within(&at.key("workers"), self.workers, NonZeroU16::MIN, max, found);
+        let max = NonZeroU32::new(1_000_000).unwrap_or(NonZeroU32::MAX);
+        within(&at.key("queue"), self.queue, NonZeroU32::MIN, max, found);
     }
 }
 
@@ -128,8 +139,8 @@ impl Compression {
             found.push(violation.with(&at.key("max_size")));
         }
         // Each worker keeps its output in memory.
-        let most = ByteSize::mib(256);
-        within(&at.key("max_size"), self.max_size, ByteSize::kib(1), most, found);
+        let max = ByteSize::mib(256);
+        within(&at.key("max_size"), self.max_size, ByteSize::kib(1), max, found);
         within(&at.key("gzip_level"), self.gzip_level, 1, 9, found);
         // Above 9 a body takes seconds and gets hardly smaller.
         within(&at.key("br_level"), self.br_level, 0, 9, found);

@@ -1,4 +1,4 @@
-//! `[disk]`: a disk behind the store, so that stored responses outlive a restart.
+//! `[disk]`: the disk cache, which keeps responses across a restart.
 //!
 //! Absent on purpose: a check against other nodes. Edges on several hosts may use the same path; on one
 //! host the second edge finds the folder locked.
@@ -14,34 +14,51 @@ use crate::units::{ByteSize, HumanDuration};
 use crate::violation::{KeyPath, Violation};
 
 /// The most uses that the store counts of a response.
-const MOST_USES: NonZeroU16 = match NonZeroU16::new(63) {
-    Some(most) => most,
+const MAX_USES: NonZeroU16 = match NonZeroU16::new(63) {
+    Some(max) => max,
     None => NonZeroU16::MIN,
 };
 
-/// `[disk]`: where and how much.
+/// The disk cache behind the memory cache. Its content survives a restart. Without this table the
+/// edge caches only in memory.
 #[derive(Debug, Clone, PartialEq, Eq, Deserialize, Serialize)]
 pub struct Disk {
-    /// Its folder, for one edge alone.
+    /// The cache directory. It belongs to this edge alone, only the edge's user may read it, and it
+    /// must not contain `control.state`.
+    /// Example: `"disk"`
     pub folder: PathBuf,
-    /// Room for stored responses.
+    /// Disk space for cached responses. Each of them also takes about 20 bytes of memory, in
+    /// addition to `cache.capacity`.
+    /// Range: 1GiB to 64TiB.
     #[serde(default = "default_capacity")]
     pub capacity: ByteSize,
-    /// What stays free on its file system.
+    /// Nothing is written while the file system has less free space than this.
+    /// Range: 0B to 1TiB.
     #[serde(default = "default_keep_free")]
     pub keep_free: ByteSize,
-    /// Uses after which a response is written.
+    /// Number of uses after which a response is written to disk. Most URLs are requested only once.
+    /// Range: 1 to 63.
     #[serde(default = "default_min_uses")]
     pub min_uses: NonZeroU16,
-    /// Bytes written per second, averaged over an hour. 0B: any number.
+    /// Maximum bytes written per second, averaged over an hour, to limit flash wear. `"0B"` means
+    /// unlimited.
+    /// Range: 0B to 64GiB.
     #[serde(default = "default_write_rate")]
     pub write_rate: ByteSize,
-    /// Threads that read.
+    /// Number of threads that read from disk.
+    /// Range: 1 to 256.
     #[serde(default = "default_readers")]
     pub readers: NonZeroU16,
-    /// How long a request for a response from before the start waits until missed purges are known. Default: 1s.
-    #[serde(default)]
-    pub patience: Option<HumanDuration>,
+    /// After a restart, how long a request for a previously cached response waits for the edge to
+    /// learn which purges it has missed. Then `site.control_loss` decides.
+    ///
+    /// After a reboot of the machine, the control replicas may be starting too. If this key is not
+    /// set, the edge then fetches from the origin once the timeout has passed, and
+    /// `site.control_loss` decides only after 30s.
+    /// Range: 0s to 1m.
+    /// Default: `"1s"`.
+    #[serde(default, alias = "patience")]
+    pub purge_sync_timeout: Option<HumanDuration>,
 }
 
 fn default_capacity() -> ByteSize {
@@ -74,13 +91,14 @@ impl Disk {
             min_uses: default_min_uses(),
             write_rate: default_write_rate(),
             readers: default_readers(),
-            patience: None,
+            purge_sync_timeout: None,
         }
     }
 
-    /// `patience`, or its default.
-    pub fn effective_patience(&self) -> HumanDuration {
-        self.patience.unwrap_or(HumanDuration::secs(1)) // a replica answers within milliseconds, or not at all
+    /// `purge_sync_timeout`, or its default.
+    pub fn effective_purge_sync_timeout(&self) -> HumanDuration {
+        // A replica answers within milliseconds, or not at all.
+        self.purge_sync_timeout.unwrap_or(HumanDuration::secs(1))
     }
 
     /// `state` is the folder `control.state`.
@@ -94,21 +112,22 @@ impl Disk {
         path(&at.key("folder"), &self.folder, found);
         if state.is_some_and(|state| state.starts_with(&self.folder)) {
             // A folder that the edge cannot use is renamed as a whole.
-            let rule = "must not contain control.state: it needs a folder of its own";
+            let rule =
+                "must not contain control.state: the disk cache needs a directory of its own";
             let other = root.key("control").key("state");
             found.push(at.key("folder").breaks(&self.folder, rule).with(&other));
         }
-        let (least, most) = (ByteSize::gib(1), ByteSize::tib(64));
-        within(&at.key("capacity"), self.capacity, least, most, found);
+        let (min, max) = (ByteSize::gib(1), ByteSize::tib(64));
+        within(&at.key("capacity"), self.capacity, min, max, found);
         let none = ByteSize::bytes(0);
         within(&at.key("keep_free"), self.keep_free, none, ByteSize::tib(1), found);
-        within(&at.key("min_uses"), self.min_uses, NonZeroU16::MIN, MOST_USES, found);
+        within(&at.key("min_uses"), self.min_uses, NonZeroU16::MIN, MAX_USES, found);
         within(&at.key("write_rate"), self.write_rate, none, ByteSize::gib(64), found);
-        let most = NonZeroU16::new(256).unwrap_or(NonZeroU16::MAX);
-        within(&at.key("readers"), self.readers, NonZeroU16::MIN, most, found);
-        let (least, most) = (HumanDuration::secs(0), HumanDuration::secs(60));
-        if let Some(patience) = self.patience {
-            within(&at.key("patience"), patience, least, most, found);
+        let max = NonZeroU16::new(256).unwrap_or(NonZeroU16::MAX);
+        within(&at.key("readers"), self.readers, NonZeroU16::MIN, max, found);
+        let (min, max) = (HumanDuration::secs(0), HumanDuration::secs(60));
+        if let Some(timeout) = self.purge_sync_timeout {
+            within(&at.key("purge_sync_timeout"), timeout, min, max, found);
         }
     }
 

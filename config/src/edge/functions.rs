@@ -8,32 +8,47 @@ use crate::limits::{time_limit, within};
 use crate::units::{ByteSize, HumanDuration, Ratio};
 use crate::violation::{KeyPath, Violation};
 
-/// `[functions]`: what the function of a site may use at this edge.
+/// Resource limits for the JavaScript functions of sites (`site.function`). A function that reaches
+/// a limit is stopped, and `site.function.on_error` decides what the client gets.
 #[derive(Debug, Clone, PartialEq, Deserialize, Serialize)]
 #[serde(default)]
 pub struct Functions {
-    /// Time that it may compute without a pause, until it waits or has answered.
+    /// How long a function may compute without yielding. It must not exceed `cpu`.
+    /// Range: 10ms to 1s.
     pub turn: HumanDuration,
-    /// Processor time of a request.
+    /// Maximum CPU time per request.
+    /// Range: 10ms to 1m.
     pub cpu: HumanDuration,
-    /// Time of a request until its answer begins, with all that it waits for.
+    /// Maximum wall-clock time per request until the response starts, including all waiting.
+    /// Range: 10ms to 1h.
     pub time: HumanDuration,
-    /// Memory of an instance; each serving thread has one.
+    /// Memory of one instance. Each worker thread has one instance per function.
+    /// Range: 4MiB to 1GiB.
     pub memory: ByteSize,
-    /// Share of a core that one site may take of each serving thread; beyond it, requests are refused.
+    /// The fraction of a core that the functions of one site may use on each worker thread. Beyond
+    /// it, their requests are rejected so that other sites keep working.
+    /// Range: above 0, at most 1.
     pub share: Ratio,
-    /// Size of a body that it reads or writes. What it only passes on has no limit.
+    /// Maximum size of a body that a function reads or writes. It must not exceed a quarter of
+    /// `memory`. Bodies that it only passes through have no limit.
     pub body: ByteSize,
-    /// Lines that it may log in a request; more are counted.
+    /// Maximum number of lines that a function may log per request. Further ones are only counted.
+    /// Range: 1 to 10000.
     pub log_lines: NonZeroU32,
-    /// Time to load its code.
+    /// Timeout for loading the code of a function.
+    /// Range: 10ms to 1m.
     pub start: HumanDuration,
-    /// Requests of a site that may wait for it at each serving thread; more are refused.
+    /// Maximum number of requests of a site that wait for its function on each worker thread.
+    /// Further ones are rejected.
+    /// Range: 1 to 65536.
     pub max_waiting: NonZeroU32,
-    /// Functions that run at a time at each serving thread, each in a process. With more, the one that rests
-    /// longest is ended first.
+    /// Maximum number of functions running on each worker thread, each in its own process. With
+    /// more sites, the one that has been idle longest is stopped, and must be started again for its
+    /// next request.
+    /// Range: 1 to 1024.
     pub max_running: NonZeroU16,
-    /// Time without a request after which its process is ended.
+    /// Time without a request after which the process of a function is stopped.
+    /// Range: 10ms to 1d.
     pub idle_timeout: HumanDuration,
 }
 
@@ -65,25 +80,25 @@ impl Functions {
             found.push(at.key("turn").breaks(&self.turn, rule).with(&at.key("cpu")));
         }
         time_limit(&at.key("time"), self.time, HumanDuration::secs(3_600), found);
-        let (least, most) = (ByteSize::mib(4), ByteSize::gib(1)); // the engine itself needs 1 MiB
-        within(&at.key("memory"), self.memory, least, most, found);
+        let (min, max) = (ByteSize::mib(4), ByteSize::gib(1)); // the engine itself needs 1 MiB
+        within(&at.key("memory"), self.memory, min, max, found);
         if self.share.get() <= 0.0 {
-            let rule = "must be above 0: a site without any time cannot have a function";
+            let rule = "must be above 0: functions need CPU time";
             found.push(at.key("share").breaks(&self.share, rule));
         }
-        let most = ByteSize::bytes(self.memory.get() / 4); // scripts hold several copies of it
-        if self.body > most {
+        let max = ByteSize::bytes(self.memory.get() / 4); // scripts hold several copies of it
+        if self.body > max {
             let rule =
                 format!("must be at most a quarter of functions.memory = \"{}\"", self.memory);
             found.push(at.key("body").breaks(&self.body, rule).with(&at.key("memory")));
         }
-        let most = NonZeroU32::new(10_000).unwrap_or(NonZeroU32::MAX);
-        within(&at.key("log_lines"), self.log_lines, NonZeroU32::MIN, most, found);
+        let max = NonZeroU32::new(10_000).unwrap_or(NonZeroU32::MAX);
+        within(&at.key("log_lines"), self.log_lines, NonZeroU32::MIN, max, found);
         time_limit(&at.key("start"), self.start, HumanDuration::secs(60), found);
-        let most = NonZeroU32::new(65_536).unwrap_or(NonZeroU32::MAX);
-        within(&at.key("max_waiting"), self.max_waiting, NonZeroU32::MIN, most, found);
-        let most = NonZeroU16::new(1_024).unwrap_or(NonZeroU16::MAX); // each is a process
-        within(&at.key("max_running"), self.max_running, NonZeroU16::MIN, most, found);
+        let max = NonZeroU32::new(65_536).unwrap_or(NonZeroU32::MAX);
+        within(&at.key("max_waiting"), self.max_waiting, NonZeroU32::MIN, max, found);
+        let max = NonZeroU16::new(1_024).unwrap_or(NonZeroU16::MAX); // each is a process
+        within(&at.key("max_running"), self.max_running, NonZeroU16::MIN, max, found);
         time_limit(&at.key("idle_timeout"), self.idle_timeout, HumanDuration::secs(86_400), found);
     }
 }

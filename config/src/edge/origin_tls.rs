@@ -17,9 +17,9 @@ const SYSTEM: &str = "system";
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Deserialize, Serialize)]
 #[serde(rename_all = "lowercase")]
 pub enum Scheme {
-    /// Clear text.
+    /// Cleartext HTTP.
     Http,
-    /// TLS.
+    /// HTTP over TLS.
     Https,
 }
 
@@ -33,22 +33,32 @@ impl Scheme {
     }
 }
 
-/// `[origin.tls]`: TLS to an origin. There is no key to skip the check of its certificate: `roots` with
-/// its file serves the same purpose.
+/// HTTPS to this origin. Without this table its connections are cleartext. Certificate verification
+/// cannot be turned off: for a self-signed certificate, use `roots`.
 #[derive(Debug, Clone, PartialEq, Eq, Deserialize, Serialize)]
 #[serde(default)]
 pub struct OriginTls {
-    /// `false`: clear text, as without the table. An environment variable can set a value, but not omit a table.
+    /// With `false`, the table is ignored. This lets an environment variable turn TLS on or off.
     pub enabled: bool,
-    /// The name that its certificate must have, also sent as SNI. Default: the host of `authority`.
+    /// The name that the origin's certificate must have. It is also sent as SNI.
+    /// Default: the host of `origin.authority`.
+    /// Example: `"shop.example"`
     pub name: Option<Host>,
-    /// The authorities that may have signed its certificate: `"system"`, or a PEM file.
+    /// The trusted CAs: `"system"` for those of this machine (or Mozilla's, if it has none), or a
+    /// PEM file. A self-signed certificate is its own CA.
     pub roots: PathBuf,
-    /// `NAME` for `NAME.pem` and `NAME.key`, for origins that ask for a certificate.
+    /// A client certificate for an origin that requires mTLS: `NAME` for the files `NAME.pem` and
+    /// `NAME.key`.
+    /// Example: `"to-origin"`
     pub identity: Option<PathBuf>,
-    /// Offers HTTP/2.
+    /// Offers HTTP/2, so that one connection carries many requests. An origin without it selects
+    /// HTTP/1.1.
     pub http2: bool,
-    /// What it is told that its clients use. Default: what they use.
+    /// The scheme that is reported to the origin for all clients, in `X-Forwarded-Proto`,
+    /// `Forwarded` and `Origin`. Use it for an application that insists on HTTPS behind an edge
+    /// that serves cleartext.
+    /// Default: the scheme that each client uses.
+    /// Example: `"https"`
     pub client_scheme: Option<Scheme>,
 }
 

@@ -1,4 +1,4 @@
-//! `[password_checks]`: what the passwords of clients may cost the edge (`passwords` of site rules).
+//! `[password_checks]`: limits for checking the passwords of `basic_auth` rules.
 
 use std::num::NonZeroU32;
 
@@ -8,19 +8,25 @@ use crate::limits::{time_limit, within};
 use crate::units::HumanDuration;
 use crate::violation::{KeyPath, Violation};
 
-/// Limits of checks.
+/// Limits for checking basic auth passwords (`site.rule.basic_auth`).
 #[derive(Debug, Clone, PartialEq, Eq, Deserialize, Serialize)]
 #[serde(default)]
 pub struct PasswordChecks {
-    /// Hashes that are computed at a time.
+    /// Number of password hashes that are computed concurrently, on threads that serve no clients.
+    /// Range: 1 to 256.
     pub workers: NonZeroU32,
-    /// Requests that wait for that; one more is refused.
+    /// Maximum number of requests waiting for a password check. Further ones get a 503.
+    /// Range: 1 to 65536.
     pub queue: NonZeroU32,
-    /// Right passwords that are remembered, so that the next request of a client needs no hash.
+    /// Number of correct passwords that are remembered, so that the next request needs no hashing.
+    /// Range: 1 to 10000000.
     pub remembered: NonZeroU32,
-    /// How long a password that is not used is remembered.
+    /// How long a correct password is remembered after its last use.
+    /// Range: 10ms to 1d.
     pub idle: HumanDuration,
-    /// Wrong passwords of a client in a minute.
+    /// Maximum number of wrong passwords per minute from one address (or one /64 with IPv6).
+    /// Further attempts get a 429.
+    /// Range: 1 to 1000000.
     pub attempts: NonZeroU32,
 }
 
@@ -39,15 +45,15 @@ impl Default for PasswordChecks {
 
 impl PasswordChecks {
     pub(super) fn check(&self, at: &KeyPath<'_>, found: &mut Vec<Violation>) {
-        let most = |count| NonZeroU32::new(count).unwrap_or(NonZeroU32::MAX);
+        let max = |count| NonZeroU32::new(count).unwrap_or(NonZeroU32::MAX);
         let counts = [
-            ("workers", self.workers, most(256)),
-            ("queue", self.queue, most(65_536)),
-            ("remembered", self.remembered, most(10_000_000)),
-            ("attempts", self.attempts, most(1_000_000)),
+            ("workers", self.workers, max(256)),
+            ("queue", self.queue, max(65_536)),
+            ("remembered", self.remembered, max(10_000_000)),
+            ("attempts", self.attempts, max(1_000_000)),
         ];
-        for (key, count, most) in counts {
-            within(&at.key(key), count, NonZeroU32::MIN, most, found);
+        for (key, count, max) in counts {
+            within(&at.key(key), count, NonZeroU32::MIN, max, found);
         }
         time_limit(&at.key("idle"), self.idle, HumanDuration::secs(86_400), found);
     }

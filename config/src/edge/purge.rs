@@ -6,15 +6,20 @@ use serde::{Deserialize, Serialize};
 
 use crate::units::HumanDuration;
 
-/// `[purge]`: limits of what is remembered.
+/// Limits for the purges that the edge keeps in memory.
 #[derive(Debug, Clone, PartialEq, Deserialize, Serialize)]
 #[serde(default)]
 pub struct Purge {
-    /// Selectors; beyond this the oldest become a purge of their site.
+    /// Maximum number of purge selectors (URLs, prefixes, tags, hosts). Beyond it, the oldest are
+    /// merged into a purge of their site, or of everything, which causes additional misses.
+    /// Range: 1000 to 100000000.
     pub max_selectors: NonZeroU32,
-    /// Purge ids, so that a repeated purge changes nothing.
+    /// Number of purge IDs that are remembered, so that a repeated purge is not applied twice.
+    /// Range: 1 to 10000000.
     pub max_operations: NonZeroU32,
-    /// Pause between two sweeps of the store, which drop purged responses and old selectors.
+    /// Time between sweeps of the cache, which remove purged responses and then forget their
+    /// selectors.
+    /// Range: 10ms to 1d.
     pub sweep_pause: HumanDuration,
 }
 

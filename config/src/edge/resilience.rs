@@ -58,21 +58,25 @@ impl Serialize for FirstByte {
     }
 }
 
-/// `[origin.adaptive]`: a deadline for the first byte, from measured latency.
+/// The timeout that `first_byte_timeout = "adaptive"` derives from the measured latency.
 #[derive(Debug, Clone, PartialEq, Deserialize, Serialize)]
 #[serde(default)]
 pub struct Adaptive {
-    /// The quantile of the measured latency.
+    /// The latency quantile that the timeout is based on.
     pub quantile: Ratio,
-    /// Multiplied by this factor.
+    /// The timeout is this multiple of that latency.
+    /// Range: 1 to 100.
     pub factor: f64,
-    /// Minimum.
+    /// The minimum timeout.
+    /// Range: 10ms to 1h.
     pub floor: HumanDuration,
-    /// Maximum; also used until there are enough samples.
+    /// The maximum timeout, also used until there are enough samples. It must be at least `floor`.
+    /// Range: 10ms to 1h.
     pub ceiling: HumanDuration,
-    /// Number of samples needed.
+    /// Number of samples needed before the timeout adapts.
     pub min_samples: NonZeroU32,
-    /// Time after which a sample counts half.
+    /// Time after which a sample has half its weight.
+    /// Range: 10ms to 1h.
     pub half_life: HumanDuration,
 }
 
@@ -95,34 +99,45 @@ impl Adaptive {
         time_limit(&at.key("floor"), self.floor, HOUR, found);
         time_limit(&at.key("ceiling"), self.ceiling, HOUR, found);
         time_limit(&at.key("half_life"), self.half_life, HOUR, found);
-        if self.ceiling < self.floor {
-            let rule = format!("must be at least floor = \"{}\"", self.floor);
-            found.push(at.key("ceiling").breaks(&self.ceiling, rule).with(&at.key("floor")));
-        }
+        check_not_below(at, "ceiling", self.ceiling, "floor", self.floor, found);
     }
 }
 
-/// `[origin.retry]`: when a request is repeated.
+/// Retries. A request is only retried if that is safe (by its method, with an `Idempotency-Key`, or
+/// if nothing was sent), within the timeout, before the client has received a byte, and if no stale
+/// response is available.
 #[derive(Debug, Clone, PartialEq, Deserialize, Serialize)]
 #[serde(default)]
 pub struct Retry {
-    /// Whether retries are on. Default: the site's `resilience`.
+    /// Whether to retry.
+    /// Default: `site.resilience`.
+    /// Example: `true`
     pub enabled: Option<bool>,
-    /// Further attempts per request.
+    /// Maximum number of retries per request.
+    /// Range: 0 to 10.
     pub retries: u32,
-    /// Statuses that are retried, unless the response has validators or a lifetime.
+    /// Statuses that are retried, in addition to missing responses. Responses with a validator or a
+    /// TTL are intentional and never retried. 502 and 504 usually come from gateways that have
+    /// already retried.
+    /// Range: 400 to 599.
     pub statuses: Vec<u16>,
-    /// Whether to retry after a timeout.
+    /// Whether to retry after a timeout. This adds load to a slow origin.
     pub timeouts: bool,
-    /// Maximum pause before the first retry; a random part of it is used.
+    /// The backoff before a retry is random, up to this limit, which doubles with each retry.
+    /// Range: 0s to 1m.
     pub pause: HumanDuration,
-    /// The pause doubles up to this, which also limits the accepted `Retry-After`.
+    /// The maximum backoff, and the longest `Retry-After` that is honoured. It must be at least
+    /// `pause`.
+    /// Range: 0s to 1m.
     pub pause_max: HumanDuration,
-    /// Retries per recent request.
+    /// The retry budget: retries as a fraction of the requests within `budget_window`. The larger
+    /// of this and `budget_floor` applies.
     pub budget_share: Ratio,
     /// Retries per second that are always allowed.
+    /// Range: 0 to 1000000.
     pub budget_floor: f64,
-    /// Time over which requests count as recent.
+    /// The period of the retry budget.
+    /// Range: 10ms to 1h.
     pub budget_window: HumanDuration,
 }
 
@@ -147,42 +162,57 @@ impl Retry {
         within(&at.key("retries"), self.retries, 0, 10, found);
         statuses(&at.key("statuses"), &self.statuses, found);
         within(&at.key("pause"), self.pause, HumanDuration::millis(0), MINUTE, found);
-        within(&at.key("pause_max"), self.pause_max, self.pause, MINUTE, found);
+        within(&at.key("pause_max"), self.pause_max, HumanDuration::millis(0), MINUTE, found);
+        check_not_below(at, "pause_max", self.pause_max, "pause", self.pause, found);
         within(&at.key("budget_floor"), self.budget_floor, 0.0, 1_000_000.0, found);
         time_limit(&at.key("budget_window"), self.budget_window, HOUR, found);
     }
 }
 
-/// `[origin.breaker]`: when the edge stops using an origin, and how it resumes.
+/// The circuit breaker, which stops requests to a failing origin and later lets them resume. If
+/// most failures come from one URL, one path or one client, only such requests are rejected.
 #[derive(Debug, Clone, PartialEq, Deserialize, Serialize)]
 #[serde(default)]
 pub struct Breaker {
-    /// Whether there is a breaker. Default: the site's `resilience`.
+    /// Whether to use the breaker.
+    /// Default: `site.resilience`.
+    /// Example: `true`
     pub enabled: Option<bool>,
-    /// This many consecutive failures open it; 0 turns this off.
+    /// The breaker opens after this many consecutive failures. 0 turns this off.
     pub consecutive_failures: u32,
-    /// Time over which calls are counted.
+    /// The period over which requests are counted.
+    /// Range: 10ms to 1h.
     pub window: HumanDuration,
-    /// Minimum number of calls for `failure_share` and `slow_share`.
+    /// Minimum number of requests in `window` before `failure_share` and `slow_share` apply.
     pub min_calls: NonZeroU32,
-    /// This share of failed calls opens it.
+    /// The breaker opens at this fraction of failed requests.
+    /// Range: above 0, at most 1.
     pub failure_share: Ratio,
-    /// Statuses that count as failures, in addition to missing answers.
+    /// Statuses that are failures, in addition to missing responses.
+    /// Range: 400 to 599.
     pub statuses: Vec<u16>,
-    /// A call without a first byte by then is slow.
+    /// A request is slow if its response has not started after this time.
+    /// Range: 10ms to 1h.
     pub slow_call: HumanDuration,
-    /// This share of slow calls opens it.
+    /// The breaker opens at this fraction of slow requests.
+    /// Range: above 0, at most 1.
     pub slow_share: Ratio,
-    /// How long it stays open at first.
+    /// How long the breaker stays open the first time, minus up to a quarter at random.
+    /// Range: 10ms to 1h.
     pub cool_down: HumanDuration,
-    /// The time doubles with each opening up to this. Closing undoes half of the doublings, a
-    /// completed ramp all of them.
+    /// The cool-down doubles with each opening, up to this maximum. Closing undoes half of the
+    /// doublings, and the end of `ramp_up` all of them. It must be at least `cool_down`.
+    /// Range: 10ms to 1h.
     pub cool_down_max: HumanDuration,
-    /// Then this many probes are sent, and all must succeed.
+    /// Number of concurrent probe requests after the cool-down. All must succeed for the breaker to
+    /// close.
+    /// Range: 1 to 1000.
     pub probes: NonZeroU32,
-    /// A probe without an answer by then has failed.
+    /// A probe without a response after this time has failed.
+    /// Range: 10ms to 1h.
     pub probe_timeout: HumanDuration,
-    /// Time in which the traffic then grows to its full amount.
+    /// After the breaker closes, the fraction of admitted requests grows to 1 over this time.
+    /// Range: 0s to 1h.
     pub ramp_up: HumanDuration,
 }
 
@@ -212,38 +242,54 @@ impl Breaker {
         statuses(&at.key("statuses"), &self.statuses, found);
         time_limit(&at.key("slow_call"), self.slow_call, HOUR, found);
         time_limit(&at.key("cool_down"), self.cool_down, HOUR, found);
-        within(&at.key("cool_down_max"), self.cool_down_max, self.cool_down, HOUR, found);
+        time_limit(&at.key("cool_down_max"), self.cool_down_max, HOUR, found);
+        check_not_below(
+            at,
+            "cool_down_max",
+            self.cool_down_max,
+            "cool_down",
+            self.cool_down,
+            found,
+        );
         within(&at.key("probes"), self.probes, NonZeroU32::MIN, some(1_000), found);
         time_limit(&at.key("probe_timeout"), self.probe_timeout, HOUR, found);
         within(&at.key("ramp_up"), self.ramp_up, HumanDuration::millis(0), HOUR, found);
         for (key, share) in [("failure_share", self.failure_share), ("slow_share", self.slow_share)]
         {
             if share.get() <= 0.0 {
-                found.push(at.key(key).breaks(&share, "must be above 0: it would never close"));
+                found.push(
+                    at.key(key).breaks(&share, "must be above 0: the breaker would never close"),
+                );
             }
         }
     }
 }
 
-/// `[origin.health]`: whether an origin is considered reachable. Matters if a site has several.
+/// Active and passive health checks. They matter for sites with several origins.
 #[derive(Debug, Clone, PartialEq, Deserialize, Serialize)]
 #[serde(default)]
 pub struct Health {
-    /// Path of health checks (GET); statuses below 400 are good. Default: no checks.
+    /// The path for active health checks (GET). A status below 400 is healthy. Without it, only
+    /// client requests show the origin's health.
+    /// Example: `"/healthz"`
     pub path: Option<String>,
-    /// Time between two checks.
+    /// Time between checks.
+    /// Range: 10ms to 1h.
     pub interval: HumanDuration,
-    /// Random share of the interval.
+    /// The fraction of `interval` that is random.
     pub jitter: Ratio,
-    /// Time limit of a check.
+    /// Timeout for a check.
+    /// Range: 10ms to 1m.
     pub timeout: HumanDuration,
-    /// This many consecutive failures mark it as down.
+    /// Number of consecutive failed checks after which the origin is unhealthy.
     pub unhealthy_after: NonZeroU32,
-    /// This many consecutive successes mark it as up.
+    /// Number of consecutive successful checks after which it is healthy again.
     pub healthy_after: NonZeroU32,
-    /// This many consecutive failed requests mark it as down. 0: requests are ignored.
+    /// Number of consecutive failed requests after which the origin is unhealthy. With 0, requests
+    /// are ignored.
     pub passive_failures: u32,
-    /// Without a path: how long it is then used only as the last choice.
+    /// Without `path`: how long the origin then stays unhealthy, and is only used as a last resort.
+    /// Range: 10ms to 1h.
     pub ejection: HumanDuration,
 }
 
@@ -267,12 +313,27 @@ impl Health {
         if let Some(path) = &self.path
             && !(path.starts_with('/') && path.bytes().all(|byte| byte.is_ascii_graphic()))
         {
-            let rule = "must begin with '/' and hold visible ASCII characters only";
+            let rule = "must begin with '/' and contain only visible ASCII characters";
             found.push(at.key("path").breaks(path, rule));
         }
         time_limit(&at.key("interval"), self.interval, HOUR, found);
         time_limit(&at.key("timeout"), self.timeout, MINUTE, found);
         time_limit(&at.key("ejection"), self.ejection, HOUR, found);
+    }
+}
+
+/// Checks that `value`, the key `name`, is at least `min`, the key `other`.
+fn check_not_below(
+    at: &KeyPath<'_>,
+    name: &str,
+    value: HumanDuration,
+    other: &str,
+    min: HumanDuration,
+    found: &mut Vec<Violation>,
+) {
+    if value < min {
+        let rule = format!("must be at least {other} = \"{min}\"");
+        found.push(at.key(name).breaks(&value, rule).with(&at.key(other)));
     }
 }
 

@@ -8,16 +8,19 @@ use crate::limits::within;
 use crate::units::{ByteSize, Ratio};
 use crate::violation::{KeyPath, Violation};
 
-/// `[seeding]`: limits of seeding.
+/// Limits for cache warming (`meridian seed`): fetching content before the first request for it.
+/// Seeding never uses the origin connections that are reserved for clients.
 #[derive(Debug, Clone, PartialEq, Deserialize, Serialize)]
 #[serde(default)]
 pub struct Seeding {
-    /// Concurrent fetches.
+    /// Maximum number of URLs that are fetched concurrently.
+    /// Range: 1 to 1024.
     pub max_requests: NonZeroU16,
-    /// New fetches per second.
+    /// Maximum number of fetches started per second.
+    /// Range: 1 to 1000000.
     pub rate: NonZeroU32,
-    /// Additional memory for pinned responses that the store evicts, as a share of
-    /// `cache.capacity`.
+    /// Memory for pinned responses that the cache has evicted, as a fraction of `cache.capacity`
+    /// and in addition to it. With 0, pins have no effect.
     pub pinned: Ratio,
 }
 
@@ -45,9 +48,9 @@ impl Seeding {
     }
 
     pub(super) fn check(&self, at: &KeyPath<'_>, found: &mut Vec<Violation>) {
-        let most = NonZeroU16::new(1_024).unwrap_or(NonZeroU16::MAX);
-        within(&at.key("max_requests"), self.max_requests, NonZeroU16::MIN, most, found);
-        let most = NonZeroU32::new(1_000_000).unwrap_or(NonZeroU32::MAX);
-        within(&at.key("rate"), self.rate, NonZeroU32::MIN, most, found);
+        let max = NonZeroU16::new(1_024).unwrap_or(NonZeroU16::MAX);
+        within(&at.key("max_requests"), self.max_requests, NonZeroU16::MIN, max, found);
+        let max = NonZeroU32::new(1_000_000).unwrap_or(NonZeroU32::MAX);
+        within(&at.key("rate"), self.rate, NonZeroU32::MIN, max, found);
     }
 }

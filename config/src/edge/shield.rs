@@ -1,4 +1,4 @@
-//! `[shield]`: edges that other edges ask before the origins.
+//! `[shield]`: edges that other edges fetch from instead of the origins.
 
 use std::num::NonZeroU32;
 use std::path::PathBuf;
@@ -7,21 +7,33 @@ use serde::{Deserialize, Serialize};
 
 use crate::units::{HumanDuration, NodeName};
 
-/// `[shield]`.
+/// Origin shields: edges that other edges fetch from instead of the origin. Edges with this table
+/// and the same secret recognize each other. They exchange cache tags and purge positions, so that
+/// a purge takes effect on both tiers. Without this table, another edge is treated like any client.
+///
+/// Requests from another edge only go to origins, never to another shield, so there are at most two
+/// tiers and no loops.
 #[derive(Debug, Clone, PartialEq, Deserialize, Serialize)]
 pub struct Shield {
-    /// Edges to ask before the origins, by the name of their `[[origin]]`. Each URL has its own
-    /// order: the next edge is asked if one cannot be reached, and then the origins. Default: none.
+    /// The shields of this edge, at most 64, by the names of their `[[origin]]` tables. They must
+    /// not be origins of a site. Each URL is assigned to one of them. If that is unreachable the
+    /// edge tries the next, and finally the origins. Leave it empty on an edge that is itself a
+    /// shield.
+    /// Example: `["iad-1"]`
     #[serde(default)]
     pub nodes: Vec<NodeName>,
-    /// The file with the secret that all edges share.
+    /// The file with the secret that all edges share: one line of at least 16 visible characters.
+    /// Example: `"node-secret"`
     pub secret_file: PathBuf,
-    /// How long a request from another edge waits for a purge that this edge has not received yet.
-    /// Then it goes directly to the origin. Default 100ms.
+    /// How long a request from another edge waits for a purge that the other edge has applied but
+    /// this one has not received yet. After that, the request bypasses the cache and running
+    /// fetches.
+    /// Range: 0s to 10s.
     #[serde(default = "default_catch_up")]
     pub catch_up: HumanDuration,
-    /// Positions in the purge stream that are remembered, to compare them with those of other
-    /// edges. Default 16384.
+    /// Number of positions in the change stream that are remembered for comparison with other
+    /// edges. A forgotten one costs a fetch from the origin.
+    /// Range: 16 to 10000000.
     #[serde(default = "default_max_cursors")]
     pub max_cursors: NonZeroU32,
 }

@@ -8,12 +8,13 @@ use serde_json::{Map, Value};
 use crate::decode::decode;
 use crate::document::Document;
 use crate::edge::Site;
+use crate::renamed::SITE;
 use crate::site_secrets::{has_sealed, touched};
 use crate::units::SiteName;
 use crate::violation::{KeyPath, Violation, Violations};
 
 /// Limit of reported violations.
-const MOST_VIOLATIONS: usize = 100;
+const MAX_VIOLATIONS: usize = 100;
 
 /// Reads `value` as the site `name`, which the value may omit.
 ///
@@ -53,7 +54,9 @@ enum Source {
 fn require_unsealed(name: &str, value: &Value) -> Result<(), Violations> {
     if has_sealed(value) {
         let key = format!("site/{name}");
-        return Err(KeyPath::root(&key).lacks("has sealed secrets, which were not opened").into());
+        return Err(KeyPath::root(&key)
+            .lacks("has encrypted secrets that were not decrypted")
+            .into());
     }
     Ok(())
 }
@@ -62,7 +65,7 @@ fn read(name: &str, value: &Value, source: Source) -> Result<Site, Violations> {
     let key = format!("site/{name}");
     let at = KeyPath::root(&key);
     let name: SiteName = name.parse().map_err(|rule: String| {
-        Violations::from(at.lacks(format!("the name behind site/ {rule}")))
+        Violations::from(at.lacks(format!("the name after site/ {rule}")))
     })?;
     let Value::Object(fields) = value else {
         return Err(at.lacks("must be an object: a site as in the file of an edge").into());
@@ -72,14 +75,15 @@ fn read(name: &str, value: &Value, source: Source) -> Result<Site, Violations> {
     without_nulls(&mut fields);
     let said = fields.entry("name").or_insert_with(|| Value::from(name.as_str())).clone();
     if said.as_str() != Some(name.as_str()) {
-        misnamed = Some(at.key("name").breaks(&said, format!("must be {name}, or be left out")));
+        misnamed = Some(at.key("name").breaks(&said, format!("must be {name}, or be omitted")));
         fields.insert("name".to_owned(), Value::from(name.as_str()));
     }
     let text = toml::to_string(&fields).map_err(|error| {
         Violations::from(at.lacks(format!("cannot be written as TOML: {error}")))
     })?;
-    let document = Document::parse(&key, &text, MOST_VIOLATIONS)
-        .map_err(|found| Violations::none_of(found).err().unwrap_or_else(|| unreadable(&at)))?;
+    let document = Document::parse(&key, &text, MAX_VIOLATIONS)
+        .map_err(|found| Violations::none_of(found).err().unwrap_or_else(|| unreadable(&at)))?
+        .rooted_at(SITE);
     let site = judged(&key, &document, &mut found);
     found.retain(|violation| source == Source::New || !violation.fails_closed);
     for violation in &mut found {
@@ -88,7 +92,7 @@ fn read(name: &str, value: &Value, source: Source) -> Result<Site, Violations> {
     }
     found.extend(misnamed);
     found.sort_by(|a, b| a.at.cmp(&b.at));
-    found.truncate(MOST_VIOLATIONS);
+    found.truncate(MAX_VIOLATIONS);
     Violations::none_of(found)?;
     site.ok_or_else(|| unreadable(&at))
 }
@@ -108,21 +112,18 @@ fn inside_without_nulls(value: &mut Value) {
 }
 
 fn judged(key: &str, document: &Document<'_>, found: &mut Vec<Violation>) -> Option<Site> {
-    let decoded = decode::<Site>(key, document, MOST_VIOLATIONS);
-    found.extend(decoded.found);
-    let site = decoded.value?;
+    let mut decoded = decode::<Site>(key, document, MAX_VIOLATIONS);
     let mut broken = Vec::new();
-    site.check_alone(&KeyPath::root(key), &mut broken);
-    broken.retain(|violation| {
-        let keys = violation.with.iter().chain([&violation.at]);
-        !keys.clone().any(|key| decoded.aside.iter().any(|aside| key.touches(aside)))
-    });
-    found.append(&mut broken);
-    Some(site)
+    if let Some(site) = &decoded.value {
+        site.check_alone(&KeyPath::root(key), &mut broken);
+    }
+    decoded.add_checked(document, broken);
+    found.extend(decoded.found);
+    decoded.value
 }
 
 fn unreadable(at: &KeyPath<'_>) -> Violations {
-    at.lacks("is no site").into()
+    at.lacks("is not a valid site").into()
 }
 
 #[cfg(test)]
@@ -141,9 +142,9 @@ mod tests {
     fn reads_a_site_from_json() {
         let value = json!({
             "hosts": ["Shop.example"], "origins": ["origin-1"], "profile": "rfc",
-            "default_lifetime": "1m", "stale_max": null, "query": {"drop": ["utm_*"]},
+            "default_ttl": "1m", "stale_max": null, "query": {"drop": ["utm_*"]},
             "rule": [
-                {"name": "img", "when": {"path": ["/img/*"]}, "edge_lifetime": "1d"},
+                {"name": "img", "when": {"path": ["/img/*"]}, "ttl": "1d"},
                 {"name": "beta", "bypass": true, "origin": null,
                     "when": {"header": [{"name": "X-Beta", "equals": null}]}},
             ],
@@ -170,7 +171,7 @@ mod tests {
             assert_eq!(is_site("shop", &value), want, "{value}");
         }
         let found = rules("shop", &site("A sealed:1:b", &["o"]));
-        assert!(found[0].contains("has sealed secrets"), "{found:?}");
+        assert!(found[0].contains("has encrypted secrets"), "{found:?}");
     }
 
     #[test]
@@ -214,15 +215,15 @@ mod tests {
     #[test]
     fn reports_all_errors_at_once() {
         let value = json!({
-            "name": "other", "origins": [], "hosst": ["a"], "default_lifetime": "500d",
+            "name": "other", "origins": [], "hosst": ["a"], "default_ttl": "500d",
             "profile": "fast", "default": 1,
         });
         let found = rules("shop", &value).join("\n");
         for want in [
-            "name: must be shop, or be left out",
+            "name: must be shop, or be omitted",
             "origins: must name at least one origin",
-            "hosst: is not a key here; did you mean `hosts`?",
-            "default_lifetime: must be at most 365d",
+            "hosst: unknown key; did you mean `hosts`?",
+            "default_ttl: must be at most 365d",
             "profile: must be one of",
             "default: ",
         ] {

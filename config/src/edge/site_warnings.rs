@@ -11,7 +11,7 @@ impl Site {
         self.check_alone(at, &mut found);
         found.retain(|violation| violation.fails_closed);
         for violation in &mut found {
-            violation.rule.push_str("; until then the rule refuses every client");
+            violation.rule.push_str("; until then the rule rejects every client");
         }
         let origins = self.origins.iter().enumerate();
         for (index, name) in origins.filter(|(_, name)| self.is_rule_only(name)) {
@@ -38,7 +38,7 @@ impl Site {
         let kinds: [fn(&SiteRule) -> Option<bool>; 3] = [
             |rule| Some(rule.networks.as_ref()?.is_open()),
             |rule| Some(rule.signed.as_ref()?.is_open()),
-            |rule| Some(rule.passwords.as_ref()?.is_open()),
+            |rule| Some(rule.basic_auth.as_ref()?.is_open()),
         ];
         let matches = |rule: &&SiteRule| {
             rule.when.path.is_empty() || rule.when.path.iter().any(|pattern| pattern.matches(path))

@@ -9,87 +9,126 @@ use crate::edge::origin_tls::OriginTls;
 use crate::edge::resilience::{Adaptive, Breaker, FirstByte, Health, Retry};
 use crate::units::{Address, ByteSize, HumanDuration, NodeName, Ratio};
 
-/// `[[origin]]`: an origin server or a shield.
+/// An origin server or a shield, and the limits for requests to it.
+///
+/// A shield (`shield.nodes`) takes the same settings. Give it a shorter `connect_timeout`, because
+/// the origin is an alternative. Error responses and delays that a shield passes on are not held
+/// against it: it has its own retries and circuit breaker for the origin.
 #[derive(Debug, Clone, PartialEq, Deserialize, Serialize)]
 pub struct Upstream {
-    /// Its name; `[peers]` has the address.
+    /// Its name. `[peers]` has the address.
+    /// Example: `"origin-1"`
     pub name: NodeName,
-    /// The `Host` that it gets. Default: its address in `[peers]`.
+    /// The `Host` header of requests to it.
+    /// Default: its address in `[peers]`.
+    /// Example: `"origin.example:80"`
     #[serde(default)]
     pub authority: Option<Address>,
-    /// Time limit for connecting. Useful values are 1-60 s; default 2s.
+    /// Timeout for opening a connection.
+    /// Range: 10ms to 1m.
     #[serde(default = "default_connect")]
     pub connect_timeout: HumanDuration,
-    /// Time limit for the first byte of the answer; see [`Self::first_byte`]. `"adaptive"`: see
-    /// `adaptive`.
+    /// Timeout from sending the request to the first byte of the response. With `"adaptive"` it
+    /// follows the measured latency: see `origin.adaptive`. If this key is not set, a shorter
+    /// `total_timeout` replaces the default.
+    /// Range: 10ms to 1h.
+    /// Default: `"1m"`.
     #[serde(default)]
     pub first_byte_timeout: Option<FirstByte>,
-    /// Time limit between two parts of a body, sent or received; default 10s.
+    /// Timeout between two reads or writes of a body.
+    /// Range: 10ms to 1h.
     #[serde(default = "default_between_bytes")]
     pub between_bytes_timeout: HumanDuration,
-    /// The same for event streams (`text/event-stream`, `application/x-ndjson`); default 1h.
+    /// Timeout between two reads of an event stream (`text/event-stream`, `application/x-ndjson`).
+    /// The longer of this and `between_bytes_timeout` applies.
+    /// Range: 10ms to 1d.
     #[serde(default = "default_event_stream")]
     pub event_stream_timeout: HumanDuration,
-    /// Time limit for the head of the answer, including queue and retries; see [`Self::total`].
+    /// Timeout for receiving the response headers, including queueing and retries. It must be at
+    /// least `connect_timeout` and `first_byte_timeout`. If this key is not set, it is at least 5s
+    /// more than `first_byte_timeout`.
+    /// Range: 10ms to 1h.
+    /// Default: `"1m 5s"`.
     #[serde(default)]
     pub total_timeout: Option<HumanDuration>,
-    /// Minimum bytes per second of a body while the edge waits for it; default 256B. 0B: no
-    /// minimum.
+    /// Minimum rate of a response body in bytes per second, averaged over each `rate_grace` that
+    /// the edge spends waiting for the origin rather than for a client. A slower body is aborted as
+    /// incomplete. So the origin's time for a body is bounded by its length, however slowly clients
+    /// read. Event streams are exempt. `"0B"` means no minimum.
+    /// Range: 0B to 1MiB.
     #[serde(default = "default_least_rate")]
     pub least_rate: ByteSize,
-    /// Waiting time over which `least_rate` is averaged; default 30s.
+    /// The waiting time over which `least_rate` is averaged.
+    /// Range: 10ms to 1h.
     #[serde(default = "default_rate_grace")]
     pub rate_grace: HumanDuration,
-    /// Concurrent requests from this edge; default 256.
+    /// Maximum number of concurrent requests from this edge. Event streams, and requests that wait
+    /// for a client that reads a large body slowly, release their slot. There may be as many again
+    /// of those.
+    /// Range: 1 to 65536.
     #[serde(default = "default_max_requests")]
     pub max_requests: NonZeroU32,
-    /// Waiting requests; beyond this they are rejected. Default 1024.
+    /// Maximum number of requests waiting for a slot. Further ones are shed.
+    /// Range: 1 to 1000000.
     #[serde(default = "default_max_queue")]
     pub max_queue: NonZeroU32,
-    /// Idle connections per core; default 64.
+    /// Maximum number of idle keep-alive connections per core.
+    /// Range: 1 to 65536.
     #[serde(default = "default_max_idle")]
     pub max_idle: NonZeroU32,
-    /// How long a connection may be idle; default 30s, below the 60 s and more of common servers.
+    /// How long an idle connection is kept. If the origin announces a shorter time
+    /// (`Keep-Alive: timeout=5`), one second less than that applies.
+    /// Range: 10ms to 1h.
     #[serde(default = "default_idle_timeout")]
     pub idle_timeout: HumanDuration,
-    /// Size limit for the head of an answer; default 64KiB. A larger one causes a 502.
+    /// Maximum size of the status line and headers of a response. A larger one causes a 502.
+    /// Range: 8KiB to 1MiB.
     #[serde(default = "default_head_size")]
     pub head_size: ByteSize,
-    /// Limit of header fields in an answer; default 256.
+    /// Maximum number of response headers.
+    /// Range: 1 to 1024.
     #[serde(default = "default_head_fields")]
     pub head_fields: NonZeroU16,
-    /// Request bodies up to this size are read into memory before they are forwarded, so that slow
-    /// clients do not occupy the origin, and requests can be repeated; default 64KiB.
+    /// Request bodies with a known length up to this size are buffered before they are sent, if
+    /// `accept.body_memory` has room. A slow client then does not occupy the origin, and idempotent
+    /// requests (PUT, DELETE, or any with an `Idempotency-Key`) can be retried.
+    /// Range: 0B to 16MiB.
     #[serde(default = "default_retry_buffer")]
     pub retry_buffer: ByteSize,
-    /// How long a request waits in the queue; default 1s.
+    /// How long a request may wait for a slot. After that, or if the queue is full, the client gets
+    /// a stale response or a 503.
+    /// Range: 10ms to 1h.
     #[serde(default = "default_queue_timeout")]
     pub queue_timeout: HumanDuration,
-    /// Share of `max_requests` that background refreshes leave to clients; default 0.25.
+    /// The fraction of `max_requests` that background fetches leave to clients.
     #[serde(default = "default_client_reserve")]
     pub client_reserve: Ratio,
-    /// Share of `max_requests` and `max_queue` for requests whose body is still arriving.
+    /// The fraction of `max_requests` and `max_queue` that unbuffered uploads may use, but at least
+    /// one request. Slow uploads then only delay other uploads.
     #[serde(default = "default_upload_share")]
     pub upload_share: Ratio,
-    /// Lowers `max_requests` while the latency grows; default: no.
+    /// Lowers the number of concurrent requests while the latency of the origin grows.
     #[serde(default)]
     pub adaptive_limit: bool,
-    /// Request field that tells the origin how many milliseconds the edge will wait. Default: none.
-    #[serde(default)]
-    pub deadline_field: Option<String>,
-    /// `[origin.adaptive]`.
+    /// A request header that carries the number of milliseconds for which the edge will still wait,
+    /// so that the origin can cancel useless work. There is no standard header for this. Shields
+    /// always receive the deadline, and pass the remainder on to their origin.
+    /// Example: `"request-timeout"`
+    #[serde(default, alias = "deadline_field")]
+    pub deadline_header: Option<String>,
+    /// See [`Adaptive`].
     #[serde(default)]
     pub adaptive: Adaptive,
-    /// `[origin.retry]`.
+    /// See [`Retry`].
     #[serde(default)]
     pub retry: Retry,
-    /// `[origin.breaker]`.
+    /// See [`Breaker`].
     #[serde(default)]
     pub breaker: Breaker,
-    /// `[origin.health]`.
+    /// See [`Health`].
     #[serde(default)]
     pub health: Health,
-    /// `[origin.tls]`; without it the connection is clear text. See [`Self::secured`].
+    /// See [`OriginTls`].
     #[serde(default)]
     pub tls: Option<OriginTls>,
 }
@@ -108,8 +147,8 @@ impl Upstream {
     /// Time limit for the first byte of the answer; default 60s, or `total_timeout` if that is set and
     /// shorter.
     pub fn first_byte(&self) -> FirstByte {
-        let most = self.total_timeout.unwrap_or(FIRST_BYTE);
-        self.first_byte_timeout.unwrap_or(FirstByte::Fixed(FIRST_BYTE.min(most)))
+        let max = self.total_timeout.unwrap_or(FIRST_BYTE);
+        self.first_byte_timeout.unwrap_or(FirstByte::Fixed(FIRST_BYTE.min(max)))
     }
 
     /// Time limit for the head of the answer; default 65s, or 5s more than the first byte may take, if
@@ -119,8 +158,8 @@ impl Upstream {
             FirstByte::Fixed(time) => time,
             FirstByte::Adaptive => self.adaptive.ceiling,
         };
-        let most = first_byte.max(FIRST_BYTE).get() + MORE;
-        self.total_timeout.unwrap_or_else(|| HumanDuration::from(most))
+        let max = first_byte.max(FIRST_BYTE).get() + MORE;
+        self.total_timeout.unwrap_or_else(|| HumanDuration::from(max))
     }
 }
 

@@ -11,7 +11,7 @@ use crate::units::{ByteSize, HumanDuration};
 use crate::violation::{KeyPath, Violation};
 
 /// One year: a later repetition is a new order.
-const LONGEST_EXPIRY: HumanDuration = HumanDuration::secs(365 * 86_400);
+const MAX_EXPIRY: HumanDuration = HumanDuration::secs(365 * 86_400);
 
 impl Role for Origin {
     const NAME: &'static str = "origin";
@@ -28,7 +28,7 @@ impl Role for Origin {
         self.orders.check(&at.key("orders"), found);
         self.releases.check(&at.key("releases"), found);
         if self.releases.folder.is_some() && self.token.is_empty() {
-            let rule = "needs a [[token]] with the scope \"publish\": nobody could publish";
+            let rule = "needs a [[token]] with the scope \"publish\": without one, publishing is impossible";
             found.push(at.key("releases").lacks(rule).with(&at.key("token")));
         }
         if let Some(identity) = &self.identity {
@@ -76,11 +76,11 @@ impl Content {
         }
         if let Some(size) = self.default_size {
             if self.trace.is_none() {
-                let rule = "is for objects of a trace, and there is none";
+                let rule = "requires content.trace";
                 found.push(at.key("default_size").breaks(&size, rule).with(&at.key("trace")));
             }
-            let most = ByteSize::gib(1); // generated on request; larger ones belong in the trace
-            within(&at.key("default_size"), size, ByteSize::bytes(0), most, found);
+            let max = ByteSize::gib(1); // generated on request; larger ones belong in the trace
+            within(&at.key("default_size"), size, ByteSize::bytes(0), max, found);
         }
     }
 }
@@ -114,7 +114,7 @@ impl Orders {
             path(&at.key("file"), file, found);
         }
         time_limit(&at.key("max_wait"), self.max_wait, HumanDuration::secs(3_600), found);
-        time_limit(&at.key("key_expiry"), self.key_expiry, LONGEST_EXPIRY, found);
+        time_limit(&at.key("key_expiry"), self.key_expiry, MAX_EXPIRY, found);
         within(&at.key("max_keys"), self.max_keys, one, count(100_000_000), found);
         within(&at.key("max_orders"), self.max_orders, one, count(100_000_000), found);
         within(&at.key("work"), self.work, none, HumanDuration::secs(3_600), found);
@@ -133,8 +133,8 @@ impl Releases {
         let (one, tib) = (ByteSize::kib(1), ByteSize::tib(1));
         within(&at.key("max_file"), self.max_file, one, tib, found);
         within(&at.key("max_manifest"), self.max_manifest, one, ByteSize::gib(1), found);
-        let least = ByteSize::mib(4); // what `meridian publish` sends in one request
-        within(&at.key("max_piece"), self.max_piece, least, ByteSize::gib(1), found);
+        let min = ByteSize::mib(4); // what `meridian publish` sends in one request
+        within(&at.key("max_piece"), self.max_piece, min, ByteSize::gib(1), found);
         within(&at.key("max_uploads"), self.max_uploads, count(1), count(1_000), found);
     }
 }
@@ -145,24 +145,24 @@ impl Limits {
         let one = NonZeroU32::MIN;
         let key = |name: &str| at.key(name);
         within(&key("max_connections"), self.max_connections, one, count(1_000_000), found);
-        let (least, most) = (ByteSize::kib(8), ByteSize::mib(1)); // same as for an edge
-        within(&key("head_size"), self.head_size, least, most, found);
-        time_limit(&key("head_timeout"), self.head_timeout, HumanDuration::secs(300), found);
+        let (min, max) = (ByteSize::kib(8), ByteSize::mib(1)); // same as for an edge
+        within(&key("max_header_size"), self.max_header_size, min, max, found);
+        time_limit(&key("header_timeout"), self.header_timeout, HumanDuration::secs(300), found);
         time_limit(&key("idle_timeout"), self.idle_timeout, HumanDuration::secs(3_600), found);
         time_limit(&key("send_timeout"), self.send_timeout, HumanDuration::secs(3_600), found);
         within(&key("max_streams"), self.max_streams, one, count(10_000), found);
-        let (least, most) = (ByteSize::kib(1), ByteSize::mib(1));
-        within(&key("body_size"), self.body_size, least, most, found);
+        let (min, max) = (ByteSize::kib(1), ByteSize::mib(1));
+        within(&key("body_size"), self.body_size, min, max, found);
         // RFC 9110 §17.15: many small ranges cost more than the whole.
         within(&key("max_ranges"), self.max_ranges, one, count(1_000), found);
-        let most = count(10_000_000); // at some 100 bytes each, a gigabyte
-        within(&key("max_counted_paths"), self.max_counted_paths, one, most, found);
+        let max = count(10_000_000); // at some 100 bytes each, a gigabyte
+        within(&key("max_counted_paths"), self.max_counted_paths, one, max, found);
         within(&key("max_counted_edges"), self.max_counted_edges, one, count(10_000), found);
-        within(&key("max_hashed_files"), self.max_hashed_files, one, most, found);
+        within(&key("max_hashed_files"), self.max_hashed_files, one, max, found);
         // Each request is compared with each of them.
         within(&key("max_faults"), self.max_faults, one, count(1_000), found);
         within(&key("max_held"), self.max_held, one, count(1_000_000), found);
-        let most = HumanDuration::secs(3_600);
-        within(&key("drain_timeout"), self.drain_timeout, HumanDuration::millis(0), most, found);
+        let max = HumanDuration::secs(3_600);
+        within(&key("drain_timeout"), self.drain_timeout, HumanDuration::millis(0), max, found);
     }
 }

@@ -14,24 +14,34 @@ use crate::role::resolve;
 use crate::units::Ratio;
 use crate::violation::{KeyPath, Violation};
 
-/// `[telemetry]`: OpenTelemetry over OTLP.
+/// Tracing with OpenTelemetry, by OTLP over HTTP. Nothing is recorded without an endpoint.
 #[derive(Debug, Clone, PartialEq, Deserialize, Serialize)]
 #[serde(default)]
 pub struct Traces {
-    /// The URL of a collector for OTLP over HTTP. Default: `OTEL_EXPORTER_OTLP_ENDPOINT`; without both,
-    /// nothing is recorded.
+    /// The URL of the collector.
+    /// Default: `OTEL_EXPORTER_OTLP_ENDPOINT`.
+    /// Example: `"http://127.0.0.1:4318"`
     pub endpoint: Option<String>,
-    /// The share of the traces begun here that is recorded. Default: `OTEL_TRACES_SAMPLER_ARG`, or 0.01.
+    /// The fraction of traces started on this node that are recorded.
+    /// Default: `OTEL_TRACES_SAMPLER_ARG`, or else 0.01.
+    /// Example: `0.01`
     pub sample: Option<Ratio>,
-    /// What the `traceparent` of a client counts for.
+    /// What to do with the `traceparent` header of a client.
     pub clients: ClientTraces,
-    /// Traces in a second that clients may have recorded by their `traceparent`.
+    /// Maximum number of traces per second that are recorded because a client's `traceparent`
+    /// requests it.
+    /// Range: 1 to 1000000.
     pub max_client_traces: NonZeroU32,
-    /// `service.name`. Default: `OTEL_SERVICE_NAME`, or `meridian-` and the role.
+    /// The `service.name` in traces.
+    /// Default: `OTEL_SERVICE_NAME`, or else `meridian-` and the role, such as `meridian-edge`.
+    /// Example: `"cdn"`
     pub service: Option<String>,
-    /// Fields of requests to the collector. Default: `OTEL_EXPORTER_OTLP_HEADERS`.
+    /// Headers for requests to the collector. If this and `header_files` are empty,
+    /// `OTEL_EXPORTER_OTLP_HEADERS` applies.
+    /// Example: `{ x-tenant = "cdn" }`
     pub headers: BTreeMap<String, String>,
-    /// The same, with the files of their values.
+    /// Like `headers`, for secrets: each value is read from a file.
+    /// Example: `{ authorization = "collector-token" }`
     pub header_files: BTreeMap<String, PathBuf>,
 }
 
@@ -50,13 +60,13 @@ impl Default for Traces {
     }
 }
 
-/// `telemetry.clients`.
+/// What to do with the `traceparent` of a client.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Deserialize, Serialize)]
 #[serde(rename_all = "snake_case")]
 pub enum ClientTraces {
-    /// The request belongs to the trace of the client.
+    /// Continue the client's trace.
     Continue,
-    /// It begins a trace, which refers to that of the client.
+    /// Start a new trace with a link to the client's.
     Link,
 }
 
@@ -67,9 +77,9 @@ impl Traces {
         {
             found.push(at.key("endpoint").breaks(endpoint, rule));
         }
-        let most = NonZeroU32::new(1_000_000).unwrap_or(NonZeroU32::MAX);
+        let max = NonZeroU32::new(1_000_000).unwrap_or(NonZeroU32::MAX);
         let key = at.key("max_client_traces");
-        within(&key, self.max_client_traces, NonZeroU32::MIN, most, found);
+        within(&key, self.max_client_traces, NonZeroU32::MIN, max, found);
         if let Some(service) = &self.service
             && (service.is_empty() || service.len() > 255 || service.chars().any(char::is_control))
         {
@@ -79,7 +89,7 @@ impl Traces {
         for (name, value) in &self.headers {
             let here = at.key("headers").key(name);
             if !is_token(name) {
-                found.push(here.lacks("must be the name of a header field"));
+                found.push(here.lacks("must be a header name"));
             } else if !is_value(value) {
                 // The value may be a secret.
                 found.push(here.lacks("must be visible ASCII characters, and not empty"));
@@ -88,7 +98,7 @@ impl Traces {
         for (name, file) in &self.header_files {
             let here = at.key("header_files").key(name);
             if !is_token(name) {
-                found.push(here.lacks("must be the name of a header field"));
+                found.push(here.lacks("must be a header name"));
             }
             path(&here, file, found);
         }

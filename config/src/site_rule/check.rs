@@ -1,21 +1,21 @@
 //! Checks of `[[site.rule]]` that types cannot express.
 
-use crate::control_loss::{LEAST_LAG, MOST_LAG};
+use crate::control_loss::{MAX_LAG, MIN_LAG};
 use crate::limits::{is_token, is_value, unique, within};
 use crate::site_rule::condition::Condition;
-use crate::site_rule::limits::check_limits;
+use crate::site_rule::rate_limits::check_rate_limits;
 use crate::site_rule::{FieldTest, SiteRule, When, field_line, status_range};
 use crate::site_rule::{error_pages, rewrite};
 use crate::units::{HumanDuration, NodeName};
 use crate::violation::{KeyPath, Violation};
 
 /// Limit of rules per site: matches are kept in a 64-bit set.
-const MOST_RULES: usize = 64;
+const MAX_RULES: usize = 64;
 /// Limit of list entries in a rule: each request is compared with all of them.
-const MOST_ENTRIES: usize = 64;
+const MAX_ENTRIES: usize = 64;
 
 /// Fields of the connection or the message framing, and those that Meridian sets itself.
-const OWN_FIELDS: [&str; 21] = [
+const RESERVED_HEADERS: [&str; 21] = [
     "age",
     "cdn-loop",
     "cache-status",
@@ -40,7 +40,7 @@ const OWN_FIELDS: [&str; 21] = [
 ];
 
 /// Request fields that select which part of a shared answer a client gets.
-const OF_SHARED_REQUESTS: [&str; 6] = [
+const CONDITIONAL_HEADERS: [&str; 6] = [
     "accept-encoding",
     "if-match",
     "if-modified-since",
@@ -50,34 +50,34 @@ const OF_SHARED_REQUESTS: [&str; 6] = [
 ];
 
 /// Fields for purges and surrogates.
-const OF_PURGES: [&str; 3] = ["cache-tag", "surrogate-control", "surrogate-key"];
+const SURROGATE_HEADERS: [&str; 3] = ["cache-tag", "surrogate-control", "surrogate-key"];
 
 /// Checks the `rules` of a site at `here` with these `origins`.
 pub(crate) fn check_rules(
     rules: &[SiteRule],
     origins: &[NodeName],
     here: &KeyPath<'_>,
-    longest: HumanDuration,
+    max_ttl: HumanDuration,
     found: &mut Vec<Violation>,
 ) {
-    if rules.len() > MOST_RULES {
-        let rule = format!("must be at most {MOST_RULES} rules");
+    if rules.len() > MAX_RULES {
+        let rule = format!("must have at most {MAX_RULES} rules");
         found.push(here.breaks(&rules.len(), rule));
     }
     unique(here, Some("name"), rules.iter().map(|rule| rule.name.as_str()), found);
     for (index, rule) in rules.iter().enumerate() {
         let at = here.index(index);
         check_when(&rule.when, &at.key("when"), found);
-        check_actions(rule, &at, longest, found);
+        check_actions(rule, &at, max_ttl, found);
         check_request_side(rule, &at, found);
         check_layers(rule, &at, found);
         check_fields(rule, &at, found);
-        if let Some(limits) = &rule.limits {
-            check_limits(limits, &at.key("limits"), found);
+        if let Some(limits) = &rule.rate_limits {
+            check_rate_limits(limits, &at.key("rate_limits"), found);
         }
         check_origin(rule, origins, &at, found);
-        if let Some(passwords) = &rule.passwords {
-            passwords.check(&at.key("passwords"), found);
+        if let Some(basic_auth) = &rule.basic_auth {
+            basic_auth.check(&at.key("basic_auth"), found);
         }
         if let Some(signed) = &rule.signed {
             signed.check(&at.key("signed"), found);
@@ -90,8 +90,8 @@ pub(crate) fn check_rules(
 pub(crate) fn check_when(when: &When, at: &KeyPath<'_>, found: &mut Vec<Violation>) {
     for condition in when.conditions() {
         let (here, count) = (at.key(condition.name()), condition.entry_count());
-        if count > MOST_ENTRIES {
-            found.push(here.breaks(&count, format!("must have at most {MOST_ENTRIES} entries")));
+        if count > MAX_ENTRIES {
+            found.push(here.breaks(&count, format!("must have at most {MAX_ENTRIES} entries")));
         }
         check_condition(condition, &here, found);
     }
@@ -119,7 +119,7 @@ fn check_condition(condition: Condition<'_>, at: &KeyPath<'_>, found: &mut Vec<V
             for (index, test) in tests.iter().enumerate() {
                 let here = at.index(index);
                 if !is_token(&test.name) {
-                    found.push(here.key("name").breaks(&test.name, "must be the name of a field"));
+                    found.push(here.key("name").breaks(&test.name, "must be a header name"));
                 }
                 check_test(test, &here, found);
             }
@@ -128,9 +128,7 @@ fn check_condition(condition: Condition<'_>, at: &KeyPath<'_>, found: &mut Vec<V
             for (index, test) in tests.iter().enumerate() {
                 let here = at.index(index);
                 if test.name.is_empty() {
-                    found.push(
-                        here.key("name").breaks(&test.name, "must be the name of a parameter"),
-                    );
+                    found.push(here.key("name").breaks(&test.name, "must be a parameter name"));
                 }
                 check_test(test, &here, found);
             }
@@ -146,7 +144,7 @@ fn check_test(test: &FieldTest, at: &KeyPath<'_>, found: &mut Vec<Violation>) {
     ];
     let mut given = given.into_iter().filter_map(|(key, is_given)| is_given.then_some(key));
     if let (Some(first), Some(second)) = (given.next(), given.next()) {
-        let rule = format!("says of {} both {first} and {second}: one must do", test.name);
+        let rule = format!("sets both {first} and {second} for {}: use only one", test.name);
         found.push(at.lacks(rule).with(&at.key(first)).with(&at.key(second)));
     }
 }
@@ -155,29 +153,29 @@ fn check_test(test: &FieldTest, at: &KeyPath<'_>, found: &mut Vec<Violation>) {
 fn check_actions(
     rule: &SiteRule,
     at: &KeyPath<'_>,
-    longest: HumanDuration,
+    max_ttl: HumanDuration,
     found: &mut Vec<Violation>,
 ) {
     let lifetimes = [
-        ("edge_lifetime", rule.edge_lifetime),
-        ("browser_lifetime", rule.browser_lifetime),
+        ("ttl", rule.ttl),
+        ("browser_ttl", rule.browser_ttl),
         ("stale_while_revalidate", rule.stale_while_revalidate),
         ("stale_if_error", rule.stale_if_error),
     ];
     for (key, lifetime) in lifetimes {
         if let Some(lifetime) = lifetime {
-            within(&at.key(key), lifetime, HumanDuration::millis(0), longest, found);
+            within(&at.key(key), lifetime, HumanDuration::millis(0), max_ttl, found);
         }
     }
     if let Some(lag) = rule.max_control_lag {
-        within(&at.key("max_control_lag"), lag, LEAST_LAG, MOST_LAG, found);
+        within(&at.key("max_control_lag"), lag, MIN_LAG, MAX_LAG, found);
     }
     if rule.bypass == Some(true) {
         let of_store = [
             ("control_loss", rule.control_loss.is_some()),
             ("max_control_lag", rule.max_control_lag.is_some()),
             ("disk", rule.disk.is_some()),
-            ("edge_lifetime", rule.edge_lifetime.is_some()),
+            ("ttl", rule.ttl.is_some()),
             ("stale_while_revalidate", rule.stale_while_revalidate.is_some()),
             ("stale_if_error", rule.stale_if_error.is_some()),
             ("query", rule.query.is_some()),
@@ -185,16 +183,16 @@ fn check_actions(
             ("key_cookies", !rule.key_cookies.is_empty()),
         ];
         for (key, _) in of_store.into_iter().filter(|(_, is_given)| *is_given) {
-            let rule = format!("says that nothing is stored, so that {key} says nothing");
+            let rule = format!("turns caching off, so {key} has no effect");
             found.push(at.key("bypass").breaks(&true, rule).with(&at.key(key)));
         }
     }
-    if rule.override_no_store && rule.edge_lifetime.is_none() {
-        let rule = "goes with edge_lifetime, which is missing here";
-        found.push(at.key("override_no_store").breaks(&true, rule).with(&at.key("edge_lifetime")));
+    if rule.override_no_store && rule.ttl.is_none() {
+        let rule = "requires ttl in the same rule";
+        found.push(at.key("override_no_store").breaks(&true, rule).with(&at.key("ttl")));
     }
     if !does_something(rule) {
-        found.push(at.lacks("does nothing: it must set something beside name and when"));
+        found.push(at.lacks("does nothing: it must set something other than name and when"));
     }
     if let Some(query) = &rule.query {
         query.check(&at.key("query"), found);
@@ -205,8 +203,8 @@ fn does_something(rule: &SiteRule) -> bool {
     rule.bypass.is_some()
         || rule.origin.is_some()
         || rule.query.is_some()
-        || rule.edge_lifetime.is_some()
-        || rule.browser_lifetime.is_some()
+        || rule.ttl.is_some()
+        || rule.browser_ttl.is_some()
         || rule.stale_while_revalidate.is_some()
         || rule.stale_if_error.is_some()
         || rule.control_loss.is_some()
@@ -224,11 +222,11 @@ fn layers(rule: &SiteRule) -> [(&'static str, bool); 9] {
         ("rewrite", rule.rewrite.is_some()),
         ("networks", rule.networks.is_some()),
         ("cors", rule.cors.is_some()),
-        ("security_fields", rule.security_fields.is_some()),
+        ("security_headers", rule.security_headers.is_some()),
         ("error_pages", rule.error_pages.is_some()),
-        ("passwords", rule.passwords.is_some()),
+        ("basic_auth", rule.basic_auth.is_some()),
         ("signed", rule.signed.is_some()),
-        ("limits", rule.limits.is_some()),
+        ("rate_limits", rule.rate_limits.is_some()),
     ]
 }
 
@@ -238,8 +236,8 @@ fn of_store(rule: &SiteRule) -> [(&'static str, bool); 17] {
         ("bypass", rule.bypass.is_some()),
         ("origin", rule.origin.is_some()),
         ("query", rule.query.is_some()),
-        ("edge_lifetime", rule.edge_lifetime.is_some()),
-        ("browser_lifetime", rule.browser_lifetime.is_some()),
+        ("ttl", rule.ttl.is_some()),
+        ("browser_ttl", rule.browser_ttl.is_some()),
         ("stale_while_revalidate", rule.stale_while_revalidate.is_some()),
         ("stale_if_error", rule.stale_if_error.is_some()),
         ("control_loss", rule.control_loss.is_some()),
@@ -259,8 +257,8 @@ fn check_layers(rule: &SiteRule, at: &KeyPath<'_>, found: &mut Vec<Violation>) {
     if let Some(cors) = &rule.cors {
         cors.check(&at.key("cors"), found);
     }
-    if let Some(fields) = &rule.security_fields {
-        fields.check(&at.key("security_fields"), found);
+    if let Some(fields) = &rule.security_headers {
+        fields.check(&at.key("security_headers"), found);
     }
     if let Some(pages) = &rule.error_pages {
         error_pages::check(pages, &at.key("error_pages"), found);
@@ -275,7 +273,9 @@ fn check_layers(rule: &SiteRule, at: &KeyPath<'_>, found: &mut Vec<Violation>) {
         rewrite::check(rewrite, &rule.when.path, &at.key("rewrite"), found);
         let of_store = of_store(rule).into_iter().find(|(_, is_given)| *is_given);
         if let Some((key, _)) = of_store.filter(|_| rewrite::leads_away(rewrite, &rule.when.path)) {
-            let why = format!("leads away from this rule: {key} belongs into one for the new path");
+            let why = format!(
+                "leads to a path that this rule does not match: move {key} to a rule for the new path"
+            );
             found.push(at.key("rewrite").breaks(rewrite, why).with(&at.key(key)));
         }
     }
@@ -309,7 +309,7 @@ fn check_request_side(rule: &SiteRule, at: &KeyPath<'_>, found: &mut Vec<Violati
         let request_side = request_side.into_iter().chain(layers(rule));
         for (key, _) in request_side.filter(|(_, is_given)| *is_given) {
             let rule =
-                format!("is settled before there is a response: it cannot depend on {of_response}");
+                format!("applies before there is a response: it cannot depend on {of_response}");
             let place = at.key(key);
             found.push(place.lacks(rule).with(&at.key("when").key(of_response)));
         }
@@ -320,7 +320,8 @@ fn check_request_side(rule: &SiteRule, at: &KeyPath<'_>, found: &mut Vec<Violati
             !condition.needs_response() && !matches!(condition, Condition::Path(_))
         });
         for key in others.map(Condition::name) {
-            let rule = format!("may depend on the path only, not on {key}: purges name URLs");
+            let rule =
+                format!("may depend on the path only, not on {key}: a purge knows only the URL");
             found.push(at.key("query").lacks(rule).with(&at.key("when").key(key)));
         }
     }
@@ -329,10 +330,9 @@ fn check_request_side(rule: &SiteRule, at: &KeyPath<'_>, found: &mut Vec<Violati
 fn check_fields(rule: &SiteRule, at: &KeyPath<'_>, found: &mut Vec<Violation>) {
     for (key, list) in field_lists(rule) {
         let here = at.key(key);
-        if list.len() > MOST_ENTRIES {
-            found.push(
-                here.breaks(&list.len(), format!("must have at most {MOST_ENTRIES} entries")),
-            );
+        if list.len() > MAX_ENTRIES {
+            found
+                .push(here.breaks(&list.len(), format!("must have at most {MAX_ENTRIES} entries")));
         }
         let sets = key == "request_set" || key == "response_set";
         let names = list.iter().map(|entry| if sets { field_line(entry).0 } else { entry });
@@ -341,7 +341,7 @@ fn check_fields(rule: &SiteRule, at: &KeyPath<'_>, found: &mut Vec<Violation>) {
         for (index, (name, entry)) in lower.iter().zip(list).enumerate() {
             let broken = match key {
                 _ if !is_token(name) && sets => {
-                    Some("must be a field and its value, such as \"X-Frame-Options: DENY\"")
+                    Some("must be a header name and value, such as \"X-Frame-Options: DENY\"")
                 }
                 _ if !is_token(name) => Some("must be a name of letters, digits and '-'"),
                 "key_cookies" => None,
@@ -349,19 +349,27 @@ fn check_fields(rule: &SiteRule, at: &KeyPath<'_>, found: &mut Vec<Violation>) {
                     Some("differs for each client: name cookies in key_cookies")
                 }
                 _ if sets && !is_value(field_line(entry).1) => {
-                    Some("must be a value of visible characters behind the ':'")
+                    Some("must have a value of visible characters after the ':'")
                 }
-                _ if OWN_FIELDS.contains(&name.as_str()) || name.starts_with("meridian-") => {
-                    Some("is a field of the connection or of Meridian's own: no rule changes it")
+                _ if RESERVED_HEADERS.contains(&name.as_str()) || name.starts_with("meridian-") => {
+                    Some("is a hop-by-hop or reserved header: rules cannot change it")
                 }
-                "request_set" | "request_remove" if OF_SHARED_REQUESTS.contains(&name.as_str()) => {
-                    Some("is written for all who share the answer: no rule changes it")
+                "request_set" | "request_remove"
+                    if CONDITIONAL_HEADERS.contains(&name.as_str()) =>
+                {
+                    Some(
+                        "is set by the edge for all clients that share the response: rules cannot change it",
+                    )
                 }
-                "response_set" | "response_remove" if OF_PURGES.contains(&name.as_str()) => {
-                    Some("is the edge's: expose_surrogate_fields says whether clients get it")
+                "response_set" | "response_remove"
+                    if SURROGATE_HEADERS.contains(&name.as_str()) =>
+                {
+                    Some(
+                        "is managed by the edge: expose_surrogate_headers decides whether clients get it",
+                    )
                 }
                 "response_set" | "response_remove" if name == "content-encoding" => {
-                    Some("says how the body is encoded: no rule changes it")
+                    Some("describes the encoding of the body: rules cannot change it")
                 }
                 _ => None,
             };
@@ -376,7 +384,7 @@ fn check_fields(rule: &SiteRule, at: &KeyPath<'_>, found: &mut Vec<Violation>) {
         let clash =
             |line: &&String| names.iter().any(|n| n.eq_ignore_ascii_case(field_line(line).0));
         for line in lines.iter().filter(clash) {
-            let rule = format!("is in {remove} too: it is one or the other");
+            let rule = format!("is also in {remove}: use only one of them");
             found.push(at.key(set).breaks(line, rule).with(&at.key(remove)));
         }
     }
@@ -415,8 +423,8 @@ fn check_overridden(
             && sets(rule.bypass.is_some(), later.bypass.is_some())
             && sets(rule.origin.is_some(), later.origin.is_some())
             && sets(rule.query.is_some(), later.query.is_some())
-            && sets(rule.edge_lifetime.is_some(), later.edge_lifetime.is_some())
-            && sets(rule.browser_lifetime.is_some(), later.browser_lifetime.is_some())
+            && sets(rule.ttl.is_some(), later.ttl.is_some())
+            && sets(rule.browser_ttl.is_some(), later.browser_ttl.is_some())
             && sets(rule.stale_while_revalidate.is_some(), later.stale_while_revalidate.is_some())
             && sets(rule.stale_if_error.is_some(), later.stale_if_error.is_some())
             && sets(rule.control_loss.is_some(), later.control_loss.is_some())
@@ -427,7 +435,7 @@ fn check_overridden(
     };
     if let Some(later) = later.iter().find(covers) {
         let rule_text = format!(
-            "never has an effect: rule {} comes later, matches whatever it matches, and sets the same",
+            "never has an effect: rule {} comes later, matches the same requests, and sets the same keys",
             later.name
         );
         found.push(at.index(index).key("name").breaks(&rule.name, rule_text));

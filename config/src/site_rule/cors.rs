@@ -6,21 +6,28 @@ use crate::limits::{is_token, within};
 use crate::units::HumanDuration;
 use crate::violation::{KeyPath, Violation};
 
-/// See the module. `{}` cancels that of an earlier rule.
+/// CORS: which web pages of other origins may read responses. The edge answers preflight requests
+/// itself. `{}` cancels an earlier rule.
 #[derive(Debug, Clone, PartialEq, Deserialize, Serialize)]
 #[serde(default)]
 pub struct Cors {
-    /// Web origins, such as `https://app.example` or `https://*.app.example`; `*` for all.
+    /// The allowed web origins, or `"*"` for all.
+    /// Example: `["https://app.example", "https://*.app.example"]`
     pub origins: Vec<String>,
-    /// Methods that they may use besides GET, HEAD and POST.
+    /// Allowed methods, in addition to GET, HEAD and POST.
+    /// Example: `["PUT"]`
     pub methods: Vec<String>,
-    /// Request fields that they may send; `*` for all.
+    /// Allowed request headers, or `"*"` for all.
+    /// Example: `["X-Token"]`
     pub headers: Vec<String>,
-    /// Response fields that they may read besides the usual ones.
+    /// Response headers that scripts may read, in addition to the safelisted ones.
+    /// Example: `["X-Total"]`
     pub expose: Vec<String>,
-    /// Whether they may send cookies and credentials.
+    /// Allows requests with cookies and other credentials. It cannot be combined with the origin
+    /// `"*"`.
     pub credentials: bool,
-    /// How long browsers remember the answer to a preflight request.
+    /// How long browsers may cache the answer to a preflight request.
+    /// Range: 0s to 1d.
     pub max_age: HumanDuration,
 }
 
@@ -40,12 +47,12 @@ impl Default for Cors {
 impl Cors {
     pub(crate) fn check(&self, at: &KeyPath<'_>, found: &mut Vec<Violation>) {
         if self.origins.is_empty() && self != &Self::default() {
-            found.push(at.lacks("needs origins: those whose pages may read responses"));
+            found.push(at.lacks("needs origins: the web origins that may read responses"));
         }
         for (index, origin) in self.origins.iter().enumerate() {
             let broken = match origin.as_str() {
                 "*" if self.credentials => Some(
-                    "goes without credentials only: otherwise any page could read what a visitor may see",
+                    "cannot be combined with credentials: any page could read a visitor's private responses",
                 ),
                 "*" | "null" => None,
                 origin if is_web_origin(origin) => None,
@@ -64,8 +71,8 @@ impl Cors {
                 found.push(at.key(key).index(index).breaks(name, rule));
             }
         }
-        let (least, most) = (HumanDuration::millis(0), HumanDuration::secs(86_400));
-        within(&at.key("max_age"), self.max_age, least, most, found);
+        let (min, max) = (HumanDuration::millis(0), HumanDuration::secs(86_400));
+        within(&at.key("max_age"), self.max_age, min, max, found);
     }
 }
 

@@ -6,17 +6,23 @@ use crate::countries::country;
 use crate::network::Network;
 use crate::violation::{KeyPath, Violation};
 
-/// See the module. `{}` cancels that of an earlier rule.
+/// Access control by IP address and country. Other clients get a 403. If `allow` or
+/// `allow_countries` has entries, a client must be in one of the two. `deny` and `deny_countries`
+/// take precedence. Countries need `[geoip]`. `{}` cancels an earlier rule.
 #[derive(Debug, Clone, PartialEq, Default, Deserialize, Serialize)]
 #[serde(from = "Written", into = "Written")]
 pub struct Networks {
-    /// Networks that may enter.
+    /// Networks or addresses that are allowed.
+    /// Example: `["10.0.0.0/8"]`
     pub allow: Vec<Network>,
-    /// Networks that may not, even if they are part of those in `allow`.
+    /// Networks or addresses that are blocked, even if they are also allowed.
+    /// Example: `["10.1.0.0/16"]`
     pub deny: Vec<Network>,
-    /// Countries that may enter, by their codes of two letters.
+    /// Countries that are allowed, as two-letter codes.
+    /// Example: `["DE"]`
     pub allow_countries: Vec<String>,
-    /// Countries that may not.
+    /// Countries that are blocked, as two-letter codes.
+    /// Example: `["FR"]`
     pub deny_countries: Vec<String>,
     /// Keys were written, but only with their defaults. Unlike `{}`, that cancels nothing.
     pub is_blank: bool,
@@ -94,7 +100,7 @@ impl Networks {
             for (index, code) in
                 codes.iter().enumerate().filter(|(_, code)| country(code).is_none())
             {
-                let rule = "must be the code of a country in two letters, such as \"DE\"";
+                let rule = "must be a two-letter country code, such as \"DE\"";
                 found.push(at.key(key).index(index).breaks(code, rule));
             }
         }

@@ -6,14 +6,19 @@ use crate::pattern::PathPattern;
 use crate::site_rule::template::{Piece, missing_star, pieces};
 use crate::violation::{KeyPath, Violation};
 
-/// See the module. `{}` cancels that of an earlier rule.
+/// Redirects clients to another path or URL. A client that is already there is not redirected. `{}`
+/// cancels an earlier rule.
 #[derive(Debug, Clone, PartialEq, Eq, Deserialize, Serialize)]
 #[serde(default)]
 pub struct Redirect {
-    /// A path or URL. `$1` to `$9`: what the stars of the path pattern match; `$host`, `$path` and `$query`:
-    /// those of the request.
+    /// The target path or URL. `$1` to `$9` are what the stars of the path pattern match: each as
+    /// little as possible, the last one the rest. `$host` (with port), `$path` and `$query` are
+    /// those of the request, and `$$` is a dollar sign. The query string is appended unless the
+    /// target has a `?`.
+    /// Example: `"https://store.example/$1"`
     pub to: String,
-    /// 301, 302, 303, 307 or 308.
+    /// The status of the redirect.
+    /// Range: one of 301, 302, 303, 307, 308.
     pub status: u16,
 }
 
@@ -57,7 +62,7 @@ fn misleading(to: &str, pieces: &[Piece]) -> Option<String> {
                     .to_owned(),
             )
         } else if to.starts_with("//") {
-            Some("must have one '/' at its start: browsers read a host behind two".to_owned())
+            Some("must not start with '//': browsers would read what follows as a host".to_owned())
         } else {
             None
         };
@@ -65,9 +70,9 @@ fn misleading(to: &str, pieces: &[Piece]) -> Option<String> {
     let host = url.split(['/', '?', '#']).next().unwrap_or_default();
     let host = host.split("$path").next().unwrap_or_default();
     if host.is_empty() {
-        return Some("must name a host behind the scheme".to_owned());
+        return Some("must have a host after the scheme".to_owned());
     }
     host.replace("$host", "").contains(['$', '@', '\\']).then(|| {
-        "must have a '/' between the host and what comes from the request: it could name any other host".to_owned()
+        "must have a '/' between the host and a variable from the request: otherwise it is an open redirect".to_owned()
     })
 }

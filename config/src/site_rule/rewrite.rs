@@ -42,9 +42,8 @@ fn no_path(to: &str, pieces: &[Piece]) -> Option<String> {
     let is_path = to.is_empty() || to.starts_with('/') || pieces.first() == Some(&Piece::Path);
     if !is_path {
         return Some(
-            "must be a path, such as \"/new/$1\": redirect leads to other hosts".to_owned(),
+            "must be a path, such as \"/new/$1\": use redirect for other hosts".to_owned(),
         );
     }
-    to.contains('#')
-        .then(|| "must not have a '#': only browsers know that part of a URL".to_owned())
+    to.contains('#').then(|| "must not have a '#': browsers never send the fragment".to_owned())
 }

@@ -1,4 +1,4 @@
-//! `signed` of a rule: URLs and cookies that need a signature. `edge/access/README.md` tells how to sign.
+//! `signed` of a rule: URLs and cookies that need a signature.
 //!
 //! No violation shows a key.
 
@@ -9,23 +9,28 @@ use crate::units::HumanDuration;
 use crate::violation::{KeyPath, Violation};
 
 /// The most keys: the present one, and those before and after it. Each wrong signature is compared with all.
-const MOST_KEYS: usize = 4;
+const MAX_KEYS: usize = 4;
 /// Lengths of a key. A client with a signed URL can guess a short one without asking the edge.
 const KEY: std::ops::RangeInclusive<usize> = 32..=256;
 /// The longest leeway: clocks that differ by more need to be set.
-const MOST_LEEWAY: HumanDuration = HumanDuration::secs(3_600);
+const MAX_LEEWAY: HumanDuration = HumanDuration::secs(3_600);
 
-/// See the module. `{}` cancels that of an earlier rule.
+/// Signed URLs: requests need a valid signature in a query parameter or a cookie. `meridian sign`
+/// creates one. `{}` cancels an earlier rule.
 #[derive(Clone, PartialEq, Eq, Deserialize, Serialize)]
 #[serde(from = "Written", into = "Written")]
 pub struct Signed {
-    /// The keys whose signatures count. `meridian sign` uses the first one.
+    /// Up to four keys, each of 32 to 256 visible ASCII characters. A signature by any of them is
+    /// valid. `meridian sign` uses the first.
+    /// Example: `["f3c9a1e5d7b24680f3c9a1e5d7b24680"]`
     pub keys: Vec<String>,
     /// The query parameter with the signature.
     pub parameter: String,
-    /// A cookie that may have the signature instead. Default: none.
+    /// A cookie that may carry the signature instead.
+    /// Example: `"film"`
     pub cookie: Option<String>,
-    /// How long a signature still counts after its end, because clocks differ.
+    /// How long a signature stays valid after its expiry, to allow for clock skew.
+    /// Range: 0s to 1h.
     pub leeway: HumanDuration,
     /// Keys were written, but only with their defaults. Unlike `{}`, that cancels nothing.
     pub is_blank: bool,
@@ -109,17 +114,19 @@ impl Signed {
         if self.keys.is_empty() {
             found.push(here.protects_nothing("must have a key; {} cancels an earlier rule"));
         }
-        if self.keys.len() > MOST_KEYS {
-            let rule = format!("must be at most {MOST_KEYS} keys, and are {}", self.keys.len());
+        if self.keys.len() > MAX_KEYS {
+            let rule = format!("must have at most {MAX_KEYS} keys, but has {}", self.keys.len());
             found.push(here.lacks(rule));
         }
         for (index, key) in self.keys.iter().enumerate() {
             let before = self.keys.iter().position(|other| other == key);
             if !KEY.contains(&key.len()) || !key.bytes().all(|byte| byte.is_ascii_graphic()) {
-                let rule = "must be 32 to 256 visible characters of ASCII: `openssl rand -hex 32` makes one";
+                let rule = "must be 32 to 256 visible ASCII characters: `openssl rand -hex 32` creates a key";
                 found.push(here.index(index).lacks(rule));
             } else if let Some(before) = before.filter(|before| *before < index) {
-                found.push(here.index(index).lacks(format!("is there already, at index {before}")));
+                found.push(
+                    here.index(index).lacks(format!("duplicates the entry at index {before}")),
+                );
             }
         }
         let names = [("parameter", Some(&self.parameter)), ("cookie", self.cookie.as_ref())];
@@ -132,6 +139,6 @@ impl Signed {
                 found.push(at.key(key).breaks(name, rule));
             }
         }
-        within(&at.key("leeway"), self.leeway, HumanDuration::secs(0), MOST_LEEWAY, found);
+        within(&at.key("leeway"), self.leeway, HumanDuration::secs(0), MAX_LEEWAY, found);
     }
 }

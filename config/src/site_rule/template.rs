@@ -23,7 +23,7 @@ pub enum Piece {
 /// If something else follows a `$`, or there is a character that no URL has.
 pub fn pieces(text: &str) -> Result<Vec<Piece>, String> {
     if text.chars().any(|letter| letter.is_whitespace() || letter.is_control()) {
-        return Err("must be written as in a URL: a space is %20".to_owned());
+        return Err("must be URL-encoded: write a space as %20".to_owned());
     }
     let mut parts = text.split('$');
     let mut pieces = Vec::new();
@@ -43,7 +43,7 @@ pub fn pieces(text: &str) -> Result<Vec<Piece>, String> {
             }
             _ => {
                 let known = "$1 to $9, $host, $path, $query, and $$ for a dollar sign";
-                return Err(format!("has a $ without a known name behind it: there are {known}"));
+                return Err(format!("has an unknown variable after $: expected {known}"));
             }
         };
         pieces.push(piece);
@@ -66,12 +66,12 @@ pub(crate) fn missing_star(pieces: &[Piece], paths: &[PathPattern]) -> Option<St
         Piece::Star(index) => Some(index + 1),
         Piece::Text(_) | Piece::Host | Piece::Path | Piece::Query => None,
     });
-    let most = stars.max()?;
+    let max = stars.max()?;
     if paths.is_empty() {
-        return Some(format!("has ${most}, but the rule has no path with a star"));
+        return Some(format!("has ${max}, but the rule has no path with a star"));
     }
-    let short = paths.iter().find(|path| path.stars() < most)?;
-    Some(format!("has ${most}, but the path {short} has {} stars", short.stars()))
+    let short = paths.iter().find(|path| path.stars() < max)?;
+    Some(format!("has ${max}, but the path {short} has {} stars", short.stars()))
 }
 
 #[cfg(test)]

@@ -1,7 +1,9 @@
 //! What the values of registers have to be.
 
 use meridian_config::edge::site_value::site_from_json;
+use meridian_config::renamed::to_stored_site;
 use meridian_config::units::{CODE, CodeName};
+use meridian_config::violation::Violations;
 use meridian_control_wire::problem::{Broken, ErrorCode};
 use serde_json::Value;
 use sha2::{Digest, Sha256};
@@ -32,11 +34,24 @@ pub(super) fn check_value(context: &Context, key: &str, value: &Value) -> Result
         return check_code(key, hash, value);
     }
     let Some(name) = key.strip_prefix("site/") else { return Ok(()) };
-    let Err(found) = site_from_json(name, value) else { return Ok(()) };
+    site_from_json(name, value).map(drop).map_err(|found| refuse_site(key, found))
+}
+
+/// Checks a site as the client wrote it, so that errors have its spelling, and returns it as it is stored.
+pub(super) fn check_site(context: &Context, key: &str, site: &Value) -> Result<Value, Refusal> {
+    check_value(context, key, site)?;
+    let stored = to_stored_site(key, site).map_err(|found| refuse_site(key, found))?;
+    if stored != *site {
+        check_value(context, key, &stored)?; // some old names are longer
+    }
+    Ok(stored)
+}
+
+fn refuse_site(key: &str, found: Violations) -> Refusal {
     let violations: Vec<Broken> = found
         .into_iter()
         .map(|one| Broken { key: one.key, value: one.value, rule: one.rule })
         .collect();
     let detail = format!("{key} is not a valid site: see violations");
-    Err(Refusal::new(ErrorCode::InvalidValue, detail).because(violations))
+    Refusal::new(ErrorCode::InvalidValue, detail).because(violations)
 }

@@ -107,9 +107,9 @@ async fn spread(context: &Context, edge: &NodeName) {
     }
 }
 
-/// Four heartbeats per `edge_lapse`: three may get lost before an edge counts as unhealthy.
+/// Four heartbeats per `heartbeat_timeout`: three may get lost before an edge counts as unhealthy.
 fn beat_ms(context: &Context) -> u64 {
-    millis(context.config.health.edge_lapse.get() / 4).clamp(1, millis(MAX_BEAT))
+    millis(context.config.health.heartbeat_timeout.get() / 4).clamp(1, millis(MAX_BEAT))
 }
 
 fn new_secret() -> Result<Secret, Refusal> {

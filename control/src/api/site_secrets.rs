@@ -3,6 +3,7 @@
 //! # Invariants
 //! - A replica with a seal file stores no secret that is not sealed, unless another replica could not read that.
 //! - No replica shows a secret: without a seal file it shows placeholders. Only a backup gets what is stored.
+//! - A site is stored with the old names of renamed keys, which all releases read.
 
 use meridian_config::control::consistency::Class;
 use meridian_config::site_secrets::has_sealed;
@@ -11,7 +12,7 @@ use meridian_control_tls::sealed_sites::{conceal, opened};
 use meridian_control_wire::problem::ErrorCode;
 use serde_json::Value;
 
-use crate::api::checks::check_value;
+use crate::api::checks::{check_site, check_value};
 use crate::api::levels::denied;
 use crate::context::Context;
 use crate::net::refusal::Refusal;
@@ -44,7 +45,7 @@ impl Storable {
         let clear = opened(seals, site, &value)
             .map_err(|error| Refusal::new(ErrorCode::InvalidValue, error.to_string()))?
             .into_owned();
-        check_value(context, key, &clear)?;
+        let clear = check_site(context, key, &clear)?;
         let mut value = clear.clone();
         if let Some(seals) = seals {
             conceal(seals, site, &mut value);

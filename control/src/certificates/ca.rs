@@ -97,7 +97,7 @@ fn said(problem: &Problem) -> String {
         }
         "dns" => "the CA finds no address for this name: check its DNS records",
         "unauthorized" | "incorrectResponse" => {
-            "another server answered the CA, or an edge without this seal_file: all addresses of this \
+            "another server answered the CA, or an edge without this encryption_key_file: all addresses of this \
              name must lead to edges"
         }
         "caa" => "the CAA records of this domain forbid this CA",

@@ -459,7 +459,7 @@ impl<B: Board> Tender<B> {
             } else if !self.seals.is_present(text) {
                 let Ok(value) = opened::<Value>(&self.seals, &key, &revision) else { continue };
                 self.put(&key, Some(&value), at).await?;
-                tracing::info!(key, "sealed with the first secret of acme.seal_file");
+                tracing::info!(key, "sealed with the first secret of acme.encryption_key_file");
             }
         }
         self.turn_tickets().await

@@ -243,7 +243,7 @@ impl Hub {
             at,
             reported: None,
             spoke: sys::now(),
-            gather: self.limits.gather.get(),
+            gather: self.limits.batch_delay.get(),
         };
         let cell = Arc::clone(&last);
         self.tasks.spawn(async move {
@@ -352,7 +352,7 @@ impl Feeder {
                     self.put_bookmark_first(at).await?;
                     self.put(frames.concat()).await?;
                     let is_flood = at.saturating_sub(self.at) >= FLOOD;
-                    self.gather = self.hub.limits.gather.get() * if is_flood { 2 } else { 1 };
+                    self.gather = self.hub.limits.batch_delay.get() * if is_flood { 2 } else { 1 };
                     (self.at, self.reported) = (at, Some(at));
                 }
                 Recent::Older => self.put_page().await?,
@@ -492,7 +492,7 @@ impl Feeder {
         if self.hub.store.numbering() != self.numbering {
             return Err(Some(ByeReason::Broken)); // it continues from its cursor
         }
-        let patience = self.hub.limits.patience.get();
+        let patience = self.hub.limits.send_timeout.get();
         self.spoke = sys::now();
         // Cancelling loses this data together with the stream; the edge's cursor is before it.
         tokio::select! {

@@ -45,7 +45,7 @@ impl Ledger {
     /// Empty until the engine reports the edges.
     pub(crate) fn new(config: &Control) -> Self {
         let rules = Rules {
-            lapse: config.health.edge_lapse.get(),
+            lapse: config.health.heartbeat_timeout.get(),
             recovery: config.health.edge_recovery.get(),
         };
         let most = usize::try_from(config.limits.max_edges.get()).unwrap_or(usize::MAX);

@@ -3,7 +3,7 @@
 //!
 //! # Invariants
 //! - Queries only wait in the system's own queues: an answer takes microseconds and no disk access.
-//! - A silent TCP connection ends after `limits.head_timeout`.
+//! - A silent TCP connection ends after `limits.header_timeout`.
 
 use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
@@ -137,7 +137,7 @@ impl Namer {
 
     /// One TCP connection: each message is preceded by its length (RFC 1035 §4.2.2).
     async fn converse(&self, mut stream: TcpStream, from: IpAddr) -> io::Result<()> {
-        let patience = self.door.config.limits.head_timeout.get();
+        let patience = self.door.config.limits.header_timeout.get();
         let mut bytes = Vec::new();
         loop {
             let reading = async {

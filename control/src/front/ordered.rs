@@ -32,13 +32,13 @@ pub(super) struct Ordered {
 }
 
 impl Ordered {
-    /// Reads the seal, and what was told before a restart. `None`: there is no `seal_file`. Blocks.
+    /// Reads the seal, and what was told before a restart. `None`: there is no `encryption_key_file`. Blocks.
     ///
     /// # Errors
     /// If the seal cannot be used.
     pub(super) fn read(config: &Front) -> Result<Option<Self>, SealError> {
-        let Some(seal_file) = &config.seal_file else { return Ok(None) };
-        let secrets = SharedSecrets::open(Some(seal_file), config.state.as_deref())?;
+        let Some(encryption_key_file) = &config.encryption_key_file else { return Ok(None) };
+        let secrets = SharedSecrets::open(Some(encryption_key_file), config.state.as_deref())?;
         let (known, waiting) = (watch::Sender::new(()), Semaphore::new(MOST_WAITING));
         Ok(Some(Self { secrets, known, waiting }))
     }

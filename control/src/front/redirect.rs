@@ -75,8 +75,8 @@ impl Asked {
     pub(super) fn of<B>(door: &Door, request: &Request<B>, from: IpAddr) -> Result<Self, Refusal> {
         let fields = request.headers();
         // Over HTTP/1.1 the listener has looked.
-        if fields.len() > usize::from(door.config.limits.head_fields.get()) {
-            let detail = "more header fields than limits.head_fields";
+        if fields.len() > usize::from(door.config.limits.max_headers.get()) {
+            let detail = "more header fields than limits.max_headers";
             return Err(Refusal::new(ErrorCode::HeadTooLarge, detail));
         }
         named_host(request.version(), fields)?;

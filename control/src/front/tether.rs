@@ -1,6 +1,6 @@
 //! Keeps an idle connection to each edge, whose end reveals that the edge has stopped.
 //!
-//! The control plane detects a dead edge only after `edge_lapse` without a heartbeat. Until then,
+//! The control plane detects a dead edge only after `heartbeat_timeout` without a heartbeat. Until then,
 //! clients would be redirected to a closed port. So the front door keeps an idle connection to each
 //! edge. If that closes and a new one is refused, it stops redirecting clients there.
 //!

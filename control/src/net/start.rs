@@ -65,11 +65,11 @@ pub(crate) async fn listen(
 
 /// The connection limits of a listener.
 pub(crate) fn limits_of(config: &config::Limits) -> Limits {
-    let patience = config.head_timeout.get();
+    let patience = config.header_timeout.get();
     Limits {
         connections: usize::try_from(config.max_connections.get()).unwrap_or(usize::MAX),
-        head_size: config.head_size.to_usize(),
-        head_fields: usize::from(config.head_fields.get()),
+        head_size: config.max_header_size.to_usize(),
+        head_fields: usize::from(config.max_headers.get()),
         streams: config.max_streams.get(),
         head_timeout: patience,
         idle_timeout: patience,

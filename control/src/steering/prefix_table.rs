@@ -229,7 +229,7 @@ mod tests {
         let file = folder.path().join("p.csv");
         let rows = [
             ("10.0.0.0/8,fra\n10.0.0.0", "line 2: must be a network, a comma and a place"),
-            ("10.0.0.1/8,fra", "line 1: must have no bit set after the first 8"),
+            ("10.0.0.1/8,fra", "line 1: must have no host bits set after the first 8"),
             ("10.0.0.0,fra", "line 1: must be a network in CIDR form"),
             ("300.0.0.0/8,fra\n10.0.0.0/8,fra", "line 1: must be a network, a comma and a place"),
             ("10.0.0.0/8,mars", "line 1: \"mars\" is neither the code of a place"),

@@ -37,7 +37,7 @@ async fn a_replica_with_a_full_api_still_follows() {
             config.raft.peers.insert(name(*to).parse().unwrap(), address);
         }
         config.limits.max_connections = NonZeroU32::new(PLACES).unwrap();
-        config.limits.head_timeout = HumanDuration::secs(300);
+        config.limits.header_timeout = HumanDuration::secs(300);
     })
     .await;
     let leader = cluster.leader().await;

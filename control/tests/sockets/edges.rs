@@ -16,7 +16,7 @@ async fn lists_edges_with_their_data() {
     let answer = register(replica.address, &registration("fra-1", "fra")).await;
     assert_eq!(answer.status, 201);
     let registered = answer.json();
-    let beat_ms = crate::kit::timer(500).get().as_millis(); // a quarter of `health.edge_lapse`
+    let beat_ms = crate::kit::timer(500).get().as_millis(); // a quarter of `health.heartbeat_timeout`
     assert_eq!((&registered["id"], &registered["beat_ms"]), (&json!("fra-1"), &json!(beat_ms)));
     let secret = registered["secret"].as_str().unwrap();
     assert_eq!(secret.len(), 64);
@@ -133,7 +133,7 @@ async fn ignores_late_copies_of_heartbeats() {
 
 #[tokio::test]
 async fn silent_edges_are_unhealthy_until_they_return() {
-    let replica = Replica::start_with(|config| config.health.edge_lapse = ms(500)).await;
+    let replica = Replica::start_with(|config| config.health.heartbeat_timeout = ms(500)).await;
     let mut edge = FakeEdge::start(replica.address, "fra-1", "fra").await;
     replica.until_state("fra-1", "healthy").await;
     edge.die();
@@ -155,7 +155,7 @@ async fn silent_edges_are_unhealthy_until_they_return() {
 #[tokio::test]
 async fn removes_edges_that_stay_away() {
     let replica = Replica::start_with(|config| {
-        config.health.edge_lapse = ms(100);
+        config.health.heartbeat_timeout = ms(100);
         config.health.edge_expiry = ms(400);
     })
     .await;
@@ -241,7 +241,7 @@ async fn restarted_replicas_know_edges_after_one_heartbeat() {
 
 #[tokio::test]
 async fn dead_edges_stay_unhealthy_after_a_restart() {
-    let replica = Replica::start_with(|config| config.health.edge_lapse = ms(300)).await;
+    let replica = Replica::start_with(|config| config.health.heartbeat_timeout = ms(300)).await;
     let mut edge = FakeEdge::start(replica.address, "fra-1", "fra").await;
     edge.die();
     replica.until_state("fra-1", "unhealthy").await;

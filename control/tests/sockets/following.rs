@@ -6,7 +6,7 @@ use crate::kit::{Door, FakeEdge, Replica, any_port, eventually, metric, ms, regi
 
 #[tokio::test]
 async fn clients_leave_and_return_to_a_region() {
-    let replica = Replica::start_with(|config| config.health.edge_lapse = ms(500)).await;
+    let replica = Replica::start_with(|config| config.health.heartbeat_timeout = ms(500)).await;
     let fra = FakeEdge::start(replica.address, "fra-1", "fra").await;
     let mut nrt = FakeEdge::start(replica.address, "nrt-1", "nrt").await;
     let door = Door::start(&[("control-1", replica.address)], |_| ()).await;
@@ -33,7 +33,7 @@ async fn clients_leave_and_return_to_a_region() {
 
 #[tokio::test]
 async fn clients_leave_an_edge_that_refuses_connections() {
-    let replica = Replica::start_with(|config| config.health.edge_lapse = ms(60_000)).await;
+    let replica = Replica::start_with(|config| config.health.heartbeat_timeout = ms(60_000)).await;
     let listener = TcpListener::bind(any_port()).await.unwrap();
     let address = listener.local_addr().unwrap();
     let mut reported = registration("fra-1", "fra");

@@ -73,7 +73,7 @@ async fn redirects_every_request_to_the_nearest_edge() {
 async fn limits_the_fields_over_http2() {
     let (replica, _) = cluster(&[]).await;
     let door = Door::start(&[("control-1", replica.address)], |config| {
-        config.limits.head_fields = 9.try_into().unwrap();
+        config.limits.max_headers = 9.try_into().unwrap();
     })
     .await;
     for (fields, code) in [(5, "no_edge"), (20, "head_too_large")] {
@@ -92,7 +92,7 @@ async fn idle_clients_do_not_block_others() {
     let (replica, edges) = cluster(&[("fra-1", "fra")]).await;
     let door = Door::start(&[("control-1", replica.address)], |config| {
         config.limits.max_connections = count(4);
-        config.limits.head_timeout = HumanDuration::secs(3_600); // none closes on its own
+        config.limits.header_timeout = HumanDuration::secs(3_600); // none closes on its own
     })
     .await;
     door.until_sends("fra", &edges[0].url).await;

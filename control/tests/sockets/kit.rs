@@ -246,7 +246,7 @@ pub(crate) fn control_config(folder: &Path) -> Control {
         etcd: Etcd { quorum_timeout: timer(1_700), ..Etcd::default() },
         // Generous: on a busy machine the edges of a test must not expire by accident.
         health: Health {
-            edge_lapse: timer(2_000),
+            heartbeat_timeout: timer(2_000),
             edge_recovery: ms(300),
             edge_expiry: ms(600_000),
             lease: ms(600),
@@ -254,7 +254,7 @@ pub(crate) fn control_config(folder: &Path) -> Control {
         journal: Journal::default(),
         stream: Stream::default(),
         seeds: Seeds::default(),
-        seal_file: None,
+        encryption_key_file: None,
         acme: None,
         identity: None,
         limits: Limits { call_timeout: timer(4_000), ..Limits::default() },
@@ -446,7 +446,7 @@ impl Door {
             steering: Steering::default(),
             tls: None,
             certificate: Vec::new(),
-            seal_file: None,
+            encryption_key_file: None,
             state: None,
             dns: None,
             identity: None,

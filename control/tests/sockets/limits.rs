@@ -39,7 +39,8 @@ async fn limits_the_body() {
 
 #[tokio::test]
 async fn limits_the_head() {
-    let replica = Replica::start_with(|config| config.limits.head_size = ByteSize::kib(8)).await;
+    let replica =
+        Replica::start_with(|config| config.limits.max_header_size = ByteSize::kib(8)).await;
     let get = async |size: usize| {
         let line = "GET /healthz HTTP/1.1\r\nHost: [::1]\r\nConnection: close\r\nX: ";
         let fill = "x".repeat(size - line.len() - 4);
@@ -56,7 +57,7 @@ async fn limits_the_head() {
 
 #[tokio::test]
 async fn closes_silent_connections() {
-    let replica = Replica::start_with(|config| config.limits.head_timeout = ms(300)).await;
+    let replica = Replica::start_with(|config| config.limits.header_timeout = ms(300)).await;
     let slow = [
         &b""[..],                                        // no byte
         b"PRI * HTTP/2",                                 // not enough to detect the protocol
@@ -75,7 +76,7 @@ async fn closes_silent_connections() {
 
 #[tokio::test]
 async fn closes_connections_of_clients_that_do_not_read() {
-    let replica = Replica::start_with(|config| config.limits.head_timeout = ms(300)).await;
+    let replica = Replica::start_with(|config| config.limits.header_timeout = ms(300)).await;
     let mut greedy = TcpStream::connect(replica.address).await.unwrap();
     let requests = b"GET /metrics HTTP/1.1\r\nHost: [::1]\r\n\r\n".repeat(100);
     // The client sends requests but never reads: first the responses block, then the connection is
@@ -133,7 +134,7 @@ async fn connections_beyond_the_limit_wait_for_an_idle_one() {
 
 #[tokio::test]
 async fn survives_invalid_bytes() {
-    let replica = Replica::start_with(|config| config.limits.head_timeout = ms(200)).await;
+    let replica = Replica::start_with(|config| config.limits.header_timeout = ms(200)).await;
     let heads: [&[u8]; 10] = [
         b"\x16\x03\x01\x02\x00\x01\x00\x01\xfc\x03\x03", // TLS
         b"\x00\x00\x00\x00\x00",

@@ -28,8 +28,8 @@ fn seal(folder: &Path, name: &str, text: &str) -> PathBuf {
 }
 
 /// A replica with a certificate for `shop.example`, and an order that waits for its CA.
-async fn ordering(authority: &Authority, seal_file: PathBuf) -> Replica {
-    let (now, seals) = (sys::wall().as_secs(), Seals::read(&seal_file).unwrap());
+async fn ordering(authority: &Authority, encryption_key_file: PathBuf) -> Replica {
+    let (now, seals) = (sys::wall().as_secs(), Seals::read(&encryption_key_file).unwrap());
     let sealed = |key: &str, value: &Value| -> Value {
         seals.seal(key, value.to_string().as_bytes()).unwrap().into()
     };
@@ -56,7 +56,8 @@ async fn ordering(authority: &Authority, seal_file: PathBuf) -> Replica {
     let directory = "https://ca.example/".to_owned(); // never asked: nothing is due
     let (contact, roots, profile) = (None, None, String::new());
     let challenge = Challenge::default();
-    replica.config.acme = Some(Acme { directory, contact, profile, challenge, seal_file, roots });
+    replica.config.acme =
+        Some(Acme { directory, contact, profile, challenge, encryption_key_file, roots });
     replica.resume().await
 }
 
@@ -75,19 +76,20 @@ async fn shows(door: &Door, authority: &Authority, name: &str) -> bool {
 async fn a_front_door_has_the_certificates_and_answers_of_edges() {
     let folder = tempfile::tempdir().unwrap();
     let authority = Authority::new("test", Scope::Everything, sys::wall()).unwrap();
-    let seal_file = seal(folder.path(), "seal", "0123456789abcdef0123456789abcdef");
+    let encryption_key_file = seal(folder.path(), "seal", "0123456789abcdef0123456789abcdef");
     let other = seal(folder.path(), "other", "fedcba9876543210fedcba9876543210");
-    let replica = ordering(&authority, seal_file.clone()).await;
+    let replica = ordering(&authority, encryption_key_file.clone()).await;
     let replicas = [("control-1", replica.address)];
     let state = folder.path().join("state");
-    let start = async |seal_file: &PathBuf| {
+    let start = async |encryption_key_file: &PathBuf| {
         Door::start(&replicas, |config| {
-            (config.tls, config.seal_file) = (Some(tls()), Some(seal_file.clone()));
+            (config.tls, config.encryption_key_file) =
+                (Some(tls()), Some(encryption_key_file.clone()));
             config.state = Some(state.clone());
         })
         .await
     };
-    let (door, stranger) = (start(&seal_file).await, start(&other).await);
+    let (door, stranger) = (start(&encryption_key_file).await, start(&other).await);
     eventually("the certificate is shown", async || {
         shows(&door, &authority, "shop.example").await.then_some(())
     })
@@ -105,7 +107,7 @@ async fn a_front_door_has_the_certificates_and_answers_of_edges() {
     stranger.stop().await;
     door.stop().await;
     replica.stop().await;
-    let alone = start(&seal_file).await;
+    let alone = start(&encryption_key_file).await;
     assert!(shows(&alone, &authority, "shop.example").await, "without the control plane");
     alone.stop().await;
 }
@@ -138,8 +140,8 @@ async fn local_certificates_need_no_seal() {
 async fn operators_cannot_take_the_place_of_a_certificate() {
     let folder = tempfile::tempdir().unwrap();
     let authority = Authority::new("test", Scope::Everything, sys::wall()).unwrap();
-    let seal_file = seal(folder.path(), "seal", "0123456789abcdef0123456789abcdef");
-    let replica = ordering(&authority, seal_file).await;
+    let encryption_key_file = seal(folder.path(), "seal", "0123456789abcdef0123456789abcdef");
+    let replica = ordering(&authority, encryption_key_file).await;
     for key in ["tls/cert/blog", "tls/order/blog", "tls/proof/x", "tls/account", "tls/tickets"] {
         let put = ask(replica.address, "PUT", &format!("/v1/config/{key}")).bearer(CONFIGURER);
         assert_eq!(put.body(json!({"value": "mine"})).send().await.code(), "forbidden", "{key}");

@@ -162,13 +162,14 @@ async fn validates_sites_and_sends_them_to_edges() {
 #[tokio::test]
 async fn secrets_are_sent_sealed_and_never_shown() {
     let replica = Replica::start_with(|config| {
-        let seal_file = config.data.with_file_name("seal");
-        fs::write(&seal_file, "0123456789abcdef0123456789abcdef").unwrap();
-        fs::set_permissions(&seal_file, Permissions::from_mode(0o600)).unwrap();
+        let encryption_key_file = config.data.with_file_name("seal");
+        fs::write(&encryption_key_file, "0123456789abcdef0123456789abcdef").unwrap();
+        fs::set_permissions(&encryption_key_file, Permissions::from_mode(0o600)).unwrap();
         let directory = "https://ca.example/".to_owned(); // no site wants a certificate
         let (contact, roots, profile) = (None, None, String::new());
         let challenge = Challenge::default();
-        config.acme = Some(Acme { directory, contact, profile, challenge, seal_file, roots });
+        config.acme =
+            Some(Acme { directory, contact, profile, challenge, encryption_key_file, roots });
     })
     .await;
     let edge = FakeEdge::start(replica.address, "fra-1", "fra").await;

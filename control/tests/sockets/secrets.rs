@@ -24,7 +24,7 @@ fn seal(config: &mut Control, lines: &str) {
     let file = config.data.with_file_name("seal");
     fs::write(&file, lines).unwrap();
     fs::set_permissions(&file, Permissions::from_mode(0o600)).unwrap();
-    config.seal_file = Some(file);
+    config.encryption_key_file = Some(file);
 }
 
 fn site(fields: &[&str]) -> Value {
@@ -67,6 +67,23 @@ async fn told(address: std::net::SocketAddr, edge: &FakeEdge) -> Value {
 /// The classes of data to test: an external engine has no `ap` mode.
 fn modes() -> &'static [&'static str] {
     if is_ordered_elsewhere() { &["cp"] } else { &["cp", "ap"] }
+}
+
+#[tokio::test]
+async fn a_site_with_new_key_names_is_stored_with_the_old_ones() {
+    let replica = Replica::start_with(|config| seal(config, OLD)).await;
+    let hash = "$2y$05$abcdefghijklmnopqrstuuVWu8RjbNovPZWAMRdd7iqaaG0mI53Uu";
+    let mut site = json!({"hosts": ["shop.example"], "origins": ["o"], "default_ttl": "1m",
+        "rule": [{"name": "login", "basic_auth": {"users": {"anna": hash}}}]});
+    let written = put(&replica, SITE, &site, "").await.text().to_string();
+    assert!(!written.contains(hash), "{written}");
+    for name in ["\"default_lifetime\"", "\"passwords\"", "sealed:1:"] {
+        assert!(written.contains(name), "{name} in {written}");
+    }
+    site["default_ttl"] = json!("500d");
+    let refused = put(&replica, SITE, &site, "").await;
+    assert!(refused.text().contains("\"default_ttl\""), "{refused:?}");
+    replica.stop().await;
 }
 
 #[tokio::test]
@@ -133,7 +150,7 @@ async fn without_a_seal_file_secrets_are_redacted_and_survive_an_edit() {
         assert!(is_found || is_ordered_elsewhere(), "the search of the other test finds nothing");
         let sealed = put(&replica, SITE, &site(&["Authorization sealed:1:AAAA"]), "").await;
         assert_eq!((sealed.status, sealed.code().as_str()), (422, "invalid_value"));
-        assert!(sealed.text().contains("no seal_file"), "{sealed:?}");
+        assert!(sealed.text().contains("no encryption_key_file"), "{sealed:?}");
         replica.stop().await;
     }
 }

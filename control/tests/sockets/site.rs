@@ -128,7 +128,7 @@ impl Stage {
         let tls = Tls {
             listen: any_port(),
             public_port: None,
-            least: TlsVersion::Tls12,
+            min_version: TlsVersion::Tls12,
             http3: false,
             handshake_timeout: HumanDuration::secs(10),
             max_handshakes: count(256),

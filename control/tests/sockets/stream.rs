@@ -225,7 +225,7 @@ async fn a_replica_restored_from_an_old_copy_drops_everything_once() {
 async fn a_slow_edge_must_reconnect_and_blocks_no_other() {
     let replica = Replica::start_with(|config| {
         config.stream.queue = count(1);
-        config.stream.patience = ms(100);
+        config.stream.send_timeout = ms(100);
     })
     .await;
     let slow = FakeEdge::start(replica.address, "fra-1", "fra").await;

@@ -77,7 +77,7 @@ impl ClientTls {
             warn!(%problem, "TLS sessions do not resume after a restart");
         }
         let tickets = Arc::new(Tickets::new(secrets.secrets())?);
-        let least = match tls.least {
+        let least = match tls.min_version {
             TlsVersion::Tls12 => Least::Tls12,
             TlsVersion::Tls13 => Least::Tls13,
         };

@@ -104,7 +104,7 @@ pub enum SealError {
     },
     /// Another secret sealed the value.
     #[error(
-        "{name} was sealed by a node with another seal_file: its secret has the fingerprint {found}, \
+        "{name} was sealed by a node with another encryption_key_file: its secret has the fingerprint {found}, \
          and {path} has {own}; give all nodes the same file"
     )]
     Other {
@@ -136,7 +136,7 @@ pub enum SealError {
     },
     /// This node cannot open the secrets of sites.
     #[error(
-        "site {site} has sealed secrets, and this node has no seal_file: give it that of the control \
+        "site {site} has sealed secrets, and this node has no encryption_key_file: give it that of the control \
          replicas"
     )]
     NoFile {

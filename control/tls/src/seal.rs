@@ -1,6 +1,6 @@
 //! Seals secrets that are stored and sent to other nodes: private keys, proofs, passwords.
 //!
-//! All nodes have the same file, `seal_file`, with a secret in its first line. A second line with an
+//! All nodes have the same file, `encryption_key_file`, with a secret in its first line. A second line with an
 //! earlier or later secret opens values, too, so that the secret can be replaced while nodes run: add the
 //! new one as the second line everywhere, then move it to the first, then remove the old one.
 //!
@@ -273,7 +273,10 @@ mod tests {
     fn names_both_secrets_where_they_differ() {
         let sealed = seals(OLD).unwrap().seal("tls/a", b"private").unwrap();
         let error = seals(NEW).unwrap().open("tls/a", &sealed).unwrap_err().to_string();
-        assert!(error.contains("another seal_file") && error.contains("same file"), "{error}");
+        assert!(
+            error.contains("another encryption_key_file") && error.contains("same file"),
+            "{error}"
+        );
         assert!(!error.contains(OLD) && !error.contains(NEW), "{error}");
     }
 

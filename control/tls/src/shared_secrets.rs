@@ -41,7 +41,7 @@ pub const CHALLENGE: &str = "/.well-known/acme-challenge/";
 /// What the control plane has told.
 #[derive(Debug)]
 pub struct SharedSecrets {
-    /// `None`: this node has no `seal_file`, and ignores all values.
+    /// `None`: this node has no `encryption_key_file`, and ignores all values.
     seals: Option<Seals>,
     file: Option<PathBuf>,
     /// Sealed values by key.
@@ -90,8 +90,11 @@ impl SharedSecrets {
     ///
     /// # Errors
     /// If the seal cannot be used.
-    pub fn open(seal_file: Option<&Path>, state: Option<&Path>) -> Result<Self, SealError> {
-        let seals = seal_file.map(Seals::read).transpose()?;
+    pub fn open(
+        encryption_key_file: Option<&Path>,
+        state: Option<&Path>,
+    ) -> Result<Self, SealError> {
+        let seals = encryption_key_file.map(Seals::read).transpose()?;
         let file = state.map(|folder| folder.join(FILE));
         let kept = match file.as_deref().map(read) {
             Some(Err(error)) if error.kind() != io::ErrorKind::NotFound => {
@@ -126,7 +129,9 @@ impl SharedSecrets {
         }
         if self.seals.is_none() {
             if !self.has_warned.swap(true, Ordering::Relaxed) {
-                warn!("this node has no seal_file: it cannot answer CAs, and orders fail");
+                warn!(
+                    "this node has no encryption_key_file: it cannot answer CAs, and orders fail"
+                );
             }
             return;
         }
@@ -199,7 +204,7 @@ impl SharedSecrets {
         match read {
             Ok(true) => self.has_news.store(true, Ordering::Relaxed),
             Err(error) if !has_warned => {
-                warn!(%error, "the last good secrets of seal_file are used");
+                warn!(%error, "the last good secrets of encryption_key_file are used");
             }
             Ok(false) | Err(_) => {}
         }

@@ -33,7 +33,7 @@ pub enum Access {
     Edge,
     /// Another control replica, with the shared secret.
     Replica,
-    /// A front door, with a text that follows from its `seal_file`.
+    /// A front door, with a text that follows from its `encryption_key_file`.
     Seal,
     /// A front door, by its certificate. Where nodes have none, everyone in their network.
     Front,

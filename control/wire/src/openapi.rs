@@ -31,7 +31,7 @@ pub fn document<'e>(title: &str, endpoints: impl IntoIterator<Item = &'e Endpoin
                 "token": bearer("A token from the node's configuration with the named scope"),
                 "edge": bearer("The secret that an edge got at its registration"),
                 "replica": bearer("The secret that all control replicas share"),
-                "seal": bearer("A text that front doors derive from their seal_file"),
+                "seal": bearer("A text that front doors derive from their encryption_key_file"),
                 "key": bearer("The key of a console, which its link ends with"),
             },
         },

@@ -50,7 +50,11 @@ impl StartCheck<'_> {
         }
         if let Some(control) = &edge.control {
             self.read("control.token_file", Some(&control.token_file), secret_in);
-            self.read("control.seal_file", control.seal_file.as_ref(), Seals::read);
+            self.read(
+                "control.encryption_key_file",
+                control.encryption_key_file.as_ref(),
+                Seals::read,
+            );
         }
         let secret = edge.shield.as_ref().map(|shield| &shield.secret_file);
         self.read("shield.secret_file", secret, secret_in);
@@ -78,8 +82,12 @@ impl StartCheck<'_> {
         if has_peers && control.cp.engine == CpEngine::Raft {
             self.read("raft.secret", control.raft.secret.as_ref(), secret_in);
         }
-        let key = if control.seal_file.is_some() { "seal_file" } else { "acme.seal_file" };
-        self.read(key, control.seal_file(), Seals::read);
+        let key = if control.encryption_key_file.is_some() {
+            "encryption_key_file"
+        } else {
+            "acme.encryption_key_file"
+        };
+        self.read(key, control.encryption_key_file(), Seals::read);
         self.check_steering(&control.steering);
         self.check_traces(&control.telemetry);
     }

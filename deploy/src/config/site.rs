@@ -13,7 +13,7 @@ use crate::output::notice;
 use crate::target::Target;
 
 /// Prefix of the keys that hold sites.
-const KEY: &str = "site/";
+pub(super) const KEY: &str = "site/";
 
 /// The query for a site without placeholders, which is written to the control plane and never shown.
 pub(super) const WITH_SECRETS: &str = "?secrets=stored";

@@ -81,7 +81,7 @@ impl Setup {
 
     /// Keys of a site whose responses do not expire during a demo.
     pub(crate) fn long_ttl() -> Value {
-        json!({ "rule": [{ "name": "demo", "edge_lifetime": "1d" }] })
+        json!({ "rule": [{ "name": "demo", "ttl": "1d" }] })
     }
 
     /// `settings` on top of [`TOLERANT`].

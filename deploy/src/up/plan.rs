@@ -15,9 +15,9 @@ use meridian_config::control::seeds::Seeds;
 use meridian_config::control::steering::Steering;
 use meridian_config::control::{Control, Front, Health, Journal, Limits, Stream};
 use meridian_config::edge::compression::Compressor;
-use meridian_config::edge::countries::Countries;
 use meridian_config::edge::disk::Disk;
 use meridian_config::edge::functions::Functions;
+use meridian_config::edge::geoip::GeoIp;
 use meridian_config::edge::origin_tls::OriginTls;
 use meridian_config::edge::password_checks::PasswordChecks;
 use meridian_config::edge::purge::Purge;
@@ -29,6 +29,7 @@ use meridian_config::load::check;
 use meridian_config::network::ProxyProtocol;
 use meridian_config::origin::{Content, Limits as OriginLimits, Orders, Origin, Releases, Rule};
 use meridian_config::places::Place;
+use meridian_config::renamed::to_toml;
 use meridian_config::role::Role;
 use meridian_config::shared::traces::Traces;
 use meridian_config::shared::{Log, Peers, Scope, Token};
@@ -255,7 +256,7 @@ impl Planner<'_> {
             steering: Steering::default(),
             tls: self.ground.https.as_ref().map(|https| https.tls(https.listen)),
             certificate: Vec::new(),
-            seal_file: None,
+            encryption_key_file: None,
             state: None,
             dns: None,
             identity: self.identity(&name),
@@ -299,7 +300,7 @@ impl Planner<'_> {
             journal: Journal::default(),
             stream: Stream::default(),
             seeds: Seeds::default(),
-            seal_file: Some(self.dir.encryption_key_file()),
+            encryption_key_file: Some(self.dir.encryption_key_file()),
             acme: None,
             prefix: Vec::new(),
             identity: self.identity(&name),
@@ -393,7 +394,7 @@ impl Planner<'_> {
                 trusted_proxies: self.options.trusted_proxies.clone(),
                 ..Accept::default()
             },
-            countries: Countries::default(),
+            geoip: GeoIp::default(),
             cache: self.cache(),
             disk: self.disk(&edge.name),
             compression: Compressor::default(),
@@ -404,7 +405,7 @@ impl Planner<'_> {
             control: Some(Follow {
                 token_file: self.dir.token_file(),
                 state: Some(self.dir.data(&edge.name)),
-                seal_file: Some(self.dir.encryption_key_file()),
+                encryption_key_file: Some(self.dir.encryption_key_file()),
                 replicas: replicas.clone(),
                 ..table("replicas = []\ntoken_file = \"\"")
             }),
@@ -573,8 +574,8 @@ fn node<R: Role>(
     config: &R,
 ) -> Result<Node, UpError> {
     check(config, name.as_str())?;
-    let config = toml::to_string(config)
-        .map_err(|source| UpError::Unwritable { node: name.clone(), source })?;
+    let config =
+        to_toml(config).map_err(|source| UpError::Unwritable { node: name.clone(), source })?;
     Ok(Node { name, kind, place, listen, health, config, drain: drain.get() })
 }
 

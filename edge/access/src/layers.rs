@@ -37,9 +37,12 @@ impl Layers {
         Self {
             networks: rule.networks.as_ref().map(Networks::new),
             cors: rule.cors.as_ref().map(Cors::new),
-            limits: rule.limits.as_deref().map(|limits| Limits::new(rule.name.as_str(), limits)),
+            limits: rule
+                .rate_limits
+                .as_deref()
+                .map(|limits| Limits::new(rule.name.as_str(), limits)),
             signed: rule.signed.as_ref().map(Signed::new),
-            passwords: rule.passwords.as_ref().map(Passwords::new),
+            passwords: rule.basic_auth.as_ref().map(Passwords::new),
             redirect: rule.redirect.as_ref().map(|to| Redirect::new(to, &rule.when.path)),
             rewrite: rule.rewrite.as_deref().map(|to| Rewrite::new(to, &rule.when.path)),
         }

@@ -20,7 +20,7 @@ use std::sync::Arc;
 use base64::Engine;
 use base64::alphabet::STANDARD;
 use base64::engine::{DecodePaddingMode, GeneralPurpose, GeneralPurposeConfig};
-use meridian_config::site_rule::passwords::Passwords as Config;
+use meridian_config::site_rule::basic_auth::BasicAuth as Config;
 
 /// The longest password, in bytes. Some hashes take a time that grows with its square.
 const LONGEST: usize = 512;

@@ -61,7 +61,7 @@ mod tests {
     #[test]
     fn a_site_is_shown_as_it_can_be_written() {
         let text = "name = \"shop\"\ndefault = true\norigins = [\"o\"]\npreserve_host = true\n\
-                    stale_patience = \"2s\"\nupgrade = [\"websocket\"]";
+                    serve_stale_after = \"2s\"\nupgrade = [\"websocket\"]";
         let site: SiteConfig = toml::from_str(text).unwrap();
         let shown = without_defaults(&site);
         let want = json!({"name": "shop", "default": true, "origins": ["o"],

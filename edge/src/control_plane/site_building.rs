@@ -61,14 +61,14 @@ pub(super) fn sites(
             hosts: site.hosts.iter().map(ToString::to_string).collect(),
             interim: site.interim_responses.unwrap_or(site.profile == Profile::Rfc),
             upgrade: site.upgrade.iter().map(ToString::to_string).collect(),
-            expose_surrogate_fields: site.expose_surrogate_fields,
+            expose_surrogate_headers: site.expose_surrogate_headers,
             query: site.query.clone(),
             languages: SiteLanguages::new(&site.languages),
             ranges: RangeRules::of(site, config.cache.max_body.get()),
             compression: Plan::of(site),
             rules: SiteRules::new(&site.rule, &origin_names, spelled),
             gate: site::gate(site, same.map(|known| &**known)),
-            careful: site::careful(site),
+            security_headers: site::build_security_headers(site),
             function: site.function.as_ref().map(|function| {
                 let (name, region) = (site.name.as_str(), &config.region);
                 Box::new(SiteFunction::new(name, function, region, shelf, spelled))

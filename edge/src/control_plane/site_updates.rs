@@ -113,8 +113,9 @@ impl SiteBook {
         for text in code.iter().flat_map(StoredCode::all) {
             shelf.tell(&text.name.register(), Some(&text.source));
         }
-        let seal_file = file.control.as_ref().and_then(|follow| follow.seal_file.as_ref());
-        let seals = seal_file.and_then(|file| Seals::read(file).ok()); // without it, the edge does not start
+        let encryption_key_file =
+            file.control.as_ref().and_then(|follow| follow.encryption_key_file.as_ref());
+        let seals = encryption_key_file.and_then(|file| Seals::read(file).ok()); // without it, the edge does not start
         let book = Self {
             shelf: Arc::new(shelf),
             code,
@@ -444,7 +445,7 @@ fn untrusted<'s>(before: &BTreeMap<String, u64>, sites: &'s [SiteConfig]) -> Vec
     };
     let known = sites.iter().filter(|site| before.contains_key(site.name.as_str()));
     let risky = known.filter(|site| {
-        site.function.is_some() || site.default_lifetime.is_some() || has_risky_rule(site)
+        site.function.is_some() || site.default_ttl.is_some() || has_risky_rule(site)
     });
     risky.map(|site| site.name.as_str()).collect()
 }

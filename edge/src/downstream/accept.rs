@@ -158,14 +158,11 @@ impl<H: Handler> Listener<H> {
     pub(crate) fn sweep(&self, open: &Open) {
         let (limits, silence) = (self.limits(), self.settings.load().silence);
         let patience = Patience {
-            head: limits.head_timeout.get(),
+            head: limits.header_timeout.get(),
             idle: limits.idle_timeout.get(),
             send: limits.send_timeout.get(),
             silence,
-            least_rate: LeastRate {
-                bytes: limits.least_rate.get(),
-                grace: limits.rate_grace.get(),
-            },
+            least_rate: LeastRate { bytes: limits.min_rate.get(), grace: limits.rate_grace.get() },
         };
         for connection in open.lock().values() {
             if let Some(limit) = connection.overdue(&patience) {

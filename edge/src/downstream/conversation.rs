@@ -167,13 +167,13 @@ async fn serve_http1<S: Socket + Send + 'static, H: Handler>(
     service: &Answering<H>,
 ) -> io::Result<Option<S>> {
     let mut builder = http1::Builder::new();
-    let fields = usize::from(limits.head_fields.get());
+    let fields = usize::from(limits.max_headers.get());
     if fields != OWN_FIELDS {
         builder.max_headers(fields);
     }
     builder
-        .max_header_size(limits.head_size.to_usize())
-        .max_buf_size(limits.head_size.to_usize().max(64 * 1024));
+        .max_header_size(limits.max_header_size.to_usize())
+        .max_buf_size(limits.max_header_size.to_usize().max(64 * 1024));
     loop {
         let next = tokio::select! {
             biased; // answer a request that has already arrived

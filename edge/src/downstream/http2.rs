@@ -59,7 +59,7 @@ impl Protocol {
     /// For a `connection` that begins with HTTP/2 now.
     pub(super) fn new(limits: &Accept, connection: &Connection) -> Box<Self> {
         connection.speaks_http2();
-        let head_size = u32::try_from(limits.head_size.get()).unwrap_or(u32::MAX);
+        let head_size = u32::try_from(limits.max_header_size.get()).unwrap_or(u32::MAX);
         let session = Session::new(Limits { streams: limits.max_streams.get(), head_size });
         Box::new(Self { session, traffic: Traffic::default() })
     }

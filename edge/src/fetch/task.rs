@@ -85,8 +85,8 @@ impl FetchTask {
             return flight.land(Landing::Stored);
         }
         // How long requests get this error, from the response itself or from the site's lifetimes.
-        if error.is_lasting() && !site.resilience.failure_lifetime.is_zero() {
-            flight.fail_until(core.mono() + site.resilience.failure_lifetime);
+        if error.is_lasting() && !site.resilience.failure_ttl.is_zero() {
+            flight.fail_until(core.mono() + site.resilience.failure_ttl);
         }
         flight.land(Landing::Failed(error.into()));
     }

@@ -95,7 +95,8 @@ impl Waiter<'_> {
     /// instead of a slow one, or a timeout. The fetch continues.
     pub(crate) async fn landed(&self, flight: &Flight) -> Result<Landing, Response<Body>> {
         let has_stale = || self.stale_for(Failure::ServerError, self.context.core.now()).is_some();
-        if let Some(patience) = self.context.site.resilience.stale_patience.filter(|_| has_stale())
+        if let Some(patience) =
+            self.context.site.resilience.serve_stale_after.filter(|_| has_stale())
         {
             let landing = self.patiently(patience, flight.began(), believable(flight)).await;
             let why = match landing {
@@ -154,7 +155,7 @@ impl Waiter<'_> {
         asking: impl Future<Output = T>,
     ) -> Result<T, Response<Body>> {
         let mut asking = pin!(asking);
-        if let Some(patience) = self.context.site.resilience.stale_patience {
+        if let Some(patience) = self.context.site.resilience.serve_stale_after {
             let since = self.context.core.mono();
             if let Some(answered) = self.patiently(patience, since, asking.as_mut()).await {
                 return Ok(answered);

@@ -33,7 +33,7 @@ pub(crate) fn in_words(rule: &SiteRule) -> Vec<String> {
         none if none.is_empty() => "no cors".to_owned(),
         origins => format!("cors for {origins}"),
     });
-    let fields = rule.security_fields.as_ref().map(|fields| {
+    let fields = rule.security_headers.as_ref().map(|fields| {
         let names: Vec<&str> = fields.all().into_iter().map(|(name, _)| name).collect();
         or("adds ", &names.join(", "), "no security fields")
     });

@@ -65,7 +65,7 @@ pub(super) fn passwords(
 
 /// What a rule demands, for `explain`.
 pub(crate) fn words(rule: &SiteRule) -> Option<String> {
-    let passwords = rule.passwords.as_ref()?;
+    let passwords = rule.basic_auth.as_ref()?;
     Some(match passwords.all().count() {
         0 if passwords.is_open() => "no password".to_owned(),
         users => format!("password of one of {users} users"),

@@ -260,7 +260,7 @@ impl<'a> SlicedRequest<'a> {
         if !waiter.forward.stale.as_ref().is_some_and(is_sliced) {
             return waiter.landed(seat).await.map_or_else(Waited::Answer, Waited::Landed);
         }
-        let patience = self.context.site.resilience.stale_patience;
+        let patience = self.context.site.resilience.serve_stale_after;
         let stale = self.stale(waiter.forward, may_serve_stale_on_error);
         if let (Some(patience), Some(stale)) = (patience, stale) {
             let landing = waiter.patiently(patience, seat.began(), seat.landed()).await;

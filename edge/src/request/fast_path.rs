@@ -210,8 +210,8 @@ pub(crate) fn read(head: &[u8], limits: &Accept) -> Option<Request<ClientBody>> 
     let is_whole = length == httparse::Status::Complete(head.len())
         && head.starts_with(b"GET ")
         && head.ends_with(b"\r\n\r\n");
-    let is_within = head.len() as u64 <= limits.head_size.get()
-        && parsed.headers.len() <= usize::from(limits.head_fields.get());
+    let is_within = head.len() as u64 <= limits.max_header_size.get()
+        && parsed.headers.len() <= usize::from(limits.max_headers.get());
     let target = parsed.path.filter(|target| target.starts_with('/'))?;
     if !is_whole || !is_within || parsed.version != Some(1) {
         return None;

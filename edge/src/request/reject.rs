@@ -3,8 +3,8 @@
 //!
 //! hyper 1.12 answers some requests itself, before this edge sees them, and closes the connection.
 //! Over HTTP/1.1 it answers a malformed head with 400, and 431 if the head exceeds
-//! `accept.head_size` or `accept.head_fields`. Over HTTP/2 the connection answers 431 if a head
-//! exceeds `accept.head_size`, and resets the stream of a malformed one; it does not count fields, so
+//! `accept.max_header_size` or `accept.max_headers`. Over HTTP/2 the connection answers 431 if a head
+//! exceeds `accept.max_header_size`, and resets the stream of a malformed one; it does not count fields, so
 //! this module does, for HTTP/3 as well ([`crate::http3`]). The parser of targets removes fragments,
 //! so neither the cache key nor the origin contains one.
 
@@ -47,10 +47,10 @@ pub(crate) fn refusal<B: HttpBody>(
         return refuse(StatusCode::URI_TOO_LONG, "target_too_long", detail);
     }
     if request.version() >= Version::HTTP_2
-        && request.headers().len() > usize::from(limits.head_fields.get())
+        && request.headers().len() > usize::from(limits.max_headers.get())
     {
         let status = StatusCode::REQUEST_HEADER_FIELDS_TOO_LARGE;
-        return refuse(status, "head_too_large", "more header fields than accept.head_fields");
+        return refuse(status, "head_too_large", "more header fields than accept.max_headers");
     }
     match *method {
         Method::TRACE => trace(request, limits),

@@ -24,9 +24,9 @@ pub(crate) struct Resilience {
     pub(crate) total: Duration,
     /// How long a client waits if a stale response is available; `None`: without a limit of its
     /// own.
-    pub(crate) stale_patience: Option<Duration>,
+    pub(crate) serve_stale_after: Option<Duration>,
     /// How long a failed fetch answers further requests for the same URL.
-    pub(crate) failure_lifetime: Duration,
+    pub(crate) failure_ttl: Duration,
 }
 
 impl Resilience {
@@ -40,8 +40,8 @@ impl Resilience {
             choice: Rule { spreads: site.spread, panic_threshold: site.panic_threshold.get() },
             is_on: site.resilience.unwrap_or(is_on),
             total: site.total_timeout.map_or(Duration::MAX, HumanDuration::get),
-            stale_patience: site.stale_patience.map(HumanDuration::get).or(patience),
-            failure_lifetime: site.failure_lifetime.map_or(failures, HumanDuration::get),
+            serve_stale_after: site.serve_stale_after.map(HumanDuration::get).or(patience),
+            failure_ttl: site.failure_ttl.map_or(failures, HumanDuration::get),
         }
     }
 }

@@ -438,7 +438,7 @@ impl Rule {
             is_access_rule: config.networks.is_some()
                 || config.limits.is_some()
                 || config.signed.is_some()
-                || config.passwords.is_some(),
+                || config.basic_auth.is_some(),
             bypass: config.bypass,
             origin: origin.and_then(|name| origins.iter().position(|known| known == name)),
             query: config.query.clone(),
@@ -449,13 +449,13 @@ impl Rule {
             is_before_cache: false,
             ruled: Ruled {
                 bypass: config.bypass == Some(true) && when.needs_response(),
-                lifetime: config.edge_lifetime.map(|lifetime| lifetime.get()),
+                lifetime: config.ttl.map(|lifetime| lifetime.get()),
                 lift_restrictions: config.override_no_store,
                 stale_while_revalidate: config.stale_while_revalidate.map(|limit| limit.get()),
                 stale_if_error: config.stale_if_error.map(|limit| limit.get()),
                 memory_only: false, // does not shape what clients get
             },
-            browser_lifetime: config.browser_lifetime.map(|lifetime| lifetime.get()),
+            browser_lifetime: config.browser_ttl.map(|lifetime| lifetime.get()),
             control_loss: config.control_loss,
             max_control_lag: config.max_control_lag.map(|lag| Limit::of(lag.get())),
             disk: config.disk,
@@ -539,9 +539,9 @@ impl Rule {
             self.query.as_ref().map(|_| "its own query in the key".to_owned()),
             list("key by", fields(&self.key_headers)),
             list("key by cookie", self.key_cookies.iter().map(ToString::to_string).collect()),
-            seconds("edge_lifetime", self.ruled.lifetime),
+            seconds("ttl", self.ruled.lifetime),
             self.ruled.lift_restrictions.then(|| "override_no_store".to_owned()),
-            seconds("browser_lifetime", self.browser_lifetime),
+            seconds("browser_ttl", self.browser_lifetime),
             seconds("stale_while_revalidate", self.ruled.stale_while_revalidate),
             seconds("stale_if_error", self.ruled.stale_if_error),
             self.control_loss.map(|loss| format!("control_loss {}", loss.token())),

@@ -69,7 +69,7 @@ impl Settings {
         clock: &SharedClock,
     ) -> Result<Self, RunError> {
         let upstreams = Upstream::all(config, certificate, cores, clock, None)?;
-        let countries = Arc::new(ClientCountries::open(&config.countries)?);
+        let countries = Arc::new(ClientCountries::open(&config.geoip)?);
         Self::of(config, upstreams, countries)
     }
 
@@ -87,10 +87,10 @@ impl Settings {
     ) -> Result<Self, RunError> {
         let earlier = Earlier { config: before, upstreams: &self.upstreams };
         let upstreams = Upstream::all(config, certificate, cores, clock, Some(earlier))?;
-        let countries = if before.countries == config.countries {
+        let countries = if before.geoip == config.geoip {
             Arc::clone(&self.countries)
         } else {
-            Arc::new(ClientCountries::open(&config.countries)?)
+            Arc::new(ClientCountries::open(&config.geoip)?)
         };
         let next = Self::of(config, upstreams, countries)?;
         // Requests in flight may still wait for an origin with longer limits.

@@ -360,7 +360,7 @@ fn add_deadline(
     now: Instant,
     deadline: Deadline,
 ) {
-    if let Some(name) = &upstream.deadline_field {
+    if let Some(name) = &upstream.deadline_header {
         let left = upstream.guard.first_byte(now).min(deadline.left(now));
         let left = u64::try_from(left.as_millis()).unwrap_or(u64::MAX);
         set(&mut request.fields, name, HeaderValue::from(left));

@@ -118,7 +118,7 @@ async fn refuses_large_heads_with_an_answer() {
 
 #[tokio::test]
 async fn head_timeout_counts_from_the_first_byte() {
-    let origin = limited(|limits| limits.head_timeout = HumanDuration::millis(200)).await;
+    let origin = limited(|limits| limits.header_timeout = HumanDuration::millis(200)).await;
     for (used, begun) in [(false, "P"), (false, "GET / HTT"), (true, "GET / HTT")] {
         let mut client = origin.client().await;
         if used {
@@ -139,7 +139,7 @@ async fn head_timeout_counts_from_the_first_byte() {
 #[tokio::test]
 async fn idle_connections_have_their_own_timeout() {
     let origin = limited(|limits| {
-        limits.head_timeout = HumanDuration::millis(50);
+        limits.header_timeout = HumanDuration::millis(50);
         limits.idle_timeout = HumanDuration::millis(400);
     })
     .await;

@@ -22,7 +22,7 @@ fn strict(edge: &mut Edge) {
     let short = timer(400);
     edge.accept.send_timeout = short;
     edge.accept.rate_grace = short;
-    edge.accept.least_rate = ByteSize::mib(1);
+    edge.accept.min_rate = ByteSize::mib(1);
     let origin = &mut edge.origin[0];
     origin.first_byte_timeout = Some(FirstByte::Fixed(short));
     origin.connect_timeout = short;

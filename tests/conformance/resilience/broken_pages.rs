@@ -15,7 +15,7 @@ use tokio::task::JoinSet;
 /// Clients are who they say they are, failures are not shared, and what is open stays so.
 fn patient(edge: &mut Edge) {
     edge.accept.trusted_proxies = vec!["127.0.0.1".parse().unwrap()];
-    edge.site[0].failure_lifetime = Some(HumanDuration::millis(0));
+    edge.site[0].failure_ttl = Some(HumanDuration::millis(0));
     edge.origin[0].retry.enabled = Some(false);
     edge.origin[0].breaker.cool_down = HumanDuration::secs(600);
     edge.origin[0].breaker.cool_down_max = HumanDuration::secs(600);

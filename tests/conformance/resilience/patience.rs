@@ -27,7 +27,7 @@ async fn head(edge: &EdgeProcess, path: &str) -> Reply {
 async fn head_requests_get_stale_responses_on_failure() {
     let origin = ScriptedOrigin::start().await;
     let edge = EdgeProcess::start(&origin, |edge| {
-        edge.site[0].stale_patience = Some(HumanDuration::millis(50));
+        edge.site[0].serve_stale_after = Some(HumanDuration::millis(50));
     })
     .await;
     let kept = |extra: &str| ok("kept").header("cache-control", &format!("{STALE}{extra}"));
@@ -248,7 +248,7 @@ async fn sites_can_shorten_the_deadline() {
     origin.script("/a", ok("late").behind(&gate));
     let edge = EdgeProcess::start(&origin, |edge| {
         edge.site[0].total_timeout = Some(HumanDuration::millis(300)); // the origin's own is 65 s
-        edge.origin[0].deadline_field = Some("request-timeout".to_owned());
+        edge.origin[0].deadline_header = Some("request-timeout".to_owned());
     })
     .await;
     for method in [Method::GET, Method::POST] {

@@ -51,7 +51,7 @@ async fn origin_failures_do_not_count_against_the_shield() {
 
 /// The child waits for 2 s, the shield would for 60 s.
 fn hurried(edge: &mut Edge) {
-    edge.origin[0].deadline_field = Some("request-timeout".to_owned());
+    edge.origin[0].deadline_header = Some("request-timeout".to_owned());
     if let Some(shield) = edge.origin.get_mut(1) {
         shield.first_byte_timeout = Some(FirstByte::Fixed(timer(2_000)));
     }

@@ -79,8 +79,9 @@ async fn all_ways(edge: &EdgeProcess) -> Vec<(String, Reply)> {
 #[tokio::test]
 async fn no_way_leads_around_a_limit() {
     let origin = origin().await;
-    let limit =
-        rules("[[rule]]\nname = 'page'\nwhen = { path = ['/page'] }\nlimits = [{ rate = '17/h' }]");
+    let limit = rules(
+        "[[rule]]\nname = 'page'\nwhen = { path = ['/page'] }\nrate_limits = [{ rate = '17/h' }]",
+    );
     let edge = EdgeProcess::over_http3(&origin.address(), &[&["127.0.0.1"]], limit).await;
     for (way, reply) in all_ways(&edge).await {
         assert_ne!(reply.status, StatusCode::TOO_MANY_REQUESTS, "{way}: {reply:?}");
@@ -95,7 +96,7 @@ async fn no_way_leads_around_a_limit() {
 #[tokio::test]
 async fn clients_see_what_is_left() {
     let origin = origin().await;
-    let text = "[[rule]]\nname = 'all'\nlimits = [{ rate = '3/h', fields = true }]";
+    let text = "[[rule]]\nname = 'all'\nrate_limits = [{ rate = '3/h', headers = true }]";
     let edge = EdgeProcess::start(&origin, rules(text)).await;
     for left in [2, 1, 0] {
         let reply = edge.get(PAGE).await; // one miss, then hits of the fast path
@@ -115,7 +116,7 @@ async fn clients_see_what_is_left() {
 #[tokio::test]
 async fn hits_may_be_free() {
     let origin = origin().await;
-    let text = "[[rule]]\nname = 'all'\nlimits = [{ rate = '2/h', count_hits = false }]";
+    let text = "[[rule]]\nname = 'all'\nrate_limits = [{ rate = '2/h', count_hits = false }]";
     let edge = EdgeProcess::start(&origin, rules(text)).await;
     assert_eq!(passed(&edge, PAGE, 20).await, 20);
     assert_eq!(passed(&edge, "/other", 20).await, 20);
@@ -130,10 +131,10 @@ async fn hits_may_be_free() {
 #[tokio::test]
 async fn all_rules_that_match_count() {
     let origin = origin().await;
-    let text = "[[rule]]\nname = 'all'\nlimits = [{ rate = '9/h' }]\n\
-                [[rule]]\nname = 'strict'\nlimits = [{ rate = '2/h' }]\n\
+    let text = "[[rule]]\nname = 'all'\nrate_limits = [{ rate = '9/h' }]\n\
+                [[rule]]\nname = 'strict'\nrate_limits = [{ rate = '2/h' }]\n\
                 when = { path = ['/page'] }\n\
-                [[rule]]\nname = 'free'\nlimits = []\nwhen = { path = ['/other'] }";
+                [[rule]]\nname = 'free'\nrate_limits = []\nwhen = { path = ['/other'] }";
     let edge = EdgeProcess::start(&origin, rules(text)).await;
     assert_eq!(passed(&edge, PAGE, 5).await, 2);
     assert_eq!(passed(&edge, "/third", 20).await, 7, "a refused request did not count");
@@ -150,7 +151,7 @@ async fn only_trusted_proxies_name_clients() {
     for (proxies, others) in [(vec![], 0), (vec!["127.0.0.1".parse().unwrap()], 2)] {
         let edge = EdgeProcess::start(&origin, |edge| {
             edge.accept.trusted_proxies = proxies;
-            rules("[[rule]]\nname = 'all'\nlimits = [{ rate = '2/h' }]")(edge);
+            rules("[[rule]]\nname = 'all'\nrate_limits = [{ rate = '2/h' }]")(edge);
         })
         .await;
         for (client, want) in [("192.0.2.1", 2), ("192.0.2.2", others)] {
@@ -167,7 +168,8 @@ async fn only_trusted_proxies_name_clients() {
 
 #[tokio::test]
 async fn shields_do_not_count_the_clients_of_other_edges() {
-    let text = "[[rule]]\nname = 'all'\nlimits = [{ rate = '5/h' }, { by = 'site', rate = '5/h' }]";
+    let text =
+        "[[rule]]\nname = 'all'\nrate_limits = [{ rate = '5/h' }, { by = 'site', rate = '5/h' }]";
     let tiers = tiers(rules(text)).await;
     for n in 0..5 {
         let path = format!("/{n}");
@@ -192,9 +194,11 @@ async fn requests_in_flight_are_counted_until_they_end() {
     for path in ["/slow-1", "/slow-2"] {
         origin.script(path, ok("slow").behind(&gate));
     }
-    let edge =
-        EdgeProcess::start(&origin, rules("[[rule]]\nname = 'all'\nlimits = [{ in_flight = 2 }]"))
-            .await;
+    let edge = EdgeProcess::start(
+        &origin,
+        rules("[[rule]]\nname = 'all'\nrate_limits = [{ in_flight = 2 }]"),
+    )
+    .await;
     let mut slow = JoinSet::new();
     for path in ["/slow-1", "/slow-2"] {
         let url = format!("{}{path}", edge.url());
@@ -231,9 +235,11 @@ async fn a_response_that_a_client_does_not_read_is_in_flight() {
     const LARGE: usize = 12 << 20;
     let origin = origin().await;
     origin.script("/large", ok(vec![b'x'; LARGE]).header("cache-control", "max-age=3600"));
-    let edge =
-        EdgeProcess::start(&origin, rules("[[rule]]\nname = 'all'\nlimits = [{ in_flight = 1 }]"))
-            .await;
+    let edge = EdgeProcess::start(
+        &origin,
+        rules("[[rule]]\nname = 'all'\nrate_limits = [{ in_flight = 1 }]"),
+    )
+    .await;
     assert_eq!(edge.get("/large").await.body.len(), LARGE);
     is_free(&edge, PAGE).await;
     for fields in ["", "If-None-Match: \"x\"\r\n"] {

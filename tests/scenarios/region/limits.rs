@@ -15,7 +15,7 @@ const ASKED: usize = 1_000;
 
 fn rule(name: &str, path: &str, region: bool) -> Value {
     let limit = json!({ "rate": format!("{RATE}/h"), "region": region, "fields": true });
-    json!({ "name": name, "when": { "path": [path] }, "limits": [limit] })
+    json!({ "name": name, "when": { "path": [path] }, "rate_limits": [limit] })
 }
 
 /// Requests that an edge would let pass now, as it tells its client.

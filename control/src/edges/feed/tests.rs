@@ -96,7 +96,7 @@ async fn many_changes_are_sent_together() {
     // Without bookmarks in between, and with a gathering time of one second.
     let limits = Stream {
         heartbeat: HumanDuration::secs(60),
-        gather: HumanDuration::secs(1),
+        batch_delay: HumanDuration::secs(1),
         ..Stream::default()
     };
     let metrics = Arc::new(ControlMetrics::new(&[]));

@@ -48,7 +48,7 @@ pub(crate) async fn open(
             entries: config.ap.keep_absent.get().into(),
             bytes: config.ap.keep_absent_size.get(),
         },
-        rules: Arc::new(config.ap.merge.clone()),
+        rules: Arc::new(config.ap.merge_rules()),
     };
     let (id, engine) = (replica_id(&name, sys::random_u64()), owner(config.consistency));
     let log = sys::blocking(move || {

@@ -12,7 +12,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use http::header::{COOKIE, HeaderMap};
-use meridian_config::site_rule::limits::{By, Limit as Config};
+use meridian_config::site_rule::rate_limits::{By, RateLimit as Config};
 use parking_lot::Mutex;
 use sha2::{Digest, Sha256};
 
@@ -143,7 +143,7 @@ fn quota(config: &Config) -> Option<Quota> {
 fn counts_alike(one: &Config, other: &Config) -> bool {
     let what = |config: &Config| Config {
         in_flight: None,
-        fields: false,
+        headers: false,
         per_address: Config::default().per_address,
         burst: config.burst.or(config.rate.map(|rate| rate.requests)),
         ..config.clone()
@@ -193,7 +193,7 @@ pub fn admit<'l>(
     let mut passed = Passed::default();
     for one in taken {
         one.note_for_others();
-        if let Some(left) = one.left.filter(|_| one.limit.config.fields) {
+        if let Some(left) = one.left.filter(|_| one.limit.config.headers) {
             passed.tells.push((one.limit, left));
         }
         passed.places.extend(one.places.into_iter().flatten());

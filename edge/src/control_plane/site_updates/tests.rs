@@ -94,7 +94,7 @@ fn finds_sites_with_changed_keys() {
     let after = sites(&[
         one("a", "query = { sort = true }"),
         one("b", "preserve_host = true"),
-        one("c", "default_lifetime = \"1m\""),
+        one("c", "default_ttl = \"1m\""),
     ]);
     assert_eq!(rewritten(&before, &after), ["a", "b", "d"]);
     assert_eq!(after_restart(&before, &after), ["a", "b", "d"]);
@@ -103,7 +103,7 @@ fn finds_sites_with_changed_keys() {
     let after = sites(&[
         one("a", &rule("key_cookies = [\"c\"]")),
         one("b", &rule("request_set = [\"a: b\"]")),
-        one("c", &rule("edge_lifetime = \"1m\"")), // does not affect stored responses
+        one("c", &rule("ttl = \"1m\"")), // does not affect stored responses
     ]);
     assert_eq!(rewritten(&before, &after), ["a", "b"]);
     assert_eq!(after_restart(&before, &after), ["a", "b"]);
@@ -186,7 +186,7 @@ fn sites_of_the_control_plane_outlive_a_changed_file() {
 fn drops_once_what_an_earlier_release_may_have_cached_wrongly() {
     let settings = [
         ("plain", ""),
-        ("lifetime", "default_lifetime = \"1m\""),
+        ("lifetime", "default_ttl = \"1m\""),
         ("function", "function = { file = \"a.js\" }"),
         ("origin", "rule = [{ name = \"r\", origin = \"o\" }]"),
     ];

@@ -37,9 +37,9 @@ fn key(rules: &SiteRules, path: &str, headers: &HeaderMap) -> String {
 #[test]
 fn applies_all_matching_rules_and_the_last_wins() {
     let rules = rules(
-        "[[rule]]\nname = 'all'\nedge_lifetime = '1m'\nstale_if_error = '5s'\norigin = 'a'\n\
+        "[[rule]]\nname = 'all'\nttl = '1m'\nstale_if_error = '5s'\norigin = 'a'\n\
          response_set = ['X-A: 1', 'X-B: 1']\n\
-         [[rule]]\nname = 'img'\nwhen = { path = ['/img/*'] }\nedge_lifetime = '1h'\n\
+         [[rule]]\nname = 'img'\nwhen = { path = ['/img/*'] }\nttl = '1h'\n\
          origin = 'b'\nbypass = true\nresponse_remove = ['X-A']\n\
          [[rule]]\nname = 'logo'\nwhen = { path = ['/img/logo'] }\nbypass = false",
     );
@@ -66,8 +66,8 @@ fn applies_all_matching_rules_and_the_last_wins() {
 #[test]
 fn lifetimes_apply_to_errors_only_if_named() {
     let rules = rules(
-        "[[rule]]\nname = 'all'\nedge_lifetime = '1h'\nbrowser_lifetime = '1m'\n\
-         [[rule]]\nname = 'missing'\nwhen = { status = ['404'] }\nedge_lifetime = '5s'",
+        "[[rule]]\nname = 'all'\nttl = '1h'\nbrowser_ttl = '1m'\n\
+         [[rule]]\nname = 'missing'\nwhen = { status = ['404'] }\nttl = '5s'",
     );
     let none = HeaderMap::new();
     let matched = matched(&rules, "/", &none);
@@ -98,14 +98,14 @@ fn adds_rule_names_to_keys_if_needed() {
     };
     let beta = "header = [{ name = 'x-beta' }]";
     let rows = [
-        (one(beta, "edge_lifetime = '1s'"), ";rule=r"),
+        (one(beta, "ttl = '1s'"), ";rule=r"),
         (one(beta, "response_set = ['a: b']"), ";rule=r"),
         (one(beta, "request_set = ['a: b']"), ";rule=r"),
         (one(beta, "origin = 'b'"), ";rule=r"),
         (one(beta, "bypass = true"), ""), // its responses are not stored
-        (one("host = ['h']", "edge_lifetime = '1s'"), ";rule=r"),
-        (one("path = ['*']", "edge_lifetime = '1s'"), ""), // each key contains the path
-        (one("header = [{ name = 'x-none' }]", "edge_lifetime = '1s'"), ""),
+        (one("host = ['h']", "ttl = '1s'"), ";rule=r"),
+        (one("path = ['*']", "ttl = '1s'"), ""), // each key contains the path
+        (one("header = [{ name = 'x-none' }]", "ttl = '1s'"), ""),
         (one(beta, "key_headers = ['X-Beta', 'x-c']"), ";field=x-beta=1%20;field=x-c"),
     ];
     for (rules, want) in rows {
@@ -140,7 +140,7 @@ fn separates_values_in_keys() {
 
 #[test]
 fn each_set_of_rules_has_its_own_number() {
-    let base = "[[rule]]\nname = 'r'\nedge_lifetime = '1s'";
+    let base = "[[rule]]\nname = 'r'\nttl = '1s'";
     assert_eq!(rules(base).set(), rules(base).set());
     assert_ne!(rules(base).set(), rules(&base.replace("1s", "2s")).set());
     assert!(SiteRules::default().is_empty() && !rules(base).is_empty());
@@ -149,10 +149,10 @@ fn each_set_of_rules_has_its_own_number() {
 #[test]
 fn describes_rules() {
     let rules = rules(
-        "[[rule]]\nname = 'r'\nedge_lifetime = '1m'\nset_cookie = 'strip'\n\
+        "[[rule]]\nname = 'r'\nttl = '1m'\nset_cookie = 'strip'\n\
          response_remove = ['Server']\nkey_cookies = ['c']",
     );
-    let want = "key by cookie c, edge_lifetime 60 s, strips Set-Cookie, response_remove server";
+    let want = "key by cookie c, ttl 60 s, strips Set-Cookie, response_remove server";
     assert_eq!(rules.does("r").join(", "), want);
     assert!(rules.does("other").is_empty());
 }
@@ -166,8 +166,8 @@ fn what_comes_before_the_cache_does_not_change_what_is_stored() {
         let matched = matched(&rules, "/", &none);
         rules.of_response(matched, &policy, StatusCode::OK, &none).amendment.rules.len()
     };
-    assert_eq!(said("limits = [{ rate = '1/s' }]"), 0);
-    assert_eq!(said("limits = [{ rate = '1/s' }]\nedge_lifetime = '1h'"), 1);
+    assert_eq!(said("rate_limits = [{ rate = '1/s' }]"), 0);
+    assert_eq!(said("rate_limits = [{ rate = '1/s' }]\nttl = '1h'"), 1);
 }
 
 /// The rules that count for each reading of a request, as their indices, and those that may cancel others.

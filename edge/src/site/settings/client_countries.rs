@@ -1,4 +1,4 @@
-//! The countries of clients: from a field that a trusted proxy sets, or from a table in a file (`[countries]`).
+//! The countries of clients: from a field that a trusted proxy sets, or from a table in a file (`[geoip]`).
 //!
 //! The file is read again when it changes. If it cannot be used then, the last good table stays.
 
@@ -9,7 +9,7 @@ use std::time::SystemTime;
 use arc_swap::ArcSwap;
 use http::HeaderMap;
 use http::header::HeaderName;
-use meridian_config::edge::countries::Countries as Config;
+use meridian_config::edge::geoip::GeoIp as Config;
 use meridian_config::text::text_in;
 use meridian_edge_access::countries::{Countries, Country};
 use parking_lot::Mutex;
@@ -36,7 +36,7 @@ impl ClientCountries {
     /// # Errors
     /// If the file cannot be used.
     pub(crate) fn open(config: &Config) -> Result<Self, RunError> {
-        let field = config.field.as_ref().and_then(|name| name.parse().ok());
+        let field = config.header.as_ref().and_then(|name| name.parse().ok());
         let countries = Self { field, file: config.file.clone(), ..Self::default() };
         match countries.read() {
             Err(why) => {

@@ -143,7 +143,7 @@ fn a_change_keeps_the_counts_of_limits_that_stay() {
     let client = client("192.0.2.1");
     assert_eq!(client.of(20, &before, 0), 5);
     let rows = [
-        ("rate = \"5/min\"\nburst = 5\nfields = true\nin_flight = 9", 0),
+        ("rate = \"5/min\"\nburst = 5\nheaders = true\nin_flight = 9", 0),
         ("rate = \"6/min\"", 6),
         ("rate = \"5/min\"\ncount_hits = false", 5),
         ("rate = \"5/min\"\nipv4_prefix = 24", 5),

@@ -1,4 +1,4 @@
-//! `limits` of a rule: how many requests a client may send, or all clients together.
+//! `rate_limits` of a rule: how many requests a client may send, or all clients together.
 
 use std::fmt;
 use std::num::NonZeroU32;
@@ -12,41 +12,95 @@ use crate::units::{HumanDuration, serde_as_text};
 use crate::violation::{KeyPath, Violation};
 
 /// Most limits of one rule: each request is compared with all of them.
-const MOST_LIMITS: usize = 8;
+const MAX_LIMITS: usize = 8;
 /// The highest rate, in requests a second.
-const FASTEST: u32 = 1_000_000;
+const MAX_RATE: u32 = 1_000_000;
 /// The longest time of a rate, and the longest that a client waits for its whole burst.
-const LONGEST: Duration = Duration::from_secs(31 * 86_400);
+const MAX_PERIOD: Duration = Duration::from_secs(31 * 86_400);
 
-/// One limit.
-#[derive(Debug, Clone, PartialEq, Eq, Deserialize, Serialize)]
+/// A rate limit, which needs `rate` or `in_flight`. A rule may have 8. A request must stay within
+/// all limits of all rules that match it. `rate_limits = []` cancels those of earlier rules.
+#[derive(Clone, PartialEq, Eq, Deserialize, Serialize)]
 #[serde(default)]
-pub struct Limit {
-    /// Which requests count together.
+pub struct RateLimit {
+    /// Which requests are counted together: those from one IP `"address"`, those with the same
+    /// value of a header (`"header:x-api-key"`) or a cookie (`"cookie:session"`), those for one
+    /// `"path"`, or all that the rule matches (`"site"`). Requests without the header or cookie are
+    /// counted by address.
     pub by: By,
-    /// Requests in a time. `None`: any number.
+    /// Requests per period, such as `"10/s"`, `"600/min"`, `"5/h"` or `"100/10s"`. The period is
+    /// between a second and 31 days, and the rate at most a million per second.
+    /// Default: unlimited.
+    /// Example: `"5/min"`
     pub rate: Option<Rate>,
-    /// Requests that may come at once after a pause. `None`: as many as `rate` names.
+    /// Number of requests that may arrive at once after a pause. It must not exceed what `rate`
+    /// allows in 31 days.
+    /// Default: the number of requests in `rate`.
+    /// Example: `10`
     pub burst: Option<NonZeroU32>,
-    /// Requests whose responses are not completely sent. `None`: any number.
+    /// Maximum number of concurrent requests whose responses have not been sent completely,
+    /// including upgraded connections.
+    /// Default: unlimited.
+    /// Example: `20`
     pub in_flight: Option<NonZeroU32>,
-    /// Whether responses from the store count; otherwise only requests that go upstream do.
+    /// With `false`, cache hits are free: only requests that go to an origin or a shield are
+    /// counted.
     pub count_hits: bool,
-    /// Whether responses that pass tell the client what is left.
-    pub fields: bool,
-    /// Whether all edges of a region count together.
+    /// Reports the remaining quota in every response (`RateLimit`, `RateLimit-Policy`). Rejections
+    /// always have these headers. Requires `rate`.
+    #[serde(alias = "fields", rename(serialize = "fields"))]
+    pub headers: bool,
+    /// Counts the requests to all edges of the region together, with a delay of about two
+    /// heartbeats. Requires `rate`.
     pub region: bool,
-    /// Bits of an IPv4 address that tell clients apart.
+    /// The prefix length that identifies an IPv4 client. With 24, a whole subnet is one client.
+    /// Range: 8 to 32.
     pub ipv4_prefix: u8,
-    /// Bits of an IPv6 address that tell clients apart.
+    /// The prefix length that identifies an IPv6 client. Most subscribers have a /64 of their own.
+    /// Range: 16 to 128.
     pub ipv6_prefix: u8,
-    /// With a field or a cookie: how many times this limit one address gets for all its values.
+    /// When counting by header or cookie: the multiple of this limit that one address gets for all
+    /// its values together.
+    /// Range: 1 to 1000.
     pub per_address: NonZeroU32,
-    /// Clients or paths with a counter of their own; further ones share one.
+    /// Maximum number of clients, values or paths with their own counter. Further ones share one.
+    /// Range: 1 to 1000000.
     pub max_counters: NonZeroU32,
 }
 
-impl Default for Limit {
+/// Uses the old names, for the same reason as a rule does.
+impl fmt::Debug for RateLimit {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let Self {
+            by,
+            rate,
+            burst,
+            in_flight,
+            count_hits,
+            headers,
+            region,
+            ipv4_prefix,
+            ipv6_prefix,
+            per_address,
+            max_counters,
+        } = self;
+        f.debug_struct("Limit")
+            .field("by", by)
+            .field("rate", rate)
+            .field("burst", burst)
+            .field("in_flight", in_flight)
+            .field("count_hits", count_hits)
+            .field("fields", headers)
+            .field("region", region)
+            .field("ipv4_prefix", ipv4_prefix)
+            .field("ipv6_prefix", ipv6_prefix)
+            .field("per_address", per_address)
+            .field("max_counters", max_counters)
+            .finish()
+    }
+}
+
+impl Default for RateLimit {
     fn default() -> Self {
         let number = |n| NonZeroU32::new(n).unwrap_or(NonZeroU32::MIN);
         Self {
@@ -55,7 +109,7 @@ impl Default for Limit {
             burst: None,
             in_flight: None,
             count_hits: true,
-            fields: false,
+            headers: false,
             region: false,
             ipv4_prefix: 32,
             ipv6_prefix: 64,
@@ -141,8 +195,7 @@ impl FromStr for Rate {
     type Err = String;
 
     fn from_str(text: &str) -> Result<Self, Self::Err> {
-        let rule =
-            "must be a number of requests and a time, such as \"10/s\", \"600/min\" or \"100/10s\"";
+        let rule = "must be a number of requests and a period, such as \"10/s\", \"600/min\" or \"100/10s\"";
         let lower = text.trim().to_ascii_lowercase();
         let (requests, time) =
             lower.split_once('/').or_else(|| lower.split_once(" per ")).ok_or(rule)?;
@@ -154,12 +207,12 @@ impl FromStr for Rate {
         let has_number = time.starts_with(|c: char| c.is_ascii_digit());
         let time = if has_number { time.to_owned() } else { format!("1{time}") };
         let time: HumanDuration = time.parse().map_err(|_none: String| rule)?;
-        if time.get() < Duration::from_secs(1) || time.get() > LONGEST {
-            return Err("must name a time between a second and 31 days".to_owned());
+        if time.get() < Duration::from_secs(1) || time.get() > MAX_PERIOD {
+            return Err("must have a period between 1 second and 31 days".to_owned());
         }
-        let fastest = time.get().as_secs_f64() * f64::from(FASTEST);
+        let fastest = time.get().as_secs_f64() * f64::from(MAX_RATE);
         if f64::from(requests.get()) > fastest {
-            return Err(format!("must be at most {FASTEST} requests a second"));
+            return Err(format!("must be at most {MAX_RATE} requests per second"));
         }
         Ok(Self { requests, time })
     }
@@ -170,7 +223,7 @@ serde_as_text! {
     Rate: "a rate such as \"10/s\" or \"600/min\"",
 }
 
-impl Limit {
+impl RateLimit {
     /// Requests that may come at once.
     pub fn effective_burst(&self) -> u32 {
         let of_rate = self.rate.map_or(NonZeroU32::MIN, |rate| rate.requests);
@@ -179,46 +232,52 @@ impl Limit {
 }
 
 /// Checks the `limits` of a rule.
-pub(crate) fn check_limits(limits: &[Limit], at: &KeyPath<'_>, found: &mut Vec<Violation>) {
-    if limits.len() > MOST_LIMITS {
-        found.push(at.breaks(&limits.len(), format!("must be at most {MOST_LIMITS} limits")));
+pub(crate) fn check_rate_limits(
+    limits: &[RateLimit],
+    at: &KeyPath<'_>,
+    found: &mut Vec<Violation>,
+) {
+    if limits.len() > MAX_LIMITS {
+        found.push(at.breaks(&limits.len(), format!("must have at most {MAX_LIMITS} rate limits")));
     }
-    let counts = |limit: &Limit| (limit.by.clone(), limit.rate, limit.count_hits);
+    let counts = |limit: &RateLimit| (limit.by.clone(), limit.rate, limit.count_hits);
     for (index, limit) in limits.iter().enumerate() {
         let earlier = limits.iter().take(index).position(|other| counts(other) == counts(limit));
         if let Some(earlier) = earlier {
-            let rule = format!("has the by, rate and count_hits of the limit at index {earlier}");
+            let rule = format!(
+                "has the same by, rate and count_hits as the rate limit at index {earlier}"
+            );
             found.push(at.index(index).lacks(rule).with(&at.index(earlier)));
         }
-        check_limit(limit, &at.index(index), found);
+        check_rate_limit(limit, &at.index(index), found);
     }
 }
 
-fn check_limit(limit: &Limit, at: &KeyPath<'_>, found: &mut Vec<Violation>) {
+fn check_rate_limit(limit: &RateLimit, at: &KeyPath<'_>, found: &mut Vec<Violation>) {
     match (limit.rate, limit.burst) {
         (None, _) if limit.in_flight.is_none() => {
-            found.push(at.lacks("limits nothing: it must have a rate, or in_flight"));
+            found.push(at.lacks("limits nothing: set rate or in_flight"));
         }
         (None, Some(burst)) => {
-            let rule = "goes with rate, which is missing here";
+            let rule = "requires rate";
             found.push(at.key("burst").breaks(&burst, rule).with(&at.key("rate")));
         }
         (Some(rate), Some(burst)) => {
             let whole = rate.time.get().as_secs_f64() / f64::from(rate.requests.get());
-            if whole * f64::from(burst.get()) > LONGEST.as_secs_f64() {
-                let rule = format!("must be what {rate} allows in 31 days at most");
+            if whole * f64::from(burst.get()) > MAX_PERIOD.as_secs_f64() {
+                let rule = format!("must not exceed what {rate} allows in 31 days");
                 found.push(at.key("burst").breaks(&burst, rule).with(&at.key("rate")));
             }
         }
         (_, None) => {}
     }
     if limit.region && limit.rate.is_none() {
-        let rule = "goes with rate, which is missing here: each edge counts its own in_flight";
+        let rule = "requires rate: each edge counts its own in_flight";
         found.push(at.key("region").breaks(&true, rule).with(&at.key("rate")));
     }
-    if limit.fields && limit.rate.is_none() {
-        let rule = "goes with rate, which is missing here: it says how much of that is left";
-        found.push(at.key("fields").breaks(&true, rule).with(&at.key("rate")));
+    if limit.headers && limit.rate.is_none() {
+        let rule = "requires rate: the headers report the remaining quota";
+        found.push(at.key("headers").breaks(&true, rule).with(&at.key("rate")));
     }
     within(&at.key("ipv4_prefix"), limit.ipv4_prefix, 8, 32, found);
     within(&at.key("ipv6_prefix"), limit.ipv6_prefix, 16, 128, found);

@@ -1,4 +1,4 @@
-//! `passwords` of a rule: Basic authentication, with hashes as other programs make them.
+//! `basic_auth` of a rule: HTTP Basic authentication, with password hashes from common tools.
 //!
 //! No violation shows a hash, or what was written in its place.
 
@@ -9,25 +9,28 @@ use serde::{Deserialize, Serialize};
 use crate::violation::{KeyPath, Violation};
 
 /// The most users of a rule.
-const MOST_USERS: usize = 1_000;
+const MAX_USERS: usize = 1_000;
 /// Longest name of a user, in bytes.
-const LONGEST_NAME: usize = 255;
+const MAX_NAME_LENGTH: usize = 255;
 /// The highest cost of bcrypt: about a second. Each step doubles it.
-const MOST_BCRYPT: u32 = 14;
+const MAX_BCRYPT: u32 = 14;
 /// The most memory of Argon2, in KiB, and the most passes.
-const MOST_ARGON2: (u32, u32) = (128 * 1_024, 10);
+const MAX_ARGON2: (u32, u32) = (128 * 1_024, 10);
 /// The most rounds of SHA-crypt.
-const MOST_ROUNDS: u32 = 500_000;
+const MAX_ROUNDS: u32 = 500_000;
 
-/// See the module. `{}` cancels that of an earlier rule.
+/// Basic auth, for at most 1000 users. The credentials are not sent to the origin. `{}` cancels an
+/// earlier rule.
 #[derive(Clone, PartialEq, Eq, Deserialize, Serialize)]
 #[serde(from = "Written", into = "Written")]
-pub struct Passwords {
-    /// What browsers may show when they ask for a password.
+pub struct BasicAuth {
+    /// The realm, which browsers may show in their password prompt.
     pub realm: String,
-    /// The hash of each user's password.
+    /// Users and their password hashes: bcrypt, Argon2 or SHA-crypt. `meridian password` creates a
+    /// hash.
+    /// Example: `{ anna = "$2y$05$abcdefghijklmnopqrstuuVWu8RjbNovPZWAMRdd7iqaaG0mI53Uu" }`
     pub users: BTreeMap<String, String>,
-    /// More of them: the lines of an `.htpasswd` file.
+    /// Further users: the content of an `.htpasswd` file, as a multi-line string.
     pub htpasswd: String,
     /// Keys were written, but only with their defaults. Unlike `{}`, that cancels nothing.
     pub is_blank: bool,
@@ -45,7 +48,7 @@ struct Written {
     htpasswd: Option<String>,
 }
 
-impl From<Written> for Passwords {
+impl From<Written> for BasicAuth {
     fn from(written: Written) -> Self {
         let given = [written.realm.is_some(), written.users.is_some(), written.htpasswd.is_some()];
         let default = Self::default();
@@ -60,8 +63,8 @@ impl From<Written> for Passwords {
     }
 }
 
-impl From<Passwords> for Written {
-    fn from(rule: Passwords) -> Self {
+impl From<BasicAuth> for Written {
+    fn from(rule: BasicAuth) -> Self {
         if rule.is_blank {
             return Self { users: Some(rule.users), ..Self::default() };
         }
@@ -69,21 +72,22 @@ impl From<Passwords> for Written {
     }
 }
 
-impl Default for Passwords {
+impl Default for BasicAuth {
     fn default() -> Self {
         let (users, htpasswd) = (BTreeMap::new(), String::new());
         Self { realm: "restricted".to_owned(), users, htpasswd, is_blank: false }
     }
 }
 
-/// Rules are logged when a site changes; hashes are not.
-impl std::fmt::Debug for Passwords {
+/// Rules are logged when a site changes; hashes are not. Uses the old name, for the same reason as a
+/// rule does.
+impl std::fmt::Debug for BasicAuth {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.debug_struct("Passwords").field("realm", &self.realm).finish_non_exhaustive()
     }
 }
 
-impl Passwords {
+impl BasicAuth {
     /// Whether it cancels an earlier rule.
     pub fn is_open(&self) -> bool {
         *self == Self::default()
@@ -107,16 +111,16 @@ impl Passwords {
             return;
         }
         if self.realm.is_empty() || !self.realm.bytes().all(|byte| (b' '..=b'~').contains(&byte)) {
-            let rule = "must be visible characters of ASCII: browsers show it";
+            let rule = "must be visible ASCII characters: browsers display it";
             found.push(at.key("realm").breaks(&self.realm, rule));
         }
         let count = self.users.len() + self.lines().count();
         if count == 0 {
-            let rule = "has no user, so that no client could enter: add one to users; {} cancels an \
+            let rule = "has no users, so no client could log in: add one to users; {} cancels an \
                         earlier rule";
             found.push(at.protects_nothing(rule));
-        } else if count > MOST_USERS {
-            found.push(at.lacks(format!("must have at most {MOST_USERS} users, and has {count}")));
+        } else if count > MAX_USERS {
+            found.push(at.lacks(format!("must have at most {MAX_USERS} users, and has {count}")));
         }
         for (name, hash) in &self.users {
             let rule = broken_name(name).map(str::to_owned).or_else(|| broken_hash(hash.trim()));
@@ -125,9 +129,9 @@ impl Passwords {
         let mut seen = BTreeMap::new();
         for (number, line) in self.lines() {
             let rule = match user(line) {
-                None => Some("must be NAME:HASH, as in the file of htpasswd".to_owned()),
+                None => Some("must be NAME:HASH, as in an .htpasswd file".to_owned()),
                 Some((name, _)) if self.users.contains_key(name) => {
-                    Some("names a user who is in users already".to_owned())
+                    Some("names a user who is already in users".to_owned())
                 }
                 Some((name, hash)) => match seen.insert(name, number) {
                     Some(before) => Some(format!("names the same user as line {before}")),
@@ -147,9 +151,9 @@ fn user(line: &str) -> Option<(&str, &str)> {
 }
 
 fn broken_name(name: &str) -> Option<&'static str> {
-    let fits = (1..=LONGEST_NAME).contains(&name.len())
+    let fits = (1..=MAX_NAME_LENGTH).contains(&name.len())
         && !name.contains(|letter: char| letter == ':' || letter.is_control());
-    (!fits).then_some("must be the name of a user: 1 to 255 bytes without ':'")
+    (!fits).then_some("must be a user name: 1 to 255 bytes without ':'")
 }
 
 /// What is wrong with a hash, without showing it.
@@ -157,9 +161,11 @@ fn broken_hash(hash: &str) -> Option<String> {
     let parts: Vec<&str> = hash.split('$').collect();
     let rule = match *parts.as_slice() {
         ["", "2a" | "2b" | "2y", cost, rest] if rest.len() == 53 && is_code(rest) => {
-            let is_within = |cost: u32| (4..=MOST_BCRYPT).contains(&cost);
+            let is_within = |cost: u32| (4..=MAX_BCRYPT).contains(&cost);
             return (!cost.parse().is_ok_and(is_within)).then(|| {
-                format!("must have a cost from 4 to {MOST_BCRYPT}: each step doubles the time of a check")
+                format!(
+                    "must have a cost from 4 to {MAX_BCRYPT}: each step doubles the time of a check"
+                )
             });
         }
         ["", "argon2id" | "argon2i" | "argon2d", "v=19" | "v=16", costs, salt, hash]
@@ -175,18 +181,18 @@ fn broken_hash(hash: &str) -> Option<String> {
             return broken_rounds(between);
         }
         ["", "apr1" | "1", ..] => {
-            "is MD5, which is guessed quickly: make another hash with `htpasswd -B` or `meridian password`"
+            "is MD5, which is easy to crack: create a new hash with `htpasswd -B` or `meridian password`"
         }
         ["", "y" | "gy" | "7", ..] => {
-            "is yescrypt or scrypt, which is not supported: make another hash with `meridian password`"
+            "is yescrypt or scrypt, which is not supported: create a new hash with `meridian password`"
         }
         _ if hash.starts_with("{SHA}") => {
-            "is SHA-1 without a salt, which is guessed quickly: make another hash with `htpasswd -B` or \
-             `meridian password`"
+            "is SHA-1 without a salt, which is easy to crack: create a new hash with `htpasswd -B` \
+             or `meridian password`"
         }
         _ => {
-            "must be the hash of a password, not the password: `meridian password` makes one, and so does \
-             `htpasswd -B`"
+            "must be the hash of a password, not the password: `meridian password` creates one, \
+             and so does `htpasswd -B`"
         }
     };
     Some(rule.to_owned())
@@ -202,13 +208,13 @@ fn broken_argon2(costs: &str) -> Option<String> {
         let own = costs.split(',').find_map(|one| one.strip_prefix(name))?;
         own.strip_prefix('=')?.parse::<u32>().ok()
     };
-    let (memory, passes) = MOST_ARGON2;
+    let (memory, passes) = MAX_ARGON2;
     let fits = cost("m").is_some_and(|kib| (8..=memory).contains(&kib))
         && cost("t").is_some_and(|times| (1..=passes).contains(&times))
         && cost("p").is_some_and(|lanes| (1..=16).contains(&lanes));
     (!fits).then(|| {
         format!(
-            "must have at most m={memory}, t={passes} and p=16: each check of a password takes that much"
+            "must have at most m={memory}, t={passes} and p=16: every password check costs that much"
         )
     })
 }
@@ -219,8 +225,8 @@ fn broken_rounds(between: &[&str]) -> Option<String> {
         [rounds] => rounds
             .strip_prefix("rounds=")
             .and_then(|count| count.parse().ok())
-            .is_some_and(|count: u32| (1_000..=MOST_ROUNDS).contains(&count)),
+            .is_some_and(|count: u32| (1_000..=MAX_ROUNDS).contains(&count)),
         _ => false,
     };
-    (!fits).then(|| format!("must have 1000 to {MOST_ROUNDS} rounds"))
+    (!fits).then(|| format!("must have 1000 to {MAX_ROUNDS} rounds"))
 }

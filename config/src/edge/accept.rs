@@ -1,0 +1,120 @@
+//! `[accept]`: limits for the clients of an edge.
+
+use std::num::{NonZeroU16, NonZeroU32};
+
+use serde::{Deserialize, Serialize};
+
+use crate::network::{Network, ProxyProtocol};
+use crate::units::{ByteSize, HumanDuration};
+
+/// Limits and timeouts for client connections.
+#[derive(Debug, Clone, PartialEq, Deserialize, Serialize)]
+#[serde(default)]
+pub struct Accept {
+    /// Maximum number of open connections of the whole edge. Further ones wait in the listen
+    /// backlog. Each core takes at least one, or two with `[tls]`.
+    /// Range: 1 to 1000000.
+    pub max_connections: NonZeroU32,
+    /// Number of requests after which the edge closes a connection gracefully.
+    pub max_requests: NonZeroU32,
+    /// Maximum number of concurrent streams on one HTTP/2 connection.
+    /// Range: 1 to 65536.
+    pub max_streams: NonZeroU32,
+    /// Maximum size of the request line and all request headers together.
+    /// Range: 8KiB to 1MiB.
+    #[serde(alias = "head_size")]
+    pub max_header_size: ByteSize,
+    /// Maximum size of the request target (path and query). A longer one gets a 414.
+    /// Range: 1KiB to 63KiB.
+    pub target_size: ByteSize,
+    /// Maximum number of request headers. Values other than 100 cost two allocations per request.
+    /// Range: 1 to 4096.
+    #[serde(alias = "head_fields")]
+    pub max_headers: NonZeroU16,
+    /// Maximum number of ranges in a request. A request with more gets the whole response.
+    /// Range: 1 to 1024.
+    pub max_ranges: NonZeroU16,
+    /// Timeout for receiving the request headers, from their first byte. It also limits protocol
+    /// detection.
+    /// Range: 10ms to 5m.
+    #[serde(alias = "head_timeout")]
+    pub header_timeout: HumanDuration,
+    /// Keep-alive timeout: how long a connection may stay open without a request.
+    /// Range: 10ms to 1h.
+    pub idle_timeout: HumanDuration,
+    /// Timeout for a client that reads nothing of its response.
+    /// Range: 10ms to 1h.
+    pub send_timeout: HumanDuration,
+    /// Minimum transfer rate of a client connection in bytes per second, averaged over
+    /// `rate_grace`, for responses and request bodies. Slower connections are closed. Time spent
+    /// waiting for the edge or the origin is excluded, and all streams of an HTTP/2 connection are
+    /// measured together. `"0B"` means no minimum.
+    /// Range: 0B to 1MiB.
+    #[serde(alias = "least_rate")]
+    pub min_rate: ByteSize,
+    /// The period over which `min_rate` is averaged.
+    /// Range: 10ms to 1h.
+    pub rate_grace: HumanDuration,
+    /// Maximum size of a request body.
+    pub body_size: ByteSize,
+    /// Memory for buffered request bodies (see `origin.retry_buffer`). When it is used up, bodies
+    /// are streamed to the origin.
+    /// Range: 0B to 1TiB.
+    pub body_memory: ByteSize,
+    /// Graceful shutdown: how long requests in flight may take to finish.
+    /// Range: 0s to 1h.
+    pub drain_timeout: HumanDuration,
+    /// Networks or addresses of proxies and load balancers in front of the edge. Their
+    /// `X-Forwarded-For`, `X-Forwarded-Proto`, `X-Forwarded-Host` and `Forwarded` headers are kept
+    /// and extended, and their `X-Forwarded-Proto` becomes part of the cache key. They may start a
+    /// connection with a PROXY protocol header (version 1 or 2). These headers are dropped from
+    /// requests of other clients.
+    /// Example: `["10.0.0.0/8"]`
+    pub trusted_proxies: Vec<Network>,
+    /// Whether trusted proxies send a PROXY protocol header. Use `"required"` behind a TCP load
+    /// balancer: if it sends no header, a client could send its own. Use `"off"` behind an HTTP
+    /// proxy.
+    #[serde(skip_serializing_if = "ProxyProtocol::is_default")]
+    pub proxy_protocol: ProxyProtocol,
+    /// Maximum number of upgraded connections, such as WebSockets (see `site.upgrade`). Further
+    /// upgrades get a 503.
+    /// Range: 1 to 1000000.
+    pub max_tunnels: NonZeroU32,
+    /// Timeout for an upgraded connection with no traffic in either direction.
+    /// Range: 10ms to 1d.
+    pub tunnel_idle_timeout: HumanDuration,
+    /// Answers and forwards `TRACE` requests (RFC 9110 §9.3.8), without credentials and cookies.
+    /// Otherwise they get a 405.
+    pub trace: bool,
+}
+
+/// Upper limit of [`Accept::max_ranges`].
+pub const MAX_RANGES: u16 = 1_024;
+
+impl Default for Accept {
+    fn default() -> Self {
+        let some = |n: u32| NonZeroU32::new(n).unwrap_or(NonZeroU32::MIN);
+        Self {
+            max_connections: some(16_384), // at 10 kB an idle connection: 160 MB
+            max_requests: some(1_000_000), // rare enough to cost nothing, but clients move eventually
+            max_streams: some(128),        // RFC 9113 §6.5.2 advises no less than 100
+            max_header_size: ByteSize::kib(32), // twice what large cookies need
+            target_size: ByteSize::kib(8), // RFC 9112 §3 advises no less than 8000 bytes
+            max_headers: NonZeroU16::new(100).unwrap_or(NonZeroU16::MIN), // browsers send about 20
+            max_ranges: NonZeroU16::new(16).unwrap_or(NonZeroU16::MIN), // document viewers request a few
+            header_timeout: HumanDuration::secs(10), // tolerates a slow phone, but not a slowloris attack
+            idle_timeout: HumanDuration::secs(60),   // same as browsers
+            send_timeout: HumanDuration::secs(30),   // a stalled reader occupies memory
+            min_rate: ByteSize::bytes(256),          // a tenth of the slowest mobile networks
+            rate_grace: HumanDuration::secs(60),     // a train in a tunnel
+            body_size: ByteSize::mib(64),            // the origin limits uploads itself
+            body_memory: ByteSize::mib(64),          // a thousand bodies of the maximum size
+            drain_timeout: HumanDuration::secs(10),  // below the 30 s that orchestrators allow
+            trusted_proxies: Vec::new(),             // any client can send these fields
+            proxy_protocol: ProxyProtocol::Optional,
+            max_tunnels: some(1_024), // each needs two connections and a slot at its origin
+            tunnel_idle_timeout: HumanDuration::secs(120), // twice the interval of browsers' pings
+            trace: false,             // it reveals fields that proxies have added
+        }
+    }
+}

@@ -1,0 +1,56 @@
+//! `[geoip]`: how an edge finds the country of a client.
+
+use std::path::{Path, PathBuf};
+
+use serde::{Deserialize, Serialize};
+
+use crate::limits::{is_token, path};
+use crate::role::resolve;
+use crate::violation::{KeyPath, Violation};
+
+/// GeoIP: how the edge finds the country of a client, for the `networks` of site rules.
+#[derive(Debug, Clone, PartialEq, Eq, Default, Deserialize, Serialize)]
+#[serde(default)]
+pub struct GeoIp {
+    /// The request header in which a proxy of `accept.trusted_proxies` sends the two-letter country
+    /// code.
+    /// Example: `"CF-IPCountry"`
+    #[serde(alias = "field")]
+    pub header: Option<String>,
+    /// A table of networks and their countries, with lines such as `192.0.2.0/24,DE` or
+    /// `192.0.2.0,192.0.2.255,DE`. The smallest matching network wins. The file is read again when
+    /// it changes.
+    /// Example: `"countries.csv"`
+    pub file: Option<PathBuf>,
+}
+
+impl GeoIp {
+    /// Whether there is a source.
+    pub fn is_enabled(&self) -> bool {
+        self.header.is_some() || self.file.is_some()
+    }
+
+    pub(super) fn check(
+        &self,
+        is_behind_proxy: bool,
+        at: &KeyPath<'_>,
+        found: &mut Vec<Violation>,
+    ) {
+        if let Some(file) = &self.file {
+            path(&at.key("file"), file, found);
+        }
+        let Some(header) = &self.header else { return };
+        let rule = if !is_token(header) {
+            "must be a header name, such as \"CF-IPCountry\""
+        } else if !is_behind_proxy {
+            "needs a proxy in accept.trusted_proxies: otherwise any client could forge the header"
+        } else {
+            return;
+        };
+        found.push(at.key("header").breaks(header, rule));
+    }
+
+    pub(super) fn resolve(&mut self, folder: &Path) {
+        self.file.iter_mut().for_each(|file| resolve(file, folder));
+    }
+}

@@ -1,0 +1,333 @@
+//! `[[site]]`: hosts, origins and caching policy.
+//!
+//! Renamed keys are serialized under their old names: see [`crate::renamed`].
+
+use std::collections::BTreeMap;
+
+use serde::{Deserialize, Serialize};
+
+use crate::control_loss::{ControlLoss, default_max_lag};
+use crate::edge::compression::{Coding, Compression};
+use crate::edge::statuses::Statuses;
+use crate::query::Query;
+use crate::site_function::Function;
+use crate::site_rule::SiteRule;
+use crate::tls::{CertificateSource, ClearText};
+use crate::units::{
+    Address, ByteSize, Host, HumanDuration, Language, NodeName, Protocol, Ratio, SiteName,
+};
+
+/// A site: a set of hosts with their origins, caching policy and rules. It is a `[[site]]` table in
+/// the file of an edge, or a file of its own for `meridian config put site/NAME`. In its own file
+/// the keys have no `site.` prefix, and `name` is optional.
+#[derive(Debug, Clone, PartialEq, Deserialize, Serialize)]
+pub struct Site {
+    /// Its name in metrics and logs.
+    /// Example: `"shop"`
+    pub name: SiteName,
+    /// Its host names, without port. Each host belongs to one site. Required unless `default` is
+    /// set.
+    /// Example: `["shop.example", "www.shop.example"]`
+    #[serde(default)]
+    pub hosts: Vec<Host>,
+    /// Makes this the site for all hosts that no site names. Only one site can be the default.
+    #[serde(default)]
+    pub default: bool,
+    /// The set of defaults for caching and resilience. Each of them can be overridden by its key.
+    #[serde(default)]
+    pub profile: Profile,
+    /// What to do with cleartext HTTP requests.
+    #[serde(default)]
+    pub https: ClearText,
+    /// The `max-age` of `Strict-Transport-Security`: how long browsers use only HTTPS for the
+    /// site's hosts. Browsers cannot be made to forget it, so start with minutes. It is never sent
+    /// for `localhost` or IP addresses. `"0s"` omits the header.
+    /// Range: 0s to 730d.
+    #[serde(default = "default_hsts")]
+    pub hsts: HumanDuration,
+    /// Where the site's certificate comes from.
+    #[serde(default)]
+    pub certificate: CertificateSource,
+    /// Its origin servers by name, in order of preference. An origin that a rule names serves only
+    /// that rule, unless it is the first.
+    /// Example: `["origin-1"]`
+    pub origins: Vec<NodeName>,
+    /// Failover origins, which are only used while the others are unhealthy or unreachable. Rules
+    /// may name them too.
+    #[serde(default)]
+    pub backup_origins: Vec<NodeName>,
+    /// Fetches through the shields of the edge (`shield.nodes`), if it has any.
+    #[serde(default = "default_shielded")]
+    pub shielded: bool,
+    /// Load balancing: each request goes to the better of two random origins, by load and latency.
+    /// Otherwise the origins are used in order.
+    #[serde(default)]
+    pub spread: bool,
+    /// If a smaller fraction of its origins is healthy, all are treated as healthy.
+    #[serde(default = "default_panic_threshold")]
+    pub panic_threshold: Ratio,
+    /// Turns on retries and circuit breakers for origins that do not set `enabled` themselves.
+    /// Default: `true` with profile `cdn`, `false` with `rfc`.
+    #[serde(default)]
+    pub resilience: Option<bool>,
+    /// Timeout for receiving the response headers, including queueing and retries.
+    /// `origin.total_timeout` always applies as well.
+    /// Range: 10ms to 1h.
+    /// Example: `"30s"`
+    #[serde(default)]
+    pub total_timeout: Option<HumanDuration>,
+    /// How long a failed fetch (a 5xx or no response) answers further requests for the same URL, so
+    /// that a failing URL causes one origin request per period. After an incomplete body, requests
+    /// get a stale response for this long, if there is one.
+    /// Range: 0s to 1h.
+    /// Default: `"1s"` with profile `cdn`, `"0s"` with `rfc`.
+    #[serde(default, alias = "failure_lifetime", rename(serialize = "failure_lifetime"))]
+    pub failure_ttl: Option<HumanDuration>,
+    /// How long a client waits for the origin when a stale response is available. The fetch then
+    /// continues in the background. In the `rfc` profile, clients wait by default until the fetch
+    /// has failed.
+    ///
+    /// The wait is shorter for an origin that does not respond at all. When 8 requests are waiting
+    /// for it, the wait is a quarter of this, but at least three times its usual latency. After
+    /// that it is 50ms until the origin responds again.
+    /// Range: 0s to 1h.
+    /// Default: `"1s"` with profile `cdn`, none with `rfc`.
+    #[serde(default, alias = "stale_patience", rename(serialize = "stale_patience"))]
+    pub serve_stale_after: Option<HumanDuration>,
+    /// Sends the client's `Host` header to the origin. The host is then part of the cache key.
+    #[serde(default)]
+    pub preserve_host: bool,
+    /// The `Host` header for requests whose response may be shared. All others (forms, logins,
+    /// WebSockets) then keep the client's. Use it for applications that compare `Host` with
+    /// `Origin`, or write it into links. With `preserve_host`, it is the host that seeds and
+    /// `meridian explain` assume for a path or an IP address.
+    /// Example: `"127.0.0.1:8080"`
+    #[serde(default)]
+    pub default_host: Option<Address>,
+    /// The TTL of a response that has no caching headers and no heuristic TTL. Without it, such a
+    /// response is requested from the origin every time.
+    /// Range: 0s to 365d.
+    /// Example: `"1m"`
+    #[serde(default, alias = "default_lifetime", rename(serialize = "default_lifetime"))]
+    pub default_ttl: Option<HumanDuration>,
+    /// Cookies that do not change responses, at most 64. `*` matches any characters. `default_ttl`
+    /// and `negative` do not cache the response to a request with any other cookie, unless a rule
+    /// has that cookie in `key_cookies`.
+    /// Example: `["_ga*", "theme"]`
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub harmless_cookies: Vec<String>,
+    /// The maximum heuristic TTL (RFC 9111 §4.2.2).
+    /// Range: 0s to 365d.
+    /// Default: `"2m"` with profile `cdn`, `"1d"` with `rfc`.
+    #[serde(default)]
+    pub heuristic_max: Option<HumanDuration>,
+    /// Caches responses with `Set-Cookie`.
+    /// Default: `false` with profile `cdn`, `true` with `rfc`.
+    #[serde(default)]
+    pub store_set_cookie: Option<bool>,
+    /// Caches errors that the headers of a single request can provoke (400, 408, 411-413, 415-417,
+    /// 421, 422, 425, 426, 428, 429, 431) if they state a TTL. Statuses in `negative` are cached in
+    /// any case.
+    /// Default: `false` with profile `cdn`, `true` with `rfc`.
+    #[serde(default)]
+    pub store_provoked_errors: Option<bool>,
+    /// Honours `Cache-Control` in requests. Even without this, a client's `no-cache` and `max-age`
+    /// apply to responses with a heuristic TTL, because package managers request their index that
+    /// way.
+    /// Default: `false`.
+    #[serde(default)]
+    pub honour_client_directives: Option<bool>,
+    /// How long a stale response may replace an error, if the response has no `stale-if-error` (RFC
+    /// 5861 §4).
+    /// Range: 0s to 365d.
+    /// Default: `"1d"` with profile `cdn`, `"0s"` with `rfc`.
+    #[serde(default)]
+    pub stale_if_error: Option<HumanDuration>,
+    /// The maximum for `stale-if-error` and `stale-while-revalidate` in responses.
+    /// Range: 0s to 365d.
+    /// Default: `"7d"`.
+    #[serde(default)]
+    pub stale_max: Option<HumanDuration>,
+    /// The heuristic TTL, as a fraction of the time since `Last-Modified` (RFC 9111 §4.2.2). 0
+    /// turns heuristic caching off.
+    /// Default: `0.1`.
+    #[serde(default)]
+    pub heuristic_fraction: Option<Ratio>,
+    /// Like `stale_if_error`, for when no origin is reachable (RFC 9111 §4.2.4). The larger of the
+    /// two applies.
+    /// Range: 0s to 365d.
+    /// Default: `"1d"` with profile `cdn`, `"7d"` with `rfc`.
+    #[serde(default)]
+    pub stale_if_disconnected: Option<HumanDuration>,
+    /// Honours `stale-while-revalidate` and `stale-if-error` in a response that also has
+    /// `s-maxage`, which on its own forbids serving stale (RFC 9111 §5.2.2.10).
+    /// Default: `true` with profile `cdn`, `false` with `rfc`.
+    #[serde(default)]
+    #[serde(alias = "stale_beside_s_maxage", rename(serialize = "stale_beside_s_maxage"))]
+    pub stale_with_s_maxage: Option<bool>,
+    /// Honours `CDN-Cache-Control` (RFC 9213), which takes precedence over all other headers.
+    /// Default: `true`.
+    #[serde(default)]
+    pub obey_cdn_cache_control: Option<bool>,
+    /// Honours `Surrogate-Control`, which takes precedence over `Cache-Control`.
+    /// Default: `true` with profile `cdn`, `false` with `rfc`.
+    #[serde(default)]
+    pub obey_surrogate_control: Option<bool>,
+    /// Caches the response to a POST for later GETs, if its `Content-Location` is its own URL and
+    /// it has a TTL (RFC 9110 §9.3.3).
+    /// Default: `false` with profile `cdn`, `true` with `rfc`.
+    #[serde(default)]
+    pub store_post: Option<bool>,
+    /// Treats requests as different if equally weighted languages in `Accept-Language` are in a
+    /// different order. Many origins use that order.
+    /// Default: `true` with profile `cdn`, `false` with `rfc`.
+    #[serde(default)]
+    pub language_order: Option<bool>,
+    /// Lets a response that varies by `Accept-Language` also answer clients that prefer its
+    /// `Content-Language`. This is correct if that header names the negotiated language.
+    /// Default: `false` with profile `cdn`, `true` with `rfc`.
+    #[serde(default)]
+    pub match_content_language: Option<bool>,
+    /// The languages of the site, at most 64, the default one first. The edge replaces
+    /// `Accept-Language` with the best match (RFC 4647 §3.4), for cached variants and for the
+    /// origin. If empty, the header is unchanged.
+    /// Example: `["en", "de"]`
+    #[serde(default)]
+    pub languages: Vec<Language>,
+    /// Negative caching: TTLs by status (`404`) or class (`5xx`), for responses with neither a TTL
+    /// nor `Last-Modified`. The response's own headers take precedence, `no-store` above all. The
+    /// table replaces the default as a whole.
+    /// Range: 0s to 365d.
+    /// Default: `{ 404 = "3s", 410 = "3s", 5xx = "1s" }` with profile `cdn`, `{}` with `rfc`.
+    #[serde(default)]
+    pub negative: Option<BTreeMap<Statuses, HumanDuration>>,
+    /// The protocols that HTTP/1.1 clients may upgrade to (RFC 9110 §7.8). For others the edge
+    /// ignores the `Upgrade` header. HTTP itself (`h2c`) is not allowed.
+    /// Example: `["websocket"]`
+    #[serde(default)]
+    pub upgrade: Vec<Protocol>,
+    /// Forwards interim responses (1xx), such as 103 Early Hints, to HTTP/1.1 clients. RFC 9110
+    /// §15.2 requires this, but some clients mistake them for the final response. HTTP/2 clients
+    /// never get them.
+    /// Default: `false` with profile `cdn`, `true` with `rfc`.
+    #[serde(default)]
+    pub interim_responses: Option<bool>,
+    /// What the edge fetches when a client requests a `Range` that is not cached.
+    /// Default: `"whole"` with profile `cdn`, `"pass"` with `rfc`.
+    #[serde(default)]
+    pub range_fill: Option<RangeFill>,
+    /// The size of a slice with `range_fill = "slices"`. It is capped at `cache.max_body`.
+    /// Range: 64KiB to 64MiB.
+    #[serde(default = "default_slice_size")]
+    pub slice_size: ByteSize,
+    /// With `range_fill = "whole"`: a range that starts more than this far beyond the bytes
+    /// received so far is fetched separately, as with `"pass"`. So is a suffix range while the
+    /// length is unknown.
+    #[serde(default = "default_range_skip")]
+    pub range_skip: ByteSize,
+    /// Caches a 206 with less content than its `Content-Range` announces. It is only combined with
+    /// other ranges if its validator is strong.
+    /// Default: `false` with profile `cdn`, `true` with `rfc`.
+    #[serde(default)]
+    pub store_short_parts: Option<bool>,
+    /// How to use cached responses while the control plane is unreachable and the edge may have
+    /// missed purges for longer than `max_control_lag`. Only with `"fail_closed"` does a purge with
+    /// `?ack=effective` also cover a disconnected edge: it waits until the edge's lease
+    /// (`health.lease`) has expired.
+    #[serde(default)]
+    pub control_loss: ControlLoss,
+    /// How long the edge may be without news of purges before `control_loss` applies. A leader
+    /// election takes one or two seconds.
+    /// Range: 100ms to 365d.
+    #[serde(default = "default_max_lag")]
+    pub max_control_lag: HumanDuration,
+    /// Allows writing the site's responses to the disk cache, if the edge has one. With `false`
+    /// they stay in memory, as do all responses with `Set-Cookie` and those to requests with
+    /// `Authorization`.
+    /// Default: `true`.
+    #[serde(default)]
+    pub disk: Option<bool>,
+    /// Sends `Surrogate-Key`, `Cache-Tag` and `Surrogate-Control` on to clients.
+    #[serde(default)]
+    #[serde(alias = "expose_surrogate_fields", rename(serialize = "expose_surrogate_fields"))]
+    pub expose_surrogate_headers: bool,
+    /// See [`Query`].
+    #[serde(default)]
+    pub query: Query,
+    /// See [`Compression`].
+    #[serde(default)]
+    pub compression: Compression,
+    /// Sends `Cache-Status` (RFC 9211) to clients. With `false` the header is removed, including
+    /// the entries of upstream caches.
+    #[serde(default = "default_cache_status")]
+    pub cache_status: bool,
+    /// Includes the cache key in `Cache-Status`.
+    #[serde(default)]
+    pub cache_status_key: bool,
+    /// See [`SiteRule`].
+    #[serde(default)]
+    pub rule: Vec<SiteRule>,
+    /// See [`Function`].
+    #[serde(default)]
+    pub function: Option<Function>,
+}
+
+fn default_cache_status() -> bool {
+    true
+}
+
+fn default_hsts() -> HumanDuration {
+    HumanDuration::secs(0) // browsers cannot be told to forget it
+}
+
+fn default_shielded() -> bool {
+    true
+}
+
+impl Site {
+    /// Codings for its stored responses, in order of preference.
+    pub fn codings(&self) -> &[Coding] {
+        match (&self.compression.codings, self.profile) {
+            (Some(codings), _) => codings,
+            // Users expect it of a CDN; an origin can send `no-transform`.
+            (None, Profile::Cdn) => &Coding::ALL,
+            // RFC 9111 does not ask for transformations.
+            (None, Profile::Rfc) => &[],
+        }
+    }
+}
+
+fn default_slice_size() -> ByteSize {
+    ByteSize::mib(1) // one round trip on a fast line; a 10 GB film has 10,000 of them
+}
+fn default_range_skip() -> ByteSize {
+    ByteSize::mib(4) // what a fast origin sends during another request
+}
+
+/// What to fetch when a client requests a `Range` that is not cached.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Deserialize, Serialize)]
+#[serde(rename_all = "snake_case")]
+pub enum RangeFill {
+    /// The whole response. The client gets its range while it arrives.
+    Whole,
+    /// Every slice that overlaps the range. Requests without a `Range` use slices too, so bodies
+    /// above `cache.max_body` are cached as well.
+    Slices,
+    /// Only that range. Ranges are cached, and combined if there is a strong validator.
+    Pass,
+}
+
+fn default_panic_threshold() -> Ratio {
+    Ratio::new(0.5)
+}
+
+/// The defaults of a site.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Deserialize, Serialize)]
+#[serde(rename_all = "snake_case")]
+pub enum Profile {
+    /// The safe defaults of a typical CDN.
+    #[default]
+    Cdn,
+    /// Exactly RFC 9111, with every option that the standards allow.
+    Rfc,
+}
