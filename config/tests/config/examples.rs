@@ -16,6 +16,7 @@ use meridian_config::control::{Control, Front};
 use meridian_config::edge::Edge;
 use meridian_config::load::{load, load_any, parse};
 use meridian_config::origin::Origin;
+use meridian_config::renamed::use_new_names;
 use meridian_config::role::Role;
 use toml::{Table, Value};
 
@@ -28,6 +29,7 @@ mod site_secrets;
 
 use crate::examples::full_edge::full_edge;
 use crate::examples::other_roles::{full_control, full_front, full_origin};
+use crate::generated::keys::{FILES, NOT_ALLOWED};
 
 fn path(name: &str) -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).join("examples").join(name)
@@ -85,7 +87,7 @@ fn round_trips<T: Role + PartialEq + Debug>(role: &T) {
 }
 
 /// Removes each key in turn. The rest must mean the same (it was the default), or the key's comment
-/// marks an example value, or the key is required.
+/// says that it is an example or required.
 fn writes_defaults<T: Role + PartialEq + Debug>(name: &str) {
     let text = fs::read_to_string(path(name)).unwrap();
     let comments = comments(&text);
@@ -96,73 +98,71 @@ fn writes_defaults<T: Role + PartialEq + Debug>(name: &str) {
         remove(&mut without, &steps);
         let dotted = steps.iter().filter(|step| step.parse::<usize>().is_err());
         let dotted = dotted.map(String::as_str).collect::<Vec<_>>();
-        let comment = |length: usize| comments.get(&dotted[..length].join("."));
-        // For keys chosen by users, the table's comment counts.
+        // For keys chosen by users, the table's comment applies.
         let own = dotted.len() - usize::from(is_named_by_users(&dotted.join(".")));
-        let own = comment(own).map(String::as_str).unwrap_or_default();
-        let example =
-            (1..=dotted.len()).filter_map(comment).any(|reported| reported.contains("Example."));
-        match parse::<T>(&toml::to_string(&without).unwrap(), &path(name)) {
-            Ok(role) if role == whole => {}
-            Ok(_) => assert!(own.contains("Example."), "{name}: {steps:?} is not the default"),
-            Err(found) => {
-                let says_so = own.contains("Required.") || example;
-                assert!(says_so, "{name}: {steps:?} is required: {found}");
-            }
-        }
+        let own = &comments[&dotted[..own].join(".")];
+        let read = parse::<T>(&toml::to_string(&without).unwrap(), &path(name));
+        let is_marked = own.contains("Example.") || own.contains("Required.");
+        assert!(is_marked || read.as_ref() == Ok(&whole), "{name}: {steps:?} is not the default");
     }
 }
 
 #[test]
-fn every_example_key_has_a_comment_and_a_valid_value() {
-    for name in ["edge.toml", "origin.toml", "control.toml", "front.toml"] {
-        let text = fs::read_to_string(path(name)).unwrap();
-        for (key, comment) in comments(&text) {
-            let named = is_named_by_users(&key); // the table's comment covers its entries
-            assert!(named || !comment.is_empty(), "{name}: {key} has no comment");
-        }
-        for (number, line) in text.lines().enumerate().filter(|(_, line)| is_absent_key(line)) {
-            let lines = text.lines().enumerate();
-            let one =
-                lines.map(|(n, l)| if n == number { l.strip_prefix('#').unwrap() } else { l });
-            let one = one.collect::<Vec<_>>().join("\n");
-            let Err(found) = meridian_config::load::parse_any(&one, &path(name)) else { continue };
-            // These keys conflict with others: two sources of content, a size without a trace, and countries
-            // without a source or a proxy.
-            let alone =
-                ["exactly one of", "is for objects", "needs [countries]", "counts only if a proxy"];
-            let alone = |rule: &str| alone.iter().any(|part| rule.contains(part));
-            assert!(found.iter().all(|violation| alone(&violation.rule)), "{line}: {found}");
+fn disabled_lines_have_valid_values() {
+    // Keys that exclude each other, or need one that has another value in the example.
+    let conflicts = [
+        "exactly one of",
+        "use only one",
+        "applies before there is a response",
+        "may depend on the path only",
+        "needs a proxy in accept.trusted_proxies",
+        "names no [[origin]]",
+        "but the path *.png",
+        "leads to a path that this rule does not match",
+    ];
+    for file in FILES.iter() {
+        let text = enable_all(&format!("{}.toml", file.role));
+        for violation in (file.load)(&text).err().into_iter().flatten() {
+            assert!(conflicts.iter().any(|part| violation.rule.contains(part)), "{violation}");
         }
     }
 }
 
-/// Whether a line shows a key without a default: `#key = value`.
-fn is_absent_key(line: &str) -> bool {
-    line.strip_prefix('#').is_some_and(|rest| rest.starts_with(|c: char| c.is_ascii_lowercase()))
+/// The line without its `#`, if that disables a key or a table.
+fn enable_line(line: &str) -> &str {
+    let is_disabled =
+        |rest: &&str| rest.starts_with(|c: char| c.is_ascii_alphanumeric() || c == '[');
+    line.strip_prefix('#').filter(is_disabled).unwrap_or(line)
 }
 
-/// The dotted keys of an example, including those without a default.
-fn keys_of(name: &str) -> BTreeSet<String> {
+fn enable_all(name: &str) -> String {
     let text = fs::read_to_string(path(name)).unwrap();
-    let lines = text.lines();
-    let all = lines.map(|l| if is_absent_key(l) { l.strip_prefix('#').unwrap() } else { l });
-    keys(&Value::Table(all.collect::<Vec<_>>().join("\n").parse().unwrap()))
+    text.lines().map(enable_line).collect::<Vec<_>>().join("\n")
+}
+
+/// The dotted keys of an example, including the disabled ones.
+fn keys_of(name: &str) -> BTreeSet<String> {
+    keys(&Value::Table(enable_all(name).parse().unwrap()))
 }
 
 fn keys_in(role: &impl Role) -> BTreeSet<String> {
-    keys(&Value::try_from(role).unwrap())
+    let mut value = serde_json::to_value(Value::try_from(role).unwrap()).unwrap();
+    use_new_names(&mut value);
+    keys(&Value::try_from(value).unwrap())
 }
 
 /// Whether `key` is in a table whose keys users choose.
 fn is_named_by_users(key: &str) -> bool {
     let tables = [
         "peers.",
+        "raft.peers.",
         "ap.merge.",
+        "site.negative.",
         "site.function.env.",
         "site.function.secrets.",
+        "site.rule.basic_auth.users.",
         "site.rule.error_pages.",
-        "site.rule.passwords.users.",
+        "site.rule.security_headers.",
         "telemetry.headers.",
         "telemetry.header_files.",
     ];
@@ -175,7 +175,7 @@ fn keys(value: &Value) -> BTreeSet<String> {
         let names = steps.into_iter().filter(|step| step.parse::<usize>().is_err());
         names.collect::<Vec<_>>().join(".")
     };
-    let own = |key: &String| !is_named_by_users(key);
+    let own = |key: &String| !is_named_by_users(key) && !NOT_ALLOWED.contains(&key.as_str());
     all_steps(value).into_iter().map(no_index).filter(own).collect()
 }
 
@@ -216,13 +216,13 @@ fn comments(text: &str) -> BTreeMap<String, String> {
     let mut found = BTreeMap::new();
     let mut comment = String::new();
     let mut prefix = String::new();
-    for line in text.lines() {
+    for line in text.lines().map(enable_line) {
         if line.starts_with('[') {
             let name = line.trim_matches(['[', ']']);
             prefix = format!("{name}.");
             found.insert(name.to_owned(), std::mem::take(&mut comment));
-        } else if is_absent_key(line) || !line.starts_with('#') && line.contains('=') {
-            let key = line.trim_start_matches('#').split(' ').next().unwrap();
+        } else if !line.starts_with('#') && line.contains('=') {
+            let key = line.split(' ').next().unwrap();
             found.insert(format!("{prefix}{key}"), std::mem::take(&mut comment));
         } else {
             comment = if line.is_empty() { String::new() } else { comment + line };

@@ -4,13 +4,13 @@
 
 mod rows;
 
-mod edge;
+pub(crate) mod edge;
 mod origin;
 mod shield;
 mod site_rules;
 mod tls;
 
-mod control;
+pub(crate) mod control;
 mod disk;
 mod front;
 

@@ -5,9 +5,9 @@ use std::num::{NonZeroU16, NonZeroU32};
 use meridian_config::control_loss::ControlLoss;
 use meridian_config::edge::access_log::AccessLog;
 use meridian_config::edge::compression::{Coding, Compression, Compressor};
-use meridian_config::edge::countries::Countries;
 use meridian_config::edge::disk::Disk;
 use meridian_config::edge::functions::Functions;
+use meridian_config::edge::geoip::GeoIp;
 use meridian_config::edge::origin_tls::{OriginTls, Scheme};
 use meridian_config::edge::password_checks::PasswordChecks;
 use meridian_config::edge::purge::Purge;
@@ -20,12 +20,12 @@ use meridian_config::network::ProxyProtocol;
 use meridian_config::query::Query;
 use meridian_config::shared::traces::{ClientTraces, Traces};
 use meridian_config::shared::{Location, Log, Scope, Token};
+use meridian_config::site_rule::basic_auth::BasicAuth;
 use meridian_config::site_rule::cors::Cors;
-use meridian_config::site_rule::limits::{By, Limit};
 use meridian_config::site_rule::networks::Networks;
-use meridian_config::site_rule::passwords::Passwords;
+use meridian_config::site_rule::rate_limits::{By, RateLimit};
 use meridian_config::site_rule::redirect::Redirect;
-use meridian_config::site_rule::security_fields::SecurityFields;
+use meridian_config::site_rule::security_headers::SecurityHeaders;
 use meridian_config::site_rule::signed::Signed;
 use meridian_config::site_rule::{FieldTest, SetCookie, SiteRule, When};
 use meridian_config::tls::{CertificateFiles, CertificateSource, ClearText, Tls, TlsVersion};
@@ -76,9 +76,12 @@ pub(crate) fn full_edge() -> Edge {
         tls: Some(full_tls()),
         certificate: vec![CertificateFiles { chain: "c".into(), key: "k".into() }],
         accept: Accept { proxy_protocol: ProxyProtocol::Off, ..Accept::default() },
-        countries: Countries { field: Some("a".to_owned()), file: Some("f".into()) },
+        geoip: GeoIp { header: Some("a".to_owned()), file: Some("f".into()) },
         cache: Cache::default(),
-        disk: Some(Disk { patience: Some(HumanDuration::secs(2)), ..Disk::at("d".into()) }),
+        disk: Some(Disk {
+            purge_sync_timeout: Some(HumanDuration::secs(2)),
+            ..Disk::at("d".into())
+        }),
         compression: Compressor::default(),
         purge: Purge::default(),
         password_checks: PasswordChecks::default(),
@@ -87,12 +90,12 @@ pub(crate) fn full_edge() -> Edge {
         control: Some(Follow {
             replicas: vec!["c".parse().unwrap()],
             token_file: "t".into(),
-            beat: HumanDuration::millis(1),
+            heartbeat_interval: HumanDuration::millis(1),
             ack_pause: HumanDuration::millis(2),
-            patience: HumanDuration::millis(150),
+            lag_timeout: HumanDuration::millis(150),
             ready_after: HumanDuration::millis(160),
             state: Some("s".into()),
-            seal_file: Some("s".into()),
+            encryption_key_file: Some("s".into()),
         }),
         peers: [("c".parse().unwrap(), "c:1".parse().unwrap())].into(),
         origin: vec![full_upstream()],
@@ -137,7 +140,7 @@ pub(crate) fn full_upstream() -> Upstream {
         client_reserve: Ratio::new(0.5),
         upload_share: Ratio::new(0.75),
         adaptive_limit: true,
-        deadline_field: Some("f".to_owned()),
+        deadline_header: Some("f".to_owned()),
         adaptive: Adaptive::default(),
         retry: Retry { enabled: Some(true), ..Retry::default() },
         breaker: Breaker { enabled: Some(true), ..Breaker::default() },
@@ -155,7 +158,7 @@ pub(crate) fn full_tls() -> Tls {
     Tls {
         listen: "127.0.0.1:3".parse().unwrap(),
         public_port: NonZeroU16::new(443),
-        least: TlsVersion::Tls13,
+        min_version: TlsVersion::Tls13,
         http3: true,
         handshake_timeout: HumanDuration::secs(1),
         max_handshakes: some(1),
@@ -179,11 +182,11 @@ pub(crate) fn full_site() -> Site {
         panic_threshold: Ratio::new(0.1),
         resilience: Some(true),
         total_timeout: Some(HumanDuration::secs(1)),
-        failure_lifetime: Some(HumanDuration::secs(1)),
-        stale_patience: Some(HumanDuration::secs(1)),
+        failure_ttl: Some(HumanDuration::secs(1)),
+        serve_stale_after: Some(HumanDuration::secs(1)),
         preserve_host: true,
         default_host: Some("h:1".parse().unwrap()),
-        default_lifetime: Some(HumanDuration::secs(1)),
+        default_ttl: Some(HumanDuration::secs(1)),
         harmless_cookies: vec!["_ga*".to_owned()],
         heuristic_max: Some(HumanDuration::secs(1)),
         store_set_cookie: Some(true),
@@ -193,7 +196,7 @@ pub(crate) fn full_site() -> Site {
         stale_max: Some(HumanDuration::secs(1)),
         heuristic_fraction: Some(Ratio::new(0.5)),
         stale_if_disconnected: Some(HumanDuration::secs(1)),
-        stale_beside_s_maxage: Some(true),
+        stale_with_s_maxage: Some(true),
         obey_cdn_cache_control: Some(true),
         obey_surrogate_control: Some(true),
         store_post: Some(true),
@@ -210,7 +213,7 @@ pub(crate) fn full_site() -> Site {
         control_loss: ControlLoss::Revalidate,
         max_control_lag: HumanDuration::millis(260),
         disk: Some(false),
-        expose_surrogate_fields: true,
+        expose_surrogate_headers: true,
         compression: Compression { codings: Some(vec![Coding::Zstd]), ..Compression::default() },
         query: full_query(),
         cache_status: false,
@@ -252,9 +255,9 @@ pub(crate) fn full_rule() -> SiteRule {
         query: Some(full_query()),
         key_headers: one("h"),
         key_cookies: one("c"),
-        edge_lifetime: Some(HumanDuration::secs(1)),
+        ttl: Some(HumanDuration::secs(1)),
         override_no_store: true,
-        browser_lifetime: Some(HumanDuration::secs(1)),
+        browser_ttl: Some(HumanDuration::secs(1)),
         stale_while_revalidate: Some(HumanDuration::secs(1)),
         stale_if_error: Some(HumanDuration::secs(1)),
         control_loss: Some(ControlLoss::FailClosed),
@@ -282,9 +285,9 @@ pub(crate) fn full_rule() -> SiteRule {
             credentials: true,
             max_age: HumanDuration::secs(1),
         }),
-        security_fields: Some(SecurityFields::Usual(true)),
+        security_headers: Some(SecurityHeaders::Usual(true)),
         error_pages: Some([("5xx".to_owned(), "/".to_owned())].into()),
-        passwords: Some(Passwords {
+        basic_auth: Some(BasicAuth {
             is_blank: false,
             realm: "r".to_owned(),
             users: [("u".to_owned(), "h".to_owned())].into(),
@@ -297,18 +300,18 @@ pub(crate) fn full_rule() -> SiteRule {
             cookie: Some("c".to_owned()),
             leeway: HumanDuration::secs(1),
         }),
-        limits: Some(vec![full_limit()]),
+        rate_limits: Some(vec![full_limit()]),
     }
 }
 
-pub(crate) fn full_limit() -> Limit {
-    Limit {
+pub(crate) fn full_limit() -> RateLimit {
+    RateLimit {
         by: By::Path,
         rate: Some("1/s".parse().unwrap()),
         burst: Some(some(1)),
         in_flight: Some(some(1)),
         count_hits: false,
-        fields: true,
+        headers: true,
         region: true,
         ipv4_prefix: 24,
         ipv6_prefix: 48,

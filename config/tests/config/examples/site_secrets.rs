@@ -11,7 +11,7 @@ use crate::examples::full_edge::full_site;
 
 /// Texts that others may know: names, conditions, what clients get, and what they are asked for.
 ///
-/// Conditions are public, too: `explain` has to tell which of them match. Passwords and keys have their own settings.
+/// Conditions are public, too: `explain` has to tell which of them match. BasicAuth and keys have their own settings.
 const PUBLIC: &[&str] = &[
     "function.env.A",
     "function.file",

@@ -20,7 +20,7 @@ fn replicas_include_themselves_and_have_addresses() {
             ("replicas = ['control-1']", ""),
             (
                 "replicas = ['control-2'] & peers.control-2 = 'a:1'",
-                "must name this replica too, control-1",
+                "must include this replica, control-1",
             ),
             ("replicas = ['control-1', 'control-2'] & peers.control-2 = 'a:1'", ""),
             (
@@ -31,7 +31,7 @@ fn replicas_include_themselves_and_have_addresses() {
             (
                 "listen = '[::]:1' & token = [{ name = 'a', scopes = ['edge'], file = 'f' }] & \
                  replicas = ['control-1', 'control-2'] & peers.control-2 = 'a:1'",
-                "must be a loopback address as long as several replicas have no raft.secret",
+                "must be a loopback address if there are several replicas and no raft.secret",
             ),
             (
                 "listen = '[::]:1' & token = [{ name = 'a', scopes = ['edge'], file = 'f' }] & \
@@ -39,8 +39,8 @@ fn replicas_include_themselves_and_have_addresses() {
                  raft.secret = 's'",
                 "",
             ),
-            ("data = ''", "must be a path, without NUL"),
-            ("listen = '[::]:1'", "must be a loopback address as long as there is no [[token]]"),
+            ("data = ''", "must be a non-empty path without NUL characters"),
+            ("listen = '[::]:1'", "must be a loopback address unless a [[token]] is configured"),
             ("consistency.purges = 'ap'", ""),
             ("consistency = { purges = 'ap', health = 'ap' }", ""),
             ("consistency.config = 'ap'", ""),
@@ -59,7 +59,7 @@ fn replicas_include_themselves_and_have_addresses() {
             ("ap.interval = '1ms'", "must be at least 10ms"),
             (
                 "ap.merge = { 'a..b' = 'min' }",
-                "ap.merge: must be the path of a field: names, or *, with dots between them",
+                "ap.merge: must be a dotted path of field names or *",
             ),
             (
                 "ap.merge = { a = 'last' }",
@@ -72,7 +72,7 @@ fn replicas_include_themselves_and_have_addresses() {
 
 #[test]
 fn checks_acme() {
-    let acme = "acme.directory = 'https://ca.example/dir' & acme.seal_file = 's'";
+    let acme = "acme.directory = 'https://ca.example/dir' & acme.encryption_key_file = 's'";
     let row = |setting: &str| format!("{setting} & {acme}");
     let directory = "must be a URL that begins with https://, such as \
                      'https://acme-v02.api.letsencrypt.org/directory'";
@@ -83,11 +83,11 @@ fn checks_acme() {
             (&row("consistency.purges = 'ap'"), ""),
             (
                 &row("consistency.config = 'ap'"),
-                "consistency.config = 'ap': must be 'cp' with [acme]: replicas that do not agree would \
-                 each order certificates, and use up the limits of the CA",
+                "consistency.config = 'ap': must be 'cp' with [acme]: replicas without consensus \
+                 would each order certificates, and exhaust the rate limits of the CA",
             ),
-            ("acme.directory = 'http://ca.example' & acme.seal_file = 's'", directory),
-            ("acme.directory = 'https:///dir' & acme.seal_file = 's'", directory),
+            ("acme.directory = 'http://ca.example' & acme.encryption_key_file = 's'", directory),
+            ("acme.directory = 'https:///dir' & acme.encryption_key_file = 's'", directory),
             (&row("acme.contact = 'mailto:ops@shop.example'"), ""),
             (
                 &row("acme.contact = 'ops'"),
@@ -97,7 +97,12 @@ fn checks_acme() {
                 &row("acme.profile = 'short lived'"),
                 "must be the name of a profile of the CA, such as 'shortlived', or empty",
             ),
-            ("acme.seal_file = '' & acme.directory = 'https://a'", "must be a path, without NUL"),
+            (
+                "acme.encryption_key_file = '' & acme.directory = 'https://a'",
+                "must be a non-empty \
+                                                                              path without NUL \
+                                                                              characters",
+            ),
         ],
     );
 }
@@ -115,8 +120,7 @@ fn checks_etcd() {
             ("cp.engine = 'zab'", "must be one of 'raft', 'etcd'"),
             (
                 "cp.engine = 'etcd'",
-                "etcd.endpoints = [] (default): must name a member of etcd where \
-                 cp.engine = 'etcd'",
+                "etcd.endpoints = [] (default): must name an etcd member if cp.engine = 'etcd'",
             ),
             (
                 "etcd.endpoints = ['a']",
@@ -126,11 +130,11 @@ fn checks_etcd() {
             ("etcd.prefix = '/'", PREFIX),
             (
                 "etcd.user = 'a' & cp.engine = 'etcd' & etcd.endpoints = ['a:1']",
-                "must have an etcd.password",
+                "requires etcd.password",
             ),
             (
                 "etcd.password = 'f' & cp.engine = 'etcd' & etcd.endpoints = ['a:1']",
-                "must have an etcd.user",
+                "requires etcd.user",
             ),
             ("etcd.user = 'a' & etcd.password = 'f'", ""),
             (
@@ -184,10 +188,10 @@ fn checks_raft_timing() {
             ("raft.batch_size = '3KiB'", "must be at least 4KiB"),
             ("raft.snapshot_every = 10000001", "must be at most 10000000"),
             ("raft.keep_entries = 10000001", "must be at most 10000000"),
-            ("raft.secret = ''", "must be a path, without NUL"),
+            ("raft.secret = ''", "must be a non-empty path without NUL characters"),
             (
                 "raft.heartbeet = '1s'",
-                "raft.heartbeet = '1s': is not a key here; did you mean `heartbeat`?",
+                "raft.heartbeet = '1s': unknown key; did you mean `heartbeat`?",
             ),
         ],
     );
@@ -198,24 +202,24 @@ fn checks_health_and_limits() {
     check::<Control>(
         CONTROL,
         &[
-            ("health.edge_lapse = '10ms'", ""),
-            ("health.edge_lapse = '9ms'", "must be at least 10ms"),
-            ("health.edge_lapse = '3601s'", "must be at most 1h"),
+            ("health.heartbeat_timeout = '10ms'", ""),
+            ("health.heartbeat_timeout = '9ms'", "must be at least 10ms"),
+            ("health.heartbeat_timeout = '3601s'", "must be at most 1h"),
             ("health.edge_recovery = '0s'", ""),
             ("health.edge_recovery = '1h'", ""),
             ("health.edge_recovery = '3601s'", "must be at most 1h"),
             ("health.edge_expiry = '1001ms'", ""),
             (
                 "health.edge_expiry = '1s'",
-                "health.edge_expiry = '1s': must be above health.edge_lapse = '1s'",
+                "health.edge_expiry = '1s': must be above health.heartbeat_timeout = '1s'",
             ),
             ("health.edge_expiry = '365d'", ""),
             ("health.edge_expiry = '366d'", "must be at most 365d"),
             ("limits.max_connections = 1000001", "must be at most 1000000"),
-            ("limits.head_size = '1025KiB'", "must be at most 1MiB"),
-            ("limits.head_fields = 4097", "must be at most 4096"),
+            ("limits.max_header_size = '1025KiB'", "must be at most 1MiB"),
+            ("limits.max_headers = 4097", "must be at most 4096"),
             ("limits.max_streams = 65537", "must be at most 65536"),
-            ("limits.head_timeout = '301s'", "must be at most 5m"),
+            ("limits.header_timeout = '301s'", "must be at most 5m"),
             ("limits.body_size = '4KiB'", ""),
             ("limits.body_size = '4095B'", "must be at least 4KiB"),
             ("limits.body_size = '64MiB'", ""),
@@ -256,10 +260,10 @@ fn checks_journal_and_streams() {
             ("journal.max_queue = 65537", "must be at most 65536"),
             ("stream.heartbeat = '10ms'", ""),
             ("stream.heartbeat = '9ms'", "must be at least 10ms"),
-            ("stream.gather = '0s'", ""),
-            ("stream.gather = '1001ms'", "must be at most 1s"),
+            ("stream.batch_delay = '0s'", ""),
+            ("stream.batch_delay = '1001ms'", "must be at most 1s"),
             ("stream.queue = 1025", "must be at most 1024"),
-            ("stream.patience = '61s'", "must be at most 1m"),
+            ("stream.send_timeout = '61s'", "must be at most 1m"),
             ("stream.max_wait = '3601s'", "must be at most 1h"),
             ("stream.tracked = 1000001", "must be at most 1000000"),
         ],
@@ -284,10 +288,13 @@ fn checks_tokens() {
             (&name(64), &long),
             (&token("token[0].name = 'a b'"), &spaced),
             (&token("token[0].scopes = []"), "token[0].scopes = []: must have at least one scope"),
-            (&token("token[0].file = ''"), "token[0].file = '': must be a path, without NUL"),
+            (
+                &token("token[0].file = ''"),
+                "token[0].file = '': must be a non-empty path without NUL characters",
+            ),
             (
                 &token("token[1] = { name = 'a', scopes = ['edge'], file = 'f' }"),
-                "token[1].name = 'a': is there already, at index 0",
+                "token[1].name = 'a': duplicates the entry at index 0",
             ),
             (
                 &token("token[0].scopes = ['edges']"),

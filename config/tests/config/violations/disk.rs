@@ -14,7 +14,7 @@ fn checks_disks() {
     let rows = [
         ("disk.folder = 'd'".to_owned(), ""),
         ("disk.capacity = '1GiB'".to_owned(), "disk.folder: is required"),
-        ("disk.folder = ''".to_owned(), "must be a path, without NUL"),
+        ("disk.folder = ''".to_owned(), "must be a non-empty path without NUL characters"),
         (of("capacity = '1GiB'"), ""),
         (of("capacity = '1023MiB'"), "disk.capacity = '1023MiB': must be at least 1GiB"),
         (of("capacity = '64TiB'"), ""),
@@ -27,13 +27,13 @@ fn checks_disks() {
         (of("write_rate = '0B'"), ""),
         (of("write_rate = '65GiB'"), "must be at most 64GiB"),
         (of("readers = 257"), "must be at most 256"),
-        (of("patience = '0s'"), ""),
-        (of("patience = '61s'"), "must be at most 1m"),
+        (of("purge_sync_timeout = '0s'"), ""),
+        (of("purge_sync_timeout = '61s'"), "must be at most 1m"),
         (format!("disk.folder = 'd' & {}", follows("d-state")), ""),
         (format!("disk.folder = 'd/disk' & {}", follows("d")), ""),
         (
             format!("disk.folder = 'd' & {}", follows("d/state")),
-            "disk.folder = 'd': must not contain control.state: it needs a folder of its own",
+            "disk.folder = 'd': must not contain control.state: the disk cache needs a directory of its own",
         ),
     ];
     for (settings, want) in &rows {
@@ -52,7 +52,7 @@ fn sites_and_rules_can_stay_off_the_disk() {
             (&row("disk = false & site[0].rule[0].when.status = ['404']"), ""),
             (
                 &row("bypass = true & site[0].rule[0].disk = false"),
-                "says that nothing is stored, so that disk says nothing",
+                "turns caching off, so disk has no effect",
             ),
         ],
     );

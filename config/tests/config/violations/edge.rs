@@ -26,7 +26,7 @@ const FOLLOWS: &str = "control = { replicas = ['control-1'], token_file = 't' }"
 fn checks_listeners() {
     let token = "token = [{ name = 't', scopes = ['operate'], file = 't' }]";
     let guarded = format!("admin = '0.0.0.0:9081' & {token}");
-    let alone = "must be a loopback address as long as there is no [[token]]";
+    let alone = "must be a loopback address unless a [[token]] is configured";
     check::<Edge>(
         EDGE,
         &[
@@ -73,7 +73,7 @@ fn edges_with_a_control_plane_need_a_location() {
             ("location = [0, -181]", range),
             ("location = [nan, 0]", range),
             ("location = [1]", "must be an array of latitude and longitude, not 1 elements"),
-            ("location = [1, 2, 3]", "must have 2 elements at most"),
+            ("location = [1, 2, 3]", "must have at most 2 elements"),
             ("city = ''", "must be 1-100 bytes of text without control characters"),
         ],
     );
@@ -104,21 +104,21 @@ fn checks_urls_and_cores() {
 #[test]
 fn checks_addresses_of_replicas() {
     let row = |settings: &str| format!("{settings} & control.token_file = 't'");
-    let beat = |value: &str| format!("{FOLLOWS} & control.beat = '{value}'");
+    let beat = |value: &str| format!("{FOLLOWS} & control.heartbeat_interval = '{value}'");
     let pause = |value: &str| format!("{FOLLOWS} & control.ack_pause = '{value}'");
     check::<Edge>(
         EDGE,
         &[
             (&beat("10ms"), ""),
-            (&beat("9ms"), "control.beat = '9ms': must be at least 10ms"),
+            (&beat("9ms"), "control.heartbeat_interval = '9ms': must be at least 10ms"),
             (&beat("60s"), ""),
-            (&beat("61s"), "control.beat = '61s': must be at most 1m"),
+            (&beat("61s"), "control.heartbeat_interval = '61s': must be at most 1m"),
             (&pause("1s"), ""),
             (&pause("1001ms"), "control.ack_pause = '1001ms': must be at most 1s"),
             (&row("control.replicas = []"), "must name at least one control replica"),
             (
                 &row("control.replicas = ['control-1', 'control-1']"),
-                "control.replicas[1] = 'control-1': is there already, at index 0",
+                "control.replicas[1] = 'control-1': duplicates the entry at index 0",
             ),
             (
                 &row("control.replicas = ['control-2']"),
@@ -127,7 +127,7 @@ fn checks_addresses_of_replicas() {
             ),
             (
                 "control.token_file = '' & control.replicas = ['control-1']",
-                "must be a path, without NUL",
+                "must be a non-empty path without NUL characters",
             ),
         ],
     );
@@ -147,7 +147,7 @@ fn checks_tls_to_origins() {
                 "origin[0].tls.name = 'https://shop.example'",
                 "must be a host name without scheme, port and path",
             ),
-            ("origin[0].tls.roots = ''", "must be a path, without NUL"),
+            ("origin[0].tls.roots = ''", "must be a non-empty path without NUL characters"),
             ("origin[0].tls.client_scheme = 'https'", ""),
             ("origin[0].tls.http2 = true", ""),
         ],
@@ -168,10 +168,10 @@ fn checks_limits_for_clients() {
             ("accept.max_requests = 0", "must be a whole number from 1 to 4294967295"),
             ("accept.max_streams = 65536", ""),
             ("accept.max_streams = 65537", "must be at most 65536"),
-            ("accept.head_size = '8KiB'", ""),
-            ("accept.head_size = '8191B'", "must be at least 8KiB"),
-            ("accept.head_size = '1MiB'", ""),
-            ("accept.head_size = '1025KiB'", "must be at most 1MiB"),
+            ("accept.max_header_size = '8KiB'", ""),
+            ("accept.max_header_size = '8191B'", "must be at least 8KiB"),
+            ("accept.max_header_size = '1MiB'", ""),
+            ("accept.max_header_size = '1025KiB'", "must be at most 1MiB"),
             ("accept.max_tunnels = 1000001", "must be at most 1000000"),
             ("accept.tunnel_idle_timeout = '1d'", ""),
             ("accept.tunnel_idle_timeout = '86401s'", "must be at most 1d"),
@@ -180,21 +180,21 @@ fn checks_limits_for_clients() {
             ("accept.target_size = '63KiB'", ""),
             ("accept.target_size = '64KiB'", "must be at most 63KiB"),
             ("accept.trusted_proxies = ['10.0.0.0/8', '::1']", ""),
-            ("accept.head_fields = 4096", ""),
-            ("accept.head_fields = 4097", "must be at most 4096"),
+            ("accept.max_headers = 4096", ""),
+            ("accept.max_headers = 4097", "must be at most 4096"),
             ("accept.max_ranges = 1024", ""),
             ("accept.max_ranges = 1025", "must be at most 1024"),
-            ("accept.head_timeout = '10ms'", ""),
-            ("accept.head_timeout = '9ms'", "must be at least 10ms"),
-            ("accept.head_timeout = '5m'", ""),
-            ("accept.head_timeout = '301s'", "must be at most 5m"),
+            ("accept.header_timeout = '10ms'", ""),
+            ("accept.header_timeout = '9ms'", "must be at least 10ms"),
+            ("accept.header_timeout = '5m'", ""),
+            ("accept.header_timeout = '301s'", "must be at most 5m"),
             ("accept.idle_timeout = '1h'", ""),
             ("accept.idle_timeout = '3601s'", "must be at most 1h"),
             ("accept.send_timeout = '1h'", ""),
             ("accept.send_timeout = '3601s'", "must be at most 1h"),
-            ("accept.least_rate = '0B'", ""), // no limit
-            ("accept.least_rate = '1MiB'", ""),
-            ("accept.least_rate = '1025KiB'", "must be at most 1MiB"),
+            ("accept.min_rate = '0B'", ""), // no limit
+            ("accept.min_rate = '1MiB'", ""),
+            ("accept.min_rate = '1025KiB'", "must be at most 1MiB"),
             ("accept.rate_grace = '10ms'", ""),
             ("accept.rate_grace = '9ms'", "must be at least 10ms"),
             ("accept.rate_grace = '1h'", ""),
@@ -302,7 +302,7 @@ fn origins_are_unique_and_have_addresses() {
     check::<Edge>(
         EDGE,
         &[
-            ("origin[1].name = 'origin-1'", "is there already, at index 0"),
+            ("origin[1].name = 'origin-1'", "duplicates the entry at index 0"),
             (
                 "peers.origin-1-",
                 "origin[0].name = 'origin-1': has no address in [peers]: \
@@ -314,7 +314,7 @@ fn origins_are_unique_and_have_addresses() {
             ("peers.origin-1 = '::1:80'", address),
             ("peers.origin-1 = '[::1]:80'", ""),
             ("origin[0].authority = 'u@a:1'", address),
-            ("peers.Origin = 'a:1'", "must be 1-63 of a-z, 0-9 and '-', with no '-' at an end"),
+            ("peers.Origin = 'a:1'", "must be 1-63 of a-z, 0-9 and '-', with no '-' at either end"),
         ],
     );
 }
@@ -330,11 +330,11 @@ fn hosts_belong_to_one_site() {
             (&second("site[1].hosts = ['b.example']"), ""),
             (
                 "site[1].name = 'shop' & site[1].origins = ['origin-1'] & site[1].default = true",
-                "is there already, at index 0",
+                "duplicates the entry at index 0",
             ),
             (
                 &second("site[1].hosts = ['b.example', 'SHOP.example.']"),
-                "site[1].hosts[1] = 'SHOP.example.': is claimed by site shop already",
+                "site[1].hosts[1] = 'SHOP.example.': already belongs to site shop",
             ),
             (
                 &second("site[1].hosts = []"),
@@ -344,7 +344,7 @@ fn hosts_belong_to_one_site() {
             (&second("site[1].default = true"), ""),
             (
                 &second("site[1].default = true & site[0].default = true"),
-                "must be true for one site only, and site shop is it already",
+                "only one site can be the default, and site shop already is",
             ),
             (
                 "site[0].hosts = ['a/b']",
@@ -358,7 +358,7 @@ fn hosts_belong_to_one_site() {
             ),
             (
                 "site[0].origins = ['origin-1', 'origin-1']",
-                "site[0].origins[1] = 'origin-1': is there already, at index 0",
+                "site[0].origins[1] = 'origin-1': duplicates the entry at index 0",
             ),
         ],
     );
@@ -366,13 +366,13 @@ fn hosts_belong_to_one_site() {
 
 #[test]
 fn checks_site_policies() {
-    let name = "must be a parameter's name, with a '*' at its end at most";
+    let name = "must be a parameter name, optionally ending in '*'";
     let reported = |key: &str| format!("{key}: {name}");
     check::<Edge>(
         EDGE,
         &[
-            ("site[0].default_lifetime = '365d'", ""),
-            ("site[0].default_lifetime = '366d'", "must be at most 365d"),
+            ("site[0].default_ttl = '365d'", ""),
+            ("site[0].default_ttl = '366d'", "must be at most 365d"),
             ("site[0].heuristic_max = '365d'", ""),
             ("site[0].heuristic_max = '366d'", "must be at most 365d"),
             ("site[0].stale_max = '365d'", ""),
@@ -382,8 +382,8 @@ fn checks_site_policies() {
             ("site[0].stale_if_disconnected = '366d'", "must be at most 365d"),
             ("site[0].heuristic_fraction = 0.0", ""),
             ("site[0].heuristic_fraction = 1.0", ""),
-            ("site[0].heuristic_fraction = 1.1", "1.1 is not a ratio between 0 and 1"),
-            ("site[0].heuristic_fraction = nan", "NaN is not a ratio between 0 and 1"),
+            ("site[0].heuristic_fraction = 1.1", "must be between 0 and 1"),
+            ("site[0].heuristic_fraction = nan", "must be between 0 and 1"),
             ("site[0].negative = { 404 = '0s', 5xx = '365d' }", ""),
             (
                 "site[0].negative = { 404 = '366d' }",
@@ -401,7 +401,7 @@ fn checks_site_policies() {
             ),
             (
                 "site[0].languages = ['en', 'en']",
-                "site[0].languages[1] = 'en': is there already, at index 0",
+                "site[0].languages[1] = 'en': duplicates the entry at index 0",
             ),
             ("site[0].slice_size = '64KiB'", ""),
             ("site[0].slice_size = '65535B'", "must be at least 64KiB"),
@@ -413,7 +413,7 @@ fn checks_site_policies() {
             ("site[0].query.keep = ['']", &reported("site[0].query.keep[0] = ''")),
             (
                 "site[0].query.keep = ['a', 'a']",
-                "site[0].query.keep[1] = 'a': is there already, at index 0",
+                "site[0].query.keep[1] = 'a': duplicates the entry at index 0",
             ),
         ],
     );
@@ -423,7 +423,7 @@ fn checks_site_policies() {
 fn does_not_check_rules_for_invalid_values() {
     // The site uses an origin with an invalid name: only the name is reported.
     let found = violations::<Edge>(EDGE, "origin[0].name = 'Origin'");
-    let label = "must be 1-63 of a-z, 0-9 and '-', with no '-' at an end";
+    let label = "must be 1-63 of a-z, 0-9 and '-', with no '-' at either end";
     assert_eq!(found, [format!("f: origin[0].name = 'Origin': {label}")]);
     // The limit of bodies would be compared with an unreadable capacity.
     let found = violations::<Edge>(EDGE, "cache.capacity = 'big' & cache.max_body = '1GiB'");
@@ -447,7 +447,7 @@ fn checks_compression() {
             ("site[0].compression.codings = ['zstd', 'gzip']", ""),
             (
                 "site[0].compression.codings = ['br', 'br']",
-                "site[0].compression.codings[1] = 'br': is there already, at index 0",
+                "site[0].compression.codings[1] = 'br': duplicates the entry at index 0",
             ),
             (
                 "site[0].compression.types = ['text/html; charset=utf-8']",
@@ -472,7 +472,7 @@ fn checks_compression() {
 
 #[test]
 fn checks_the_access_log() {
-    let format = "has the unknown field {clinet}: there are ";
+    let format = "has the unknown variable {clinet}: expected one of ";
     let found = violations::<Edge>(EDGE, "access_log.format = '{clinet}'");
     assert!(found.len() == 1 && found[0].contains(format), "{found:?}");
     check::<Edge>(
@@ -487,11 +487,11 @@ fn checks_the_access_log() {
             ),
             (
                 "access_log.format = 'common'",
-                "must be 'combined', 'json', or a text with fields such as '{client} {status} {path}'",
+                "must be 'combined', 'json', or a template such as '{client} {status} {path}'",
             ),
             (
                 "access_log.sample = 0.0",
-                "access_log.sample = 0.0: must be more than 0: to write no log, leave out [access_log]",
+                "access_log.sample = 0.0: must be above 0: to turn the log off, remove [access_log]",
             ),
             ("access_log.buffer = '1KiB'", "must be at least 1MiB"),
         ],

@@ -31,7 +31,7 @@ fn checks_replicas_of_a_front_door() {
                 "admin = '127.0.0.1:8080'",
                 "admin = '127.0.0.1:8080': must not be the port of listen = '127.0.0.1:8080'",
             ),
-            ("admin = '10.0.0.1:1'", "must be a loopback address as long as there is no [[token]]"),
+            ("admin = '10.0.0.1:1'", "must be a loopback address unless a [[token]] is configured"),
             ("require_read_token = true", "needs a [[token]] with the scope 'read'"),
             (
                 "proxy_protocol = 'required'",
@@ -47,14 +47,14 @@ fn checks_replicas_of_a_front_door() {
                 "site = '0.0.0.0:9080': must not be the port of admin = '127.0.0.1:9080'",
             ),
             ("site_timeout = '61m'", "must be at most 1h"),
-            ("secret_file = ''", "must be a path, without NUL"),
+            ("secret_file = ''", "must be a non-empty path without NUL characters"),
             (
-                "tls = { listen = '127.0.0.1:1', http3 = true } & seal_file = 'seal' & state = 's'",
+                "tls = { listen = '127.0.0.1:1', http3 = true } & encryption_key_file = 'seal' & state = 's'",
                 "",
             ),
             (
-                "tls = { listen = '127.0.0.1:1' } & seal_file = ''", // as from an empty variable
-                "tls: needs a [[certificate]] with chain and key, or seal_file for certificates that \
+                "tls = { listen = '127.0.0.1:1' } & encryption_key_file = ''", // as from an empty variable
+                "tls: needs a [[certificate]] with chain and key, or encryption_key_file for certificates that \
                  the control plane orders",
             ),
             ("trusted_proxies = ['10.0.0.0/8', '::1']", ""),
@@ -86,8 +86,8 @@ fn dns_servers_are_outside_their_zone() {
             ("dns.server = '-a'", &reported("dns.server = '-a'")),
             (
                 "dns.server = 'a.cdn.example'",
-                "dns.server = 'a.cdn.example': must lie outside of the zone cdn.example: names in it \
-                 lead to edges",
+                "dns.server = 'a.cdn.example': must be outside the zone cdn.example: names in it \
+                 resolve to edges",
             ),
             ("dns.answers = 9", "must be at most 8"),
             ("dns.ttl = '25h'", "must be at most 1d"),
@@ -121,8 +121,8 @@ fn checks_locations_of_clients() {
             (&net("192.0.2.0/x"), &reported("192.0.2.0/x", ": invalid digit found in string")),
             (&net("192.0.2.0/33"), "must have a prefix of at most 32 bits"),
             (&net("2001:db8::/129"), "must have a prefix of at most 128 bits"),
-            (&net("192.0.2.1/24"), "must have no bit set after the first 24"),
-            (&net("1.0.0.0/0"), "must have no bit set after the first 0"),
+            (&net("192.0.2.1/24"), "must have no host bits set after the first 24"),
+            (&net("1.0.0.0/0"), "must have no host bits set after the first 0"),
             (&from("50.03,8.57"), ""),
             (&from("-90,180"), ""),
             (&from("FRA"), ""),
@@ -133,7 +133,7 @@ fn checks_locations_of_clients() {
             (&from("1"), place),
             (
                 "prefix = [{ net = '::/0', from = 'fra' }, { net = '::/0', from = 'iad' }]",
-                "prefix[1].net = '::/0': is there already, at index 0",
+                "prefix[1].net = '::/0': duplicates the entry at index 0",
             ),
         ],
     );

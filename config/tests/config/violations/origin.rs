@@ -36,9 +36,12 @@ fn origins_have_one_kind_of_content() {
                 "content: must have exactly one of folder, trace and sample, not folder and trace \
                  and sample",
             ),
-            ("content.default_size = '1KiB'", "is for objects of a trace, and there is none"),
-            (&not_sample("content.folder = ''"), "must be a path, without NUL"),
-            (&not_sample("content.trace = \"a\\u0000\""), "must be a path, without NUL"),
+            ("content.default_size = '1KiB'", "requires content.trace"),
+            (&not_sample("content.folder = ''"), "must be a non-empty path without NUL characters"),
+            (
+                &not_sample("content.trace = \"a\\u0000\""),
+                "must be a non-empty path without NUL characters",
+            ),
             ("content-", "content: is required"),
         ],
     );
@@ -58,7 +61,7 @@ fn checks_where_traces_go() {
             ("telemetry.service = ''", "must be 1-255 bytes of text without control characters"),
             (
                 "telemetry.headers = { 'a b' = 'x' }",
-                "telemetry.headers.'a b': must be the name of a header field",
+                "telemetry.headers.'a b': must be a header name",
             ),
             (
                 "telemetry.headers = { key = \"sec\\nret\" }",
@@ -66,7 +69,7 @@ fn checks_where_traces_go() {
             ),
             (
                 "telemetry.header_files = { key = '' }",
-                "telemetry.header_files.key = '': must be a path, without NUL",
+                "telemetry.header_files.key = '': must be a non-empty path without NUL characters",
             ),
         ],
     );
@@ -77,7 +80,7 @@ fn checks_origin_listeners() {
     check::<Origin>(
         ORIGIN,
         &[
-            ("admin = '0.0.0.0:1'", "must be a loopback address as long as there is no [[token]]"),
+            ("admin = '0.0.0.0:1'", "must be a loopback address unless a [[token]] is configured"),
             (
                 "admin = '127.0.0.1:8070'",
                 "admin = '127.0.0.1:8070': must not be the port of listen = '127.0.0.1:8070'",
@@ -117,9 +120,9 @@ fn checks_limits() {
         &[
             ("limits.max_connections = 1000000", ""),
             ("limits.max_connections = 1000001", "must be at most 1000000"),
-            ("limits.head_size = '8KiB'", ""),
-            ("limits.head_size = '8191B'", "must be at least 8KiB"),
-            ("limits.head_timeout = '9ms'", "must be at least 10ms"),
+            ("limits.max_header_size = '8KiB'", ""),
+            ("limits.max_header_size = '8191B'", "must be at least 8KiB"),
+            ("limits.header_timeout = '9ms'", "must be at least 10ms"),
             ("limits.max_ranges = 1000", ""),
             ("limits.max_ranges = 1001", "must be at most 1000"),
             ("limits.max_counted_paths = 10000000", ""),

@@ -55,8 +55,8 @@ fn unknown_keys_suggest_known_ones() {
     rows::check::<Control>(
         CONTROL,
         &[
-            ("prefixes = []", "is not a key here; did you mean `prefix`?"),
-            ("log.xyz = 1", "is not a key here; known are level, access"),
+            ("prefixes = []", "unknown key; did you mean `prefix`?"),
+            ("log.xyz = 1", "unknown key; expected one of level, access"),
         ],
     );
 }
@@ -87,12 +87,12 @@ profile = "cnd"
 "#;
     let want = [
         "listen: is required",
-        "name = \"Fra_1\": must be 1-63 of a-z, 0-9 and '-', with no '-' at an end (line 1)",
-        "admin = \"0.0.0.0:8081\": must be a loopback address as long as there is no [[token]] (line 3)",
-        "lisen = 5: is not a key here; did you mean `listen`? (line 4)",
+        "name = \"Fra_1\": must be 1-63 of a-z, 0-9 and '-', with no '-' at either end (line 1)",
+        "admin = \"0.0.0.0:8081\": must be a loopback address unless a [[token]] is configured (line 3)",
+        "lisen = 5: unknown key; did you mean `listen`? (line 4)",
         "cache.capacity = \"64KiB\": must be at least 1MiB (line 7)",
         "cache.max_body = 5: must be a size such as \"64MiB\" or \"1KiB\", not a whole number (line 8)",
-        "cache.maxbody = \"1MiB\": is not a key here; did you mean `max_body`? (line 9)",
+        "cache.maxbody = \"1MiB\": unknown key; did you mean `max_body`? (line 9)",
         "control.token_file: is required (line 11)",
         "control.replicas[0] = \"control-1\": has no address in [peers]: add control-1 = \"host:port\" there (line 12)",
         "control.replicas[1] = 7: must be a name such as \"fra-1\", not a whole number (line 12)",
@@ -152,7 +152,7 @@ fn explains_unreadable_files() {
     let lines: Vec<Option<usize>> =
         load::<Edge>(&file).unwrap_err().iter().map(|violation| violation.line).collect();
     assert!(lines.contains(&Some(2)) && lines.contains(&Some(4)), "{lines:?}: {}", reported());
-    assert!(reported().starts_with("is not TOML: "), "{}", reported());
+    assert!(reported().starts_with("is not valid TOML: "), "{}", reported());
 
     fs::write(&file, "name = \u{201c}fra-1\u{201d}\n").unwrap();
     assert!(reported().contains("'\u{201c}' is not the quote of a keyboard"), "{}", reported());
@@ -227,8 +227,9 @@ fn roles_built_in_code_are_checked_too() {
 #[test]
 fn checks_files_against_each_other() {
     let follow = |beat: &str| {
-        let text =
-            format!("{EDGE}[control]\nreplicas = ['control-1']\ntoken_file = 't'\nbeat = '{beat}'");
+        let text = format!(
+            "{EDGE}[control]\nreplicas = ['control-1']\ntoken_file = 't'\nheartbeat_interval = '{beat}'"
+        );
         ("edge".to_owned(), parse_any(&text, Path::new("edge")).unwrap())
     };
     let control = |name: &str| -> (String, AnyRole) {
@@ -239,11 +240,11 @@ fn checks_files_against_each_other() {
     let found = check_together(&[follow("1s"), control("control-1")]).unwrap_err().to_string();
     assert_eq!(
         found,
-        "edge: control.beat = \"1s\": must be below health.edge_lapse = \"1s\" of control-1"
+        "edge: control.heartbeat_interval = \"1s\": must be below health.heartbeat_timeout = \"1s\" of control-1"
     );
     // Replicas of another cluster are ignored.
     assert_eq!(check_together(&[follow("1s"), control("control-9")]), Ok(()));
     let found = check_together(&[control("control-1"), control("control-1")]).unwrap_err();
-    let want = "control-1: name = \"control-1\": is the name of the node in control-1 already";
+    let want = "control-1: name = \"control-1\": is already the name of the node in control-1";
     assert_eq!(found.to_string(), want);
 }

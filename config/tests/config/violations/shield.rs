@@ -15,11 +15,14 @@ fn shields_are_other_edges_with_addresses() {
     let taken = "site[0].origins = ['iad-1']";
     let rows = [
         (row("['fra-2']"), "shield.nodes[0] = 'fra-2': names no [[origin]]: add one with"),
-        (row("['iad-1', 'iad-1']"), "shield.nodes[1] = 'iad-1': is there already"),
+        (row("['iad-1', 'iad-1']"), "shield.nodes[1] = 'iad-1': duplicates the entry"),
         (row("['fra-1']"), "shield.nodes[0] = 'fra-1': is this edge itself"),
         (row("['iad-1']") + " & " + taken, "shield.nodes[0] = 'iad-1': is an origin of site shop"),
         (row("['iad-1']") + " & origin[1].tls = {}", "shield.nodes[0] = 'iad-1': has [origin.tls]"),
-        ("shield = { secret_file = '' }".to_owned(), "shield.secret_file = '': must be a path"),
+        (
+            "shield = { secret_file = '' }".to_owned(),
+            "shield.secret_file = '': must be a non-empty path",
+        ),
         (bounds.replace("0s", "11s"), "shield.catch_up = '11s': must be"),
         (bounds.replace("16", "15"), "shield.max_cursors = 15: must be"),
     ];

@@ -29,10 +29,10 @@ fn check_rules(rows: &[(&str, &str)]) {
 fn checks_conditions() {
     let status = "must be a status or a class of them, such as '404' or '5xx'";
     let status = |value: &str| format!("when.status[0] = '{value}': {status}");
-    let base = "edge_lifetime = '1s' & when.";
+    let base = "ttl = '1s' & when.";
     let row = |settings: &str| format!("{base}{settings}");
     check_rules(&[
-        ("edge_lifetime = '1s'", ""),
+        ("ttl = '1s'", ""),
         (&row("path = ['/a*', '*.css']"), ""),
         (&row("status = ['200', '4xx', '599']"), ""),
         (&row("status = ['199']"), &status("199")),
@@ -44,100 +44,99 @@ fn checks_conditions() {
             "when.path[0] = 'a': must start with '/' or '*', such as '/img/*' or '*.css'",
         ),
         (&row("method = ['get']"), "when.method[0] = 'get': must be a method, such as 'GET'"),
-        (
-            &row("header = [{ name = 'a b' }]"),
-            "when.header[0].name = 'a b': must be the name of a field",
-        ),
-        (
-            &row("query = [{ name = '' }]"),
-            "when.query[0].name = '': must be the name of a parameter",
-        ),
+        (&row("header = [{ name = 'a b' }]"), "when.header[0].name = 'a b': must be a header name"),
+        (&row("query = [{ name = '' }]"), "when.query[0].name = '': must be a parameter name"),
         (&row("header = [{ name = 'Accept', matches = '*html*' }]"), ""),
         (
             &row("header = [{ name = 'a', equals = 'b', matches = 'c' }]"),
-            "when.header[0]: says of a both equals and matches: one must do",
+            "when.header[0]: sets both equals and matches for a: use only one",
         ),
         (
             &row("response_header = [{ name = 'a', present = false, equals = 'b' }]"),
-            "when.response_header[0]: says of a both present and equals: one must do",
+            "when.response_header[0]: sets both present and equals for a: use only one",
         ),
     ]);
 }
 
 #[test]
 fn checks_actions() {
-    let nothing = "site[0].rule[0]: does nothing: it must set something beside name and when";
+    let nothing = "site[0].rule[0]: does nothing: it must set something other than name and when";
     check::<Edge>(EDGE, &[("site[0].rule[0].name = 'r'", nothing)]);
-    let stored = |key: &str| {
-        format!("bypass = true: says that nothing is stored, so that {key} says nothing")
-    };
+    let stored = |key: &str| format!("bypass = true: turns caching off, so {key} has no effect");
     check_rules(&[
-        ("edge_lifetime = '365d'", ""),
-        ("edge_lifetime = '366d'", "edge_lifetime = '366d': must be at most 365d"),
-        ("browser_lifetime = '366d'", "browser_lifetime = '366d': must be at most 365d"),
+        ("ttl = '365d'", ""),
+        ("ttl = '366d'", "ttl = '366d': must be at most 365d"),
+        ("browser_ttl = '366d'", "browser_ttl = '366d': must be at most 365d"),
         ("stale_if_error = '366d'", "stale_if_error = '366d': must be at most 365d"),
         (
             "stale_while_revalidate = '366d'",
             "stale_while_revalidate = '366d': must be at most 365d",
         ),
-        ("bypass = false & edge_lifetime = '1s'", ""),
-        ("bypass = true & edge_lifetime = '1s'", &stored("edge_lifetime")),
+        ("bypass = false & ttl = '1s'", ""),
+        ("bypass = true & ttl = '1s'", &stored("ttl")),
         ("bypass = true & query.sort = true", &stored("query")),
         ("bypass = true & key_headers = ['a']", &stored("key_headers")),
-        ("bypass = true & browser_lifetime = '1s'", ""), // clients may still reuse it
+        ("bypass = true & browser_ttl = '1s'", ""), // clients may still reuse it
         (
             "override_no_store = true & bypass = false",
-            "override_no_store = true: goes with edge_lifetime, which is missing here",
+            "override_no_store = true: requires ttl in the same rule",
         ),
-        ("override_no_store = true & edge_lifetime = '1s'", ""),
+        ("override_no_store = true & ttl = '1s'", ""),
         ("origin = 'origin-1'", ""),
         ("origin = 'origin-2'", "origin = 'origin-2': must be one of the site's origins"),
         ("set_cookie = 'strip'", ""),
         ("set_cookie = 'eat'", "set_cookie = 'eat': must be one of 'pass', 'store', 'strip'"),
         (
             "query.drop = ['a b']",
-            "query.drop[0] = 'a b': must be a parameter's name, with a '*' at its end at most",
+            "query.drop[0] = 'a b': must be a parameter name, optionally ending in '*'",
         ),
     ]);
 }
 
 #[test]
 fn checks_limits() {
-    let row = |settings: &str| format!("limits = [{{ {settings} }}]");
-    let rate = "must be a number of requests and a time, such as '10/s', '600/min' or '100/10s'";
-    let needs_rate = "goes with rate, which is missing here";
+    let row = |settings: &str| format!("rate_limits = [{{ {settings} }}]");
+    let rate = "must be a number of requests and a period, such as '10/s', '600/min' or '100/10s'";
+    let needs_rate = "requires rate";
     check_rules(&[
-        ("limits = []", ""),
+        ("rate_limits = []", ""),
         (&row("rate = '10/s', burst = 20, in_flight = 5"), ""),
         (&row("by = 'cookie:sid', in_flight = 5"), ""),
-        (&row("by = 'site'"), "limits[0]: limits nothing: it must have a rate, or in_flight"),
-        (&row("rate = '10'"), &format!("limits[0].rate = '10': {rate}")),
+        (&row("by = 'site'"), "rate_limits[0]: limits nothing: set rate or in_flight"),
+        (&row("rate = '10'"), &format!("rate_limits[0].rate = '10': {rate}")),
         (
             &row("by = 'ip', rate = '1/s'"),
-            "limits[0].by = 'ip': must be 'address', 'header:NAME', 'cookie:NAME', 'path' or 'site'",
+            "rate_limits[0].by = 'ip': must be 'address', 'header:NAME', 'cookie:NAME', 'path' or 'site'",
         ),
-        (&row("in_flight = 5, burst = 2"), &format!("limits[0].burst = 2: {needs_rate}")),
+        (&row("in_flight = 5, burst = 2"), &format!("rate_limits[0].burst = 2: {needs_rate}")),
         (
             &row("in_flight = 5, region = true"),
-            &format!("limits[0].region = true: {needs_rate}: each edge counts its own in_flight"),
+            &format!(
+                "rate_limits[0].region = true: {needs_rate}: each edge counts its own in_flight"
+            ),
         ),
         (
-            &row("in_flight = 5, fields = true"),
-            &format!("limits[0].fields = true: {needs_rate}: it says how much of that is left"),
+            &row("in_flight = 5, headers = true"),
+            &format!(
+                "rate_limits[0].headers = true: {needs_rate}: the headers report the remaining quota"
+            ),
         ),
         (
             &row("rate = '1/d', burst = 32"),
-            "limits[0].burst = 32: must be what 1/d allows in 31 days at most",
+            "rate_limits[0].burst = 32: must not exceed what 1/d allows in 31 days",
         ),
         (&row("rate = '1/d', burst = 31"), ""),
-        (&row("rate = '1/s', ipv4_prefix = 7"), "limits[0].ipv4_prefix = 7: must be at least 8"),
         (
-            &row("rate = '1/s', max_counters = 1000001"),
-            "limits[0].max_counters = 1000001: must be at most 1000000",
+            &row("rate = '1/s', ipv4_prefix = 7"),
+            "rate_limits[0].ipv4_prefix = 7: must be at least 8",
         ),
         (
-            "limits = [{ rate = '1/s' }, { rate = '1/s', burst = 9 }]",
-            "limits[1]: has the by, rate and count_hits of the limit at index 0",
+            &row("rate = '1/s', max_counters = 1000001"),
+            "rate_limits[0].max_counters = 1000001: must be at most 1000000",
+        ),
+        (
+            "rate_limits = [{ rate = '1/s' }, { rate = '1/s', burst = 9 }]",
+            "rate_limits[1]: has the same by, rate and count_hits as the rate limit at index 0",
         ),
     ]);
 }
@@ -145,10 +144,11 @@ fn checks_limits() {
 #[test]
 fn early_settings_cannot_depend_on_the_response() {
     let early = |key: &str, of: &str| {
-        format!("{key}: is settled before there is a response: it cannot depend on {of}")
+        format!("{key}: applies before there is a response: it cannot depend on {of}")
     };
-    let purged =
-        |key: &str| format!("query: may depend on the path only, not on {key}: purges name URLs");
+    let purged = |key: &str| {
+        format!("query: may depend on the path only, not on {key}: a purge knows only the URL")
+    };
     check_rules(&[
         ("bypass = true & when.status = ['404']", ""),
         ("origin = 'origin-1' & when.status = ['404']", &early("origin = 'origin-1'", "status")),
@@ -164,19 +164,19 @@ fn early_settings_cannot_depend_on_the_response() {
 
 #[test]
 fn checks_names_and_values_of_fields() {
-    let own = "is a field of the connection or of Meridian's own: no rule changes it";
+    let own = "is a hop-by-hop or reserved header: rules cannot change it";
     let own = |entry: &str| format!("{entry}: {own}");
     check_rules(&[
         ("response_set = ['X-Frame-Options: DENY']", ""),
         ("response_remove = ['Server', 'Set-Cookie']", ""),
         (
             "response_set = ['X-Frame-Options']",
-            "response_set[0] = 'X-Frame-Options': must be a field and its value, such as \
+            "response_set[0] = 'X-Frame-Options': must be a header name and value, such as \
              'X-Frame-Options: DENY'",
         ),
         (
             "response_set = ['a:']",
-            "response_set[0] = 'a:': must be a value of visible characters behind the ':'",
+            "response_set[0] = 'a:': must have a value of visible characters after the ':'",
         ),
         (
             "response_remove = ['a b']",
@@ -189,22 +189,25 @@ fn checks_names_and_values_of_fields() {
         ("key_headers = ['TE']", &own("key_headers[0] = 'TE'")),
         (
             "request_remove = ['If-None-Match']",
-            "request_remove[0] = 'If-None-Match': is written for all who share the answer: no \
-             rule changes it",
+            "request_remove[0] = 'If-None-Match': is set by the edge for all clients that share \
+             the response: rules cannot change it",
         ),
         (
             "response_remove = ['Content-Encoding']",
-            "response_remove[0] = 'Content-Encoding': says how the body is encoded: no rule \
-             changes it",
+            "response_remove[0] = 'Content-Encoding': describes the encoding of the body: rules \
+             cannot change it",
         ),
         (
             "key_headers = ['Cookie']",
             "key_headers[0] = 'Cookie': differs for each client: name cookies in key_cookies",
         ),
-        ("response_remove = ['a', 'A']", "response_remove[1] = 'A': is there already, at index 0"),
+        (
+            "response_remove = ['a', 'A']",
+            "response_remove[1] = 'A': duplicates the entry at index 0",
+        ),
         (
             "response_set = ['A: b'] & response_remove = ['a']",
-            "response_set = ['A: b']: is in response_remove too: it is one or the other",
+            "response_set = ['A: b']: is also in response_remove: use only one of them",
         ),
     ]);
 }
@@ -214,22 +217,22 @@ fn reports_rules_that_never_have_an_effect() {
     let rules = |first: &str, second: &str| {
         format!("site[0].rule = [{{ name = 'a', {first} }}, {{ name = 'b', {second} }}]")
     };
-    let undone = "site[0].rule[0].name = 'a': never has an effect: rule b comes later, matches \
-                  whatever it matches, and sets the same";
+    let undone = "site[0].rule[0].name = 'a': never has an effect: rule b comes later, matches the \
+                  same requests, and sets the same keys";
     let path = "when.path = ['/a']";
     check::<Edge>(
         EDGE,
         &[
-            (&rules(&format!("{path}, edge_lifetime = '1s'"), "edge_lifetime = '2s'"), undone),
+            (&rules(&format!("{path}, ttl = '1s'"), "ttl = '2s'"), undone),
             (&rules("bypass = true", "bypass = false"), undone),
-            (&rules("edge_lifetime = '1s'", &format!("{path}, edge_lifetime = '2s'")), ""),
-            (&rules(&format!("{path}, bypass = true"), "edge_lifetime = '2s'"), ""),
+            (&rules("ttl = '1s'", &format!("{path}, ttl = '2s'")), ""),
+            (&rules(&format!("{path}, bypass = true"), "ttl = '2s'"), ""),
             (&rules("response_set = ['a: b']", "response_set = ['a: c']"), ""), // lists are combined
         ],
     );
     let same = rules("bypass = true", "bypass = true").replace("'b'", "'a'");
     let found = violations::<Edge>(EDGE, &same);
-    assert!(found.iter().any(|one| one.contains("rule[1].name = 'a': is there already")));
+    assert!(found.iter().any(|one| one.contains("rule[1].name = 'a': duplicates the entry")));
 }
 
 #[test]
@@ -240,7 +243,7 @@ fn limits_the_number_of_rules() {
     };
     check::<Edge>(EDGE, &[(&rules(64), "")]);
     let found = violations::<Edge>(EDGE, &rules(65));
-    assert!(found[0].ends_with("must be at most 64 rules"), "{found:?}");
+    assert!(found[0].ends_with("must have at most 64 rules"), "{found:?}");
     let paths = |count| {
         let one = |n| format!("'/{n}'");
         let all = (0..count).map(one).collect::<Vec<_>>().join(", ");
@@ -253,21 +256,20 @@ fn limits_the_number_of_rules() {
 
 #[test]
 fn passwords_are_hashes_that_take_time() {
-    let users = |hash: &str| format!("passwords.users = {{ anna = '{hash}' }}");
-    let anna = |rule: &str| format!("passwords.users.anna: {rule}");
+    let users = |hash: &str| format!("basic_auth.users = {{ anna = '{hash}' }}");
+    let anna = |rule: &str| format!("basic_auth.users.anna: {rule}");
     let (salt, short, long) = ("abcdefghijklmnopqrstuu", "x".repeat(43), "x".repeat(86));
     let bcrypt = |cost: &str| users(&format!("$2y${cost}${salt}VWu8RjbNovPZWAMRdd7iqaaG0mI53Uu"));
     let argon2 =
         |costs: &str| users(&format!("$argon2id$v=19${costs}$c2FsdHNhbHQ$BhXHDX1ilayV1Kf7"));
-    let md5 = "is MD5, which is guessed quickly: make another hash with `htpasswd -B` or `meridian \
+    let md5 = "is MD5, which is easy to crack: create a new hash with `htpasswd -B` or `meridian \
                password`";
-    let plain = "must be the hash of a password, not the password: `meridian password` makes one, and so \
-                 does `htpasswd -B`";
-    let memory =
-        "must have at most m=131072, t=10 and p=16: each check of a password takes that much";
+    let plain = "must be the hash of a password, not the password: `meridian password` creates \
+                 one, and so does `htpasswd -B`";
+    let memory = "must have at most m=131072, t=10 and p=16: every password check costs that much";
     let cost = "must have a cost from 4 to 14: each step doubles the time of a check";
     check_rules(&[
-        ("passwords = {}", ""),
+        ("basic_auth = {}", ""),
         (&bcrypt("05"), ""),
         (&bcrypt("14"), ""),
         (&bcrypt("15"), &anna(cost)),
@@ -284,18 +286,18 @@ fn passwords_are_hashes_that_take_time() {
         (&users("geheim"), &anna(plain)),
         (&users(""), &anna(plain)),
         (
-            "passwords.realm = 'staff'",
-            "passwords: has no user, so that no client could enter: add one to users; {} cancels an \
+            "basic_auth.realm = 'staff'",
+            "basic_auth: has no users, so no client could log in: add one to users; {} cancels an \
              earlier rule",
         ),
         (
-            "passwords.htpasswd = 'anna geheim'",
-            "passwords.htpasswd: line 1 must be NAME:HASH, as in the file of htpasswd",
+            "basic_auth.htpasswd = 'anna geheim'",
+            "basic_auth.htpasswd: line 1 must be NAME:HASH, as in an .htpasswd file",
         ),
     ]);
     let line = format!("anna:$5$saltsalt${short}");
-    let twice = rule(&format!("passwords.htpasswd = \"# staff\\n{line}\\r\\n\\n{line}\""));
-    let want = "site[0].rule[0].passwords.htpasswd: line 4 names the same user as line 2";
+    let twice = rule(&format!("basic_auth.htpasswd = \"# staff\\n{line}\\r\\n\\n{line}\""));
+    let want = "site[0].rule[0].basic_auth.htpasswd: line 4 names the same user as line 2";
     check::<Edge>(EDGE, &[(&twice, want)]);
 }
 
@@ -303,14 +305,14 @@ fn passwords_are_hashes_that_take_time() {
 fn keys_of_signatures_are_long_and_few() {
     let key = "0123456789abcdef0123456789abcdef";
     let keys = |keys: &[&str]| format!("signed.keys = ['{}']", keys.join("', '"));
-    let weak = "signed.keys[0]: must be 32 to 256 visible characters of ASCII: `openssl rand -hex 32` \
-                makes one";
+    let weak = "signed.keys[0]: must be 32 to 256 visible ASCII characters: `openssl rand -hex 32` \
+                creates a key";
     let name = "must be a name of 1 to 64 letters, digits, '-', '.' and '_'";
     check_rules(&[
         ("signed = {}", ""),
         (&keys(&[key]), ""),
         (&keys(&[&key[1..]]), weak),
-        (&keys(&[key, key]), "signed.keys[1]: is there already, at index 0"),
+        (&keys(&[key, key]), "signed.keys[1]: duplicates the entry at index 0"),
         ("signed.cookie = 'film'", "signed.keys: must have a key; {} cancels an earlier rule"),
         (
             &format!("{} & signed.cookie = 'a b'", keys(&[key])),
@@ -324,16 +326,16 @@ fn keys_of_signatures_are_long_and_few() {
     let five: Vec<String> = (0..5).map(|number| format!("{key}{number}")).collect();
     let five = rule(&keys(&five.iter().map(String::as_str).collect::<Vec<_>>()));
     let found = violations::<Edge>(EDGE, &five);
-    assert!(found[0].ends_with("must be at most 4 keys, and are 5"), "{found:?}");
+    assert!(found[0].ends_with("must have at most 4 keys, but has 5"), "{found:?}");
 }
 
 #[test]
 fn checks_where_requests_are_led() {
     let star = "has $1, but the rule has no path with a star";
     let place = "must be a path such as '/new/$1', or a URL such as 'https://store.example/$1'";
-    let host = "must have a '/' between the host and what comes from the request: it could name any other host";
+    let host = "must have a '/' between the host and a variable from the request: otherwise it is an open redirect";
     let to = |to: &str, rule: &str| format!("redirect.to = '{to}': {rule}");
-    let path = "must be a path, such as '/new/$1': redirect leads to other hosts";
+    let path = "must be a path, such as '/new/$1': use redirect for other hosts";
     check_rules(&[
         ("redirect = {}", ""),
         ("redirect.to = '/new'", ""),
@@ -350,15 +352,15 @@ fn checks_where_requests_are_led() {
             "redirect.to = '//store.example'",
             &to(
                 "//store.example",
-                "must have one '/' at its start: browsers read a host behind two",
+                "must not start with '//': browsers would read what follows as a host",
             ),
         ),
-        ("redirect.to = 'https:///a'", &to("https:///a", "must name a host behind the scheme")),
+        ("redirect.to = 'https:///a'", &to("https:///a", "must have a host after the scheme")),
         (
             "redirect.to = 'https://a.example$1' & when.path = ['/a*']",
             &to("https://a.example$1", host),
         ),
-        ("redirect.to = '/a b'", &to("/a b", "must be written as in a URL: a space is %20")),
+        ("redirect.to = '/a b'", &to("/a b", "must be URL-encoded: write a space as %20")),
         (
             "redirect.to = '/a' & redirect.status = 200",
             "redirect.status = 200: must be 301, 302, 303, 307 or 308",
@@ -367,26 +369,26 @@ fn checks_where_requests_are_led() {
         ("rewrite = '/site-a$path'", ""),
         ("rewrite = 'https://a.example'", &format!("rewrite = 'https://a.example': {path}")),
         ("rewrite = '/$1'", &format!("rewrite = '/$1': {star}")),
-        ("rewrite = '/b' & edge_lifetime = '1s'", ""),
-        ("rewrite = '/a/$1' & edge_lifetime = '1s' & when.path = ['/a/*']", ""),
+        ("rewrite = '/b' & ttl = '1s'", ""),
+        ("rewrite = '/a/$1' & ttl = '1s' & when.path = ['/a/*']", ""),
         (
-            "rewrite = '/b/$1' & edge_lifetime = '1s' & when.path = ['/a/*']",
-            "rewrite = '/b/$1': leads away from this rule: edge_lifetime belongs into one for the new path",
+            "rewrite = '/b/$1' & ttl = '1s' & when.path = ['/a/*']",
+            "rewrite = '/b/$1': leads to a path that this rule does not match: move ttl to a rule for the new path",
         ),
     ]);
 }
 
 #[test]
 fn checks_who_may_ask() {
-    let code = "must be the code of a country in two letters, such as 'DE'";
+    let code = "must be a two-letter country code, such as 'DE'";
     let code = format!("site[0].rule[0].networks.deny_countries[0] = 'Germany': {code}");
-    let table = "countries.file = 'c.csv'";
+    let table = "geoip.file = 'c.csv'";
     for (country, want) in [("DE", ""), ("Germany", &*code)] {
         let settings = rule(&format!("networks.deny_countries = ['{country}']"));
         check::<Edge>(EDGE, &[(&format!("{settings} & {table}"), want)]);
     }
     let countries =
-        "networks: needs [countries], which says where this edge learns the country of a client";
+        "networks: needs [geoip], which tells the edge how to find the country of a client";
     let origin = "must be a scheme and a host without a path, such as 'https://app.example'";
     check_rules(&[
         ("networks = {}", ""),
@@ -394,7 +396,7 @@ fn checks_who_may_ask() {
         ("networks.deny_countries = ['DE']", countries),
         ("cors = {}", ""),
         ("cors.origins = ['*', 'https://*.a.example:8443', 'null']", ""),
-        ("cors.credentials = true", "cors: needs origins: those whose pages may read responses"),
+        ("cors.credentials = true", "cors: needs origins: the web origins that may read responses"),
         ("cors.origins = ['a.example']", &format!("cors.origins[0] = 'a.example': {origin}")),
         (
             "cors.origins = ['https://a.example/']",
@@ -402,7 +404,8 @@ fn checks_who_may_ask() {
         ),
         (
             "cors.origins = ['*'] & cors.credentials = true",
-            "cors.origins[0] = '*': goes without credentials only: otherwise any page could read what a visitor may see",
+            "cors.origins[0] = '*': cannot be combined with credentials: any page could read a \
+             visitor's private responses",
         ),
         (
             "cors.origins = ['*'] & cors.headers = ['a b']",
@@ -414,16 +417,16 @@ fn checks_who_may_ask() {
 #[test]
 fn checks_what_responses_say() {
     check_rules(&[
-        ("security_fields = true", ""),
-        ("security_fields = { Referrer-Policy = '' }", ""),
-        ("security_fields = { Permissions-Policy = 'camera=()' }", ""),
+        ("security_headers = true", ""),
+        ("security_headers = { Referrer-Policy = '' }", ""),
+        ("security_headers = { Permissions-Policy = 'camera=()' }", ""),
         (
-            "security_fields = { Strict-Transport-Security = 'max-age=1' }",
-            "security_fields.Strict-Transport-Security = 'max-age=1': is the site's: hsts sets it",
+            "security_headers = { Strict-Transport-Security = 'max-age=1' }",
+            "security_headers.Strict-Transport-Security = 'max-age=1': is set by the site's hsts key",
         ),
         (
-            "security_fields = { Server = 'x' }",
-            "security_fields.Server = 'x': is no field about security: response_set adds others",
+            "security_headers = { Server = 'x' }",
+            "security_headers.Server = 'x': is not a security header: use response_set for other headers",
         ),
         ("error_pages = { 404 = '/404.html', 5xx = '/sorry.html' }", ""),
         (

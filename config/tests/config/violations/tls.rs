@@ -27,16 +27,16 @@ fn rows(rows: &[(String, &str)]) {
 fn https_needs_a_listener_and_a_certificate() {
     let row = |settings: &str| format!("{LISTENS} & {SHOWS} & {settings}");
     rows(&[
-        (row("tls.least = '1.3'"), ""),
+        (row("tls.min_version = '1.3'"), ""),
         (LISTENS.to_owned(), "f: tls: needs a [[certificate]] with chain and key"),
         (format!("{LISTENS} & tls.local_authority = 'ca'"), ""),
-        (row("tls.local_authority = ''"), "tls.local_authority = '': must be a path"),
+        (row("tls.local_authority = ''"), "tls.local_authority = '': must be a non-empty path"),
         (SHOWS.to_owned(), "f: certificate[0]: needs a [tls] with listen, the address for HTTPS"),
         (row("tls.public_port = 443"), ""),
         (row("tls.public_port = 0"), "tls.public_port = 0: must be"),
         (row("tls.http3 = true"), ""),
         (row("tls.http3 = 'on'"), "tls.http3 = 'on': must be"),
-        (row("tls.least = '1.1'"), "must be one of '1.2', '1.3'"),
+        (row("tls.min_version = '1.1'"), "must be one of '1.2', '1.3'"),
         (row("tls.handshake_timeout = '1ms'"), "tls.handshake_timeout = '1ms': must be at least"),
         (row("tls.max_handshakes = 65537"), "tls.max_handshakes = 65537: must be at most 65536"),
         (
@@ -44,7 +44,7 @@ fn https_needs_a_listener_and_a_certificate() {
             "tls.listen = '0.0.0.0:8081': must not be the port of listen = '127.0.0.1:8081'",
         ),
         (row("tls.listen = '127.0.0.1:9081'"), "not be the port of admin = '127.0.0.1:9081'"),
-        (row("certificate[0].key = ''"), "certificate[0].key = '': must be a path"),
+        (row("certificate[0].key = ''"), "certificate[0].key = '': must be a non-empty path"),
     ]);
 }
 
@@ -53,7 +53,7 @@ fn redirects_need_an_edge_that_sees_https() {
     let redirect = "site[0].https = 'redirect'";
     let proxy = "accept = { trusted_proxies = ['127.0.0.1'] }";
     rows(&[
-        (redirect.to_owned(), "site[0].https = 'redirect': needs [tls], or the TLS proxy before"),
+        (redirect.to_owned(), "site[0].https = 'redirect': needs [tls], or the TLS proxy in front"),
         (format!("{redirect} & {proxy}"), ""),
         (format!("{redirect} & {LISTENS} & {SHOWS}"), ""),
         ("site[0].https = 'only'".to_owned(), ""),

@@ -1,0 +1,176 @@
+//! Writes the reference page. `meridian help KEY` finds a key by its heading.
+
+use crate::generated::keys::{FILES, File, Key, Kind, Reload, find_site};
+use crate::generated::wrap_text;
+
+const WIDTH: usize = 120;
+
+const INTRODUCTION: &str = r#"# Configuration reference
+
+<!-- Generated from the doc comments in config/src: MERIDIAN_UPDATE=1 cargo test -p meridian-config generated -->
+
+Every key of every configuration file: [edge](#edge), [site](#site), [origin](#origin),
+[control replica](#control-replica), [front door](#front-door), and their [common tables](#common-tables).
+`meridian help KEY` shows one entry, and `meridian config example ROLE` prints a commented file with every key. Editors
+can complete and check keys with the JSON Schemas in `config/schema`.
+
+"Reload" says whether `meridian reload` applies a change, or the node needs a restart: see
+[configuration files](../operate/config-files.md). An old name still works, but a table must not have both names. Sites
+are stored under the old names, so `meridian config get` shows those.
+
+| type | examples |
+| --- | --- |
+| duration | `"250ms"`, `"30s"`, `"1m 30s"`, `"1d"` |
+| size | `"500B"`, `"64KiB"`, `"1MiB"`, `"2GiB"` |
+| name | `"fra-1"`: 1 to 63 of `a-z`, `0-9` and `-`, with no `-` at either end |
+| host | `"shop.example"`, without scheme or port |
+| address | `"origin:80"`, `"127.0.0.1:8080"`: a host and a port |
+| listen address | `"127.0.0.1:8080"`, `"[::]:443"`: an IP address and a port |
+| network | `"10.0.0.0/8"`, `"2001:db8::/32"`, or a single IP address |
+| path | `"token"`, `"/var/lib/meridian"`: a relative path starts at the directory of the configuration file |
+"#;
+
+pub(super) fn write_page() -> String {
+    let mut page = INTRODUCTION.to_owned();
+    for file in FILES.iter() {
+        let (common, own): (Vec<_>, Vec<_>) =
+            file.root.keys().iter().partition(|key| list_users(key).len() > 1);
+        let common: Vec<_> = common.iter().map(|key| format!("`{}`", key.name)).collect();
+        page += &format!("\n## {}\n", file.title);
+        page += &write_paragraphs(&file.root.doc.paragraphs);
+        let also = format!(
+            "Its file also takes these [common tables](#common-tables): {}.",
+            common.join(", ")
+        );
+        page += &write_paragraphs(&[also]);
+        let (tables, plain): (Vec<_>, Vec<_>) =
+            own.into_iter().partition(|key| key.table().is_some());
+        for key in plain.into_iter().chain(tables).filter(|key| !std::ptr::eq(*key, find_site())) {
+            page += &write_entries(key, &key.doc.paragraphs);
+        }
+        if file.role == "edge" {
+            page += "\n## Site\n";
+            page += &write_entries(find_site(), &find_site().doc.paragraphs);
+        }
+    }
+    page + "\n## Common tables\n" + &write_common_tables()
+}
+
+/// The files that have the top-level `key` as the same table.
+fn list_users(key: &Key) -> Vec<(&'static File, &'static Key)> {
+    let id = |key: &Key| key.table().map(|table| table.id.clone());
+    let is_same =
+        |other: &&Key| other.name == key.name && id(key).is_some() && id(other) == id(key);
+    FILES.iter().filter_map(|file| Some((file, file.root.keys().iter().find(is_same)?))).collect()
+}
+
+fn write_common_tables() -> String {
+    let mut text = String::new();
+    for key in FILES.iter().flat_map(|file| file.root.keys()) {
+        let users = list_users(key);
+        if users.len() < 2 || !std::ptr::eq(users[0].1, key) {
+            continue;
+        }
+        let mut paragraphs = key.table().unwrap().paragraphs.clone();
+        let shared = paragraphs.len();
+        let titles: Vec<_> = users.iter().map(|(file, _)| file.title.to_lowercase()).collect();
+        paragraphs.push(format!("Used by: {}.", titles.join(", ")));
+        for (file, own) in users {
+            assert_eq!(write_entries(own, &[]), write_entries(key, &[]), "{}", file.role);
+            let more = own.doc.paragraphs[shared..].iter();
+            paragraphs.extend(more.map(|more| format!("{}: {more}", file.title)));
+        }
+        text += &write_entries(key, &paragraphs);
+    }
+    text
+}
+
+/// The entry of `key` with these `paragraphs`, and those of all keys below it.
+fn write_entries(key: &Key, paragraphs: &[String]) -> String {
+    let below = key.descendants().into_iter().map(|key| write_entry(key, &key.doc.paragraphs));
+    write_entry(key, paragraphs) + &below.collect::<String>()
+}
+
+fn write_entry(key: &Key, paragraphs: &[String]) -> String {
+    let mut text = format!("\n### `{}`\n{}\n", key.path, write_paragraphs(paragraphs));
+    let mut facts = vec![format!("Type: {}", describe_type(&key.kind))];
+    facts.extend(describe_default(key));
+    facts.extend(key.range().map(|range| format!("Range: {range}")));
+    facts.extend(key.doc.example.iter().map(|value| format!("Example: `{} = {value}`", key.name)));
+    facts.push(format!("Reload: {}", describe_reload(key)));
+    for fact in facts {
+        text += &format!("- {}\n", wrap_text(&fact, WIDTH - 2).join("\n  "));
+    }
+    let choices = list_choices(key);
+    if !choices.is_empty() {
+        text += "- Values:\n";
+    }
+    for choice in choices {
+        text += &format!("  - {}\n", wrap_text(&choice, WIDTH - 4).join("\n    "));
+    }
+    if let Some(old) = &key.old_name {
+        text += &format!("\nOld name: `{}`\n", write_old_path(key, old));
+    }
+    text
+}
+
+/// The path of `key` in files that have only old names.
+fn write_old_path(key: &Key, old_name: &str) -> String {
+    let Some((table, _)) = key.path.rsplit_once('.') else { return old_name.to_owned() };
+    let mut all = FILES.iter().flat_map(|file| file.root.descendants());
+    let parent = all.find(|other| other.path == table && other.table().is_some()).unwrap();
+    let parent_name = parent.old_name.as_ref().unwrap_or(&parent.name);
+    format!("{}.{old_name}", write_old_path(parent, parent_name))
+}
+
+fn write_paragraphs(paragraphs: &[String]) -> String {
+    paragraphs.iter().map(|text| format!("\n{}\n", wrap_text(text, WIDTH).join("\n"))).collect()
+}
+
+fn describe_type(kind: &Kind) -> String {
+    let plural = |element: &Kind| {
+        let name = describe_type(element);
+        name.clone() + if name.ends_with('s') { "es" } else { "s" }
+    };
+    match kind {
+        Kind::Scalar(scalar) => scalar.name.to_owned(),
+        Kind::Choice(_) => "string".to_owned(),
+        Kind::List(element) => format!("array of {}", plural(element)),
+        Kind::Map(element) => format!("table of {}", plural(element)),
+        Kind::Table(_) => "table".to_owned(),
+    }
+}
+
+fn describe_default(key: &Key) -> Option<String> {
+    if key.is_required {
+        return Some("Required".to_owned());
+    }
+    if key.table().is_some() {
+        return None;
+    }
+    let default = match (key.default_text(), &key.doc.default) {
+        (Some(_), Some(_)) => panic!("{} has a default in the code: remove the line", key.path),
+        (Some(value), None) if value.len() > WIDTH => {
+            value.replace('"', "`").trim_matches(['[', ']']).to_owned()
+        }
+        (Some(value), None) => format!("`{value}`"),
+        (None, Some(text)) => text.clone(),
+        (None, None) => "none".to_owned(),
+    };
+    Some(format!("Default: {default}"))
+}
+
+fn describe_reload(key: &Key) -> &'static str {
+    match key.reload {
+        Reload::Yes => "yes",
+        Reload::UnlessHttp3 => "yes, unless `tls.http3` is on",
+        Reload::No if key.keys().iter().any(|key| key.reload != Reload::No) => "see each key",
+        Reload::No => "no, needs a restart",
+    }
+}
+
+/// The values of an enum with their meanings.
+pub(super) fn list_choices(key: &Key) -> Vec<String> {
+    let Kind::Choice(choices) = key.kind.element() else { return Vec::new() };
+    choices.iter().map(|choice| format!("`\"{}\"`: {}", choice.name, choice.text)).collect()
+}
