@@ -80,7 +80,7 @@ async fn serve(mut stream: TcpStream, name: &str, breaks: &AtomicBool, heads: &M
             _ => format!("{said}Connection: x-hop\r\nX-Hop: 1\r\n\r\n{head}"),
         };
         stream.write_all(answer.as_bytes()).await.unwrap();
-        if answer.contains("chunked") || answer.contains("101") {
+        if answer.contains("chunked") || answer.starts_with("HTTP/1.1 101 ") {
             let (mut from, mut to) = stream.split();
             drop(copy(&mut from, &mut to).await);
             return;
