@@ -50,6 +50,9 @@ enum PollError {
 /// round without any answer, since all replicas may be slow.
 const LEAST_PATIENCE: Duration = Duration::from_millis(250);
 
+/// The same until the first answer: a new process has no connection yet, and no edges to go on with.
+const FIRST_TIMEOUT: Duration = Duration::from_secs(1);
+
 /// A longer timeout is halved after this many answers in a row. Each timeout costs a new TLS
 /// handshake, which makes a busy machine slower still.
 const ANSWERS_TO_SPEED_UP: u32 = 50;
@@ -146,7 +149,9 @@ impl Follower {
     }
 
     async fn ask(&mut self, door: &Door, address: &Address) -> Result<Edges, PollError> {
-        let patience = door.config.poll.get().saturating_mul(2).max(LEAST_PATIENCE);
+        let is_first = door.view.load().received.is_none();
+        let min = if is_first { FIRST_TIMEOUT } else { LEAST_PATIENCE };
+        let patience = door.config.poll.get().saturating_mul(2).max(min);
         let patience = patience.saturating_mul(2_u32.saturating_pow(self.doublings));
         let limit = patience.min(door.config.limits.call_timeout.get());
         let most = door.config.limits.body_size.to_usize();
