@@ -79,6 +79,17 @@ list_skipped() {
     grep -rhoE '(^|>)skipped: [^<]*' "$reports" | sed 's/^>//' | sort -u || true
 }
 
+# Repeats the end of each failed step, because a CI system may keep only the end of the output.
+print_failures() {
+    local name
+    while read -r name; do
+        [[ -f $reports/$name.log ]] || continue
+        printf '\n== end of %s\n' "$reports/$name.log"
+        grep -m 3 -A 3 'panicked at' "$reports/$name.log" | cut -c 1-300 || true
+        tail -n 8 "$reports/$name.log" | cut -c 1-300
+    done <"$reports/failed"
+}
+
 print_summary() {
     local code=$? skipped
     [[ -z $background ]] || kill -- "-$background" 2>/dev/null || true
@@ -91,6 +102,7 @@ print_summary() {
         echo 'a check was skipped, which CI does not allow' >>"$reports/failed"
     fi
     if [[ -s $reports/failed ]]; then
+        print_failures
         printf '\nFAILED after %d s:\n' "$SECONDS" >&2
         sed 's/^/  /' "$reports/failed" >&2
         exit 1
