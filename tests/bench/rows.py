@@ -23,6 +23,7 @@ class Row(typing.NamedTuple):
     prepare: typing.Callable = lambda _server, _options: None
     once: bool = False  # a second round would find the memory that is there
     smoke: bool = True
+    smoke_peers: bool = True  # False if an earlier row has shown that the same works with them
 
 
 def warm(size=1024, **named):
@@ -65,10 +66,12 @@ def wrk(**named):
 ROWS = {
     "start": Row("cold start to the first answer, ms", measures.start, EVERY, once=True),
     "idle": Row("an idle connection, bytes", measures.idle("http1"), EVERY, once=True),
-    **{label: Row(f"hit, {label}, us", measures.hits(f"/{size}"), EVERY, prepare=warm(size))
+    **{label: Row(f"hit, {label}, us", measures.hits(f"/{size}"), EVERY, prepare=warm(size),
+                  smoke_peers=label == "1KiB")
        for label, size in SIZES.items()},
     "floor": Row("hit, 1KiB, next to the floor, us", measures.hits(), (BARE,), "floor", smoke=False),
-    "open-loop": Row("hits at 70 % load, open loop: p99.9, ms", measures.open_loop, EVERY, prepare=stored),
+    "open-loop": Row("hits at 70 % load, open loop: p99.9, ms", measures.open_loop, EVERY, prepare=stored,
+                     smoke_peers=False),
     "stored": Row("a stored 1 KiB response beyond it, bytes", measures.store_many, CACHES, "many", once=True),
     "any": Row("hits on many objects of 1 KiB, us", measures.hits_on_many, EVERY, "many", many),
     "new": Row("miss, 1 KiB, us", measures.misses, CACHES),

@@ -299,10 +299,11 @@ async fn content_from_before_a_purge_is_not_stored_after_it() {
 
 #[tokio::test]
 async fn pinned_content_is_never_evicted() {
-    const PINNED: usize = 20;
+    const PINNED: usize = 5;
+    const OBJECTS: usize = 400; // eight times the capacity
     let origin = ScriptedOrigin::start().await;
-    for number in 0..2_000 {
-        let object = ok("x".repeat(4_000)).header("cache-control", "max-age=3600");
+    for number in 0..OBJECTS {
+        let object = ok("x".repeat(20_000)).header("cache-control", "max-age=3600");
         origin.script(&path(number), object);
     }
     let words = [&origin.url(), "--regions", "fra", "--capacity", "1MiB"];
@@ -314,7 +315,7 @@ async fn pinned_content_is_never_evicted() {
     let edge = cluster.edge("fra");
     let mut client = Client::http1(&edge.url).await.unwrap();
     for _ in 0..3 {
-        for number in PINNED..2_000 {
+        for number in PINNED..OBJECTS {
             client.path(&path(number)).await;
         }
     }
