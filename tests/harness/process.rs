@@ -209,9 +209,21 @@ pub fn raise_open_files() {
 
 /// The running child processes of `parent`.
 pub fn children(parent: u32) -> Vec<u32> {
+    list_running().filter_map(|(pid, its_parent)| (its_parent == parent).then_some(pid)).collect()
+}
+
+/// The running children and grandchildren of a process.
+pub fn list_descendants(parent: u32) -> Vec<u32> {
+    let all: Vec<(u32, u32)> = list_running().collect();
+    let is_below = |pid| pid == parent || all.contains(&(pid, parent));
+    all.iter().filter_map(|&(pid, its_parent)| is_below(its_parent).then_some(pid)).collect()
+}
+
+/// Each running process with its parent.
+fn list_running() -> impl Iterator<Item = (u32, u32)> {
     let entries = std::fs::read_dir("/proc").unwrap();
     let pids = entries.filter_map(|entry| entry.ok()?.file_name().to_str()?.parse().ok());
-    pids.filter(|pid| stat(*pid).is_some_and(|stat| stat.parent == parent && !stat.ended)).collect()
+    pids.filter_map(|pid| stat(pid).filter(|stat| !stat.ended).map(|stat| (pid, stat.parent)))
 }
 
 /// Fields of `/proc/PID/stat`: proc_pid_stat(5).

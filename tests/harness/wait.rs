@@ -9,7 +9,7 @@ use std::thread::park_timeout;
 use std::time::{Duration, Instant};
 
 use meridian_config::units::HumanDuration;
-use tokio::time::{MissedTickBehavior, interval};
+use tokio::time::interval;
 
 /// Default deadline, before scaling. It only ends a test that hangs, so it is generous.
 pub const PATIENCE: Duration = Duration::from_secs(40);
@@ -32,8 +32,10 @@ pub fn timer(millis: u64) -> HumanDuration {
     scaled(Duration::from_millis(millis)).into()
 }
 
-/// Polling interval.
-const STEP: Duration = Duration::from_millis(10);
+/// The pause before the next poll. It grows with the wait, because polls take CPU time from what they wait for.
+fn choose_pause(start: Instant) -> Duration {
+    (start.elapsed() / 8).clamp(Duration::from_millis(10), Duration::from_millis(100))
+}
 
 /// Polls until `condition` returns a value, and fails the test after the scaled `deadline`. `what`
 /// completes the sentence "waited in vain until ...".
@@ -43,26 +45,24 @@ pub async fn eventually<T>(
     mut condition: impl AsyncFnMut() -> Option<T>,
 ) -> T {
     let deadline = scaled(deadline);
-    let end = Instant::now() + deadline;
-    let mut pace = interval(STEP);
-    pace.set_missed_tick_behavior(MissedTickBehavior::Delay);
+    let start = Instant::now();
     loop {
-        pace.tick().await; // the first comes at once
         if let Some(found) = condition().await {
             return found;
         }
-        assert!(Instant::now() < end, "waited {deadline:?} in vain until {what}");
+        assert!(start.elapsed() < deadline, "waited {deadline:?} in vain until {what}");
+        pause(choose_pause(start)).await;
     }
 }
 
 /// The same without a runtime, for destructors. Returns whether the condition became true.
 pub fn soon(deadline: Duration, mut condition: impl FnMut() -> bool) -> bool {
-    let end = Instant::now() + scaled(deadline);
+    let start = Instant::now();
     while !condition() {
-        if Instant::now() >= end {
+        if start.elapsed() >= scaled(deadline) {
             return false;
         }
-        park_timeout(STEP);
+        park_timeout(choose_pause(start));
     }
     true
 }

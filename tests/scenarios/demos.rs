@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use meridian_tests::client::Client;
 use meridian_tests::cluster::Cluster;
-use meridian_tests::process::{Ended, Process, Signal, all_gone, children};
+use meridian_tests::process::{Ended, Process, Signal, all_gone, list_descendants};
 use meridian_tests::wait::eventually;
 use serde_json::{Value, json};
 
@@ -20,19 +20,12 @@ async fn play(arguments: &[&str]) -> Ended {
     let mut demo = Process::start(logs.path(), &all);
     let mut seen = Vec::new();
     eventually("the demo has ended", DEMO_PATIENCE, async || {
-        seen.extend(family(demo.pid()));
+        seen.extend(list_descendants(demo.pid()));
         (!demo.runs()).then_some(())
     })
     .await;
     all_gone(&seen).await;
     demo.end().await
-}
-
-/// The children and grandchildren of a process.
-fn family(pid: u32) -> Vec<u32> {
-    let direct = children(pid);
-    let further: Vec<u32> = direct.iter().flat_map(|child| children(*child)).collect();
-    direct.into_iter().chain(further).collect()
 }
 
 /// Its JSON output.
@@ -261,7 +254,7 @@ async fn interrupted_demos_leave_nothing_behind() {
     let mut demo = Process::start(logs.path(), &["demo", "slow-origin", "--seconds", "60"]);
     let up = eventually("its clients ask", DEMO_PATIENCE, async || {
         assert!(demo.runs(), "{}", demo.stderr());
-        demo.stdout().contains("p99 ms").then(|| family(demo.pid()))
+        demo.stdout().contains("p99 ms").then(|| list_descendants(demo.pid()))
     })
     .await;
     assert!(up.len() >= 5, "up, front, control, origin, edges: {up:?}");
@@ -280,7 +273,7 @@ async fn killed_demos_leave_no_process() {
     let logs = tempfile::tempdir().unwrap();
     let mut demo = Process::start(logs.path(), &["demo", "slow-origin", "--seconds", "60"]);
     let up = eventually("its clients ask", DEMO_PATIENCE, async || {
-        demo.stdout().contains("p99 ms").then(|| family(demo.pid()))
+        demo.stdout().contains("p99 ms").then(|| list_descendants(demo.pid()))
     })
     .await;
     let home = folder(up[0]);

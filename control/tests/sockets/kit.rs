@@ -58,6 +58,8 @@ pub(crate) async fn eventually<T>(what: &str, mut condition: impl AsyncFnMut() -
             return value;
         }
         assert!(start.elapsed() < DEADLINE, "not within {DEADLINE:?}: {what}");
+        // Polls take CPU time from what they wait for.
+        look.reset_after((start.elapsed() / 8).clamp(look.period(), Duration::from_millis(100)));
     }
 }
 
