@@ -4,22 +4,23 @@
 #![expect(clippy::unwrap_used, clippy::indexing_slicing, reason = "a panic is a test's verdict")]
 
 use meridian_config::edge::Edge;
+use meridian_config::units::HumanDuration;
 use meridian_tests::client::{Client, Reply};
 use meridian_tests::edge::EdgeProcess;
 use meridian_tests::origin::{Gate, ScriptedOrigin, Seen, ok, status};
-use meridian_tests::wait::{PATIENCE, eventually};
+use meridian_tests::wait::{PATIENCE, eventually, timer};
 use serde_json::{Value, json};
 use tokio::task::JoinSet;
 
 use crate::conformance::purging::{Followed, follow, followed};
 
 /// Sets the behaviour of the default site after this time.
-fn on_loss(loss: &'static str, max_lag: &'static str) -> impl FnOnce(&mut Edge) {
+fn on_loss(loss: &'static str, max_lag: HumanDuration) -> impl FnOnce(&mut Edge) {
     move |edge| {
         let text = format!("loss = \"{loss}\"");
         let table: toml::Table = toml::from_str(&text).unwrap();
         edge.site[0].control_loss = table["loss"].clone().try_into().unwrap();
-        edge.site[0].max_control_lag = max_lag.parse().unwrap();
+        edge.site[0].max_control_lag = max_lag;
     }
 }
 
@@ -52,7 +53,7 @@ fn says_lag(reply: &Reply) -> bool {
 #[tokio::test]
 async fn serve_stale_reports_the_lag() {
     let Followed { origin, replica, edge, home: _home } =
-        followed(on_loss("serve_stale", "500ms")).await;
+        followed(on_loss("serve_stale", timer(500))).await;
     script(&origin, "/a", "max-age=60");
     edge.get("/a").await;
     lags(&edge, "/a", false).await;
@@ -71,7 +72,7 @@ async fn serve_stale_reports_the_lag() {
     let control = &reported["purges"]["control"];
     assert_eq!(
         (&control["loss"], &control["max_lag_seconds"]),
-        (&json!("serve_stale"), &json!(0.5))
+        (&json!("serve_stale"), &json!(timer(500).get().as_secs_f64()))
     );
     replica.down(false);
     lags(&edge, "/a", false).await;
@@ -81,7 +82,7 @@ async fn serve_stale_reports_the_lag() {
 #[tokio::test]
 async fn revalidate_validates_each_use_and_falls_back_to_stale_if_error() {
     let Followed { origin, replica, edge, home: _home } =
-        followed(on_loss("revalidate", "500ms")).await;
+        followed(on_loss("revalidate", timer(500))).await;
     script(&origin, "/a", "max-age=60");
     script(&origin, "/strict", "max-age=60, must-revalidate");
     for path in ["/a", "/strict"] {
@@ -119,7 +120,7 @@ async fn revalidate_validates_each_use_and_falls_back_to_stale_if_error() {
 #[tokio::test]
 async fn validations_are_shared_only_if_recent_enough() {
     let Followed { origin, replica, edge, home: _home } =
-        followed(on_loss("revalidate", "500ms")).await;
+        followed(on_loss("revalidate", timer(500))).await;
     script(&origin, "/a", "max-age=60");
     edge.get("/a").await;
     replica.down(true);
@@ -150,7 +151,7 @@ async fn validations_are_shared_only_if_recent_enough() {
 #[tokio::test]
 async fn fail_closed_uses_nothing_stored_and_says_why() {
     let Followed { origin, replica, edge, home: _home } = followed(|edge| {
-        on_loss("serve_stale", "500ms")(edge);
+        on_loss("serve_stale", timer(500))(edge);
         let rule = "name = \"closed\"\ncontrol_loss = \"fail_closed\"\nwhen = { path = [\"/c*\"] }";
         edge.site[0].rule = vec![toml::from_str(rule).unwrap()];
     })
@@ -196,7 +197,7 @@ async fn fail_closed_uses_nothing_stored_and_says_why() {
 #[tokio::test]
 async fn leases_count_only_with_applied_purges() {
     let Followed { origin, replica, edge, home: _home } =
-        followed(on_loss("fail_closed", "1h")).await;
+        followed(on_loss("fail_closed", "1h".parse().unwrap())).await;
     replica.grant(7, 800);
     script(&origin, "/a", "max-age=60");
     lags(&edge, "/a", false).await;
@@ -228,13 +229,13 @@ async fn leases_count_only_with_applied_purges() {
 #[tokio::test]
 async fn routes_stay_closed_until_the_control_plane_knows_them() {
     let Followed { origin, replica, edge, home: _home } =
-        followed(on_loss("fail_closed", "500ms")).await;
+        followed(on_loss("fail_closed", timer(500))).await;
     script(&origin, "/a", "max-age=60");
     lags(&edge, "/a", false).await;
     edge.get("/a").await;
     replica.refuse("/ping", Some((503, "no_quorum")));
-    let site = r#"{"default":true,"origins":["origin-1"],"max_control_lag":"500ms"}"#;
-    replica.acked(&replica.configure("site/default", site)).await;
+    let site = json!({"default": true, "origins": ["origin-1"], "max_control_lag": timer(500)});
+    replica.acked(&replica.configure("site/default", &site.to_string())).await;
     lags(&edge, "/a", true).await;
     let control = &explained(&edge, "/a").await["purges"]["control"];
     assert_eq!((&control["loss"], &control["held"]), (&json!("fail_closed"), &json!(true)));
