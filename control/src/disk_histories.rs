@@ -65,7 +65,8 @@ pub(crate) async fn remember(context: &Context, edge: &str, news: Option<DiskHis
     }
     let value = serde_json::to_value(history).unwrap_or(Value::Null);
     if let Err(denied) = change(context, format!("{PREFIX}{edge}"), Some(value)).await {
-        tracing::warn!(edge, %denied, "cannot remember the history of its disk: an older copy of it would not be noticed");
+        tracing::warn!(edge, %denied, "cannot record the disk history of the edge: a restored \
+            older copy of its disk would go unnoticed");
     }
     if before.is_none() {
         forget_oldest(context).await;
@@ -93,7 +94,7 @@ impl Silent {
     pub(crate) fn write(&mut self, context: &Arc<Context>) {
         while let Some(ended) = self.writing.try_join_next() {
             if let Err(error) = ended {
-                tracing::error!(%error, "cannot remember the histories of disks");
+                tracing::error!(%error, "cannot record the disk histories of edges");
             }
         }
         if self.waiting.is_empty() || !self.writing.is_empty() {
@@ -142,7 +143,7 @@ async fn forget_oldest(context: &Context) {
     let surplus = own.len().saturating_sub(most);
     for (key, _) in own.into_iter().take(surplus) {
         if let Err(denied) = change(context, key, None).await {
-            tracing::debug!(%denied, "cannot forget the history of a disk");
+            tracing::debug!(%denied, "cannot remove the disk history of an edge");
         }
     }
 }

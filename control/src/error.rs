@@ -41,10 +41,10 @@ pub enum RunError {
         source: io::Error,
     },
     /// The process that held the listeners has ended, and new ones need another holder.
-    #[error("the process that held the listeners has ended: restart this node with a new holder")]
+    #[error("the socket holder has exited: restart this node with a new holder")]
     HolderGone,
     /// Anybody on the network could change the state.
-    #[error("{key} = {address} is beyond loopback: add a [[token]], or listen on 127.0.0.1")]
+    #[error("{key} = {address} is not a loopback address: add a [[token]], or listen on 127.0.0.1")]
     Unguarded {
         /// The key of the configuration.
         key: &'static str,
@@ -100,7 +100,7 @@ pub enum RunError {
         why: String,
     },
     /// The file that seals private keys cannot be used.
-    #[error("seal_file: {0}")]
+    #[error("encryption_key_file: {0}")]
     Seal(#[from] SealError),
     /// The CA's own certificate cannot be checked.
     #[error("acme.roots: {why}")]
@@ -189,8 +189,8 @@ pub enum StoreError {
     },
     /// Another version wrote it.
     #[error(
-        "{file} has format {found}, but this version reads format {known}: {}; the file stays as \
-         it is", if found > known {
+        "{file} has format {found}, but this version reads format {known}: {}; the file is \
+         unchanged", if found > known {
             "it was written by a newer Meridian, use that one"
         } else {
             "use the version that wrote it, or an empty folder `data` (`meridian up --fresh`)"
@@ -207,7 +207,7 @@ pub enum StoreError {
     /// Its rows hold kinds of changes that this version does not know.
     #[error(
         "{file} was written by a newer Meridian: its changes need version {found}, and this one \
-         reads up to {known}; use the newer one again, the file stays as it is"
+         reads up to {known}; use the newer one again, the file is unchanged"
     )]
     Newer {
         /// The file.

@@ -68,8 +68,9 @@ pub(crate) struct OwnCertificate(Gauge<f64, std::sync::atomic::AtomicU64>);
 
 impl OwnCertificate {
     fn register(&self, registry: &mut Registry) {
-        let help = "Time until the certificate expires by which other nodes know this one; negative: since then, \
-                    infinite: it has none. Below 30 days: renew it, or the nodes refuse each other";
+        let help = "Time until the mTLS certificate of this node expires; negative if expired, \
+                    infinite if it has none. Below 30 days: renew it, or the nodes will reject \
+                    each other";
         registry.register("own_certificate_remaining_seconds", help, self.0.clone());
     }
 
@@ -193,21 +194,21 @@ impl ControlMetrics {
         let help = "Requests to the API by resource. A rise: more edges, front doors or operators";
         registry.register("requests", help, self.requests.clone());
         let help = "Refused requests by code. `overloaded` or `internal`: an operator must act; \
-                    `unknown_edge`: a replica has lost its register";
+                    `unknown_edge`: a replica has lost its edge registry";
         registry.register("errors", help, self.errors.clone());
         let help = "Registered edges by state. A rise of `unhealthy`: edges are dead or cut off";
         registry.register("edges", help, self.edges.clone());
-        let help = "Regions by state. A rise of `down`: clients are sent farther than they need";
+        let help = "Regions by state. A rise of `down`: clients are sent to more distant regions";
         registry.register("regions", help, self.regions.clone());
         let help = "Durable changes so far. Not growing while operators write: the disk fails";
         registry.register("store_position", help, self.position.clone());
-        let help = "Accepted registrations. A rise without new edges: edges restart in circles";
+        let help = "Accepted registrations. A rise without new edges: edges are in a restart loop";
         registry.register("registrations", help, self.registrations.clone());
-        let help = "Beats that counted. A fall: edges are gone, or the network is";
+        let help = "Accepted heartbeats. A fall: edges or the network are down";
         registry.register("beats", help, self.beats.clone());
-        let help = "Beats that came late or twice. A rise: the network delays or repeats";
+        let help = "Late or duplicate heartbeats. A rise: the network delays or duplicates them";
         registry.register("late_beats", help, self.late_beats.clone());
-        let help = "Turns of edges into a state. A rise: edges flap, look at the network";
+        let help = "State transitions of edges. A rise: edges flap, check the network";
         registry.register("edge_turns", help, self.turns.clone());
     }
 
@@ -215,12 +216,13 @@ impl ControlMetrics {
         let registry = &mut self.registry;
         let help = "Accepted purges. A rise: a release, or a client in a loop";
         registry.register("purges", help, self.purges.clone());
-        let help =
-            "Purges answered from the record of an earlier one. A rise: clients lose answers";
+        let help = "Purge requests that repeated an earlier idempotency key. A rise: clients lose \
+             responses";
         registry.register("purge_replays", help, self.replays.clone());
         let help = "Open streams to edges. Fewer than healthy edges: some cannot follow";
         registry.register("streams", help, self.streams.clone());
-        let help = "Snapshots sent. A rise: edges were away for longer than journal.keep reaches";
+        let help =
+            "Snapshots sent. A rise: edges were disconnected for longer than journal.keep covers";
         registry.register("stream_snapshots", help, self.snapshots.clone());
         let help = "Ended streams by reason. A rise of `slow`: an edge or its link is overloaded; \
                     `broken`: check the disk";
@@ -414,22 +416,22 @@ impl FrontMetrics {
         registry.register("requests", help, all.requests.clone());
         let help = "Clients sent to a region. A shift: another region is down or drained";
         registry.register("redirects", help, all.redirects.clone());
-        let help = "Requests passed on at `site`, by outcome. A rise of `failed`: edges die";
+        let help = "Requests proxied at `site`, by outcome. A rise of `failed`: edges die";
         registry.register("site_requests", help, all.at_site.clone());
         let help = "Requests sent to another edge after one did not answer. A rise: edges die";
         registry.register("site_retries", help, all.site_retries.clone());
-        let help = "1 if a region takes clients. 0: it is down or drained";
+        let help = "1 if a region accepts clients. 0: it is down or drained";
         registry.register("region_usable", help, all.usable.clone());
-        let help = "Answers of the control plane to the question for the edges";
+        let help = "Successful polls of the control plane for the list of edges";
         registry.register("polls", help, all.polls.clone());
         let help = "Polls that no replica answered. A rise: the control plane is unreachable; this \
                     front door continues with the last known edges";
         registry.register("poll_failures", help, all.poll_failures.clone());
-        let help = "Queries for names. A rise without more clients: somebody looks for a reflector";
+        let help = "DNS queries. A rise without more clients: a possible reflection attack";
         registry.register("dns_queries", help, all.names.clone());
         let help = "Queries that led to no edge. A rise: every edge is dead or drained";
         registry.register("dns_failures", help, all.names_lost.clone());
-        let help = "Age of what this front door knows. A rise: as for poll_failures";
+        let help = "Age of the list of edges at this front door. A rise: see poll_failures";
         registry.register("view_age_seconds", help, all.view_age.clone());
         all.own_certificate.register(registry);
         traces::register(registry);

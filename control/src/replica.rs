@@ -151,7 +151,7 @@ pub async fn bind(config: Control) -> Result<Bound, RunError> {
         );
     }
     if config.token.is_empty() {
-        tracing::warn!("no [[token]]: no edge can register, nobody can drain a region");
+        tracing::warn!("no [[token]]: edges cannot register, and regions cannot be drained");
     }
     let metrics = Arc::new(ControlMetrics::new(&resources()));
     let fresh = config.limits.head_timeout.get() / 2;

@@ -51,19 +51,19 @@ async fn reread(seals: Arc<Seals>) {
         match read {
             Ok(Ok(is_new)) => {
                 if is_new {
-                    tracing::info!("the secrets in seal_file have changed");
+                    tracing::info!("the keys in encryption_key_file have changed");
                 }
                 is_broken = false;
             }
             Ok(Err(error)) => warn_once(&mut is_broken, &error),
-            Err(error) => tracing::error!(%error, "reading seal_file broke"),
+            Err(error) => tracing::error!(%error, "the task that reads encryption_key_file failed"),
         }
     }
 }
 
 fn warn_once(is_broken: &mut bool, error: &SealError) {
     if !std::mem::replace(is_broken, true) {
-        tracing::warn!(%error, "cannot read seal_file again: the last good secrets are used");
+        tracing::warn!(%error, "cannot reload encryption_key_file: the previous keys stay in use");
     }
 }
 
@@ -88,7 +88,7 @@ async fn seal_all(context: &Context, seals: &Seals) {
                 Ok(Some(_)) => is_whole &= seal(context, seals, &key).await,
                 Err(error) => {
                     if !unreadable.contains(&key) {
-                        tracing::error!(%error, "cannot open the secrets of a site");
+                        tracing::error!(%error, "cannot decrypt the secrets of a site");
                     }
                     damaged.insert(key);
                 }
@@ -132,7 +132,7 @@ async fn seal(context: &Context, seals: &Seals, key: &str) -> bool {
         let condition = Condition::Revisions(vec![held.seq]);
         let by = context.config.name.to_string();
         store.change(Change { key: key.to_owned(), value: Some(value), condition, by }).await?;
-        tracing::info!(key, "the secrets of a site are sealed");
+        tracing::info!(key, "encrypted the secrets of a site");
         Ok(())
     };
     match sealed.await {
@@ -142,7 +142,7 @@ async fn seal(context: &Context, seals: &Seals, key: &str) -> bool {
             false
         }
         Err(denied) => {
-            tracing::warn!(key, %denied, "cannot seal the secrets of a site: trying again");
+            tracing::warn!(key, %denied, "cannot encrypt the secrets of a site; retrying");
             false
         }
     }

@@ -12,9 +12,9 @@ groups:
         for: 5m
         labels: {severity: critical}
         annotations:
-          summary: "Site {{ $labels.site }} answers with server errors"
-          description: "More than 5 % of its answers have a status of 500 or more: {{ $value | humanize }} each second."
-          action: "`meridian status` shows which origin fails, and why. Mend it; edges meanwhile serve what they have stored."
+          summary: "Site {{ $labels.site }} returns server errors"
+          description: "More than 5 % of its responses have a status of 500 or more: {{ $value | humanize }} per second."
+          action: "`meridian status` shows which origin fails, and why. Fix it; meanwhile edges serve cached responses."
           runbook: edge/src/upstream/README.md#failing-origins
 
       - alert: MeridianSlowOrigin
@@ -24,8 +24,8 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "Clients of site {{ $labels.site }} wait for its origin"
-          description: "Every tenth request that is not answered from the store takes {{ $value | humanizeDuration }} or more."
-          action: "Look at the load of the origin. Shorter time limits let clients have stored answers sooner."
+          description: "One in ten cache misses takes {{ $value | humanizeDuration }} or more."
+          action: "Check the load of the origin. With shorter timeouts, clients get stale responses sooner."
           runbook: edge/src/upstream/README.md#time-limits
 
       - alert: MeridianNoEdge
@@ -35,8 +35,8 @@ groups:
         labels: {severity: critical}
         annotations:
           summary: "Front doors find no edge for clients"
-          description: "{{ $value | humanize }} requests each second are refused: every edge is down or drained."
-          action: "`meridian status` lists the edges. Start them, or give a drained region clients again: `meridian region NAME undrain`."
+          description: "{{ $value | humanize }} requests per second are refused: every edge is down or drained."
+          action: "`meridian status` lists the edges. Start them, or undrain a region: `meridian region NAME undrain`."
           runbook: control/src/front/README.md#which-edges-are-healthy
 
   - name: meridian-nodes
@@ -48,7 +48,7 @@ groups:
         annotations:
           summary: "{{ $labels.instance }} does not answer"
           description: "Prometheus has not been able to read its metrics for 2 minutes. Other nodes do its work, if there are any."
-          action: "Look at its log, and start it again."
+          action: "Check its log, and restart it."
           runbook: deploy/monitoring/README.md#a-node-is-down
 
       - alert: MeridianOriginUnavailable
@@ -57,9 +57,9 @@ groups:
         for: 5m
         labels: {severity: critical}
         annotations:
-          summary: "Edges have stopped asking {{ $labels.upstream }}"
-          description: "It fails or is too slow: the breakers of {{ $value }} edges have not closed for 5 minutes. What is not stored gets a 503."
-          action: "Mend the origin. The breakers close by themselves, unless an operator holds them open."
+          summary: "Edges have stopped sending requests to {{ $labels.upstream }}"
+          description: "It fails or is too slow: the breakers of {{ $value }} edges have not closed for 5 minutes. Uncached requests get a 503."
+          action: "Fix the origin. The breakers close automatically, unless an operator has forced them open."
           runbook: edge/src/upstream/README.md#what-a-breaker-refuses
 
       - alert: MeridianDiskOff
@@ -68,8 +68,8 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "{{ $labels.instance }} works without its disk"
-          description: "It stores only in memory, and starts empty after a restart."
-          action: "`meridian status` has the reason. Make room, or replace the disk: the edge takes it over by itself."
+          description: "It caches only in memory, and starts empty after a restart."
+          action: "`meridian status` has the reason. Free some space, or replace the disk: the edge resumes using it automatically."
           runbook: edge/disk/README.md#when-something-fails
 
       - alert: MeridianAccessLogLoses
@@ -78,7 +78,7 @@ groups:
         annotations:
           summary: "{{ $labels.instance }} loses lines of its access log"
           description: "{{ $value | humanize }} lines in 10 minutes."
-          action: "Make room on its disk, or have the log read faster. Sampling makes it shorter."
+          action: "Free space on its disk, or speed up the reader of the log. Sampling reduces the volume."
           runbook: edge/src/downstream/README.md#lost-lines
 
       - alert: MeridianTracesLost
@@ -91,8 +91,8 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "Traces of {{ $labels.instance }} are incomplete"
-          description: "The collector did not take {{ $value | humanize }} spans in 10 minutes. Requests are answered all the same."
-          action: "Look whether the collector runs. If it is too slow, lower `telemetry.sample`."
+          description: "The collector did not accept {{ $value | humanize }} spans in 10 minutes. Requests are not affected."
+          action: "Check that the collector is running. If it is too slow, lower `telemetry.sample`."
           runbook: control/node/src/traces/README.md#when-the-collector-fails
 
   - name: meridian-control
@@ -103,8 +103,8 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "Purges do not reach {{ $labels.instance }}"
-          description: "It has heard nothing of the control plane for {{ $value | humanizeDuration }}, and serves what it knows."
-          action: "Look whether replicas run, then at the network between them and the edge."
+          description: "It has received no updates from the control plane for {{ $value | humanizeDuration }}, and may serve purged responses."
+          action: "Check that the replicas are running, then the network between them and the edge."
           runbook: edge/README.md#without-the-control-plane
 
       - alert: MeridianNoLeader
@@ -114,8 +114,8 @@ groups:
         labels: {severity: critical}
         annotations:
           summary: "The control plane has no leader"
-          description: "Purges and changes of the configuration are refused. Edges go on serving."
-          action: "Start replicas until a majority runs, and look at the network between them."
+          description: "Purges and changes of the configuration are refused. Edges keep serving."
+          action: "Start replicas until a majority runs, and check the network between them."
           runbook: control/README.md#operate
 
       - alert: MeridianReplicaBehind
@@ -126,7 +126,7 @@ groups:
         annotations:
           summary: "{{ $labels.instance }} lacks changes that other replicas have"
           description: "It is at entry {{ $value }}. If another replica fails now, purges may be refused."
-          action: "Look at the disk of this replica, and at the network to it."
+          action: "Check the disk of this replica, and the network to it."
           runbook: control/README.md#damaged-files-older-copies-lost-disks
 
       - alert: MeridianControlDiskFull
@@ -135,7 +135,7 @@ groups:
         annotations:
           summary: "The disk of {{ $labels.instance }} is full"
           description: "Purges and changes of the configuration are refused."
-          action: "Make room: the replica goes on by itself. Until then, another replica can lead."
+          action: "Free some space: the replica recovers automatically. Until then, another replica can lead."
           runbook: control/README.md#disk
 
       - alert: MeridianSiteRefused
@@ -143,7 +143,7 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "{{ $labels.instance }} cannot use the new configuration of a site"
-          description: "It goes on with the last one that it could use. Its log names the keys."
+          description: "It keeps the last valid one. Its log names the keys."
           action: "Correct the site: `meridian config put site/NAME`."
           runbook: config/README.md#change-a-site-at-run-time
 
@@ -155,8 +155,8 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "No new certificate for site {{ $labels.site }}"
-          description: "The authority has refused several orders."
-          action: "`meridian status` has the host, and what the authority said."
+          description: "The CA has refused several orders."
+          action: "`meridian status` shows the host and the error from the CA."
           runbook: control/src/certificates/README.md#when-an-order-fails
 
       - alert: MeridianCertificateExpires
@@ -167,7 +167,7 @@ groups:
         annotations:
           summary: "The certificate for {{ $labels.name }} expires soon"
           description: "Browsers refuse the site in {{ $value | humanizeDuration }}."
-          action: "Put a new certificate in the place of the old file, or see why it was not ordered."
+          action: "Replace the certificate file, or check why it was not ordered."
           runbook: edge/src/tls/README.md#certificates
 
       - alert: MeridianNodeCertificateExpires
@@ -178,7 +178,7 @@ groups:
         for: 1h
         labels: {severity: warning}
         annotations:
-          summary: "The certificate of {{ $labels.instance }} among nodes expires soon"
+          summary: "The mTLS certificate of {{ $labels.instance }} expires soon"
           description: "Other nodes refuse it in {{ $value | humanizeDuration }}."
           action: "`meridian identity renew`, then copy the new files to the node. No restart is needed."
           runbook: control/node/README.md#renew

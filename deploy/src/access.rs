@@ -68,7 +68,7 @@ fn key_in(file: &Path) -> Result<String, CommandError> {
     let wrong = |rule: String| CommandError::Usage(format!("{}: {rule}", file.display()));
     let key = secret_in(file).map_err(wrong)?;
     if key.len() < SHORTEST_KEY {
-        let rule = "must have at least 32 characters: `openssl rand -hex 32` makes a key";
+        let rule = "must have at least 32 characters: `openssl rand -hex 32` generates a key";
         return Err(wrong(rule.to_owned()));
     }
     Ok(key)
@@ -91,7 +91,7 @@ fn by_edge(args: &TargetArgs, order: &SignatureOrder) -> Result<SignatureView, C
             match client.post("/v1/signatures", order).await {
                 Ok(signature) => return Ok(signature),
                 Err(error) if error.is_missing() => {
-                    let hint = "--key names a file with a key";
+                    let hint = "--key must name a file that contains a key";
                     return Err(CommandError::Usage(format!("{}; {hint}", chain(&error))));
                 }
                 Err(error) => last = error.into(),
@@ -137,7 +137,7 @@ fn in_short(network: Network) -> String {
 pub(crate) fn password(args: &PasswordArgs) -> Result<(), CommandError> {
     let wrong = |rule: &str| Err(CommandError::Usage(rule.to_owned()));
     if args.user.as_ref().is_some_and(|user| user.is_empty() || user.contains([':', '\n', '\r'])) {
-        return wrong("the name of a user has no ':' and is not empty");
+        return wrong("a user name must not be empty or contain ':'");
     }
     let password = typed_password().map_err(|source| CommandError::System {
         what: "read the password from standard input",
@@ -150,7 +150,7 @@ pub(crate) fn password(args: &PasswordArgs) -> Result<(), CommandError> {
         return wrong("the password is longer than 512 bytes");
     }
     let hash = hash::of(password.as_bytes())
-        .map_err(|error| CommandError::Failed(format!("cannot make a hash: {error}")))?;
+        .map_err(|error| CommandError::Failed(format!("cannot hash the password: {error}")))?;
     match &args.user {
         Some(user) => write_text(&format!("{user}:{hash}")),
         None => write_text(&hash),

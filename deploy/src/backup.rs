@@ -212,8 +212,8 @@ pub(crate) fn backup(args: &BackupArgs) -> Result<(), CommandError> {
     write_result(&about, Format::of(args.target.json), |_| {
         let file = args.file.display();
         format!(
-            "{file} is written. Configuration values: {values}, drained regions: {regions}\n\
-             To restore them: meridian restore {file}"
+            "wrote {file}. Configuration values: {values}, drained regions: {regions}\nTo restore \
+             them: meridian restore {file}"
         )
     })
 }
@@ -228,8 +228,8 @@ pub(crate) fn restore(args: &RestoreArgs) -> Result<(), CommandError> {
     let changes = Changes::between(&now, &copy);
     if !args.replace && !changes.lost.is_empty() {
         let why = format!(
-            "differs from the control plane in {}: --replace returns to the copy; `meridian \
-             backup` to another file keeps the present state",
+            "differs from the control plane in {}: use --replace to restore the backup anyway; \
+             `meridian backup` to another file saves the current state",
             some_of(&changes.lost)
         );
         return Err(failed(&args.file, &why));

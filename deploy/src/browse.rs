@@ -32,7 +32,7 @@ pub(crate) fn open(args: &OpenArgs) -> Result<(), CommandError> {
         let key = secret_in(&console::key_file(&dir));
         console::link(&console.url, &key.map_err(CommandError::Failed)?)
     } else if args.https {
-        let text = "this cluster has no HTTPS: `meridian up` says at its start why not";
+        let text = "this cluster has no HTTPS: `meridian up` prints the reason when it starts";
         cluster.https.ok_or_else(|| CommandError::Failed(text.to_owned()))? + "/"
     } else {
         cluster.site.unwrap_or(cluster.front) + "/"

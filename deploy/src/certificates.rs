@@ -39,7 +39,7 @@ pub(crate) fn table(certificates: &[CertificateStatus], all: bool) -> String {
     });
     let left_out = shown.iter().filter(|one| !one.left_out.is_empty()).map(|one| {
         format!(
-            "\n{}: the CA cannot check {}, which has no certificate",
+            "\n{}: the CA cannot validate {}, which has no certificate",
             one.site,
             some(&one.left_out)
         )
@@ -59,7 +59,7 @@ pub(crate) fn of_nodes<'n>(
     if shown.is_empty() {
         return String::new();
     }
-    format!("\ncertificates of nodes expire: {}\n", shown.join(", "))
+    format!("\nnode certificates expire: {}\n", shown.join(", "))
 }
 
 /// The first names, and how many more there are.
@@ -86,7 +86,7 @@ mod tests {
             let nodes = nodes.map(|(name, days)| (name, Moment::at(now + DAY * days)));
             of_nodes(nodes.into_iter(), now, all)
         };
-        assert_eq!(shown(false), "\ncertificates of nodes expire: iad-1 2024-11-02T00:00:00Z\n");
+        assert_eq!(shown(false), "\nnode certificates expire: iad-1 2024-11-02T00:00:00Z\n");
         assert!(shown(true).contains("fra-1 "));
         assert_eq!(of_nodes([].into_iter(), now, true), "");
     }
@@ -110,6 +110,6 @@ mod tests {
         let some = table(&[fine, failed], false);
         assert!(some.ends_with("\nblog: no new certificate: blog.example: check its DNS records"));
         assert!(!some.contains("shop"), "{some}");
-        assert!(table(&[local], false).contains("cannot check localhost"));
+        assert!(table(&[local], false).contains("cannot validate localhost"));
     }
 }

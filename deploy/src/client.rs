@@ -439,7 +439,7 @@ impl Client {
         let trusted = authority().map_err(|rule| self.refused(rule))?;
         let rule = || {
             self.refused(format!(
-                "https is for nodes: {AUTHORITY} must have the path of their ca.pem"
+                "https requires the cluster CA: set {AUTHORITY} to the path of its ca.pem"
             ))
         };
         trusted.map(Some).ok_or_else(rule)

@@ -97,7 +97,7 @@ fn key_in(file: &Path) -> Result<String, String> {
     if key.bytes().all(is_plain) {
         return Ok(key);
     }
-    Err("must hold letters, digits, - and _ alone: the key is a part of the link".to_owned())
+    Err("must contain only letters, digits, - and _: the key is part of the link".to_owned())
 }
 
 /// An unpredictable key.

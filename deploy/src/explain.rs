@@ -28,7 +28,7 @@ pub(crate) fn explain(args: &ExplainArgs) -> Result<(), CommandError> {
     }
     let url = typed::url(&args.url).map_err(CommandError::Usage)?;
     if typed::is_prefix(&args.url) {
-        notice("explain shows one URL: the * is an ordinary character of it");
+        notice("explain shows one URL: * is not a wildcard here");
     }
     let target = Target::find(&args.target)?;
     let headers: String =
@@ -69,8 +69,11 @@ fn text(answer: &Value) -> String {
 
 fn on_disk(disk: &OnDisk) -> String {
     let OnDisk { segment, stamp, variants, age_seconds, in_memory } = disk;
-    let place =
-        if *in_memory { "also on disk" } else { "not in memory: the next request brings it back" };
+    let place = if *in_memory {
+        "also on disk"
+    } else {
+        "not in memory: the next request loads it from disk"
+    };
     format!("{place}; variants: {variants}, age {age_seconds} s, segment {segment}, stamp {stamp}")
 }
 
@@ -88,10 +91,10 @@ fn in_words(explanation: &Explanation) -> String {
     lines.extend(explanation.rules.iter().map(|rule| format!("  rule    {}", matching(rule))));
     lines.extend(explanation.function.as_ref().map(|one| format!("  function {}", function(one))));
     if explanation.stored.is_empty() {
-        lines.push("  stored  nothing".to_owned());
+        lines.push("  cached  nothing".to_owned());
     }
     for stored in &explanation.stored {
-        lines.push(format!("  stored  {}", variant(stored)));
+        lines.push(format!("  cached  {}", variant(stored)));
         let details = [
             stored.cache_control.as_ref().map(|value| format!("Cache-Control: {value}")),
             stored.etag.as_ref().map(|value| format!("ETag: {value}")),
@@ -107,7 +110,7 @@ fn in_words(explanation: &Explanation) -> String {
     }
     lines.extend(explanation.not_stored.as_ref().map(|why| {
         let words = unstored(&why.reason);
-        format!("  last    a response {} s ago was not stored: {words}", why.seconds_ago)
+        format!("  last    a response {} s ago was not cached: {words}", why.seconds_ago)
     }));
     lines.extend(explanation.disk.as_ref().map(|disk| format!("  disk    {}", on_disk(disk))));
     if explanation.kept_apart {
@@ -166,7 +169,7 @@ fn arithmetic(stored: &StoredVariant) -> String {
         behind => format!(", but the clock of its origin is {behind} s behind"),
     };
     format!(
-        "age {} s: {} s on arrival ({} s by its Date{clock}), {} s in the store",
+        "age {} s: {} s on arrival ({} s by its Date{clock}), {} s in the cache",
         stored.age_seconds,
         stored.initial_age_seconds,
         stored.apparent_age_seconds,
@@ -193,16 +196,16 @@ fn unstored(reason: &str) -> &str {
         "max-body" => "larger than cache.max_body",
         "no-room" => "too many bodies in flight (cache.in_flight)",
         "rule" => "a rule of the site forbids it",
-        "no-lifetime" => "no lifetime, no heuristic for one, no validator",
+        "no-lifetime" => "no TTL, no heuristic TTL, no validator",
         "no-validator" => "it needs validation and has no validator",
         "vary-any" => "Vary: *",
-        "vary-by-edge" => "it varies by a field that only the edge sets",
+        "vary-by-edge" => "it varies by a header that only the edge sets",
         "server-error" => "an error, and a stale response may replace it",
         "incomplete" => "its body was incomplete",
         "coding" => "other clients may not accept its encoding",
         "authorization" => "its request had Authorization, and the response does not allow sharing",
         "cookie" => {
-            "it states no lifetime, and its request had a cookie that is not in harmless_cookies"
+            "it has no explicit TTL, and its request had a cookie that is not in harmless_cookies"
         }
         other => other,
     }
@@ -210,7 +213,7 @@ fn unstored(reason: &str) -> &str {
 
 fn function(function: &ExplainedFunction) -> String {
     let version =
-        function.version.as_ref().map_or("whose code has not come yet", |name| short(name));
+        function.version.as_ref().map_or("whose code has not arrived yet", |name| short(name));
     let fetched = match function.fetched.as_deref() {
         None => "no recent request of this URL".to_owned(),
         Some([]) => "answered the last request itself".to_owned(),
@@ -284,7 +287,7 @@ fn next(next: &NextRequest) -> String {
         (_, decision) => decision.to_owned(),
     };
     let more = [
-        (next.validates && !next.refreshes, "validates the stored response"),
+        (next.validates && !next.refreshes, "revalidates the cached response"),
         (next.refreshes, "served stale, and refreshed in the background"),
         (next.stale_may_stand_in, "a stale response may replace an error"),
     ];
@@ -351,7 +354,7 @@ mod tests {
         answer["later"] = json!(1); // a field of a later version
         let text = text(&answer);
         assert!(
-            text.contains("forwarded: stale; validates the stored response; a stale"),
+            text.contains("forwarded: stale; revalidates the cached response; a stale"),
             "{text}"
         );
         assert!(text.contains("200, 12 bytes, stale for 10 s: age 70 s of 60 s"), "{text}");
@@ -442,6 +445,6 @@ mod tests {
     #[test]
     fn prints_unknown_answers_as_json() {
         assert!(text(&json!({"stored": "none"})).contains("\"none\""));
-        assert!(in_words(&Explanation::default()).contains("stored  nothing"));
+        assert!(in_words(&Explanation::default()).contains("cached  nothing"));
     }
 }

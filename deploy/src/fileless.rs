@@ -29,7 +29,7 @@ pub(crate) fn edge(origin: &str, args: &SiteArgs) -> Result<Edge, CommandError> 
     let listen = at("--listen", &args.listen, "127.0.0.1:8080")?;
     let admin = at("--admin", &args.admin, "127.0.0.1:9081")?;
     if server.tls.is_none() && listen.parse().is_ok_and(|listen| server.is_at(listen)) {
-        return Err(wrong("--origin", origin, "leads to the edge itself".to_owned()));
+        return Err(wrong("--origin", origin, "points to the edge itself".to_owned()));
     }
     let mut edge = settings(&server.address, &listen, &admin)?;
     if let Some(origin) = edge.origin.first_mut() {

@@ -47,7 +47,8 @@ pub(crate) fn identity(args: &IdentityArgs) -> Result<(), CommandError> {
             let issued = folder.renew(names)?;
             write_result(&issued, format, |issued| {
                 format!(
-                    "{}\n\nCopy both files of each to its node: they count without a restart.",
+                    "{}\n\nCopy each certificate and key to its node: they take effect without a \
+                     restart.",
                     listed(issued, &args.dir)
                 )
             })

@@ -49,7 +49,7 @@ pub(crate) enum LocalAuthorityError {
     NoHome,
     #[error("cannot {verb} {}: {source}", path.display())]
     File { verb: &'static str, path: PathBuf, source: io::Error },
-    #[error("{}: {source}; without this folder, a new authority is made", folder.display())]
+    #[error("{}: {source}; remove this folder to create a new CA", folder.display())]
     Unusable { folder: PathBuf, source: TlsError },
     #[error(transparent)]
     Make(#[from] TlsError),
@@ -207,7 +207,7 @@ mod tests {
         fs::set_permissions(&key, fs::Permissions::from_mode(0o644)).unwrap();
         assert!(said().contains("chmod 600"), "{}", said());
         fs::remove_file(key).unwrap();
-        assert!(said().contains("without this folder, a new authority is made"), "{}", said());
+        assert!(said().contains("remove this folder to create a new CA"), "{}", said());
         let taken = Folder(home.path().join("file/ca"));
         fs::write(home.path().join("file"), "").unwrap();
         assert!(taken.ensure(NOW).unwrap_err().to_string().contains("cannot create"));

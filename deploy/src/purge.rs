@@ -270,13 +270,16 @@ fn text(order: &PurgeOrder, outcome: &Outcome) -> String {
     )];
     if let Some(count) = outcome.removed {
         let responses = if count == 1 { "response" } else { "responses" };
-        lines.push(format!("removed {count} stored {responses}, all edges together"));
+        lines.push(format!("removed {count} cached {responses} across all edges"));
     }
     if !edges.pending.is_empty() {
         lines.push(format!("pending: {}", waited_for(&edges.pending, &outcome.delivery)));
     }
     if !edges.lapsed.is_empty() {
-        lines.push(format!("lapsed, and serving nothing purged: {}", joined(&edges.lapsed)));
+        lines.push(format!(
+            "lease expired, so not serving purged content: {}",
+            joined(&edges.lapsed)
+        ));
     }
     if !outcome.refused.is_empty() {
         let names = joined(&outcome.refused);

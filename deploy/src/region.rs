@@ -68,7 +68,7 @@ pub(crate) fn region(args: &RegionArgs) -> Result<(), CommandError> {
         RegionAction::Add => {
             let changed = runtime(1)?.block_on(add(&target, args))?;
             write_result(&changed, format, |changed| {
-                let seeded = changed.seeded.map(|urls| format!(", with {urls} URLs stored"));
+                let seeded = changed.seeded.map(|urls| format!(", with {urls} URLs cached"));
                 let (region, edges) = (&changed.region, changed.edges.join(", "));
                 format!("{region} now gets clients: {edges}{}", seeded.unwrap_or_default())
             })
@@ -205,7 +205,7 @@ async fn warm(
     let stored: Vec<SeedUrl> =
         target.edge_reader(nearest)?.get(&format!("/v1/stored?most={WARM}")).await?;
     if stored.is_empty() {
-        notice(&format!("{} has no stored responses: {} starts empty", nearest.name, args.region));
+        notice(&format!("{} has no cached responses: {} starts empty", nearest.name, args.region));
         return Ok(0);
     }
     let urls = stored.len();

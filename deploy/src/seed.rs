@@ -130,7 +130,7 @@ async fn order(args: &SeedArgs, target: &Target) -> Result<SeedOrder, CommandErr
     let unknown = urls.iter().filter(|url| url.size.is_none()).count();
     if unknown > 0 && unknown < urls.len() {
         notice(&format!(
-            "{unknown} URLs have no known size: assuming that they fit into the stores"
+            "{unknown} URLs have no known size: assuming that they fit into the caches"
         ));
     }
     let pin_until = args.pin.as_deref().map(moment).transpose().map_err(CommandError::Usage)?;
@@ -218,7 +218,7 @@ fn table(edges: &[SeedProgress]) -> Table {
     let mut table = Table::default()
         .words("edge")
         .words("region")
-        .numbers("stored")
+        .numbers("cached")
         .numbers("fetched")
         .numbers("failed")
         .numbers("left")

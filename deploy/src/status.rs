@@ -354,7 +354,7 @@ fn nodes(nodes: &[NodeStatus], all: bool) -> Table {
         .words("health")
         .numbers("requests")
         .numbers("hit ratio")
-        .numbers("stored");
+        .numbers("cached");
     if all {
         table = table.numbers("of").numbers("with 1/2, 2, 4 times the memory");
     }

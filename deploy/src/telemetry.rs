@@ -57,7 +57,7 @@ pub(crate) fn init(log: &Log) {
 /// Changes what is logged from now on.
 pub(crate) fn set_level(log: &Log) {
     if let Some(Err(error)) = FILTER.get().map(|handle| handle.reload(filter(log))) {
-        tracing::warn!(%error, "the last log level stays");
+        tracing::warn!(%error, "the previous log level stays active");
     }
 }
 

@@ -29,8 +29,8 @@ pub(crate) fn trust(args: &StoreArgs) -> Result<(), CommandError> {
     let authority = folder.ensure(sys::wall()).map_err(failed)?;
     let places = places(args)?;
     write_text(&format!(
-        "{} makes certificates for localhost, names below it and loopback addresses, and counts for\n\
-         nothing else. Its private key is in {}, which only this account can read.\n",
+        "{} issues certificates for localhost, its subdomains and loopback addresses, and is valid \
+         for\nnothing else. Its private key is in {}, which only this account can read.\n",
         authority.name,
         folder.path().display()
     ))?;
@@ -57,8 +57,9 @@ fn folder() -> Result<Folder, CommandError> {
     let folder = Folder::of_account().map_err(failed)?;
     let owner = fs::metadata(folder.path()).ok().map(|about| about.uid());
     if is_misled(env::var_os("SUDO_USER").as_deref(), geteuid().as_raw(), owner) {
-        let text = "nothing was changed: sudo would do this for root, and not for your account; run it without \
-                    sudo, and it prints the command for the store of the system, which needs root";
+        let text = "nothing was changed: sudo would do this for root, and not for your account; \
+                    run it without sudo, and it prints the command for the system trust store, \
+                    which needs root";
         return Err(CommandError::Usage(text.to_owned()));
     }
     Ok(folder)
@@ -77,8 +78,8 @@ fn reaches_browsers(places: &Places) -> Result<bool, CommandError> {
         return Ok(true);
     }
     write_text(
-        "Chromium, Chrome and Firefox have stores of their own. For these, first install certutil: it is in\n\
-         libnss3-tools (Debian, Ubuntu), nss-tools (Fedora) or nss (Arch).\n",
+        "Chromium, Chrome and Firefox have their own trust stores. For these, first install \
+         certutil: it is in\nlibnss3-tools (Debian, Ubuntu), nss-tools (Fedora) or nss (Arch).\n",
     )?;
     Ok(false)
 }
@@ -142,7 +143,7 @@ impl Plan {
             let text = format!("{few} of {all} changes failed: {}", failures.join("; "));
             return Err(CommandError::Failed(text));
         }
-        write_text("Done. Browsers that are open notice it after a restart.")?;
+        write_text("Done. Restart open browsers for it to take effect.")?;
         Ok(self.by_root.is_empty())
     }
 
@@ -150,10 +151,11 @@ impl Plan {
         let (does, done) = match self.change {
             Change::Add if !self.has_stores => (
                 "",
-                "No store was found here. Give the file ca.pem in that folder to your programs.",
+                "No trust store was found here. Give the file ca.pem in that folder to your \
+                 programs.",
             ),
-            Change::Add => ("adds it to", "Every store that was found has it."),
-            Change::Remove => ("removes it from", "No store that was found has it."),
+            Change::Add => ("adds it to", "Every trust store that was found has it."),
+            Change::Remove => ("removes it from", "No trust store that was found has it."),
         };
         if self.steps.is_empty() && self.by_root.is_empty() {
             return done.to_owned();
@@ -170,7 +172,7 @@ impl Plan {
             }
         }
         if !self.by_root.is_empty() {
-            text.push_str("The store of the system needs root:\n");
+            text.push_str("The system trust store needs root:\n");
             for command in &self.by_root {
                 text.push_str(&format!("  {command}\n"));
             }
@@ -182,11 +184,11 @@ impl Plan {
 /// Asks the person at the terminal.
 fn agrees() -> Result<bool, CommandError> {
     if !io::stdin().is_terminal() {
-        let text =
-            "nothing was changed: there is no terminal to ask at; --yes goes on without a question";
+        let text = "nothing was changed: there is no terminal to confirm on; use --yes to skip the \
+             confirmation";
         return Err(CommandError::Usage(text.to_owned()));
     }
-    notice("Go on? [y/N]");
+    notice("Continue? [y/N]");
     let mut answer = String::new();
     let read = io::stdin().read_line(&mut answer);
     read.map_err(|source| CommandError::System { what: "read the answer", source })?;

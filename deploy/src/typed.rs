@@ -75,8 +75,8 @@ pub(crate) fn doubt(selector: &Selector) -> Option<String> {
     else {
         return None;
     };
-    let rule = "is an ordinary character here; it matches any text only at the end of a path, \
-                as in '/img/*'";
+    let rule = "is an ordinary character here; it is a wildcard only at the end of a path, as in \
+                '/img/*'";
     text.contains('*').then(|| format!("{text}: the * {rule}"))
 }
 
@@ -198,7 +198,7 @@ mod tests {
         for (text, want) in rows {
             assert_eq!(shown(prefixes(text)), want, "{text}");
         }
-        assert!(prefixes("shop.example").unwrap_err().contains("must hold a path"));
+        assert!(prefixes("shop.example").unwrap_err().contains("must contain a path"));
         assert!(prefixes("").is_err() && urls("").is_err());
         assert_eq!(tag("*").unwrap_err(), "--tag '*': use --all to purge everything");
         assert_eq!(shown(tag(" sale ").map(|tag| vec![tag])), "tag:sale");

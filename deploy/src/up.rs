@@ -101,7 +101,7 @@ pub(crate) fn up(args: &UpArgs) -> Result<(), CommandError> {
     }
     let mut plan = Plan::new(&options, &dir, &mut ports, front, local_authority())?;
     if let Some(error) = ports.no_datagrams() {
-        report::event("up", &format!("goes on without HTTP/3: {error}"));
+        report::event("up", &format!("continuing without HTTP/3: {error}"));
     }
     dir.begin(options.start)?;
     dir.ensure_secrets()?;
@@ -145,7 +145,7 @@ fn local_authority() -> Option<PathBuf> {
     match folder {
         Ok(folder) => Some(folder.path().to_owned()),
         Err(error) => {
-            report::event("up", &format!("goes on without HTTPS: {error}"));
+            report::event("up", &format!("continuing without HTTPS: {error}"));
             None
         }
     }
@@ -165,7 +165,7 @@ fn take_over(options: &Options, dir: &ClusterDir) -> Result<(), UpError> {
     let (Some(before), now) = (dir.before(), options.remembered()) else { return Ok(()) };
     let differences = before.differences(&now);
     if !differences.is_empty() {
-        report::event("up", &format!("goes on with the data of the last run: {differences}"));
+        report::event("up", &format!("continuing with the data of the last run: {differences}"));
     }
     if before.site == now.site || matches!(options.site, Site::Server(_)) {
         return Ok(());
@@ -387,7 +387,7 @@ impl Running {
         for console in consoles.filter(|watched| watched.is_awaited()) {
             console.stop.cancel();
             let log = console.spec.log.display();
-            let text = format!("{what}: the cluster goes on without it, and {log} says why");
+            let text = format!("{what}: the cluster continues without it; see {log}");
             report::event(console.node.name.as_str(), &text);
         }
     }
@@ -480,7 +480,7 @@ impl Running {
                 }
             }
             Err(error) => {
-                report::event("up", &format!("cannot read the register: {}", chain(&error)));
+                report::event("up", &format!("cannot read the edge registry: {}", chain(&error)));
             }
         }
     }

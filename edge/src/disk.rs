@@ -164,7 +164,7 @@ fn open_within(
     if let Ok(Opened { journal, disk }) = told.recv_timeout(most) {
         return (journal, Some(disk));
     }
-    warn!("the disk does not answer: the edge starts without it, and takes it over later");
+    warn!("the disk does not respond: the edge starts without it, and uses it when it recovers");
     let start = journal::Moment { now: clock.now(), since_boot: since_boot() };
     let journal = PurgeJournal::waiting(None, limits, None, &start);
     let disk = Place::of(config)
@@ -196,7 +196,7 @@ fn open_now(place: Place, has_control: bool, limits: Limits, clock: &SharedClock
 pub(crate) async fn overdue(stop: CancellationToken, drain_timeout: Duration) {
     stop.cancelled().await;
     sleep(drain_timeout + CLOSING).await;
-    warn!("ended before all was on disk: it does not answer in time");
+    warn!("stopped before all disk writes finished: the disk timed out");
 }
 
 impl Disk {
@@ -263,7 +263,10 @@ impl Disk {
         let day = self.clock.now().wall;
         let went_back = !folder.same_boot() && taken.written.is_some_and(|last| day < last);
         if went_back {
-            warn!("the time of day went back while the machine was off: what is on disk is stale");
+            warn!(
+                "the system clock went back while the machine was off: responses on disk are \
+                   treated as stale"
+            );
         }
         self.went_back.store(went_back, Ordering::Relaxed);
         let (path, starts) = (self.place.config.folder.display(), folder.starts());

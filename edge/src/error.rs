@@ -27,7 +27,7 @@ pub(crate) enum FetchError {
     #[error("{upstream} has no address")]
     DnsError { upstream: String, source: io::Error },
     /// The connection did not become one of TLS.
-    #[error("no TLS with {upstream}: {source}")]
+    #[error("TLS with {upstream} failed: {source}")]
     NoTls { upstream: String, source: HandshakeError },
     /// The connection closed before the response head arrived.
     #[error("{upstream} closed the connection before it answered")]
@@ -42,9 +42,7 @@ pub(crate) enum FetchError {
     #[error("{upstream} sent an incomplete response: {source}")]
     HttpResponseIncomplete { upstream: String, source: BodyError },
     /// The response head exceeds the limits.
-    #[error(
-        "{upstream} answered with more than {fields} fields, or more than {bytes} bytes of them"
-    )]
+    #[error("{upstream} sent more than {fields} headers, or more than {bytes} bytes of headers")]
     HttpResponseHeaderSectionSize { upstream: String, fields: usize, bytes: usize },
     /// All connections to this origin are in use, and its queue is full.
     #[error("{upstream} has {limit} requests in flight and its queue is full")]
@@ -53,7 +51,7 @@ pub(crate) enum FetchError {
     #[error("{upstream} is unavailable: its breaker is open")]
     DestinationUnavailable { upstream: String, retry_after: Duration },
     /// The response is invalid for this request.
-    #[error("{upstream} broke the protocol: {reason}")]
+    #[error("{upstream} violated the protocol: {reason}")]
     HttpProtocolError { upstream: String, reason: &'static str },
     /// The request body exceeded `accept.body_size` while it was forwarded.
     #[error("the request body is larger than {limit} bytes")]
@@ -217,7 +215,7 @@ impl FetchError {
                 Some(format!("no response within {limit:?}"))
             }
             Self::HttpResponseHeaderSectionSize { fields, bytes, .. } => {
-                Some(format!("a head has at most {fields} fields and {bytes} bytes"))
+                Some(format!("the limit is {fields} headers and {bytes} bytes"))
             }
             Self::ConnectionLimitReached { limit, .. } => {
                 Some(format!("{limit} requests are in flight and the queue is full"))
@@ -225,13 +223,13 @@ impl FetchError {
             Self::HttpProtocolError { reason, .. } | Self::HttpRequestError { reason } => {
                 Some((*reason).to_owned())
             }
-            Self::RequestTooLarge { limit } => Some(format!("a body is at most {limit} bytes")),
+            Self::RequestTooLarge { limit } => Some(format!("the body limit is {limit} bytes")),
             Self::DestinationUnavailable { .. } => Some("its breaker is open".to_owned()),
             Self::SharedFailure { .. } => {
                 Some("the request that this one waited for failed".to_owned())
             }
             Self::ProxyInternalError => {
-                Some("the edge is stopping, or a task of its own ended early".to_owned())
+                Some("the edge is stopping, or an internal task ended early".to_owned())
             }
             Self::ConnectionRefused { .. }
             | Self::DnsError { .. }
@@ -347,10 +345,10 @@ pub enum RunError {
         source: io::Error,
     },
     /// HTTPS cannot be offered.
-    #[error("cannot offer HTTPS: {0}")]
+    #[error("cannot serve HTTPS: {0}")]
     Tls(#[from] TlsError),
     /// The seal of the control plane's secrets cannot be used.
-    #[error("control.seal_file: {0}")]
+    #[error("control.encryption_key_file: {0}")]
     Seal(#[from] SealError),
     /// A token file could not be used.
     #[error("cannot use the token file {}: {reason}", path.display())]
@@ -369,7 +367,7 @@ pub enum RunError {
         source: io::Error,
     },
     /// The table with the countries of networks could not be used.
-    #[error("countries.file {}: {why}", file.display())]
+    #[error("geoip.file {}: {why}", file.display())]
     Countries {
         /// The file.
         file: PathBuf,

@@ -394,13 +394,15 @@ pub(crate) fn upstream_error(
     let code = format!("upstream_{}", error.token());
     let detail = match error.status() {
         StatusCode::GATEWAY_TIMEOUT => "the origin did not answer in time",
-        _ if error.retry_after().is_some() => "the origin has failed too often to be asked now",
+        _ if error.retry_after().is_some() => {
+            "the origin has failed too often: its circuit breaker is open"
+        }
         StatusCode::SERVICE_UNAVAILABLE if error.next_hop().is_none() => {
-            "the edge is stopping, or a task of its own ended early; try again later"
+            "the edge is stopping, or an internal task ended early; try again later"
         }
         StatusCode::SERVICE_UNAVAILABLE => "too many requests wait for the origin; try again later",
         StatusCode::BAD_REQUEST => "the request cannot be forwarded to the origin",
-        _ => "the origin gave no usable answer",
+        _ => "the origin sent no usable response",
     };
     let write = if error_page::is_wanted(&client.headers) { error_page } else { problem };
     let mut response = write(&client.method, error.status(), &code, detail);

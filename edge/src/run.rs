@@ -280,7 +280,7 @@ pub(crate) fn build(
 }
 
 fn via(name: &str) -> Result<Via, RunError> {
-    let (key, value, rule) = ("name".to_owned(), name.to_owned(), "must fit into a header field");
+    let (key, value, rule) = ("name".to_owned(), name.to_owned(), "must be a valid header value");
     Via::new(name).map_err(|_invalid| RunError::Config { key, value, rule })
 }
 

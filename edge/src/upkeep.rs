@@ -100,7 +100,7 @@ async fn take_disk(edge: Arc<Edge>) -> Option<Infallible> {
             }
         };
         if let Err(error) = sys::blocking(take).await {
-            tracing::error!(%error, "cannot look for the folder of the disk");
+            tracing::error!(%error, "cannot check the disk cache folder");
         }
         sleep(PAUSE).await;
     }
@@ -114,7 +114,7 @@ async fn keep_popular(edge: Arc<Edge>) -> Option<Infallible> {
         sleep(POPULAR).await;
         let edge = Arc::clone(&edge);
         if let Err(error) = sys::blocking(move || edge.store.offer_all()).await {
-            tracing::error!(%error, "cannot offer the disk what is popular");
+            tracing::error!(%error, "cannot queue popular responses for the disk");
         }
     }
 }
@@ -126,7 +126,7 @@ async fn renew(edge: Arc<Edge>) -> Option<Infallible> {
         if has_files(&edge) {
             let looking = Arc::clone(&edge);
             if let Err(error) = sys::blocking(move || look(&looking)).await {
-                tracing::error!(%error, "cannot look for renewed certificates");
+                tracing::error!(%error, "cannot check for renewed certificates");
             }
         }
         sleep(LOOK).await;

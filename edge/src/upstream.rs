@@ -210,7 +210,7 @@ impl Upstream {
         let is_shield = shields.contains(&config.name);
         let field = |name: &String| HeaderName::try_from(name.as_str());
         let deadline_field = config.deadline_field.as_ref().filter(|_| !is_shield);
-        let invalid = |_| breaks("its deadline_field is not a valid field name");
+        let invalid = |_| breaks("its deadline_header is not a valid header name");
         let deadline_field = deadline_field.map(field).transpose().map_err(invalid)?;
         Ok(Arc::new(Self {
             name: config.name.to_string(),

@@ -139,7 +139,7 @@ impl Admin {
         let report = self.site.counts.report(path.as_deref()).map_err(|uncounted| {
             let limit = uncounted.limit;
             let detail =
-                format!("this path is one of those beyond the {limit} of limits.max_counted_paths");
+                format!("this path is not counted: limits.max_counted_paths = {limit} was reached");
             Problem::new(Code::NotFound, detail)
         })?;
         json(&report)
@@ -213,7 +213,7 @@ fn path_in(query: &str, name: &str) -> Result<Option<String>, Problem> {
     for member in query.split('&').filter(|member| !member.is_empty()) {
         let bad = |rule: String| Err(Problem::new(Code::BadRequest, format!("{member:?}: {rule}")));
         let Some((_, value)) = member.split_once('=').filter(|(before, _)| *before == name) else {
-            return bad(format!("only {name}=PATH may stand here"));
+            return bad(format!("only {name}=PATH is allowed here"));
         };
         let Ok(decoded) = percent_decode_str(value).decode_utf8() else {
             return bad(format!("{name} must be UTF-8"));
@@ -222,7 +222,7 @@ fn path_in(query: &str, name: &str) -> Result<Option<String>, Problem> {
             return bad(format!("{name} must start with '/'"));
         }
         if path.replace(decoded.into_owned()).is_some() {
-            return bad(format!("{name} must stand once; write '&' in it as %26"));
+            return bad(format!("{name} must appear only once; write '&' in it as %26"));
         }
     }
     Ok(path)
@@ -235,7 +235,7 @@ fn plain(text: &'static str) -> Response<Body> {
 fn json(value: &impl Serialize) -> Result<Response<Body>, Problem> {
     let text = serde_json::to_vec(value).map_err(|error| {
         tracing::error!(%error, "could not serialise a response as JSON");
-        Problem::new(Code::Internal, "the answer could not be written")
+        Problem::new(Code::Internal, "the response could not be written")
     })?;
     Ok(with_type("application/json", text))
 }
@@ -260,8 +260,11 @@ mod tests {
             ("path=%2Fa%3Fq%3D1%26r%3D2", Ok(Some("/a?q=1&r=2"))),
             ("path=/a?q=1", Ok(Some("/a?q=1"))),
             ("path=a", Err("\"path=a\": path must start with '/'")),
-            ("path=/a&q=1", Err("\"q=1\": only path=PATH may stand here")),
-            ("path=/a&path=/b", Err("\"path=/b\": path must stand once; write '&' in it as %26")),
+            ("path=/a&q=1", Err("\"q=1\": only path=PATH is allowed here")),
+            (
+                "path=/a&path=/b",
+                Err("\"path=/b\": path must appear only once; write '&' in it as %26"),
+            ),
             ("path=/%ff", Err("\"path=/%ff\": path must be UTF-8")),
         ];
         for (query, want) in rows {

@@ -135,7 +135,7 @@ impl Body {
                     let end = from.saturating_add(length);
                     let there = end <= bytes.len();
                     let bytes = there.then(|| bytes.slice(from..end));
-                    return Poll::Ready(Some(bytes.ok_or_else(|| gone("the bytes end early"))));
+                    return Poll::Ready(Some(bytes.ok_or_else(|| gone("the body ended early"))));
                 }
                 Source::Made(pattern) => {
                     let mut made = vec![0; length];

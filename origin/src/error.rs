@@ -47,7 +47,7 @@ pub enum RunError {
     #[error("[content] must have exactly one of folder, trace and sample")]
     Content,
     /// A header field of a rule is invalid.
-    #[error("rule[{index}].{key} cannot be a header field: use visible ASCII characters only")]
+    #[error("rule[{index}].{key} is not a valid header value: use visible ASCII characters only")]
     Rule {
         /// Index of the rule.
         index: usize,
@@ -65,7 +65,9 @@ pub enum RunError {
         source: BookError,
     },
     /// The folder of releases is unusable.
-    #[error("releases.folder {path:?} cannot be used: name a folder of its own, kept in whole")]
+    #[error(
+        "releases.folder {path:?} cannot be used: name a dedicated folder, and keep all its files"
+    )]
     Releases {
         /// The folder as configured.
         path: PathBuf,
@@ -94,7 +96,7 @@ pub enum RunError {
     #[error(transparent)]
     Identity(#[from] IdentityError),
     /// Changes would be possible without a token.
-    #[error("admin {0} is beyond loopback: add a [[token]], or use a loopback address")]
+    #[error("admin {0} is not a loopback address: add a [[token]], or use a loopback address")]
     Unguarded(SocketAddr),
     /// A listener could not be opened.
     #[error("{key} {address} cannot be listened on: free it, or choose another (port 0: any)")]
@@ -107,6 +109,6 @@ pub enum RunError {
         source: io::Error,
     },
     /// An internal error.
-    #[error("a task of the origin panicked; its state may be broken, so it ends")]
+    #[error("a task of the origin panicked; its state may be broken, so it exits")]
     Panicked(#[from] JoinError),
 }

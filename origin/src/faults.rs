@@ -76,7 +76,9 @@ impl FromStr for MethodName {
         let method = method.map_err(|error| format!("{text:?} is not a method: {error}"))?;
         if text.bytes().any(|byte| byte.is_ascii_lowercase()) {
             let upper = text.to_ascii_uppercase();
-            return Err(format!("{text:?} is not a method such as {upper:?}: case counts"));
+            return Err(format!(
+                "{text:?} is not a method such as {upper:?}: methods are case-sensitive"
+            ));
         }
         Ok(Self(method))
     }

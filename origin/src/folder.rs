@@ -137,7 +137,7 @@ impl Folder {
                 Err(HashError::Unreadable(error)) => return Err(read_problem(&error)),
             }
         }
-        let detail = format!("the file changed {ATTEMPTS} times while it was read; ask again");
+        let detail = format!("the file changed {ATTEMPTS} times while it was read; try again");
         Err(Problem::new(Code::Changing, detail))
     }
 
@@ -238,7 +238,7 @@ fn open(path: PathBuf) -> io::Result<Located> {
 fn read_problem(error: &io::Error) -> Problem {
     if error.raw_os_error().is_some_and(|code| OUT_OF_DESCRIPTORS.contains(&code)) {
         tracing::warn!(%error, "could not open a file; raise the limit of open files");
-        return Problem::new(Code::Overloaded, "too many files are open; ask again");
+        return Problem::new(Code::Overloaded, "too many files are open; try again");
     }
     tracing::error!(%error, "could not read a file");
     Problem::new(Code::Internal, "the file could not be read; the origin's log says why")

@@ -211,20 +211,20 @@ impl Metrics {
         );
         registry.register_with_unit(
             "response_body",
-            "Bytes of bodies sent. A rise without more requests: larger files are asked for",
+            "Bytes of bodies sent. A rise without more requests: larger files are requested",
             Unit::Bytes,
             self.body_bytes.clone(),
         );
         registry.register_with_unit(
             "request_duration",
-            "Time from a request's head to the end of its response. A rise: a slow disk, slow \
+            "Time from a request's headers to the end of its response. A rise: a slow disk, slow \
              readers, or injected delays",
             Unit::Seconds,
             self.duration.clone(),
         );
         registry.register(
             "faults",
-            "Faults that were carried out. An operator asked for them at /v1/faults",
+            "Injected faults that were applied. They are configured at /v1/faults",
             self.faults.clone(),
         );
         registry.register(

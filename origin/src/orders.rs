@@ -186,7 +186,7 @@ impl Orders {
         match self.config.duplicates {
             Duplicates::Refuse => self.turns.take(key).map_err(|_busy| {
                 self.metrics.ordered(Ordered::Refused);
-                let detail = "an order with this Idempotency-Key is being worked on";
+                let detail = "an order with this Idempotency-Key is in progress";
                 Problem::new(Code::IdempotencyInFlight, detail)
             }),
             Duplicates::Wait => {
@@ -206,7 +206,7 @@ impl Orders {
             None => 0,
             Some(Some(Ok(after))) => after,
             Some(_) => {
-                let detail = "the query may be after=ID, with the number of an order";
+                let detail = "the only parameter is after=ID, with the number of an order";
                 return Err(Problem::new(Code::BadRequest, detail));
             }
         };

@@ -66,7 +66,7 @@ impl Told {
     pub(crate) fn tell(&self, path: PathBuf) {
         let mut told = self.0.lock();
         if told.len() < MOST_TOLD && !told.contains(&path) {
-            tracing::warn!(?path, "left out a private key of the folder");
+            tracing::warn!(?path, "not serving a private key in the folder");
             told.push(path);
         }
     }

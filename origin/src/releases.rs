@@ -325,7 +325,7 @@ fn unreadable() -> Served {
 fn unusable(error: &Unreadable) -> String {
     match error {
         Unreadable::Newer { .. } => {
-            format!("{error}; start the newer one, the file stays as it is")
+            format!("{error}; start the newer one, the file is unchanged")
         }
         Unreadable::Io(_) | Unreadable::Damaged(_) => format!(
             "{error}; restore it from a copy, or remove it: the origin then serves its own content \

@@ -178,8 +178,11 @@ impl Site {
         }
         if let Some(status) = fault.status {
             self.metrics.fault(Harm::Status);
-            let problem =
-                Members::new(status.0, "fault", "this response was requested at /v1/faults");
+            let problem = Members::new(
+                status.0,
+                "fault",
+                "this response is a fault injected through /v1/faults",
+            );
             return Ok(bare_response(status.0, &problem).map(Body::of));
         }
         Ok(self.answer(request, target).await)
@@ -200,7 +203,7 @@ impl Site {
                 return orders.answer(&head, body).await;
             }
             None if head.uri.path() == orders::PATH && head.method == Method::POST => {
-                let detail = "this origin takes no orders: orders.file is not set";
+                let detail = "this origin does not accept orders: orders.file is not set";
                 return Problem::new(Code::NotOffered, detail).response();
             }
             Some(_) | None => {}

@@ -27,11 +27,11 @@ pub(crate) enum BadPath {
     NotAbsolute,
     #[error("'%' in the path must be followed by two hexadecimal digits")]
     Escape,
-    #[error("the path must not hold \"%{0:02X}\": it does not separate anything here")]
+    #[error("the path must not contain \"%{0:02X}\": an encoded separator is not allowed")]
     Separator(u8),
-    #[error("the path must not hold the control character \"%{0:02X}\"")]
+    #[error("the path must not contain the control character \"%{0:02X}\"")]
     Control(u8),
-    #[error("the path must not hold \".\" or \"..\" as a segment, however it is written")]
+    #[error("the path must not contain \".\" or \"..\" as a segment, however it is written")]
     DotSegment,
 }
 

@@ -78,7 +78,7 @@ impl Trace {
             tracing::warn!(lines = resized, "ignoring further sizes of objects");
         }
         if let LeftOut { unreadable, first: Some(first), .. } = reader.left_out() {
-            tracing::warn!(lines = unreadable, first, "left out unreadable lines of the trace");
+            tracing::warn!(lines = unreadable, first, "skipped unreadable lines of the trace");
         }
         let written = objects.keys().filter_map(|key| {
             let normal = normalised(key);

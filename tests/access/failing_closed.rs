@@ -81,7 +81,7 @@ async fn check_reads_the_files_that_a_node_reads() {
         (countries, "192.0.2.0/24,FR", None),
         (countries, "192.0.2.0/24,", Some("must have the country right after")),
         (countries, "192.0.2.0/24,,FR", Some("must have the country right after")),
-        (countries, "192.0.2.0/24,France", Some("is no code of a country")),
+        (countries, "192.0.2.0/24,France", Some("is not a country code")),
         (token, "0123456789abcdef", None),
         (token, "short", Some("named")),
         ("[shield]\nsecret_file = 'named'", "short", Some("shield.secret_file")),

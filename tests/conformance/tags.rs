@@ -67,7 +67,7 @@ async fn explain_lists_invalid_tags_with_reasons() {
     edge.get("/a").await;
     let stored = explained(&edge, "/a").await;
     assert_eq!(stored["tags"], json!(["a"]));
-    let rule = "a tag must hold no control characters";
+    let rule = "a tag must not contain control characters";
     let want = json!([
         {"value": "x".repeat(64), "reason": "too-long",
             "detail": "a tag must be at most 1024 bytes, this one has 1025"},

@@ -33,10 +33,10 @@ async function pages (place) {
 async function asking (place) {
   const { claim } = place
   const screen = await enter(place)
-  await screen.press('Ask for a new page')
+  await screen.press('Request a new page')
   claim('a new page comes from the origin', await screen.becomes("document.body.innerText.includes('From the origin: ')"), await screen.text())
-  await screen.press('Ask for it again')
-  claim('and then from the store', await screen.becomes("document.body.innerText.includes('From the store: ')"), await screen.text())
+  await screen.press('Request it again')
+  claim('and then from the store', await screen.becomes("document.body.innerText.includes('From the cache: ')"), await screen.text())
   await screen.go('edges')
   await screen.see(`document.querySelector('input').value = ${JSON.stringify(NAMED)}; 0`)
   await screen.press('Ask')
@@ -63,7 +63,7 @@ async function changing (place) {
   await screen.press('Drain')
   claim('a region is drained', await screen.becomes("document.body.innerText.includes('drained: no new clients')") && await intent() === 'drained', await screen.text())
   await screen.press('Tokyo')
-  await screen.press('Give it clients again')
+  await screen.press('Undrain: accept clients again')
   claim('and gets clients again', await screen.becomes("!document.body.innerText.includes('drained: no new clients')") && await intent() === 'active', await screen.text())
 
   await screen.press('Tokyo')

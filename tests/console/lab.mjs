@@ -66,12 +66,12 @@ async function refuses (place) {
   // On a busy machine the replicas may just elect a leader: the page says so, and a presenter starts again.
   const hasStarted = await eventually(async () => {
     if (await said(screen, 'v1 is everywhere', 5_000)) return true
-    if ((await screen.text()).includes('takes no value')) await screen.press('Start')
+    if ((await screen.text()).includes('does not accept the write')) await screen.press('Start')
     return false
   }, STARTS)
   claim('a value is everywhere', hasStarted, await screen.text())
   await screen.press('Cut ')
-  claim('a replica is cut off', await said(screen, 'no byte passes'), await screen.text())
+  claim('a replica is cut off', await said(screen, 'all links are cut'), await screen.text())
   await screen.press('Write v2')
   claim('the others take a value', await said(screen, 'write v2\ndone in'), await screen.text())
   await screen.press('Read in')
@@ -84,7 +84,7 @@ async function refuses (place) {
 
   // Again by digits. One of the two replicas that are left is killed meanwhile.
   await digit(screen, 1)
-  claim('cut off by a digit', await twice(screen, 'no byte passes'), await screen.text())
+  claim('cut off by a digit', await twice(screen, 'all links are cut'), await screen.text())
   const names = (await json(`${place.base}/v1/lab`)).lines.map(({ id }) => id) // the last one is cut off
   process.kill(read().controls.find(({ name }) => name === names[1]).pid, 'SIGKILL')
   await digit(screen, 2)
@@ -107,13 +107,13 @@ async function accepts (place) {
   const screen = await enter(place, 'lab')
   await screen.press('Answers (AP)')
   claim('a value is everywhere', await said(screen, 'v1 is everywhere', STARTS), await screen.text())
-  for (const text of ['no byte passes', 'write v2', 'reads v1', 'write v3', 'both are kept']) {
+  for (const text of ['all links are cut', 'write v2', 'reads v1', 'write v3', 'both are kept']) {
     await next(screen)
     claim(`the next click: ${text}`, await said(screen, text), await screen.text())
   }
   await agree(place, 'v2 or v3,v2 or v3,v2 or v3')
   await screen.key('PageUp')
-  claim('a click back shows the moment before', await said(screen, 'The cluster goes on'), await screen.text())
+  claim('a click back shows the moment before', await said(screen, 'The cluster keeps running'), await screen.text())
   await next(screen)
   await next(screen)
   claim('one is chosen', await said(screen, 'v2 is chosen'), await screen.text())
@@ -126,7 +126,7 @@ async function copies (place) {
   const screen = await enter(place, 'lab/copies')
   const heads = () => screen.see("[...document.querySelectorAll('.heads .value')].map(one => one.innerText).join()")
   await next(screen)
-  claim('each region stores the page', await said(screen, 'v1 is stored', STARTS), await screen.text())
+  claim('each region stores the page', await said(screen, 'v1 is cached', STARTS), await screen.text())
   const { edges, controls, token_file: token } = await stage(place)
   const headers = { authorization: `Bearer ${fs.readFileSync(token, 'utf8').trim()}` }
   // What clients get now, and whether the last purge has arrived everywhere.
@@ -156,7 +156,7 @@ async function copies (place) {
   claim('an origin that fails is not noticed', await said(screen, '3 of 3 regions show their copy'), await screen.text())
   await matches('v3,v3,v3', 'page-3.txt')
   await next(screen)
-  claim('it is well again', await said(screen, 'origin-1 is well again'), await screen.text())
+  claim('it is well again', await said(screen, 'origin-1 has recovered'), await screen.text())
 
   await screen.press('Deploy a fix')
   claim('by clicks: a fix is not seen', await said(screen, 'v4 is deployed') && await heads() === 'v3,v3,v3', await screen.text())
@@ -176,7 +176,7 @@ async function orders (place) {
   await screen.press('with one key')
   claim('with a key there is one order', await said(screen, '1 new order\n') && await count() === before + 1, await screen.text())
   await screen.press('without a key')
-  claim('without one there are two', await said(screen, '2 new orders for one wish') && await count() === before + 3, await screen.text())
+  claim('without one there are two', await said(screen, '2 new orders instead of one') && await count() === before + 3, await screen.text())
   await screen.press('with the same key')
   claim('another order with the same key is refused', await said(screen, '422 idempotency_mismatch') && await count() === before + 3, await screen.text())
   claim('the verdict: once', await note(screen, 'Verdict') === 'with a key: once', await screen.text())
@@ -187,7 +187,7 @@ async function orders (place) {
   claim('by a digit, and with a killed origin: one order', await twice(screen, '1 new order\n', RETURNS), await screen.text())
   claim('as its book says', await count() === before + 4, await count())
   await digit(screen, 2)
-  claim('two without a key', await twice(screen, '2 new orders for one wish') && await count() === before + 6, await screen.text())
+  claim('two without a key', await twice(screen, '2 new orders instead of one') && await count() === before + 6, await screen.text())
   await digit(screen, 3)
   claim('none for another order', await twice(screen, '422 idempotency_mismatch') && await count() === before + 6, await screen.text())
   claim('the verdict is still: once', await note(screen, 'Verdict') === 'with a key: once', await screen.text())
@@ -262,7 +262,7 @@ async function left (place) {
   await screen.press(id ? 'Start again' : 'Answers (AP)')
   await said(screen, 'v1 is everywhere', STARTS)
   await screen.press('Cut ')
-  await said(screen, 'no byte passes')
+  await said(screen, 'all links are cut')
   claim('every page says what is cut', await screen.becomes("/cut off/.test(document.querySelector('.notice').innerText)") && await cut(), await screen.text())
   await screen.go('map')
   claim('it is healed once no page shows it', await screen.becomes("!/cut off/.test(document.querySelector('.notice').innerText)", SLOW) && !await cut(), await screen.text())

@@ -97,7 +97,7 @@ async function barred ({ open, claim }) {
   claim('with --direct nothing can be cut, and the button says why',
     await screen.see(`${bars}.ariaDisabled === 'true' && ${bars}.title.includes('--direct')`), await screen.text())
   await screen.go('origins')
-  claim('a foreign origin gets no faults', await screen.becomes("document.body.innerText.includes('no faults from here')"), await screen.text())
+  claim('a foreign origin gets no faults', await screen.becomes("document.body.innerText.includes('cannot inject faults')"), await screen.text())
 }
 
 async function locked ({ open, claim }) {

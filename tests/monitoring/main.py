@@ -27,9 +27,9 @@ ACCEPTED = [
     (None, OPEN_METRICS),
 ]
 # Panels that are empty while nothing fails: the check makes an origin fail for them.
-AFTER_A_FAULT = {"Errors of origins"}
+AFTER_A_FAULT = {"Origin errors"}
 # Panels that stay empty here: a CA would have to give certificates to sites.
-NEED_A_CA = {"For clients", "By ACME"}
+NEED_A_CA = {"Site certificates", "ACME certificates"}
 # Their metrics, which a test of their package names.
 OF_A_CA = {"control_certificate_remaining_seconds", "control_certificate_order_failed"}
 METRIC = re.compile(r"\b(?:edge|control|front|origin|process)_\w+")

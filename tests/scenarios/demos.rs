@@ -138,7 +138,7 @@ async fn fails(name: &str, claim: &str) {
 
 #[tokio::test]
 async fn broken_outage_fails() {
-    fails("outage", "outage: errors on stored paths").await;
+    fails("outage", "outage: errors on cached paths").await;
 }
 
 #[tokio::test]
@@ -220,7 +220,7 @@ async fn demo_outage_reports_failures_and_heals_a_running_cluster() {
     let ended = play(&arguments).await;
     assert_eq!(ended.status.code(), Some(1), "{ended:?}");
     let failed = claims(&document(&ended), "FAILED");
-    let claim = "outage: errors on stored paths";
+    let claim = "outage: errors on cached paths";
     assert!(failed.iter().any(|failed| failed == claim), "{failed:?}");
     assert!(std::fs::read_to_string(&report).unwrap().contains("Some claims failed."));
 

@@ -200,7 +200,7 @@ async fn one_request_needs_no_cluster() {
     let ended = Process::run(&words).await;
     assert!(ended.status.success(), "{ended:?}");
     assert!(
-        ended.stderr.contains("hello you") && ended.stderr.contains("processor time"),
+        ended.stderr.contains("hello you") && ended.stderr.contains("CPU time"),
         "{}",
         ended.stderr
     );

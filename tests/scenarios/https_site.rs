@@ -83,7 +83,7 @@ async fn commands_take_https_urls() {
         assert!(ended.status.success(), "{more:?}: {ended:?}");
     }
     let ended = Process::run(&load).await;
-    assert!(!ended.status.success() && ended.stderr.contains("authority"), "{ended:?}");
+    assert!(!ended.status.success() && ended.stderr.contains("unknown CA"), "{ended:?}");
 
     let cluster = Cluster::start(&[&url, "--origin-ca", ca, "--regions", "fra"]).await;
     let (dir, map) = (cluster.dir().to_str().unwrap(), format!("{url}/sitemap.xml"));

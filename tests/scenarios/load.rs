@@ -114,7 +114,7 @@ async fn replays_the_log_of_a_web_server() {
     let total = &report.total;
     assert_eq!((total.requests, total.failed(), total.distinct), (60, 0, 6), "{report:?}");
     assert_eq!((total.bytes, total.origin_requests), (30 * 700 + 30 * 900, Some(6)), "{report:?}");
-    for note in ["60 lines of the log", "access.log:1: is no entry"] {
+    for note in ["60 lines of the log", "access.log:1: is not an entry"] {
         assert!(report.notes.iter().any(|one| one.contains(note)), "{note}: {:?}", report.notes);
     }
 }

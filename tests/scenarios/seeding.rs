@@ -318,7 +318,7 @@ async fn pinned_content_is_never_evicted() {
             client.path(&path(number)).await;
         }
     }
-    assert!(metric(edge.admin(), "edge_store_evictions_total").await > 0.0, "the store is full");
+    assert!(metric(edge.admin(), "edge_store_evictions_total").await > 0.0, "the cache is full");
     for path in paths {
         assert!(client.path(path).await.cache_status().contains("; hit"), "{path}");
     }

@@ -86,7 +86,7 @@ async fn trust_changes_stores_only_when_told_and_untrust_takes_it_back() {
     assert_eq!(stores(home.path()), before);
 
     let trusted = run(&home, &["trust", "--yes"]).await;
-    assert!(trusted.status.success() && trusted.stdout.contains("restart"), "{trusted:?}");
+    assert!(trusted.status.success() && trusted.stdout.contains("Restart"), "{trusted:?}");
     let authority = home.path().join(".local/share/meridian/ca/ca.pem");
     let authority = fs::read_to_string(authority).unwrap();
     let have = stores(home.path()).into_values().filter(|content| *content == authority);
@@ -104,7 +104,7 @@ async fn trust_changes_stores_only_when_told_and_untrust_takes_it_back() {
     assert_eq!(taken(), "other.crt\n");
     let again = run(&home, &["untrust"]).await;
     assert!(
-        again.status.success() && again.stdout.contains("No store that was found"),
+        again.status.success() && again.stdout.contains("No trust store that was found"),
         "{again:?}"
     );
 }
@@ -189,6 +189,6 @@ async fn a_cluster_goes_on_without_https_if_its_home_is_not_writable() {
     let cluster = Cluster::start_in(home, &["--regions", "fra", "--replicas", "1"]).await;
     assert_eq!((cluster.file().https, cluster.edge("fra").https), (None, None));
     let said = cluster.up().stderr();
-    assert_eq!(said.matches("goes on without HTTPS: cannot create").count(), 1, "{said}");
+    assert_eq!(said.matches("continuing without HTTPS: cannot create").count(), 1, "{said}");
     assert_eq!(Client::get(&cluster.file().site).await.status, StatusCode::OK);
 }

@@ -22,10 +22,10 @@ async fn purges_say_how_many_responses_they_removed() {
         Client::get(&format!("{edge}{path}")).await;
     }
     let rows = [
-        (["purge", "/über uns.html"], "removed 1 stored response,"),
-        (["purge", "/blog/*"], "removed 2 stored responses,"),
-        (["purge", "index.html"], "removed 1 stored response,"),
-        (["purge", "/nothing.html"], "removed 0 stored responses,"),
+        (["purge", "/über uns.html"], "removed 1 cached response across"),
+        (["purge", "/blog/*"], "removed 2 cached responses across"),
+        (["purge", "index.html"], "removed 1 cached response across"),
+        (["purge", "/nothing.html"], "removed 0 cached responses across"),
     ];
     for (words, want) in rows {
         let ended = run(&cluster, &[&words[..], &["--count"]].concat()).await;
@@ -109,8 +109,8 @@ async fn commands_answer_what_people_type() {
         ("purge --all --wait effective", 0, "purged all, at 1 of 1 edges after"),
         ("purge", 2, "--all"),
         ("purge --urls /a", 2, "--url"),
-        ("config get banner", 1, "no register banner"),
-        ("config get default", 1, "no register default"),
+        ("config get banner", 1, "no configuration key banner"),
+        ("config get default", 1, "no configuration key default"),
         ("config set site/default stalemax=1d", 1, "did you mean `stale_max`?"),
         ("explain / --region FRA", 0, "fra-1"),
         ("explain / --region syd", 2, "the regions are fra"),

@@ -68,7 +68,7 @@ pub enum CallError {
         source: hyper::Error,
     },
     /// The deadline passed.
-    #[error("no response in time")]
+    #[error("response timed out")]
     Overdue {
         /// Whether the request may have been sent.
         sent: bool,

@@ -118,7 +118,7 @@ impl<L: Listener> Server<L> {
                 Some(_) = tasks.join_next() => {}
                 incoming = endpoint.accept() => {
                     let Some(incoming) = incoming else {
-                        error!("the socket for HTTP/3 has failed; other cores and TCP go on");
+                        error!("HTTP/3 socket failed; other cores and TCP keep serving");
                         break;
                     };
                     match self.admit(&incoming, &unproven) {

@@ -46,8 +46,8 @@ const RENEWAL: Duration = Duration::from_secs(30 * DAY.as_secs());
 const DAY: Duration = Duration::from_secs(86_400);
 
 /// Why a strict node refuses a token.
-pub const IN_CLEAR_TEXT: &str = "no token in clear text from another machine (identity.strict = true): use https, \
-                                 and the authority of this cluster";
+pub const IN_CLEAR_TEXT: &str = "tokens from other machines are refused over plain HTTP \
+                                 (identity.strict = true): use https with the CA of this cluster";
 
 /// The identity of this node, if it has one. Without one, all connections are in clear text.
 #[derive(Debug, Clone, Default)]
@@ -97,10 +97,10 @@ pub struct IdentityError {
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum Stranger {
     /// It has shown no certificate.
-    #[error("only for nodes with a certificate of this cluster (identity.strict = true)")]
+    #[error("a node certificate of this cluster is required (identity.strict = true)")]
     NoCertificate,
     /// Its certificate is of another role.
-    #[error("the certificate of {0} has another role than this needs")]
+    #[error("the certificate of {0} has the wrong role for this request")]
     OtherRole(String),
 }
 
@@ -251,7 +251,7 @@ impl Own {
             clear_text.clear();
         }
         if clear_text.insert(address.to_owned(), sys::now() + REMEMBERED).is_none() {
-            tracing::info!(address, "node shows no certificate: going on in clear text");
+            tracing::info!(address, "node presented no certificate; continuing without TLS");
         }
     }
 
@@ -275,7 +275,7 @@ impl Own {
                 Ok(loaded) => Some(loaded),
                 // The files are replaced one by one.
                 Err(error) => {
-                    tracing::warn!(%error, "cannot use the new certificate of this node yet");
+                    tracing::warn!(%error, "cannot use the new node certificate yet");
                     None
                 }
             };
@@ -287,13 +287,13 @@ impl Own {
                 if is_new {
                     let file = self.config.certificate_file();
                     let error = broken(&file, error);
-                    tracing::warn!(%error, "cannot use the new certificate of this node yet");
+                    tracing::warn!(%error, "cannot use the new node certificate yet");
                 }
                 files.waiting = Some(new);
             }
             _ => {
                 files.loaded = new;
-                tracing::info!(days = days_left(&files.loaded), "new certificate of this node");
+                tracing::info!(days = days_left(&files.loaded), "node certificate reloaded");
             }
         }
     }
@@ -309,9 +309,9 @@ impl Own {
         let file = self.config.certificate_file();
         let (file, days) = (file.display(), days_left(&files.loaded));
         if left.is_zero() {
-            tracing::error!(%file, "certificate of this node has expired: meridian identity renew");
+            tracing::error!(%file, "node certificate has expired: meridian identity renew");
         } else {
-            tracing::warn!(%file, days, "certificate of this node ends soon: meridian identity renew");
+            tracing::warn!(%file, days, "node certificate expires soon: meridian identity renew");
         }
     }
 }

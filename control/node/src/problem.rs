@@ -116,7 +116,7 @@ impl Problem {
     /// The resource has no `method`, but those in `allowed`: the value of `Allow`.
     pub fn not_allowed(method: &Method, allowed: impl Into<Cow<'static, str>>) -> Self {
         let allowed = allowed.into();
-        let detail = format!("{method} is not offered here; {allowed} are");
+        let detail = format!("{method} is not allowed here, only {allowed}");
         Self { allowed: Some(allowed), ..Self::new(Code::MethodNotAllowed, detail) }
     }
 

@@ -60,7 +60,7 @@ pub enum ReloadError {
     #[error("this node runs without a configuration file")]
     NoFile,
     /// It is starting.
-    #[error("this node is not ready for another configuration yet")]
+    #[error("this node is not ready to reload its configuration yet")]
     NotRunning,
     /// The file breaks rules.
     #[error("{0}")]
@@ -127,11 +127,11 @@ impl<C: Role + Clone + Send + 'static> Reloads<C> {
             }
             Err(ReloadError::Violations(found)) => {
                 for violation in found {
-                    warn!(target: "event", by, %violation, "configuration not reloaded; the last one goes on");
+                    warn!(target: "event", by, %violation, "configuration not reloaded; the previous one stays active");
                 }
             }
             Err(error) => {
-                warn!(target: "event", by, %error, "configuration not reloaded; the last one goes on");
+                warn!(target: "event", by, %error, "configuration not reloaded; the previous one stays active");
             }
         }
         outcome
@@ -155,7 +155,7 @@ impl<C: Role + Clone + Send + 'static> Reloads<C> {
         let Changes { now, applied, restart } = changes;
         if !restart.is_empty() {
             // The rest has to fit what stays as it was.
-            check(&now, &format!("{} without what needs a restart", file.display()))?;
+            check(&now, &format!("{} without the changes that need a restart", file.display()))?;
         }
         let take = state.node.as_ref().ok_or(ReloadError::NotRunning)?;
         take(&now).map_err(ReloadError::Unusable)?;

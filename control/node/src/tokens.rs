@@ -95,7 +95,7 @@ pub struct TokenError {
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum Denied {
     /// It has no secret.
-    #[error("a header Authorization: Bearer with a secret is required")]
+    #[error("an Authorization: Bearer header with a token is required")]
     NoToken,
     /// Its secret belongs to no token.
     #[error("unknown secret")]
@@ -134,7 +134,7 @@ impl Tokens {
         for (at, (token, known)) in tokens.iter().zip(&all.0).enumerate() {
             let mut before = all.0.iter().take(at);
             if let Some(other) = before.find(|other| other.fingerprint == known.fingerprint) {
-                let why = format!("holds the same secret as token {}", other.name);
+                let why = format!("has the same secret as token {}", other.name);
                 return Err(token_error(token, why));
             }
         }
@@ -194,7 +194,7 @@ pub fn bearer_of(secret: &str) -> Option<HeaderValue> {
 /// # Errors
 /// What is wrong with the file, without the secret.
 pub fn secret_in(file: &Path) -> Result<String, String> {
-    let rule = || "must hold one line, a secret of at least 16 visible characters".to_owned();
+    let rule = || "must contain one line, a secret of at least 16 visible characters".to_owned();
     let text = text_in(file, MAX_FILE).map_err(|error| match error {
         TextError::Read(error) => format!("cannot be read: {error}"),
         _ => rule(), // without the text, which may be the secret
@@ -246,7 +246,7 @@ mod tests {
             let got = secret_in(&file);
             assert_eq!(got.as_deref().ok(), want, "{text:?}");
             let Err(why) = got else { continue };
-            assert_eq!(why, "must hold one line, a secret of at least 16 visible characters");
+            assert_eq!(why, "must contain one line, a secret of at least 16 visible characters");
         }
     }
 
@@ -294,7 +294,7 @@ mod tests {
             [token(&folder, "a", secret, Scope::Edge), token(&folder, "b", secret, Scope::Operate)];
         let error = Tokens::read_distinct(&twice).unwrap_err().to_string();
         assert!(error.starts_with("token b: "), "{error}");
-        assert!(error.ends_with("holds the same secret as token a"), "{error}");
+        assert!(error.ends_with("has the same secret as token a"), "{error}");
         assert!(Tokens::read_distinct(&twice[..1]).is_ok());
         assert!(Tokens::read(&twice).is_ok());
     }

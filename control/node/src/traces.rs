@@ -55,7 +55,7 @@ pub fn start(config: &Traces, process: &Process<'_>) -> Result<(), TracesError> 
     let Some(settings) = Settings::of(config, process, variable)? else { return Ok(()) };
     let tracer = Tracer::new(config, settings)?;
     if TRACER.set(tracer).is_err() {
-        tracing::debug!("traces are recorded already");
+        tracing::debug!("tracing is already started");
     }
     Ok(())
 }

@@ -46,9 +46,9 @@ pub async fn answer<B: From<Bytes>>(by: String) -> Response<B> {
 
 async fn ordered(by: String) -> Result<u32, Problem> {
     let Some(orders) = ORDERS.get() else {
-        return Err(Problem::new(Code::NotOffered, "this node has no process of its own"));
+        return Err(Problem::new(Code::NotOffered, "this node does not run in its own process"));
     };
-    let busy = || Problem::new(Code::NotReady, "another upgrade is under way");
+    let busy = || Problem::new(Code::NotReady, "another upgrade is in progress");
     let (outcome, told) = oneshot::channel();
     orders.try_send(Order { by, outcome }).map_err(|_full_or_closed| busy())?;
     told.await.map_err(|_dropped| busy())?

@@ -22,7 +22,7 @@ fn replication(context: &Context) -> Result<&Replication, Refusal> {
         let detail = if context.is_alone() {
             "this replica is the only one, so there is no cluster"
         } else {
-            "these replicas use another engine than raft: use its tools instead"
+            "these replicas do not use the raft engine: use the tools of their engine instead"
         };
         Refusal::new(ErrorCode::NotOffered, detail)
     })

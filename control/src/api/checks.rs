@@ -16,7 +16,8 @@ fn check_code(key: &str, hash: &str, value: &Value) -> Result<(), Refusal> {
         return Ok(());
     }
     let detail = format!(
-        "{key}: must be a text whose SHA-256 is its name; `meridian function deploy` writes it"
+        "{key}: must be a string whose SHA-256 is the name of the key; `meridian function deploy` \
+         writes it"
     );
     Err(Refusal::new(ErrorCode::InvalidValue, detail))
 }

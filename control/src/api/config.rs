@@ -42,7 +42,7 @@ pub(super) async fn read(call: Call<'_>) -> Result<Answer, Refusal> {
     let Call { context, name: key, .. } = call;
     check_key(key)?;
     let found = context.store(Class::Config).register(key).await.map_err(denied)?;
-    let none = || Refusal::new(ErrorCode::NotFound, format!("no register {key}"));
+    let none = || Refusal::new(ErrorCode::NotFound, format!("no configuration key {key}"));
     let found = found.ok_or_else(none)?;
     refuse_secret(key, &found)?;
     Ok(view(context, key, &found))
@@ -70,7 +70,7 @@ pub(super) async fn put(call: Call<'_>) -> Result<Answer, Refusal> {
         };
         changed.map_err(denied)?
     };
-    tracing::info!(token = by, key, revision = revision.seq, "register set");
+    tracing::info!(token = by, key, revision = revision.seq, "configuration key set");
     trace_site(context, trace, &revision, key, begun);
     Ok(view(context, key, &revision))
 }
@@ -79,8 +79,7 @@ pub(super) async fn put(call: Call<'_>) -> Result<Answer, Refusal> {
 async fn set_unless_secret(context: &Context, change: &Change) -> Result<Arc<Revision>, Refusal> {
     let (key, store) = (&change.key, context.store(Class::Config));
     if context.config.acme.is_some() && is_own(key) {
-        let detail =
-            format!("{key} is for certificates that are ordered ([acme]): use another name");
+        let detail = format!("{key} is reserved for ACME certificates ([acme]): use another name");
         return Err(Refusal::new(ErrorCode::Forbidden, detail));
     }
     let mut tries = 1;
@@ -124,7 +123,7 @@ pub(super) async fn delete(call: Call<'_>) -> Result<Answer, Refusal> {
     let condition = condition(headers)?;
     let change = Change { key: key.to_owned(), value: None, condition, by: by.clone() };
     let revision = context.store(Class::Config).change(change).await.map_err(denied)?;
-    tracing::info!(token = by, key, revision = revision.seq, "register removed");
+    tracing::info!(token = by, key, revision = revision.seq, "configuration key removed");
     trace_site(context, TraceContext::of(headers), &revision, key, begun);
     Ok(empty(StatusCode::NO_CONTENT))
 }
@@ -180,7 +179,7 @@ pub(super) fn check_key(key: &str) -> Result<(), Refusal> {
 pub(super) fn check_change(key: &str) -> Result<(), Refusal> {
     check_key(key)?;
     if key.starts_with(PREFIX) {
-        let detail = format!("{key}: only /v1/seeds changes the registers below {PREFIX}");
+        let detail = format!("{key}: keys below {PREFIX} can only be changed through /v1/seeds");
         return Err(Refusal::new(ErrorCode::Forbidden, detail));
     }
     Ok(())
@@ -197,8 +196,8 @@ fn refuse_secret(key: &str, revision: &Revision) -> Result<(), Refusal> {
         return Ok(());
     }
     let detail = format!(
-        "{key} holds a secret of the control plane, and can only be removed; `meridian status` shows \
-         the certificates"
+        "{key} contains a secret of the control plane, and can only be removed; `meridian status` \
+         shows the certificates"
     );
     Err(Refusal::new(ErrorCode::Forbidden, detail))
 }

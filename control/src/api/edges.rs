@@ -103,7 +103,7 @@ async fn spread(context: &Context, edge: &NodeName) {
     let place = LogPosition { numbering: store.numbering(), seq: store.state().last };
     let Reached { wanted, reached, .. } = store.durable(place, WriteLevel::Quorum).await;
     if reached < wanted {
-        tracing::warn!(%edge, reached, wanted, "too few replicas know an edge: purges do not wait for it yet");
+        tracing::warn!(%edge, reached, wanted, "too few replicas have recorded an edge: purges do not wait for it yet");
     }
 }
 

@@ -158,7 +158,7 @@ pub(super) async fn durable(
 fn word(headers: &HeaderMap) -> Result<Option<&str>, Refusal> {
     let Some(value) = headers.get("consistency") else { return Ok(None) };
     let text = value.to_str().map_err(|error| {
-        Refusal::new(ErrorCode::BadRequest, format!("invalid Consistency field: {error}"))
+        Refusal::new(ErrorCode::BadRequest, format!("invalid Consistency header: {error}"))
     })?;
     Ok(Some(text.trim()))
 }

@@ -220,12 +220,16 @@ pub(super) async fn history(call: Call<'_>) -> Result<Answer, Refusal> {
     }
     let bad = |rule: String| Refusal::new(ErrorCode::BadRequest, rule);
     if after.is_some() {
-        return Err(bad("after lists the oldest first: use it without before and most".to_owned()));
+        return Err(bad(
+            "after lists the oldest first: it cannot be combined with the parameters \
+            before and most"
+                .to_owned(),
+        ));
     }
     let most = match most.as_deref().map(str::parse) {
         None => PAGE,
         Some(Ok(most)) if (1..=PAGE).contains(&most) => most,
-        Some(_) => return Err(bad(format!("most must be 1 to {PAGE}"))),
+        Some(_) => return Err(bad(format!("the parameter most must be 1 to {PAGE}"))),
     };
     newest(context, before, most).await
 }

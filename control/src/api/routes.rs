@@ -108,10 +108,7 @@ pub(super) static ROUTES: &[Route] = &[
         endpoint: Endpoint::get("/v1/edges/{id}/explain", "Explains what an edge does with a URL")
             .parameters(&[
                 URL.required(),
-                Parameter::query(
-                    "header",
-                    "A header field of the request, `Name: value`; may be repeated",
-                ),
+                Parameter::query("header", "A request header, `Name: value`; may be repeated"),
             ])
             .returns::<Explanation>(),
         resource: "explain",
@@ -191,10 +188,10 @@ pub(super) static ROUTES: &[Route] = &[
         handler: |call| Box::pin(purges::history(call)),
     },
     Route {
-        endpoint: Endpoint::change("POST", "/v1/purges", PURGE, "Purges stored responses")
+        endpoint: Endpoint::change("POST", "/v1/purges", PURGE, "Purges cached responses")
             .parameters(&[
                 Parameter::query("ack", "Wait for edges: none, quorum, region:R or effective"),
-                Parameter::query("timeout", "The longest wait for edges, such as 2s"),
+                Parameter::query("timeout", "Timeout of the wait for edges, such as 2s"),
                 ONCE,
                 CONSISTENCY,
             ])
@@ -218,7 +215,7 @@ pub(super) static ROUTES: &[Route] = &[
         handler: |call| Box::pin(purges::one(call)),
     },
     Route {
-        endpoint: Endpoint::get("/v1/config", "Lists the configuration registers")
+        endpoint: Endpoint::get("/v1/config", "Lists the configuration keys")
             .access(CONFIG)
             .parameters(&[
                 Parameter::query("after", "The key after which the page starts"),
@@ -234,7 +231,7 @@ pub(super) static ROUTES: &[Route] = &[
         handler: |call| Box::pin(registers::list(call)),
     },
     Route {
-        endpoint: Endpoint::get("/v1/config/{key}", "Reads a configuration register")
+        endpoint: Endpoint::get("/v1/config/{key}", "Reads a configuration value")
             .parameters(&[CONSISTENCY])
             .returns::<Register>(),
         resource: "config",
@@ -244,10 +241,15 @@ pub(super) static ROUTES: &[Route] = &[
         handler: |call| Box::pin(registers::read(call)),
     },
     Route {
-        endpoint: Endpoint::change("PUT", "/v1/config/{key}", CONFIG, "Writes a register")
-            .parameters(&[IF_MATCH, IF_NONE_MATCH, CONSISTENCY])
-            .takes::<NewValue>()
-            .returns::<Register>(),
+        endpoint: Endpoint::change(
+            "PUT",
+            "/v1/config/{key}",
+            CONFIG,
+            "Writes a configuration value",
+        )
+        .parameters(&[IF_MATCH, IF_NONE_MATCH, CONSISTENCY])
+        .takes::<NewValue>()
+        .returns::<Register>(),
         resource: "config",
         data: Data::Config,
         answered_by: AnsweredBy::Leader,
@@ -255,9 +257,14 @@ pub(super) static ROUTES: &[Route] = &[
         handler: |call| Box::pin(registers::put(call)),
     },
     Route {
-        endpoint: Endpoint::change("DELETE", "/v1/config/{key}", CONFIG, "Removes a register")
-            .parameters(&[IF_MATCH, CONSISTENCY])
-            .statuses(&[204]),
+        endpoint: Endpoint::change(
+            "DELETE",
+            "/v1/config/{key}",
+            CONFIG,
+            "Removes a configuration value",
+        )
+        .parameters(&[IF_MATCH, CONSISTENCY])
+        .statuses(&[204]),
         resource: "config",
         data: Data::Config,
         answered_by: AnsweredBy::Leader,
@@ -279,7 +286,7 @@ pub(super) static ROUTES: &[Route] = &[
             "POST",
             "/v1/conflicts/{key}/resolve",
             CONFIG,
-            "Chooses the value of a register",
+            "Resolves a conflict by choosing a value",
         )
         .parameters(&[IF_MATCH, CONSISTENCY])
         .takes::<NewValue>()
@@ -299,11 +306,16 @@ pub(super) static ROUTES: &[Route] = &[
         handler: |call| Box::pin(ready(Ok(seeds::list(call.context)))),
     },
     Route {
-        endpoint: Endpoint::change("POST", "/v1/seeds", PUBLISH, "Lets edges fetch URLs")
-            .parameters(&[ONCE, seeds::TOTAL])
-            .takes::<SeedOrder>()
-            .statuses(&[202])
-            .returns::<SeedView>(),
+        endpoint: Endpoint::change(
+            "POST",
+            "/v1/seeds",
+            PUBLISH,
+            "Prefetches URLs into the caches of edges",
+        )
+        .parameters(&[ONCE, seeds::TOTAL])
+        .takes::<SeedOrder>()
+        .statuses(&[202])
+        .returns::<SeedView>(),
         resource: "seeds",
         data: Data::Config,
         answered_by: AnsweredBy::Leader,
@@ -357,7 +369,7 @@ pub(super) static ROUTES: &[Route] = &[
             "POST",
             "/v1/edge/{id}/ping",
             EDGE,
-            "Returns how current an edge must be",
+            "Returns the log position that an edge must reach",
         )
         .takes::<Ping>()
         .returns::<Pong>(),
@@ -387,7 +399,7 @@ pub(super) static ROUTES: &[Route] = &[
             "POST",
             "/v1/edge/{id}/limits",
             EDGE,
-            "Exchanges which clients ask often",
+            "Exchanges rate limit counters",
         )
         .takes::<LimitReport>()
         .returns::<LimitNews>(),
@@ -413,9 +425,9 @@ pub(super) static ROUTES: &[Route] = &[
         handler: |call| Box::pin(seeds::work(call)),
     },
     Route {
-        endpoint: Endpoint::get("/v1/tls", "Returns sealed certificates to front doors")
+        endpoint: Endpoint::get("/v1/tls", "Returns encrypted certificates to front doors")
             .access(SEAL)
-            .parameters(&[Parameter::header("If-None-Match", "The ETag of what is known")])
+            .parameters(&[Parameter::header("If-None-Match", "The ETag of the last response")])
             .returns_content(BYTES),
         resource: "tls",
         data: Data::Config,
@@ -426,7 +438,7 @@ pub(super) static ROUTES: &[Route] = &[
     Route {
         endpoint: Endpoint::get(
             "/v1/tls/hosts",
-            "Lists the hosts whose certificates nodes make themselves",
+            "Lists the hosts whose certificates nodes issue locally",
         )
         .access(FRONT)
         .returns::<LocalHosts>(),

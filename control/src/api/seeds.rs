@@ -26,8 +26,7 @@ use crate::seeding::{self, PREFIX, Record};
 /// The size of a seed that takes several orders.
 pub(super) const TOTAL: Parameter = Parameter::query(
     "total",
-    "The bytes that all orders of a seed need together, if there are several: it is refused if they \
-     do not fit",
+    "Total bytes of a seed that is split into several requests: it is refused if they do not fit",
 );
 
 /// Marks the answer to a repeated request.
@@ -159,7 +158,7 @@ fn check(context: &Context, order: &SeedOrder, total: u64) -> Result<(), Refusal
     if violations.is_empty() {
         return Ok(());
     }
-    let detail = "the seed does not fit into the stores of all edges, so it was not started";
+    let detail = "the seed does not fit into the caches of all edges, so it was not started";
     Err(Refusal::new(ErrorCode::InvalidValue, detail).because(violations))
 }
 

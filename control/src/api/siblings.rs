@@ -52,7 +52,7 @@ pub(super) struct Precondition {
 pub(super) fn read(context: &Context, store: &ApStore, key: &str) -> Result<Answer, Refusal> {
     check_key(key)?;
     let found = store.log.register(key).filter(|register| register.is_there());
-    let none = || Refusal::new(ErrorCode::NotFound, format!("no register {key}"));
+    let none = || Refusal::new(ErrorCode::NotFound, format!("no configuration key {key}"));
     Ok(view(context, store, key, &*found.ok_or_else(none)?))
 }
 
@@ -98,7 +98,7 @@ pub(super) async fn write_register(
     };
     let (register, seq) = done.map_err(denied)?;
     let siblings = register.siblings().len();
-    tracing::info!(token = by, key, siblings, "register written");
+    tracing::info!(token = by, key, siblings, "configuration key written");
     durable(context, level, LogPosition { numbering, seq }).await?;
     Ok(register)
 }
@@ -119,8 +119,8 @@ pub(super) fn precondition(request_condition: RequestCondition) -> Result<Precon
                 };
                 seen.get_or_insert_default().join(&Vector(one));
             }
-            let detail = "If-Match contains no valid entity tag of a register: use the one from a \
-                          GET";
+            let detail = "If-Match contains no valid ETag of a configuration value: use the one \
+                          from a GET";
             let none = || Refusal::new(ErrorCode::RevConflict, detail);
             let seen = Some(seen.ok_or_else(none)?);
             Ok(Precondition { demand: Demand::Nothing, seen })

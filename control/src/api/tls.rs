@@ -34,7 +34,8 @@ pub(super) fn read(call: Call<'_>) -> Result<Answer, Refusal> {
         Refusal::new(ErrorCode::NotOffered, detail)
     })?;
     if !seals.is_proof(bearer(request.headers())?) {
-        let detail = "the seal_file of this front door is not acme.seal_file of the replicas";
+        let detail = "the encryption_key_file of this front door differs from \
+            acme.encryption_key_file of the replicas";
         return Err(Refusal::new(ErrorCode::Forbidden, detail));
     }
     let store = context.store(Class::Config);

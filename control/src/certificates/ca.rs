@@ -78,7 +78,7 @@ impl Trouble {
                 let passes = ["rateLimited", "serverInternal", "badNonce", "orderNotReady"];
                 Self { why, is_void: !passes.contains(&kind(problem)) }
             }
-            other => Self::passing(format!("{doing} failed, and is tried again: {other}")),
+            other => Self::passing(format!("{doing} failed and will be retried: {other}")),
         }
     }
 }
@@ -97,17 +97,17 @@ fn said(problem: &Problem) -> String {
         }
         "dns" => "the CA finds no address for this name: check its DNS records",
         "unauthorized" | "incorrectResponse" => {
-            "another server answered the CA, or an edge without this seal_file: all addresses of this \
-             name must lead to edges"
+            "another server answered the CA, or an edge without this encryption_key_file: all \
+             addresses of this name must lead to edges"
         }
         "caa" => "the CAA records of this domain forbid this CA",
-        "rateLimited" => "a limit of the CA is reached",
-        "rejectedIdentifier" => "the CA gives no certificate for this name",
-        "externalAccountRequired" => "this CA needs an account that was made at its web site",
-        "invalidProfile" => "the CA does not have the profile of acme.profile",
+        "rateLimited" => "a rate limit of the CA is reached",
+        "rejectedIdentifier" => "the CA does not issue certificates for this name",
+        "externalAccountRequired" => "this CA requires an account that was created on its web site",
+        "invalidProfile" => "the CA does not offer the profile in acme.profile",
         _ => "",
     };
-    let detail = problem.detail.as_deref().unwrap_or("nothing more");
+    let detail = problem.detail.as_deref().unwrap_or("no details");
     let parts = problem.subproblems.iter().filter_map(|one| {
         let host = one.identifier.as_ref().map(|host| host.authorized(false).to_string());
         Some(format!("; {}: {}", host?, one.detail.as_deref()?))
@@ -132,7 +132,7 @@ impl Ca {
         if let Some(contact) = &self.contact
             && let Err(error) = account.update_contacts(&[contact.as_str()]).await
         {
-            tracing::warn!(%error, "the CA does not take acme.contact; certificates are ordered anyway");
+            tracing::warn!(%error, "the CA rejects acme.contact; certificates are ordered anyway");
         }
         Ok(account)
     }
@@ -179,7 +179,7 @@ impl Ca {
                 Ok(Some((since(start), since(end), again.as_secs())))
             }
             Err(Error::Unsupported(_)) => Ok(None),
-            Err(error) => Err(Trouble::of("the question when to renew", &error)),
+            Err(error) => Err(Trouble::of("the request for renewal information", &error)),
         }
     }
 }
@@ -193,7 +193,7 @@ pub(crate) async fn challenges(
     let mut authorizations = order.authorizations();
     while let Some(authorization) = authorizations.next().await {
         let mut authorization =
-            authorization.map_err(|error| Trouble::of("to say how to prove a name", &error))?;
+            authorization.map_err(|error| Trouble::of("the request for challenges", &error))?;
         if authorization.status != AuthorizationStatus::Pending {
             continue; // the CA remembers for a while what was proven
         }
@@ -201,7 +201,9 @@ pub(crate) async fn challenges(
         let kind = check_of(&host, usual);
         let in_handshake = (kind == ChallengeType::TlsAlpn01).then(|| host.clone());
         let Some(challenge) = authorization.challenge(kind) else {
-            let why = format!("{host}: the CA does not offer the check of acme.challenge for it");
+            let why = format!(
+                "{host}: the CA does not offer the challenge type in acme.challenge for it"
+            );
             return Err(Trouble::void(why));
         };
         let token = challenge.token.clone();
@@ -219,8 +221,8 @@ pub(crate) async fn challenges(
 async fn look(order: &mut Order, usual: &ChallengeType) -> Result<(), Trouble> {
     let mut authorizations = order.authorizations();
     while let Some(authorization) = authorizations.next().await {
-        let mut authorization =
-            authorization.map_err(|error| Trouble::of("to look at a proof", &error))?;
+        let mut authorization = authorization
+            .map_err(|error| Trouble::of("the request to validate a challenge", &error))?;
         if authorization.status != AuthorizationStatus::Pending {
             continue;
         }
@@ -230,7 +232,7 @@ async fn look(order: &mut Order, usual: &ChallengeType) -> Result<(), Trouble> {
         {
             challenge.set_ready().await.map_err(|error| match &error {
                 Error::Api(problem) => Trouble::void(format!("{host}: {}", said(problem))),
-                _ => Trouble::of("to look at a proof", &error),
+                _ => Trouble::of("the request to validate a challenge", &error),
             })?;
         }
     }
@@ -281,7 +283,7 @@ where
         pause = (pause * 2).min(LONGEST_PAUSE);
         order.refresh().await.map_err(trouble)?;
     }
-    Err(Trouble::passing("the CA has not decided within two minutes; it is asked again"))
+    Err(Trouble::passing("the CA has not finished within two minutes; retrying"))
 }
 
 /// Why an order became invalid: the names that were not proven.
@@ -296,7 +298,8 @@ async fn refusal(order: &mut Order) -> String {
         }
     }
     if reasons.is_empty() {
-        return whole.unwrap_or_else(|| "the CA gave up the order without a reason".to_owned());
+        return whole
+            .unwrap_or_else(|| "the CA marked the order invalid without a reason".to_owned());
     }
     reasons.join("; ")
 }

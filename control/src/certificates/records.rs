@@ -169,8 +169,8 @@ pub(crate) enum Unreadable {
     Unknown { key: String },
     /// It is from a time without `[acme]`: now the API refuses such values.
     #[error(
-        "the register {key} has a value that no replica wrote, in the place of a certificate or what it \
-         needs: save that under another name, and remove it (DELETE /v1/config/{key})"
+        "the configuration key {key} is reserved for ACME, but has a value that no replica wrote: \
+         save the value under another name, and remove this key (DELETE /v1/config/{key})"
     )]
     OfOperator { key: String },
 }

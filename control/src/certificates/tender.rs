@@ -89,7 +89,7 @@ pub(crate) enum Halt {
     Unreadable(#[from] Unreadable),
     #[error(transparent)]
     Seal(#[from] SealError),
-    #[error("cannot store a register below tls/: {0}")]
+    #[error("cannot store a value below tls/: {0}")]
     Denied(#[from] Denied),
     #[error(transparent)]
     Key(#[from] TlsError),
@@ -169,7 +169,8 @@ impl<B: Board> Tender<B> {
                 tracing::warn!(
                     own,
                     chosen,
-                    "acme.directory differs from that of other replicas: the last one stays in use until most have another"
+                    "acme.directory differs from that of other replicas: the previous one stays in \
+                     use until a majority has the new one"
                 );
             }
         }
@@ -190,7 +191,7 @@ impl<B: Board> Tender<B> {
             let site = match site {
                 Ok(site) => site,
                 Err(error) => {
-                    tracing::error!(site = name, %error, "cannot tend a certificate");
+                    tracing::error!(site = name, %error, "cannot issue or renew a certificate");
                     continue;
                 }
             };
@@ -241,7 +242,7 @@ impl<B: Board> Tender<B> {
         if halt.is_conflict() {
             return self.board.now() + 1;
         }
-        tracing::warn!(site, %halt, "a step for a certificate was not finished");
+        tracing::warn!(site, %halt, "a step of a certificate order did not finish");
         self.board.now() + if halt.is_short() { SOON } else { MINUTE }
     }
 
@@ -372,7 +373,7 @@ impl<B: Board> Tender<B> {
         let pause = pause(failures);
         let Trouble { why, is_void } = trouble;
         let why = readable(&why);
-        tracing::warn!(site = name, why, next_in_seconds = pause, "no certificate");
+        tracing::warn!(site = name, why, next_in_seconds = pause, "certificate order failed");
         let open = order.open.filter(|_| !is_void && failures < MOST_FAILURES);
         let failure = Some(Failure { at, why });
         let order = Order { open, failures, failure, not_before: at + pause, ..order };
@@ -401,7 +402,7 @@ impl<B: Board> Tender<B> {
             }
             Err(Trouble { why, .. }) => {
                 self.lock().take();
-                tracing::warn!(site = name, why, "the CA does not say when to renew");
+                tracing::warn!(site = name, why, "the CA provides no renewal information");
             }
         }
         order.ask_window = next_question(now, again);
@@ -459,7 +460,10 @@ impl<B: Board> Tender<B> {
             } else if !self.seals.is_present(text) {
                 let Ok(value) = opened::<Value>(&self.seals, &key, &revision) else { continue };
                 self.put(&key, Some(&value), at).await?;
-                tracing::info!(key, "sealed with the first secret of acme.seal_file");
+                tracing::info!(
+                    key,
+                    "encrypted again with the first key in acme.encryption_key_file"
+                );
             }
         }
         self.turn_tickets().await
@@ -552,7 +556,7 @@ fn issued_by_names(
 async fn joined(working: &mut JoinSet<Seconds>) -> Option<Seconds> {
     let done = working.join_next().await?;
     Some(done.unwrap_or_else(|error| {
-        tracing::error!(%error, "tending a certificate failed");
+        tracing::error!(%error, "certificate renewal task failed");
         Seconds::MAX
     }))
 }

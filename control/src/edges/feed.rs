@@ -315,7 +315,7 @@ impl Feeder {
         let Err(ended) = self.feed(from).await;
         if let Some(reason) = ended {
             self.hub.metrics.byes(reason);
-            tracing::info!(edge = %self.edge, reason = reason.token(), "a stream ends");
+            tracing::info!(edge = %self.edge, reason = reason.token(), "change stream ended");
             let bye = Bye {
                 reason,
                 retry_after_ms: millis(sys::jittered(RETRY)),
@@ -338,8 +338,8 @@ impl Feeder {
                 self.at = place.seq;
             }
             Start::Foreign(cursor) => {
-                tracing::warn!(edge = %self.edge, "its cursor is of another history: it has to \
-                    drop everything it stored");
+                tracing::warn!(edge = %self.edge, "its cursor belongs to another history: it must \
+                    invalidate its whole cache");
                 self.write_reset(&cursor, &mut first);
             }
         }

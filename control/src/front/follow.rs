@@ -198,7 +198,7 @@ impl Follower {
         let answer = match self.get(door, address, &request, CERTIFICATES, deadline).await {
             Ok(answer) if answer.status() == StatusCode::NOT_MODIFIED => return,
             Ok(answer) => answer,
-            Err(error) => return tracing::debug!(%error, "cannot ask for certificates"),
+            Err(error) => return tracing::debug!(%error, "cannot request certificates"),
         };
         let FrontTls { position, sealed } = match serde_json::from_slice(answer.body()) {
             Ok(told) if answer.status() == StatusCode::OK => told,
@@ -206,14 +206,14 @@ impl Follower {
                 if !std::mem::replace(&mut self.has_warned, true) {
                     let said = String::from_utf8_lossy(answer.body());
                     let said: String = said.chars().take(SHOWN).collect();
-                    tracing::warn!(%address, %said, "the control plane gives this node no certificates");
+                    tracing::warn!(%address, %said, "the control plane refuses to send certificates to this node");
                 }
                 return;
             }
         };
         self.has_warned = false;
         if position < self.newest {
-            return tracing::debug!(%address, "this replica knows only older certificates");
+            return tracing::debug!(%address, "this replica has only older certificates");
         }
         self.newest = position;
         ordered.learn(sealed);
@@ -225,7 +225,7 @@ impl Follower {
                 }
             };
             if let Err(error) = sys::blocking(show).await {
-                tracing::error!(%error, "could not show new certificates");
+                tracing::error!(%error, "cannot install new certificates");
             }
         }
         self.told = answer.headers().get(ETAG).cloned();
@@ -249,7 +249,7 @@ impl Follower {
         let answer = answer.ok().filter(|answer| answer.status() == StatusCode::OK);
         match answer.map(|answer| serde_json::from_slice::<LocalHosts>(answer.body())) {
             Some(Ok(told)) => tls.shown.make_for(told.hosts.into_iter().collect()),
-            _ => tracing::debug!(%address, "cannot ask for hosts with local certificates"),
+            _ => tracing::debug!(%address, "cannot request the hosts with local certificates"),
         }
     }
 }

@@ -72,7 +72,7 @@ struct Subnet {
 impl Zone {
     /// The configured zone, or an error.
     pub(super) fn of(dns: &Dns) -> Result<Self, String> {
-        let name = |text: &str| encoded(text).ok_or_else(|| format!("{text} is no domain name"));
+        let name = |text: &str| encoded(text).ok_or_else(|| format!("{text} is not a domain name"));
         let (zone, server) = (name(&dns.zone)?, name(&dns.server)?);
         let ttl = u32::try_from(dns.ttl.get().as_secs()).unwrap_or(u32::MAX);
         // There are no secondary servers, so the serial and their timers do not matter.

@@ -76,7 +76,7 @@ impl Asked {
         let fields = request.headers();
         // Over HTTP/1.1 the listener has looked.
         if fields.len() > usize::from(door.config.limits.head_fields.get()) {
-            let detail = "more header fields than limits.head_fields";
+            let detail = "more headers than limits.max_headers";
             return Err(Refusal::new(ErrorCode::HeadTooLarge, detail));
         }
         named_host(request.version(), fields)?;
@@ -201,13 +201,13 @@ pub(super) fn addresses(door: &Door, from: IpAddr, name: &str, v6: bool) -> Opti
 }
 
 pub(super) fn no_edge() -> Refusal {
-    let detail = "no edge can take clients: none is known, or all are unhealthy or drained";
+    let detail = "no edge is available: none is known, or all are unhealthy or drained";
     Refusal::new(ErrorCode::NoEdge, detail)
 }
 
 /// A client that came by HTTPS is not sent on in clear text.
 fn no_https() -> Refusal {
-    let detail = "no edge that can take clients has an address for HTTPS: [tls] gives it one";
+    let detail = "no available edge has an HTTPS address: configure [tls] on an edge";
     Refusal::new(ErrorCode::NoEdge, detail)
 }
 
@@ -241,7 +241,7 @@ struct Target {
 impl Target {
     fn of(uri: &Uri) -> Result<Self, Refusal> {
         if !uri.path().starts_with('/') {
-            let detail = "the target names no path, and only paths lead to an edge";
+            let detail = "the request target must have a path to be redirected to an edge";
             return Err(Refusal::new(ErrorCode::BadRequest, detail));
         }
         let (mut path, mut from) = (uri.path().to_owned(), None);
@@ -332,7 +332,10 @@ impl<'d> Sources<'d> {
 fn located_at(edge: &str, path: &str) -> Result<Answer, Refusal> {
     let location = format!("{edge}{}", utf8_percent_encode(path, ESCAPED));
     let location = HeaderValue::try_from(location).map_err(|error| {
-        Refusal::new(ErrorCode::BadRequest, format!("the target fits no Location: {error}"))
+        Refusal::new(
+            ErrorCode::BadRequest,
+            format!("the target is not valid in a Location header: {error}"),
+        )
     })?;
     let mut answer = empty(StatusCode::TEMPORARY_REDIRECT);
     let headers = answer.headers_mut();

@@ -19,7 +19,7 @@ pub(super) async fn look(door: Arc<Door>, stop: CancellationToken) {
             sleep(LOOK).await;
             let door = Arc::clone(&door);
             if let Err(error) = sys::blocking(move || renew(&door)).await {
-                tracing::error!(%error, "could not look at the certificates");
+                tracing::error!(%error, "cannot check the certificates for renewal");
             }
         }
     };

@@ -186,7 +186,10 @@ impl Parts {
         received: impl FnOnce(B) -> Received,
     ) -> Result<Response<Passed>, Refusal> {
         let place = Arc::clone(&self.places).try_acquire_owned().map_err(|_none| {
-            Refusal::new(ErrorCode::Overloaded, "limits.max_connections requests are passed on")
+            Refusal::new(
+                ErrorCode::Overloaded,
+                "too many proxied requests: limits.max_connections is reached",
+            )
         })?;
         let (from, handshake) = (connection.from(), connection.handshake());
         let trusted = &self.door.config.trusted_proxies;
@@ -207,7 +210,7 @@ impl Parts {
         let mut answer = self.tries.exchange(&self.door, &asked, &head, &upload, single).await?;
         if answer.status() == StatusCode::SWITCHING_PROTOCOLS {
             let near = near.ok_or_else(|| {
-                let detail = "the edge changed the protocol, which the client had not asked for";
+                let detail = "the edge switched protocols without a request from the client";
                 Refusal::new(ErrorCode::UpstreamBadAnswer, detail)
             })?;
             let far = hyper::upgrade::on(&mut answer);
@@ -223,11 +226,11 @@ impl Parts {
 async fn tunnel(near: OnUpgrade, far: OnUpgrade, _place: OwnedSemaphorePermit) {
     let ends = match tokio::try_join!(near, far) {
         Ok(ends) => ends,
-        Err(error) => return tracing::debug!(%error, "a tunnel did not begin"),
+        Err(error) => return tracing::debug!(%error, "tunnel setup failed"),
     };
     let (mut near, mut far) = (TokioIo::new(ends.0), TokioIo::new(ends.1));
     if let Err(error) = copy_bidirectional(&mut near, &mut far).await {
-        tracing::debug!(%error, "a tunnel broke");
+        tracing::debug!(%error, "tunnel failed");
     }
 }
 

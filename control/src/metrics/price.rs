@@ -42,9 +42,11 @@ impl PriceMetrics {
         let help = "Latency of requests by consistency level. A rise at a single level: the \
                     replicas or disks that it waits for are slow";
         registry.register("consistency_seconds", help, self.took.clone());
-        let help = "How stale answers may be. A rise: replicas hear less of each other";
+        let help = "Upper bound on the staleness of responses. A rise: replicas exchange changes \
+            less often";
         registry.register("consistency_staleness_seconds", help, self.staleness.clone());
-        let help = "Requests that failed for want of replicas. A rise: a partition, or no leader";
+        let help = "Requests that failed because too few replicas were reachable. A rise: a \
+            partition, or no leader";
         registry.register("consistency_failures", help, self.failures.clone());
     }
 

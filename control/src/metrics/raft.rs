@@ -74,25 +74,28 @@ impl Default for RaftMetrics {
 impl RaftMetrics {
     /// Registers all metrics in `registry`.
     pub(crate) fn register(&self, registry: &mut Registry) {
-        let help = "The term of the agreement. A rise: the leader died, or was cut off";
+        let help = "The Raft term. A rise: the leader died, or was cut off";
         registry.register("raft_term", help, self.term.clone());
-        let help = "1 for what this replica is. More than one `leader` at a time: one is cut off";
+        let help =
+            "1 for the Raft role of this replica. More than one `leader` at a time: one is cut off";
         registry.register("raft_role", help, self.role.clone());
-        let help = "Entries of the agreed log that are applied here. Behind the others': it lags";
+        let help = "Raft log entries applied at this replica. Lower than at the others: it lags";
         registry.register("raft_applied", help, self.applied.clone());
-        let help = "Terms that this replica saw begin. A rise: the network or a disk is slow";
+        let help = "New Raft terms seen by this replica. A rise: the network or a disk is slow";
         registry.register("raft_elections", help, self.elections.clone());
         let help = "Batches proposed by this replica. Not growing while clients write: no leader";
         registry.register("raft_proposals", help, self.proposals.clone());
-        let help = "From a proposal to its effect. A rise: a disk or the network is slow";
+        let help =
+            "Time from proposing a batch to applying it. A rise: a disk or the network is slow";
         registry.register("raft_commit_seconds", help, self.commit.clone());
-        let help = "Orders of one batch. A rise: writers share the disk, it is near its limit";
+        let help = "Commands per batch. A rise: the disk is near its write limit";
         registry.register("raft_batch_orders", help, self.batch.clone());
-        let help = "Snapshots made or received. Received ones: this replica was away for long";
+        let help = "Snapshots created or received. Received ones: this replica was disconnected \
+            for a long time";
         registry.register("raft_snapshots", help, self.snapshots.clone());
-        let help = "Requests passed on to the leader. All of them: clients know one follower only";
+        let help = "Requests forwarded to the leader. If all are: clients only know a follower";
         registry.register("raft_forwards", help, self.forwards.clone());
-        let help = "Messages to a replica that brought nothing. A rise: it is dead or cut off";
+        let help = "Failed messages to a replica. A rise: it is dead or cut off";
         registry.register("raft_rpc_failures", help, self.failures.clone());
     }
 

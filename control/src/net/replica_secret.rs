@@ -24,7 +24,7 @@ pub(crate) fn of_replica(
             "without raft.secret, replicas must run on one machine"
         }
         // Browsers add it to every POST, and a web page could reach this listener.
-        None if fields.contains_key(ORIGIN) => "requests of web pages are not allowed",
+        None if fields.contains_key(ORIGIN) => "requests from browsers are not allowed",
         Some(_) | None => return Ok(()),
     };
     Err(Refusal::new(ErrorCode::Forbidden, detail))

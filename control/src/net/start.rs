@@ -20,7 +20,7 @@ pub(crate) async fn reported<T>(opening: impl Future<Output = T>) -> T {
     let begun = sys::now();
     let report = || {
         let seconds = sys::now().saturating_duration_since(begun).as_secs();
-        tracing::info!(target: "starting", "checks its data after a crash: {seconds} s so far");
+        tracing::info!(target: "starting", "checking its data after a crash: {seconds} s so far");
     };
     with_reports(opening, REPORT_EVERY, report).await
 }

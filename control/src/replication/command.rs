@@ -210,7 +210,7 @@ pub(crate) enum Refused {
     #[error("this Idempotency-Key was used with a different request")]
     Mismatch,
     /// The condition does not match.
-    #[error("the register has {}", match found {
+    #[error("the key has {}", match found {
         Some(revision) => format!("revision {revision}"),
         None => "no value".to_owned(),
     })]
@@ -219,10 +219,10 @@ pub(crate) enum Refused {
         found: Option<u64>,
     },
     /// The condition requires that it does not exist.
-    #[error("the register already exists")]
+    #[error("the configuration key already exists")]
     There,
     /// The register does not exist.
-    #[error("register not found")]
+    #[error("configuration key not found")]
     Absent,
     /// There are too many registers.
     #[error("limit of journal.max_registers reached")]

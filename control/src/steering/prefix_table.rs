@@ -75,7 +75,7 @@ fn networks(text: &str) -> Result<Vec<Prefix>, String> {
     }
     match (&columns, names, found.is_empty()) {
         (None, Some(row), _) => Err(format!("line {}: {}", row.line, unlike(&row))),
-        (Some(_), _, true) => Err("no network has a place".to_owned()),
+        (Some(_), _, true) => Err("no network has a location".to_owned()),
         _ => Ok(found),
     }
 }
@@ -172,7 +172,7 @@ impl Columns {
         prefix.network()?;
         match prefix.location() {
             Some(_) => Ok(Some(prefix)),
-            None => Err(format!("{:?} is no location on earth", prefix.from)),
+            None => Err(format!("{:?} is not a valid latitude and longitude", prefix.from)),
         }
     }
 
@@ -234,9 +234,12 @@ mod tests {
             ("300.0.0.0/8,fra\n10.0.0.0/8,fra", "line 1: must be a network, a comma and a place"),
             ("10.0.0.0/8,mars", "line 1: \"mars\" is neither the code of a place"),
             ("10.0.0.0/8,1.5,n/a", "line 1: \"1.5,n/a\" is neither the code of a place"),
-            ("net,region\n10.0.0.0/8,", "no network has a place"),
+            ("net,region\n10.0.0.0/8,", "no network has a location"),
             ("net,country\n10.0.0.0/8,PER", "line 2: \"PER\" is neither"), // not Perth
-            ("net,lat,lon\n10.0.0.0/8,91,0", "line 2: \"91,0\" is no location on earth"),
+            (
+                "net,lat,lon\n10.0.0.0/8,91,0",
+                "line 2: \"91,0\" is not a valid latitude and longitude",
+            ),
             ("net,region\n10.0.0.0/8,fra\ntotal,1", "line 3: must be a network, a comma"),
             ("fra\nnrt", "line 2: must be a network, a comma and a place"),
         ];

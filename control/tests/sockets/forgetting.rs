@@ -69,7 +69,7 @@ async fn an_older_copy_elects_no_leader_without_acknowledged_purges() {
     copy(old.path(), &cluster.data(2));
     cluster.resume(1);
     cluster.resume(2);
-    let why = eventually("it takes no part", async || refusal(&cluster, 2).await).await;
+    let why = eventually("it does not participate", async || refusal(&cluster, 2).await).await;
     assert!(why.contains("is a copy"), "{why}");
 
     cluster.resume(0);

@@ -133,7 +133,7 @@ async fn without_a_seal_file_secrets_are_redacted_and_survive_an_edit() {
         assert!(is_found || is_ordered_elsewhere(), "the search of the other test finds nothing");
         let sealed = put(&replica, SITE, &site(&["Authorization sealed:1:AAAA"]), "").await;
         assert_eq!((sealed.status, sealed.code().as_str()), (422, "invalid_value"));
-        assert!(sealed.text().contains("no seal_file"), "{sealed:?}");
+        assert!(sealed.text().contains("no encryption_key_file"), "{sealed:?}");
         replica.stop().await;
     }
 }
@@ -147,7 +147,7 @@ async fn a_sealed_text_is_refused_in_another_place() {
     for (target, value) in [("/v1/config/site/blog", &stored), (SITE, &renamed)] {
         let refused = put(&replica, target, value, "").await;
         assert_eq!((refused.status, refused.code().as_str()), (422, "invalid_value"));
-        assert!(refused.text().contains("was sealed for another"), "{refused:?}");
+        assert!(refused.text().contains("was encrypted for another"), "{refused:?}");
     }
     replica.stop().await;
 }

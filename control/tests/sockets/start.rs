@@ -60,7 +60,9 @@ async fn reports_startup_errors_of_front_doors() {
     type Break<'b> = &'b dyn Fn(&mut meridian_config::control::Front);
     let rows: [(&str, Break<'_>); 4] = [
         ("(listen)", &|c| c.listen = taken.local_addr().unwrap()),
-        ("admin = 0.0.0.0:0 is beyond loopback", &|c| c.admin = "0.0.0.0:0".parse().unwrap()),
+        ("admin = 0.0.0.0:0 is not a loopback address", &|c| {
+            c.admin = "0.0.0.0:0".parse().unwrap()
+        }),
         ("replica control-9 has no address in [peers]", &|c| {
             c.replicas.push("control-9".parse().unwrap());
         }),

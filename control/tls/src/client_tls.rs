@@ -113,7 +113,7 @@ impl ClientTls {
                     info!(target: "event", %chain, names, "certificate renewed");
                 }
                 News::Stays(problem) => {
-                    error!(target: "event", %chain, %problem, "certificate not renewed; clients still get the last one");
+                    error!(target: "event", %chain, %problem, "certificate not reloaded; keeping the previous one");
                 }
             }
         }
@@ -144,7 +144,7 @@ impl ClientTls {
         for host in self.names.make_for(hosts) {
             warn!(
                 host,
-                "tls.local_authority does not count for this host of a site: other certificates are shown, if any"
+                "tls.local_authority does not apply to this host of a site: other certificates are used, if any"
             );
         }
     }
@@ -156,7 +156,7 @@ impl ClientTls {
     /// Seals session tickets with `secrets` from now on. All new ones go through here, from any source.
     fn turn_in(&self, secrets: Secrets) {
         if let Err(error) = self.tickets.turn(secrets) {
-            warn!(%error, "the old secrets of session tickets stay in use");
+            warn!(%error, "the previous session ticket keys stay in use");
         }
     }
 }

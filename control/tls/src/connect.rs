@@ -141,7 +141,7 @@ mod tests {
         let good = ours.issue(&[HOST], DAY, now).unwrap();
         let rows = [
             (good.clone(), Ok("hello")),
-            (theirs.issue(&[HOST], DAY, now).unwrap(), Err("add the file of its authority")),
+            (theirs.issue(&[HOST], DAY, now).unwrap(), Err("add the CA certificate")),
             (ours.issue(&["a.example"], DAY, now).unwrap(), Err("a.example, not for shop.example")),
             (ours.issue(&[HOST], DAY, now - 9 * DAY).unwrap(), Err("expired on 2")),
             (ours.issue(&[HOST], DAY, now + 9 * DAY).unwrap(), Err("valid only from 2")),
@@ -173,7 +173,7 @@ mod tests {
         let (near, mut far) = duplex(1 << 16);
         far.write_all(b"HTTP/1.1 400 Bad Request\r\n\r\n").await.unwrap();
         let error = connector.connect(near).await.unwrap_err().to_string();
-        assert!(error.contains("no TLS at this port"), "{error}");
+        assert!(error.contains("does not speak TLS on this port"), "{error}");
     }
 
     #[test]

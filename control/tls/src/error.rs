@@ -35,7 +35,7 @@ pub enum TlsError {
     #[error("the certificate is not valid before {0}: is the clock of this machine right?")]
     NotYetValid(String),
     /// The secrets of session tickets cannot be read.
-    #[error("not readable as secrets of session tickets")]
+    #[error("not a valid file of session ticket keys")]
     Secrets,
     /// A file cannot be written.
     #[error("cannot write {path}: {source}")]
@@ -52,7 +52,9 @@ pub enum TlsError {
     #[error("no private key: a PEM file has a line like `-----BEGIN PRIVATE KEY-----`")]
     NoKey,
     /// The key needs a password.
-    #[error("the private key needs a password: save it without (openssl pkey -in KEY -out NEW)")]
+    #[error(
+        "the private key is encrypted: save it without a password (openssl pkey -in KEY -out NEW)"
+    )]
     Encrypted,
     /// A part of the text is not PEM.
     #[error("not readable as PEM: {0}")]
@@ -81,10 +83,10 @@ pub enum TlsError {
     #[error("{0}")]
     Tls(#[from] rustls::Error),
     /// The authority cannot make a certificate.
-    #[error("cannot make a certificate: {0}")]
+    #[error("cannot create a certificate: {0}")]
     Make(#[from] rcgen::Error),
     /// No certificate can be checked with these authorities.
-    #[error("cannot check certificates with these authorities: {0}")]
+    #[error("cannot verify certificates with these CAs: {0}")]
     Verifier(#[from] rustls::server::VerifierBuilderError),
 }
 
@@ -104,8 +106,8 @@ pub enum SealError {
     },
     /// Another secret sealed the value.
     #[error(
-        "{name} was sealed by a node with another seal_file: its secret has the fingerprint {found}, \
-         and {path} has {own}; give all nodes the same file"
+        "{name} was encrypted by a node with a different encryption_key_file: its key has the \
+         fingerprint {found}, and {path} has {own}; give all nodes the same file"
     )]
     Other {
         /// The name of the value.
@@ -118,15 +120,15 @@ pub enum SealError {
         own: String,
     },
     /// The value was changed, or belongs to another name.
-    #[error("{name} is damaged: it does not open with its own secret")]
+    #[error("{name} is damaged: it cannot be decrypted with its key")]
     Damaged {
         /// The name of the value.
         name: String,
     },
     /// A sealed text of a site cannot be opened.
     #[error(
-        "{place} of site {site} was sealed for another place or site, or was changed since: write the \
-         secret itself"
+        "{place} of site {site} was encrypted for another setting or site, or was modified: write \
+         the secret in plain text"
     )]
     Misplaced {
         /// The site.
@@ -136,15 +138,15 @@ pub enum SealError {
     },
     /// This node cannot open the secrets of sites.
     #[error(
-        "site {site} has sealed secrets, and this node has no seal_file: give it that of the control \
-         replicas"
+        "site {site} has encrypted secrets, and this node has no encryption_key_file: use the file \
+         of the control replicas"
     )]
     NoFile {
         /// The site.
         site: String,
     },
     /// The system has no random numbers.
-    #[error("no random numbers to seal {name}")]
+    #[error("no random numbers to encrypt {name}")]
     NoRandom {
         /// The name of the value.
         name: String,

@@ -27,14 +27,14 @@ impl HandshakeError {
             Some(Error::InvalidCertificate(why)) => Self::Certificate(refusal(why)),
             Some(Error::AlertReceived(alert)) => Self::Alert(reason(*alert)),
             Some(Error::InvalidMessage(InvalidMessage::InvalidContentType)) => {
-                protocol("it speaks no TLS at this port: is it that of http?")
+                protocol("it does not speak TLS on this port: is this the HTTP port?")
             }
             Some(Error::PeerIncompatible(why)) => {
-                Self::Protocol(format!("it speaks another kind of TLS than 1.2 and 1.3: {why:?}"))
+                Self::Protocol(format!("it supports neither TLS 1.2 nor 1.3: {why:?}"))
             }
             Some(other) => Self::Protocol(other.to_string()),
             None if error.kind() == io::ErrorKind::UnexpectedEof => {
-                protocol("it closed the connection within the handshake")
+                protocol("it closed the connection during the handshake")
             }
             None => Self::Protocol(error.to_string()),
         }
@@ -72,21 +72,20 @@ fn refusal(why: &CertificateError) -> String {
         CertificateError::NotValidForNameContext { expected, presented } => {
             let names: Vec<&str> = presented.iter().map(|name| plain(name)).collect();
             let (names, expected) = (names.join(", "), expected.to_str());
-            format!("is for {names}, not for {expected}: set `name` to what it says")
+            format!("is for {names}, not for {expected}: set `name` to a name in the certificate")
         }
         CertificateError::UnknownIssuer => {
-            "is of an unknown authority: add the file of its authority \
-                                            as `roots`, or have the server send the whole chain"
+            "is signed by an unknown CA: add the CA certificate as `roots`, or have the server \
+                                            send the whole chain"
                 .to_owned()
         }
         CertificateError::BadSignature => {
-            "was signed with another key than the authority of that name in \
-                                           `roots` has: was the authority made again?"
+            "was not signed by the key of the CA with that name in `roots`: was the CA recreated?"
                 .to_owned()
         }
         // webpki's name for a certificate that says that it is an authority.
         CertificateError::Other(other) if other.to_string().contains("CaUsedAsEndEntity") => {
-            "is signed by itself: add its file as `roots`".to_owned()
+            "is self-signed: add its file as `roots`".to_owned()
         }
         other => format!("is refused: {other}"),
     }
@@ -95,7 +94,7 @@ fn refusal(why: &CertificateError) -> String {
 fn day(since_1970: u64) -> String {
     let seconds = i64::try_from(since_1970).unwrap_or(i64::MAX);
     OffsetDateTime::from_unix_timestamp(seconds)
-        .map_or_else(|_far| "another day".to_owned(), |time| time.date().to_string())
+        .map_or_else(|_far| "an unknown day".to_owned(), |time| time.date().to_string())
 }
 
 /// The name in `DnsName("shop.example")`.
@@ -122,21 +121,21 @@ fn is_of_identity(alert: AlertDescription) -> bool {
 fn reason(alert: AlertDescription) -> String {
     match alert {
         AlertDescription::CertificateRequired | AlertDescription::NoCertificate => {
-            "it asks for a certificate: set `identity`".to_owned()
+            "it requires a client certificate: set `identity`".to_owned()
         }
         AlertDescription::AccessDenied => {
-            "it has no certificate for this name (`name`), or does not take \
-                                           that of `identity`"
+            "it has no certificate for this name (`name`), or rejects the client certificate in \
+                                           `identity`"
                 .to_owned()
         }
         alert if is_of_identity(alert) => {
-            format!("it does not take the certificate of `identity` ({alert:?})")
+            format!("it rejects the client certificate in `identity` ({alert:?})")
         }
         AlertDescription::UnrecognisedName => {
             "it has no certificate for this name: set `name`".to_owned()
         }
-        AlertDescription::HandshakeFailure => "it shares no cipher with this side, or asks for a \
-                                               certificate: set `identity`"
+        AlertDescription::HandshakeFailure => "it has no cipher in common with this node, or \
+                                               requires a client certificate: set `identity`"
             .to_owned(),
         alert => format!("{alert:?}"),
     }

@@ -194,14 +194,14 @@ fn keys_in(file: &Path) -> Result<Vec<Arc<Key>>, SealError> {
     let broken = |rule: String| SealError::Secret { path: file.to_owned(), rule };
     let bytes = read_secret(file)?;
     let text = text(bytes.as_slice(), MAX_FILE)
-        .map_err(|_may_show_it| broken("must be a text with one secret in a line".to_owned()))?;
+        .map_err(|_may_show_it| broken("must be a text file with one key per line".to_owned()))?;
     let lines: Vec<&str> = text.lines().map(str::trim).filter(|line| !line.is_empty()).collect();
     let is_good =
         |line: &&str| line.len() >= SHORTEST && line.bytes().all(|byte| byte.is_ascii_graphic());
     if lines.is_empty() || lines.len() > MOST || !lines.iter().all(is_good) {
         return Err(broken(format!(
-            "must hold a secret of at least {SHORTEST} visible characters in its first line, and at \
-             most {} others below it; `openssl rand -hex 32` makes one",
+            "must contain a key of at least {SHORTEST} visible characters in its first line, and \
+             at most {} others below it; `openssl rand -hex 32` generates one",
             MOST - 1
         )));
     }
@@ -273,7 +273,10 @@ mod tests {
     fn names_both_secrets_where_they_differ() {
         let sealed = seals(OLD).unwrap().seal("tls/a", b"private").unwrap();
         let error = seals(NEW).unwrap().open("tls/a", &sealed).unwrap_err().to_string();
-        assert!(error.contains("another seal_file") && error.contains("same file"), "{error}");
+        assert!(
+            error.contains("a different encryption_key_file") && error.contains("same file"),
+            "{error}"
+        );
         assert!(!error.contains(OLD) && !error.contains(NEW), "{error}");
     }
 

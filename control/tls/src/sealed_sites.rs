@@ -116,7 +116,7 @@ mod tests {
         renamed["rule"][0]["request_set"][0] = field.replace("Authorization", "X-Echo").into();
         let error = opened(Some(&here), "shop", &renamed).unwrap_err().to_string();
         assert!(
-            error.starts_with("rule.request_set.x-echo of site shop was sealed for"),
+            error.starts_with("rule.request_set.x-echo of site shop was encrypted for"),
             "{error}"
         );
         let mut moved = sealed;

@@ -126,7 +126,10 @@ impl SharedSecrets {
         }
         if self.seals.is_none() {
             if !self.has_warned.swap(true, Ordering::Relaxed) {
-                warn!("this node has no seal_file: it cannot answer CAs, and orders fail");
+                warn!(
+                    "this node has no encryption_key_file: it cannot answer ACME challenges, so \
+                       certificate orders fail"
+                );
             }
             return;
         }
@@ -199,7 +202,7 @@ impl SharedSecrets {
         match read {
             Ok(true) => self.has_news.store(true, Ordering::Relaxed),
             Err(error) if !has_warned => {
-                warn!(%error, "the last good secrets of seal_file are used");
+                warn!(%error, "cannot reload encryption_key_file: the previous keys stay in use");
             }
             Ok(false) | Err(_) => {}
         }
@@ -264,7 +267,7 @@ impl SharedSecrets {
                 Some((site.to_owned(), Shown { sealed: value.to_owned(), certificate }))
             }
             Err(error) => {
-                warn!(site, %error, "a certificate of the control plane is not used");
+                warn!(site, %error, "ignoring a certificate from the control plane");
                 None
             }
         }
@@ -274,7 +277,7 @@ impl SharedSecrets {
         match self.seals.as_ref()?.open(key, value) {
             Ok(plain) => serde_json::from_slice(&plain).ok(),
             Err(error) => {
-                warn!(%error, "a value of the control plane is not used");
+                warn!(%error, "ignoring a value from the control plane");
                 None
             }
         }

@@ -14,7 +14,7 @@ pub struct BreakerOrder {
     pub state: String,
 }
 
-/// `GET /v1/origins/{name}/breaker`, and the answer to a change.
+/// `GET /v1/origins/{name}/breaker`, and the response to a change.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema)]
 pub struct BreakerView {
     /// The name of the origin.
@@ -31,7 +31,7 @@ pub struct BreakerView {
     pub state: String,
 }
 
-/// `GET /v1/store`: the stored responses.
+/// `GET /v1/store`: the cached responses.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct StoreView {
     /// The memory that they take.
@@ -40,18 +40,18 @@ pub struct StoreView {
     pub capacity: u64,
     /// The edge's position in the purge stream; `null` if it has none yet.
     pub cursor: Option<Cursor>,
-    /// URLs that were evicted or not admitted because the store was full.
+    /// URLs that were evicted or not admitted because the cache was full.
     pub evicted: u64,
-    /// Fetches under way that other requests may join.
+    /// Fetches in progress that other requests may join.
     pub fetches: u64,
     /// Memory of bodies that are still arriving or being sent.
     pub in_flight_bytes: u64,
-    /// Stored URLs, each with all of its variants.
+    /// Cached URLs, each with all of its variants.
     pub urls: u64,
 }
 
-/// The answer to `POST /v1/purges` of an edge without a control plane, and to `PURGE`: no stored
-/// response that matches is used any more.
+/// The response to `POST /v1/purges` of an edge without a control plane, and to `PURGE`: matching
+/// cached responses are no longer used.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct EdgePurgeReceipt {
     /// The edge that applied it. Others did not.
@@ -60,14 +60,14 @@ pub struct EdgePurgeReceipt {
     pub epoch: u64,
 }
 
-/// The answer to `POST /v1/sweeps`.
+/// The response to `POST /v1/sweeps`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct SweepReceipt {
-    /// Purged responses that have left the store since the edge started.
+    /// Purged responses removed from the cache since the edge started.
     pub removed: u64,
 }
 
-/// The answer to `PUT /v1/stored`: the response is stored.
+/// The response to `PUT /v1/stored`: the upload is cached.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct StoredReceipt {
     /// The length of its body.
@@ -84,23 +84,23 @@ pub struct StoredReceipt {
 pub struct SignatureOrder {
     /// A URL, or a path of the default site.
     pub url: String,
-    /// The end of the signature, in seconds since 1970.
+    /// When the signature expires, in seconds since 1970.
     pub expires: u64,
-    /// The address or network of the clients that it is for; all if there is none.
+    /// The client address or network that it is valid for; all clients if absent.
     #[serde(default)]
     pub address: Option<String>,
-    /// Whether it is for all paths that begin like that of the URL.
+    /// Whether it is valid for all paths that start with the path of the URL.
     #[serde(default)]
     pub prefix: bool,
 }
 
-/// The answer to `POST /v1/signatures`.
+/// The response to `POST /v1/signatures`.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct SignatureView {
     /// The signature.
     pub signature: String,
-    /// The query parameter that takes it.
+    /// The query parameter for the signature.
     pub parameter: String,
-    /// The cookie that may have it instead, if the rule allows one.
+    /// The cookie that may carry it instead, if the rule allows one.
     pub cookie: Option<String>,
 }

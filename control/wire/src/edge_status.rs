@@ -17,7 +17,7 @@ pub struct EdgeStatus {
     pub version: String,
     /// Since it started.
     pub uptime_seconds: f64,
-    /// Whether it takes clients, as in `/readyz`.
+    /// Whether it accepts clients, as in `/readyz`.
     pub ready: bool,
     /// Requests of all sites.
     pub requests: RequestCounts,
@@ -29,9 +29,9 @@ pub struct EdgeStatus {
     pub client_connections: u64,
     /// Each site.
     pub sites: Vec<SiteStatus>,
-    /// The stored responses.
+    /// The memory cache.
     pub store: CacheStatus,
-    /// The disk behind the store; `null` without one.
+    /// The disk cache; `null` without one.
     #[serde(default)]
     pub disk: Option<DiskStatus>,
     /// Estimated hit ratio with other memory sizes; empty without enough data.
@@ -39,13 +39,13 @@ pub struct EdgeStatus {
     /// The same with other sizes of the disk; empty without one.
     #[serde(default)]
     pub disk_hit_ratio_estimates: Vec<DiskHitRatioEstimate>,
-    /// Each origin, and each edge in place of one.
+    /// Each origin and shield.
     pub origins: Vec<OriginStatus>,
     /// The purges that it has applied.
     pub purges: PurgeStatus,
     /// The control plane; `null` if the edge uses none.
     pub control: Option<ControlStatus>,
-    /// When the certificate expires by which other nodes know it.
+    /// When the mTLS certificate of this node expires.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub certificate_expires: Option<Moment>,
     /// Resources of the process.
@@ -57,11 +57,11 @@ pub struct EdgeStatus {
 pub struct RequestCounts {
     /// All of them.
     pub total: u64,
-    /// Answered without a separate fetch: from the store, or by sharing another request's fetch.
+    /// Answered without a separate fetch: from the cache, or by sharing another request's fetch.
     pub hits: u64,
     /// `hits` of `total`; `null` without requests.
     pub hit_ratio: Option<f64>,
-    /// Answers with a status of 500 or more.
+    /// Responses with a status of 500 or more.
     pub server_errors: u64,
     /// By the outcome in `Cache-Status`.
     pub by_outcome: BTreeMap<String, u64>,
@@ -76,23 +76,23 @@ pub struct SiteStatus {
     pub requests: RequestCounts,
 }
 
-/// The stored responses.
+/// The memory cache.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize, JsonSchema)]
 pub struct CacheStatus {
     /// The memory that they take.
     pub bytes: u64,
     /// The memory that they may take.
     pub capacity_bytes: u64,
-    /// Stored URLs, each with all of its variants.
+    /// Cached URLs, each with all of its variants.
     pub urls: u64,
-    /// URLs that were evicted or not admitted because the store was full.
+    /// URLs that were evicted or not admitted because the cache was full.
     pub evictions: u64,
-    /// URLs that stay however full the store is.
+    /// Pinned URLs, which stay even if the cache is full.
     #[serde(default)]
     pub pinned_urls: u64,
 }
 
-/// The disk behind the store.
+/// The disk cache.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize, JsonSchema)]
 pub struct DiskStatus {
     /// `loading` after a start, then `on`; `off` after a fault.
@@ -101,18 +101,18 @@ pub struct DiskStatus {
     pub reason: Option<String>,
     /// URLs on disk, each with all of its variants. Most of them are in memory, too.
     pub urls: u64,
-    /// What they take.
+    /// Bytes in use.
     pub bytes: u64,
-    /// What they may take.
+    /// Capacity in bytes.
     pub capacity_bytes: u64,
-    /// What waits to be written: `kill -9` loses it.
+    /// Bytes waiting to be written: `kill -9` loses them.
     pub waiting_bytes: u64,
 }
 
-/// The hit ratio with a multiple of the store's capacity.
+/// The hit ratio with a multiple of the cache's capacity.
 #[derive(Debug, Clone, Copy, PartialEq, Serialize, Deserialize, JsonSchema)]
 pub struct HitRatioEstimate {
-    /// The multiple: 1 is the store as it is.
+    /// The multiple: 1 is the current capacity.
     pub memory: f64,
     /// The share of all requests that would be hits, 0 to 1.
     pub hit_ratio: f64,
@@ -121,7 +121,7 @@ pub struct HitRatioEstimate {
 /// The hit ratio with a multiple of the disk's capacity.
 #[derive(Debug, Clone, Copy, PartialEq, Serialize, Deserialize, JsonSchema)]
 pub struct DiskHitRatioEstimate {
-    /// The multiple: 1 is the disk as it is.
+    /// The multiple: 1 is the current capacity.
     pub disk: f64,
     /// The share of all requests that would be hits, 0 to 1.
     pub hit_ratio: f64,
@@ -146,9 +146,9 @@ pub struct OriginStatus {
     pub retries: u64,
     /// Retries that the budget did not allow.
     pub retries_denied: u64,
-    /// Requests that were repeated because a kept connection had closed.
+    /// Requests that were repeated because a reused connection had closed.
     pub replays: u64,
-    /// Requests without a usable answer.
+    /// Requests without a usable response.
     pub failures: u64,
     /// Requests in flight.
     pub requests_in_flight: u64,
@@ -156,7 +156,7 @@ pub struct OriginStatus {
     pub requests_waiting: u64,
     /// Bytes of bodies that came from it.
     pub body_bytes: u64,
-    /// The median time to its response heads; `null` before the first one.
+    /// The median time to its response headers; `null` before the first one.
     #[serde(default)]
     pub latency_seconds: Option<f64>,
 }

@@ -13,30 +13,30 @@ pub struct Explanation {
     pub edge: String,
     /// The URL as requested.
     pub url: String,
-    /// The site that answers to its host.
+    /// The site for its host.
     pub site: String,
-    /// Where a rule sends such a request; it gets nothing else.
+    /// Where a rule redirects such a request; nothing else applies then.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub redirected_to: Option<String>,
-    /// The path that a rule gives it. Key, origins and what is stored are those of this path.
+    /// The path after a rewrite. The key, origins and cached responses are those of this path.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub rewritten_to: Option<String>,
     /// The cache key.
     pub key: String,
     /// The site's rules that match such a request, in the order in which they apply.
     pub rules: Vec<MatchingRule>,
-    /// The function that handles such a request; absent if there is none. Key, stored responses and what is next
-    /// are then about the first URL that it has fetched last time.
+    /// The function that handles such a request; absent if there is none. `key`, `stored` and
+    /// `next` then describe the first URL that it fetched last time.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub function: Option<ExplainedFunction>,
-    /// Every stored variant, the newest last. If none is in memory, those on disk.
+    /// Every cached variant, the newest last. If none is in memory, those on disk.
     pub stored: Vec<StoredVariant>,
     /// What the disk of the edge has for the key; absent if it has nothing that may be used.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub disk: Option<OnDisk>,
-    /// Whether its fetches are not collapsed, as earlier answers could not be shared.
+    /// Whether its fetches are not collapsed, as earlier responses could not be shared.
     pub kept_apart: bool,
-    /// Why the last answer was not stored, if the edge remembers it.
+    /// Why the last response was not cached, if the edge remembers it.
     pub not_stored: Option<NotStored>,
     /// Where the edge would fetch it from, the first choice first.
     pub origins: Vec<ExplainedOrigin>,
@@ -49,7 +49,7 @@ pub struct Explanation {
 /// The function of a site, for one URL.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize, JsonSchema)]
 pub struct ExplainedFunction {
-    /// The version that most clients get. `null`: its code has not come yet.
+    /// The version that most clients get. `null`: its code has not arrived yet.
     pub version: Option<String>,
     /// The URLs that it has fetched for the last such request. `null`: the edge does not know of one.
     pub fetched: Option<Vec<String>>,
@@ -60,7 +60,7 @@ pub struct ExplainedFunction {
 pub struct OnDisk {
     /// The number of the file that has them.
     pub segment: u32,
-    /// Number of purges that were known when they were written: only later ones count.
+    /// Number of purges that were known when they were written: only later ones apply.
     pub stamp: u64,
     /// Their number.
     pub variants: usize,
@@ -81,38 +81,38 @@ pub struct MatchingRule {
     pub does: Vec<String>,
 }
 
-/// The rules under which a response was stored.
+/// The rules under which a response was cached.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize, JsonSchema)]
 pub struct AppliedRules {
     /// Their names.
     pub names: Vec<String>,
-    /// Whether the site still has the same rules. A stored response keeps its rules until it is
+    /// Whether the site still has the same rules. A cached response keeps its rules until it is
     /// fetched or validated again.
     pub current: bool,
 }
 
-/// An answer that was not stored.
+/// A response that was not cached.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize, JsonSchema)]
 pub struct NotStored {
     /// As `detail` in `Cache-Status`.
     pub reason: String,
-    /// Time since that answer.
+    /// Time since that response.
     pub seconds_ago: u64,
 }
 
-/// One stored response.
+/// One cached response.
 #[derive(Debug, Clone, PartialEq, Default, Serialize, Deserialize, JsonSchema)]
 pub struct StoredVariant {
     /// Its status.
     pub status: u16,
     /// The length of its body.
     pub body_bytes: u64,
-    /// How much of the body is stored: less if only parts are, none if slices are.
+    /// How much of the body is cached: less if only parts are, none if slices are.
     pub held_bytes: u64,
-    /// The stored ranges, if the body is incomplete.
+    /// The cached ranges, if the body is incomplete.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub parts: Vec<String>,
-    /// The size of its slices, which are stored separately.
+    /// The size of its slices, which are cached separately.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub slice_bytes: Option<u64>,
     /// The lengths of its encoded bodies, by content coding.
@@ -125,9 +125,9 @@ pub struct StoredVariant {
     pub vary: String,
     /// RFC 9111 §4.2: fresh while `age` is below `lifetime`.
     pub fresh: bool,
-    /// How long it is fresh.
+    /// Its TTL: how long it is fresh in total.
     pub lifetime_seconds: u64,
-    /// Source of the lifetime.
+    /// Source of the TTL.
     pub lifetime_from: String,
     /// The rules that were applied; `null` if there were none.
     pub rules: Option<AppliedRules>,
@@ -135,11 +135,11 @@ pub struct StoredVariant {
     pub age_seconds: u64,
     /// Its age on arrival.
     pub initial_age_seconds: u64,
-    /// The remaining lifetime; negative if it is stale.
+    /// The remaining TTL; negative if it is stale.
     pub ttl_seconds: i64,
     /// The time of its arrival less its `Date`.
     pub apparent_age_seconds: u64,
-    /// How far the clock of the origin is behind. This part of the apparent age does not count.
+    /// How far the clock of the origin is behind. This part of the apparent age is ignored.
     pub clock_behind_seconds: u64,
     /// Time since its arrival: the age is this plus the initial age.
     pub resident_seconds: u64,
@@ -169,7 +169,7 @@ pub struct StoredVariant {
     pub refused_tags: Vec<RefusedTag>,
     /// `current`, `outdated` (softly purged) or `purged`.
     pub standing: String,
-    /// Number of purges that the edge had applied when it fetched this: only later ones count.
+    /// Number of purges that the edge had applied when it fetched this: only later ones apply.
     pub stamp: u64,
     /// Selectors that match it, and the newest purges that used them.
     pub selectors: Vec<MatchingSelector>,
@@ -186,7 +186,7 @@ pub struct RefusedTag {
     pub detail: String,
 }
 
-/// A selector that matches a stored response.
+/// A selector that matches a cached response.
 #[derive(Debug, Clone, PartialEq, Default, Serialize, Deserialize, JsonSchema)]
 pub struct MatchingSelector {
     /// In the format of the control API, with the site's name instead of a host; or
@@ -198,7 +198,7 @@ pub struct MatchingSelector {
     /// The newest soft one.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub soft: Option<AppliedPurge>,
-    /// Effect on the stored response: `purged` or `outdated`; absent if there was none.
+    /// Effect on the cached response: `purged` or `outdated`; absent if there was none.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub effect: Option<String>,
 }
@@ -230,7 +230,7 @@ pub struct ControlLoss {
     pub loss: String,
     /// The staleness above which it does so.
     pub max_lag_seconds: f64,
-    /// Remaining time of the lease, without which a `fail_closed` route uses no stored response;
+    /// Remaining time of the lease, without which a `fail_closed` route uses no cached response;
     /// `null` if there is none.
     pub lease_seconds: Option<f64>,
     /// Whether the limit is exceeded now.
@@ -252,9 +252,9 @@ pub struct ExplainedOrigin {
     pub in_flight: u32,
     /// Requests that wait to be sent.
     pub waiting: u32,
-    /// The most requests in flight.
+    /// Maximum number of requests in flight.
     pub max_requests: u32,
-    /// The most requests that wait.
+    /// Maximum number of waiting requests.
     pub max_queue: u32,
     /// Open connections without a request.
     pub idle_connections: usize,
@@ -264,7 +264,7 @@ pub struct ExplainedOrigin {
     pub breaker: ExplainedBreaker,
     /// Median and 99th percentile of the time to the first byte.
     pub latency_seconds: [Option<f64>; 2],
-    /// Time limit for the first byte of the next answer.
+    /// Timeout for the first byte of the next response.
     pub first_byte_timeout_seconds: f64,
     /// Whether a failed request is retried.
     pub retries: bool,
@@ -292,12 +292,12 @@ pub struct NextRequest {
     pub decision: String,
     /// Which of `stored` the request selects, counted from 0.
     pub variant: Option<usize>,
-    /// Why it goes forward (RFC 9211 §2.2).
+    /// Why it is forwarded (RFC 9211 §2.2).
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub fwd: Option<String>,
-    /// Whether the stored response is validated upstream.
+    /// Whether the cached response is validated upstream.
     pub validates: bool,
-    /// Whether it is refreshed after the client got its answer.
+    /// Whether it is refreshed after the client got its response.
     pub refreshes: bool,
     /// Whether a stale response may be served instead of an error.
     pub stale_may_stand_in: bool,

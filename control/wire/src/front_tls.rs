@@ -19,6 +19,6 @@ pub struct FrontTls {
 /// `GET /v1/tls/hosts`.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize, JsonSchema)]
 pub struct LocalHosts {
-    /// The hosts of sites whose certificates the node makes that shows them.
+    /// The hosts of sites whose certificates are issued locally by the node that serves them.
     pub hosts: Vec<String>,
 }

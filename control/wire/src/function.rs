@@ -8,7 +8,8 @@ use serde::{Deserialize, Serialize};
 pub struct FunctionView {
     /// The name of the edge.
     pub edge: String,
-    /// The version that most clients get: `sha256:` and the hash of its code. `null`: none has come yet.
+    /// The version that most clients get: `sha256:` and the hash of its code. `null`: none has
+    /// arrived yet.
     pub version: Option<String>,
     /// Versions that some clients of this edge get.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
@@ -16,7 +17,7 @@ pub struct FunctionView {
     /// The file of the edge that it comes from.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub file: Option<String>,
-    /// Code that does not count, although the control plane or the file has it.
+    /// Code that is not in use, although the control plane or the file has it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub refused: Option<RefusedCode>,
     /// What each version has done since the start of the edge, the newest last.
@@ -28,7 +29,7 @@ pub struct FunctionView {
 pub struct RefusedCode {
     /// Its name.
     pub version: String,
-    /// Why it cannot be loaded. `null`: it has not come yet.
+    /// Why it cannot be loaded. `null`: it has not arrived yet.
     pub message: Option<String>,
     /// The line of the error, from 1.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -67,6 +68,6 @@ pub struct FunctionLine {
     pub at_unix_ms: u64,
     /// The beginning of the hash of its code.
     pub version: String,
-    /// What it said.
+    /// The logged text.
     pub text: String,
 }

@@ -107,8 +107,8 @@ pub struct Registration {
     pub disk: Option<DiskHistory>,
 }
 
-/// What the control plane remembers of an edge's disk, to notice one that was put back from an older copy: that
-/// one does not know the purges that only its edge has made.
+/// What the control plane records about an edge's disk, to detect one that was restored from an
+/// older copy: such a disk lacks the purges that only its edge applied.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct DiskHistory {
     /// How often the edge has started with it.
@@ -151,7 +151,7 @@ impl DiskHistory {
     }
 }
 
-/// The answer to a [`Registration`]: 201, or 200 if the name was known.
+/// The response to a [`Registration`]: 201, or 200 if the name was known.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct Registered {
     /// The id of the edge in API paths: its name.
@@ -204,11 +204,11 @@ pub struct Ping {
     /// Origins whose breaker lets single requests through, to see whether they succeed.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub breakers_half_open: Option<u32>,
-    /// Bytes of stored responses.
+    /// Bytes of cached responses.
     pub store_bytes: u64,
-    /// Stored responses.
+    /// Cached responses.
     pub store_entries: u64,
-    /// Capacity of the store in bytes; 0 if unknown.
+    /// Capacity of the cache in bytes; 0 if unknown.
     #[serde(default)]
     pub store_capacity: u64,
     /// Additional capacity for pinned responses, in bytes.
@@ -221,10 +221,10 @@ pub struct Ping {
     /// change. `None` if it has none yet.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub cursor: Option<Cursor>,
-    /// Which of its routes stop using stored responses when the lease ends.
+    /// Which of its routes stop using cached responses when the lease ends.
     #[serde(default)]
     pub fail_closed: FailClosed,
-    /// The leader that granted its lease. Statements about leases count only for this leader, so
+    /// The leader that granted its lease. Statements about leases apply only to this leader, so
     /// that a late duplicate does not mislead the next one.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub lease_by: Option<u64>,
@@ -242,11 +242,11 @@ pub enum FailClosed {
     None,
     /// Some.
     Some,
-    /// All: after its lease it serves no stored response that a purge could affect.
+    /// All: after its lease it serves no cached response that a purge could affect.
     All,
 }
 
-/// `GET /v1/edges`: the register, by name.
+/// `GET /v1/edges`: the registered edges, by name.
 #[derive(Debug, Clone, PartialEq, Default, Serialize, Deserialize, JsonSchema)]
 pub struct Edges {
     /// Every registered edge, healthy or not.
@@ -296,7 +296,7 @@ pub struct EdgeView {
     pub active_requests: u64,
     /// Client requests since its start, at its last heartbeat.
     pub requests_total: u64,
-    /// Those that needed no fetch of their own; absent if the edge does not tell it.
+    /// Those that needed no fetch of their own; absent if the edge does not report it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub hits_total: Option<u64>,
     /// Those answered by a stale response; absent from earlier versions, like the following.
@@ -314,9 +314,9 @@ pub struct EdgeView {
     /// Origins whose breaker lets single requests through, to see whether they succeed.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub breakers_half_open: Option<u32>,
-    /// Bytes of stored responses at its last heartbeat.
+    /// Bytes of cached responses at its last heartbeat.
     pub store_bytes: u64,
-    /// Stored responses at its last heartbeat.
+    /// Cached responses at its last heartbeat.
     pub store_entries: u64,
     /// Purges that only this edge has made, at its last heartbeat; absent if it has no disk.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -342,10 +342,10 @@ pub struct Leaving {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "snake_case")]
 pub enum Intent {
-    /// Takes clients.
+    /// Accepts clients.
     #[default]
     Active,
-    /// Takes no new clients.
+    /// Accepts no new clients.
     Drained,
 }
 

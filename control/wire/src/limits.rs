@@ -12,7 +12,8 @@ use serde::{Deserialize, Serialize};
 /// Most bytes of the batches in a report or an answer: edges read no answer above 64 KiB.
 pub const MAX_BYTES: usize = 48 * 1024;
 
-/// What an edge has let pass, and what it knows already.
+/// The requests that an edge admitted under rate limits, and its position in the reports of other
+/// edges.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize, JsonSchema)]
 pub struct LimitReport {
     /// A random number of its process.
@@ -20,17 +21,18 @@ pub struct LimitReport {
     /// What this replica does not know yet, the oldest first.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub batches: Vec<LimitBatch>,
-    /// `heard` of the last answer. `None`: the edge wants only what is told from now on.
+    /// `heard` of the last response. `None`: the edge wants only batches that are reported from now
+    /// on.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub heard: Option<Heard>,
 }
 
-/// Requests that an edge has let pass.
+/// Requests that an edge admitted.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize, JsonSchema)]
 pub struct LimitBatch {
     /// Its number: the edge sends the same batch to every replica.
     pub number: u64,
-    /// The requests, by limit (`site/limit`) and by what the limit counts together.
+    /// The requests, by rate limit (`site/limit`) and by counter key.
     pub counts: BTreeMap<String, BTreeMap<String, u32>>,
 }
 
@@ -43,16 +45,16 @@ impl LimitBatch {
     }
 }
 
-/// A place in what a replica was told.
+/// A position in the batches that a replica has received.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize, JsonSchema)]
 pub struct Heard {
     /// A random number of the process of the replica.
     pub replica: u64,
-    /// The place.
+    /// The position.
     pub place: u64,
 }
 
-/// The answer: what other edges of the region have told.
+/// The response: what other edges of the region have reported.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct LimitNews {
     /// To be sent with the next report.
@@ -68,7 +70,7 @@ pub struct ToldBatch {
     pub edge: NodeName,
     /// `run` of its report.
     pub run: u64,
-    /// What it has let pass.
+    /// The requests that it admitted.
     pub batch: LimitBatch,
 }
 

@@ -24,7 +24,7 @@ pub struct TransferLeader {
     pub to: NodeName,
 }
 
-/// `GET /v1/admin/members`, and the answer to each change.
+/// `GET /v1/admin/members`, and the response to each change.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct Members {
     /// The replicas, by name.

@@ -44,7 +44,7 @@ pub struct Observation {
     pub heard_ms_ago: u64,
 }
 
-/// How many observers an answer about edges relies on.
+/// How many observers a response about edges relies on.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize, JsonSchema)]
 pub struct Observers {
     /// The answering replica, and those that reported to it recently.

@@ -29,10 +29,10 @@ pub fn document<'e>(title: &str, endpoints: impl IntoIterator<Item = &'e Endpoin
             },
             "securitySchemes": {
                 "token": bearer("A token from the node's configuration with the named scope"),
-                "edge": bearer("The secret that an edge got at its registration"),
+                "edge": bearer("The secret that an edge received at its registration"),
                 "replica": bearer("The secret that all control replicas share"),
-                "seal": bearer("A text that front doors derive from their seal_file"),
-                "key": bearer("The key of a console, which its link ends with"),
+                "seal": bearer("A token that front doors derive from their encryption_key_file"),
+                "key": bearer("The key at the end of the console's link"),
             },
         },
     })
@@ -112,7 +112,7 @@ impl Schemas {
         let mut all = self.responses.take_definitions(true);
         for (name, schema) in self.requests.take_definitions(true) {
             let known = all.entry(&name).or_insert_with(|| schema.clone());
-            debug_assert_eq!(*known, schema, "{name} differs between requests and answers");
+            debug_assert_eq!(*known, schema, "{name} differs between requests and responses");
         }
         all
     }

@@ -36,7 +36,7 @@ pub struct Ack {
     pub applied_operations: u64,
 }
 
-/// The answer to a ping, 200.
+/// The response to a ping, 200.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct Pong {
     /// The log position when the ping arrived. Once the edge has reached it, its knowledge is no
@@ -49,7 +49,7 @@ pub struct Pong {
     /// number means unknown.
     #[serde(default, skip_serializing_if = "is_none")]
     pub stale_ms: u64,
-    /// There are seeds to fetch: the edge should ask for them.
+    /// There are seeds to fetch: the edge should request them.
     #[serde(default)]
     pub seeds: bool,
 }
@@ -65,7 +65,8 @@ fn is_none(number: &u64) -> bool {
 pub struct Lease {
     /// Identifies the leader that granted it; the next ping repeats it.
     pub by: u64,
-    /// Counts from when the edge sent the ping, once it has applied the cursor of the same answer.
+    /// Measured from when the edge sent the ping; valid once it has applied the cursor of the same
+    /// response.
     pub ms: u64,
 }
 

@@ -56,7 +56,7 @@ pub struct CostRow {
     pub p50_ms: f64,
     /// 99th percentile of the latency.
     pub p99_ms: f64,
-    /// Median staleness; `null` if it is unknown for all answers.
+    /// Median staleness; `null` if it is unknown for all responses.
     pub staleness_p50_ms: Option<f64>,
     /// 99th percentile of the staleness.
     pub staleness_p99_ms: Option<f64>,

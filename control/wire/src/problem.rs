@@ -21,9 +21,9 @@ pub struct Problem {
     pub title: String,
     /// The status.
     pub status: u16,
-    /// What went wrong, for programs.
+    /// Machine-readable error code.
     pub code: ErrorCode,
-    /// For people: the value and the rule that it breaks.
+    /// Human-readable description: the value and the rule that it violates.
     pub detail: String,
     /// All violated rules, if several were checked.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
@@ -59,7 +59,7 @@ impl Problem {
 /// Declares each code once: variant, token, status, title.
 macro_rules! error_codes {
     ($($(#[$doc:meta])* $name:ident = $token:literal, $status:literal, $title:literal;)*) => {
-        /// What went wrong, for programs.
+        /// Machine-readable error code.
         #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Serialize, Deserialize)]
         pub enum ErrorCode {
             $($(#[$doc])* #[serde(rename = $token)] $name,)*
@@ -170,7 +170,7 @@ impl JsonSchema for ErrorCode {
     fn json_schema(_generator: &mut SchemaGenerator) -> Schema {
         let known: Vec<&str> = Self::ALL.iter().map(|code| code.token()).collect();
         json_schema!({
-            "description": "What went wrong, for programs. For an unknown code use the status",
+            "description": "Machine-readable error code. For an unknown code use the status",
             "type": "string",
             "examples": known,
         })

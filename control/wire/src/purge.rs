@@ -49,7 +49,7 @@ impl JsonSchema for PurgeOrder {
                 "prefix": {"type": "string"},
                 "tag": {"type": "string"},
                 "selectors": selectors,
-                "soft": {"description": "Only ask for revalidation", "type": "boolean"},
+                "soft": {"description": "Only mark the responses as stale", "type": "boolean"},
             },
             "additionalProperties": false,
         })
@@ -91,7 +91,7 @@ impl<'de> Visitor<'de> for Order {
     }
 }
 
-/// The answer to an order: 202, the purge is durable.
+/// The response to a purge request: 202, the purge is durable.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct PurgeReceipt {
     /// The id of the purge.
@@ -168,7 +168,7 @@ pub struct PurgeEntry {
     pub position: Position,
     /// What it removed.
     pub selectors: Vec<Selector>,
-    /// Only asked for revalidation.
+    /// Whether it only marked responses as stale.
     pub soft: bool,
     /// When it was accepted: RFC 3339, UTC. For display.
     pub at: String,

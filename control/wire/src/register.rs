@@ -16,7 +16,7 @@ pub struct NewValue {
     pub value: Value,
 }
 
-/// `GET /v1/config`: registers in the order of their keys.
+/// `GET /v1/config`: configuration values (registers) in the order of their keys.
 #[derive(Debug, Clone, PartialEq, Default, Serialize, Deserialize, JsonSchema)]
 pub struct Registers {
     /// One page of them.
@@ -120,7 +120,8 @@ pub enum Conflict {
         /// The `If-Match` that replaces all values.
         etag: String,
     },
-    /// One `Idempotency-Key` was used for two orders at separated replicas, and both were executed.
+    /// One `Idempotency-Key` was used for two requests at separated replicas, and both were
+    /// executed.
     IdempotencyMismatch {
         /// Part of the key's hash.
         key: String,
@@ -143,7 +144,7 @@ pub struct RepeatedPurge {
     /// What it removed.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub selectors: Option<Vec<Selector>>,
-    /// Whether it only asked for revalidation.
+    /// Whether it only marked responses as stale.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub soft: Option<bool>,
 }

@@ -47,9 +47,9 @@ pub struct ReplicaStatus {
     pub regions: RegionCount,
     /// The log of purges and configuration changes.
     pub journal: JournalStatus,
-    /// The register of edges on its disk.
+    /// The registry of edges on its disk.
     pub store: DiskStatus,
-    /// When the certificate expires by which other nodes know it.
+    /// When the mTLS certificate of this node expires.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub certificate_expires: Option<Moment>,
     /// Certificates that the control plane orders for sites.
@@ -73,7 +73,7 @@ pub struct CertificateStatus {
     pub next: Option<Moment>,
     /// Why the last order failed, until one succeeds.
     pub failure: Option<String>,
-    /// Hosts of the site that the CA cannot give a certificate for.
+    /// Hosts of the site that the CA cannot issue a certificate for.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub left_out: Vec<String>,
 }
@@ -90,14 +90,14 @@ pub struct PeerStatus {
     pub role: String,
     /// `null` if only the leader knows it.
     pub reachable: Option<bool>,
-    /// Entries of the agreed log that it lacks. `null` if unknown.
+    /// Entries of the Raft log that it lacks. `null` if unknown.
     pub lag: Option<u64>,
     /// In AP mode: upper bound for the age of the peer's changes that may be missing here.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub staleness_ms: Option<u64>,
 }
 
-/// Positions of a replica: in its own log if it is alone, else in the agreed log.
+/// Positions of a replica: in its own log if it is alone, else in the Raft log.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize, JsonSchema)]
 pub struct LogPositions {
     /// The last committed entry that it knows.
@@ -134,7 +134,7 @@ pub struct JournalStatus {
     pub low_water: Position,
 }
 
-/// The register of edges on the replica's disk.
+/// The registry of edges on the replica's disk.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct DiskStatus {
     /// Whether the last change reached the disk.

@@ -130,7 +130,7 @@ impl From<Moment> for String {
     }
 }
 
-/// One URL of an order: `"/a"`, or `{"url":"/a","sha256":"..","size":7}`.
+/// One URL of a seed: `"/a"`, or `{"url":"/a","sha256":"..","size":7}`.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(try_from = "Written", into = "Written")]
 pub struct SeedUrl {
@@ -223,10 +223,10 @@ pub struct SeedOrder {
     pub pin_until: Option<Moment>,
 }
 
-/// `GET /v1/seeds/{id}`, and the answer to an order.
+/// `GET /v1/seeds/{id}`, and the response to `POST /v1/seeds`.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct SeedView {
-    /// The id of the order.
+    /// The id of the seed.
     pub id: String,
     /// Its state.
     pub state: SeedState,
@@ -234,37 +234,37 @@ pub struct SeedView {
     pub by: String,
     /// When it was accepted.
     pub at: Moment,
-    /// URLs of the order.
+    /// URLs of the seed.
     pub urls: u64,
     /// Regions; empty for all.
     pub regions: Vec<Region>,
     /// Until when its responses are pinned, if they are.
     pub pin_until: Option<Moment>,
-    /// An earlier order with this `Idempotency-Key` exists; nothing new was started.
+    /// An earlier request with this `Idempotency-Key` exists; nothing new was started.
     #[serde(default)]
     pub replayed: bool,
     /// Progress of each edge.
     pub edges: Vec<SeedProgress>,
-    /// The first URLs that edges gave up.
+    /// The first URLs that edges failed to fetch.
     pub failures: Vec<SeedFailure>,
     /// The first URLs whose bytes differ between edges.
     pub differing: Vec<String>,
 }
 
-/// `GET /v1/seeds`: the orders that are remembered, the newest first.
+/// `GET /v1/seeds`: recent seeds, the newest first.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize, JsonSchema)]
 pub struct Seeds {
-    /// The orders, without failures and differences.
+    /// The seeds, without failures and differences.
     pub seeds: Vec<SeedView>,
-    /// Limit of URLs in one order.
+    /// Limit of URLs in one request.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub max_urls: Option<usize>,
-    /// Size limit of an order as JSON, in bytes.
+    /// Size limit of a request as JSON, in bytes.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub max_size: Option<usize>,
 }
 
-/// State of an order.
+/// State of a seed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "snake_case")]
 pub enum SeedState {
@@ -297,11 +297,11 @@ pub struct SeedProgress {
     pub edge: NodeName,
     /// Its region.
     pub region: Region,
-    /// URLs that it has stored and verified.
+    /// URLs that it has cached and verified.
     pub stored: u64,
     /// Those of them that it had to fetch.
     pub fetched: u64,
-    /// URLs that it gave up.
+    /// URLs that it failed to fetch.
     pub failed: u64,
     /// URLs that are left.
     pub left: u64,
@@ -311,7 +311,7 @@ pub struct SeedProgress {
     pub heard: bool,
 }
 
-/// A URL that an edge gave up.
+/// A URL that an edge failed to fetch.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct SeedFailure {
     /// The edge.
@@ -332,9 +332,9 @@ pub struct SeedReport {
 /// The result of one URL at an edge.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct SeedResult {
-    /// The id of the order.
+    /// The id of the seed.
     pub seed: String,
-    /// Position of the URL in the order.
+    /// Position of the URL in the seed.
     pub number: u32,
     /// The result.
     pub outcome: SeedOutcome,
@@ -344,7 +344,7 @@ pub struct SeedResult {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "snake_case")]
 pub enum SeedOutcome {
-    /// The edge has stored it.
+    /// The edge has cached it.
     Stored {
         /// Whether it had to be fetched.
         fetched: bool,
@@ -353,7 +353,7 @@ pub enum SeedOutcome {
         /// Hash of the unencoded body.
         sha256: Digest,
     },
-    /// The edge could not store it.
+    /// The edge could not cache it.
     Failed {
         /// The reason.
         why: String,
@@ -372,9 +372,9 @@ pub struct SeedWork {
 /// A URL that an edge must fetch.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct SeedTask {
-    /// The id of the order.
+    /// The id of the seed.
     pub seed: String,
-    /// Position of the URL in the order.
+    /// Position of the URL in the seed.
     pub number: u32,
     /// The URL.
     pub url: SeedUrl,

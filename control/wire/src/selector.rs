@@ -107,12 +107,12 @@ impl Selector {
             rest => rest.unwrap_or(text),
         };
         let Some(slash) = rest.find('/') else {
-            let rule = "must hold a path: \"/img/\", \"host/img/\" or \"http://host/img/\"";
-            return Err(format!("prefix {rule}; for a whole site there is \"host\""));
+            let rule = "must contain a path: \"/img/\", \"host/img/\" or \"http://host/img/\"";
+            return Err(format!("prefix {rule}; use \"host\" for a whole site"));
         };
         let (host, path) = rest.split_at(slash);
         if path.contains(['?', '#']) {
-            return Err("prefix must hold no query and no fragment: it compares paths".to_owned());
+            return Err("prefix must not contain a query or fragment: it matches paths".to_owned());
         }
         if !host.is_empty() {
             host_name(host).map_err(|rule| format!("prefix: its host {rule}"))?;
@@ -136,7 +136,7 @@ fn visible(what: &str, text: &str, most: usize) -> Result<(), String> {
         return Err(format!("{what} must be 1 to {most} bytes, this one has {}", text.len()));
     }
     if text.chars().any(|c| c.is_control() || c.is_whitespace()) {
-        return Err(format!("{what} must hold no white space and no control characters"));
+        return Err(format!("{what} must not contain white space or control characters"));
     }
     Ok(())
 }
@@ -161,7 +161,7 @@ pub fn check_batch(selectors: &[Selector]) -> Result<(), String> {
     }
     if selectors.len() > MAX_SELECTORS {
         let count = selectors.len();
-        return Err(format!("selectors must be at most {MAX_SELECTORS}, these are {count}"));
+        return Err(format!("at most {MAX_SELECTORS} selectors are allowed, not {count}"));
     }
     let text: usize = selectors.iter().map(Selector::text_len).sum();
     if text > MAX_TEXT {
@@ -201,14 +201,14 @@ impl JsonSchema for Selector {
 
     fn json_schema(_generator: &mut SchemaGenerator) -> Schema {
         json_schema!({
-            "description": "Selects stored responses by exactly one member",
+            "description": "Selects cached responses by exactly one member",
             "type": "object",
             "properties": {
-                "all": {"description": "All stored responses", "const": true},
-                "host": {"description": "All of the site with this host", "type": "string"},
+                "all": {"description": "All cached responses", "const": true},
+                "host": {"description": "All responses of the site with this host", "type": "string"},
                 "url": {"description": "One URL with all its variants", "type": "string"},
-                "prefix": {"description": "All whose path begins with it", "type": "string"},
-                "tag": {"description": "All with this tag", "type": "string"},
+                "prefix": {"description": "All responses whose path starts with this prefix", "type": "string"},
+                "tag": {"description": "All responses with this tag", "type": "string"},
             },
             "minProperties": 1,
             "maxProperties": 1,
@@ -302,14 +302,14 @@ mod tests {
             (r#"{"tag":"a","tag":"b"}"#, "one kind, not tag and tag"),
             (r#"{"all":false}"#, "all must be true"),
             (r#"{"tag":" "}"#, "tag must not be empty"),
-            (r#"{"tag":"a\nb"}"#, "tag must hold no control characters"),
+            (r#"{"tag":"a\nb"}"#, "tag must not contain control characters"),
             (r#"{"tag":7}"#, "expected a string"),
             (r#"{"host":"http://a"}"#, "without scheme"),
-            (r#"{"url":"/a b"}"#, "no white space"),
+            (r#"{"url":"/a b"}"#, "not contain white space"),
             (r#"{"url":""}"#, "1 to 8192"),
-            (r#"{"prefix":"shop.example"}"#, "must hold a path"),
+            (r#"{"prefix":"shop.example"}"#, "must contain a path"),
             (r#"{"prefix":"http:///img"}"#, "no host"),
-            (r#"{"prefix":"/img?a"}"#, "no query"),
+            (r#"{"prefix":"/img?a"}"#, "not contain a query"),
             (r#"{"prefix":"user@a/img"}"#, "its host must be"),
         ];
         for (text, want) in rows {

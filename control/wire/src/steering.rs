@@ -14,7 +14,7 @@ pub struct Steering {
     pub from: String,
     /// Where that is.
     pub location: Location,
-    /// `null` if no edge can take clients.
+    /// `null` if no edge can accept clients.
     pub edge: Option<ChosenEdge>,
     /// Every edge, the best first.
     pub ranking: Vec<RankedEdge>,
@@ -46,7 +46,7 @@ pub struct RankedEdge {
     pub rtt_ms: f64,
     /// How the round trip is known.
     pub basis: RoundTripBasis,
-    /// Whether it can take clients.
+    /// Whether it can accept clients.
     pub usable: bool,
     /// Why it has this position.
     pub reason: String,

@@ -16,7 +16,7 @@ pub enum NotATag {
     #[error("must be at most {MAX_TAG} bytes, this one has {0}")]
     TooLong(usize),
     /// It has a control character.
-    #[error("must hold no control characters")]
+    #[error("must not contain control characters")]
     Control,
 }
 

@@ -10,6 +10,6 @@ pub const UNCOUNTED: &str = "meridian-uncounted";
 /// `GET /v1/uncounted` of an edge.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct UncountedMark {
-    /// What `Meridian-Uncounted` has to say, until the edge starts again.
+    /// The value for `Meridian-Uncounted`, valid until the edge restarts.
     pub mark: String,
 }

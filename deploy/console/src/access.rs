@@ -50,8 +50,8 @@ impl Access {
             Some(name) => {
                 let name = String::from_utf8_lossy(name);
                 let detail = format!(
-                    "the console does not answer to the name {name:?}: use its address or localhost, or start \
-                     it with --host and this name"
+                    "the console does not accept the host {name:?}: use its address or localhost, \
+                     or start it with --host and this name"
                 );
                 Err(Problem::new(Code::Misdirected, detail))
             }
@@ -62,14 +62,14 @@ impl Access {
     pub(crate) fn caller(&self, fields: &HeaderMap) -> Result<Caller, Problem> {
         let site = fields.get("sec-fetch-site").map(HeaderValue::as_bytes);
         if !matches!(site, None | Some(b"same-origin" | b"none")) {
-            let detail = "a page of another site must not use the console";
+            let detail = "cross-site requests to the console are not allowed";
             return Err(Problem::new(Code::ForeignRequest, detail));
         }
         // A page that was open before a restart has an old key, and goes on to show the cluster.
         match bearer(fields) {
             Ok(shown) if self.key.fits(shown) => Ok(Caller::Changes),
             _ if self.is_private => Ok(Caller::Reads),
-            _ => Err(no_key("beyond this machine, reading needs the key, too")),
+            _ => Err(no_key("reading from another machine requires the console key")),
         }
     }
 }
@@ -79,7 +79,7 @@ impl Caller {
     pub(crate) fn must_change(self) -> Result<(), Problem> {
         match self {
             Self::Changes => Ok(()),
-            Self::Reads => Err(no_key("changes need the key of this start")),
+            Self::Reads => Err(no_key("changes require the current console key")),
         }
     }
 }

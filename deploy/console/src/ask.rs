@@ -48,9 +48,9 @@ pub(crate) struct Asked {
     edge: String,
     /// To the last byte, in milliseconds.
     took_ms: f64,
-    /// The field `Cache-Status`.
+    /// The `Cache-Status` header.
     cache_status: String,
-    /// The figures of the edge have this request: it is of an earlier version.
+    /// The statistics of the edge include this request, because the edge runs an earlier version.
     counted: bool,
 }
 

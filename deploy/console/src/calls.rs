@@ -79,9 +79,9 @@ pub(crate) enum Failure {
     Url(String),
     #[error(transparent)]
     Call(#[from] CallError),
-    #[error("the answer was {0}")]
+    #[error("the response status was {0}")]
     Status(StatusCode),
-    #[error("the answer cannot be read: {0}")]
+    #[error("cannot read the response: {0}")]
     Unreadable(#[from] serde_json::Error),
 }
 

@@ -24,7 +24,7 @@ pub(crate) struct CutOrder {
     region: String,
 }
 
-/// The answer.
+/// The response.
 #[derive(Debug, Serialize, JsonSchema)]
 pub(crate) struct ChangedLinks {
     /// Links that were changed.

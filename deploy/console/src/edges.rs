@@ -18,10 +18,10 @@ const MOST: usize = 12;
 /// Time limit for all of them.
 const PATIENCE: Duration = Duration::from_millis(900);
 
-/// The stores of the edges.
+/// The caches of the edges.
 #[derive(Debug, Serialize, JsonSchema)]
 pub(crate) struct StoresView {
-    /// The memory that stored responses take, in bytes, by edge.
+    /// The memory that cached responses take, in bytes, by edge.
     stores: BTreeMap<String, u64>,
 }
 

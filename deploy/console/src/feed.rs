@@ -159,7 +159,7 @@ impl Feed {
     pub(crate) fn tell(&self, name: &'static str, key: Option<&str>, data: &impl Serialize) {
         match serde_json::to_string(data) {
             Ok(data) => self.add(name, key, data.into(), sys::now()),
-            Err(error) => tracing::error!(%error, name, "an event cannot be written"),
+            Err(error) => tracing::error!(%error, name, "cannot write an event"),
         }
     }
 

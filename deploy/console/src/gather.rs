@@ -133,7 +133,7 @@ impl Gatherer {
                 Ok(Told::Replica(_, None) | Told::Register(_, None) | Told::Origin(_, None)) => {}
                 Ok(Told::Cuts(None)) => {}
                 Err(error) => {
-                    tracing::error!(%error, "internal error: a question to a node panicked")
+                    tracing::error!(%error, "internal error: a request to a node panicked")
                 }
             }
         }

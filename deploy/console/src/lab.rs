@@ -85,7 +85,7 @@ const PLANS: [Plan; 4] = [
 pub(crate) struct LabOrder {
     /// `cap`, `copies`, `orders` or `breaker`.
     experiment: String,
-    /// One of the ways to do it, such as `ap`; the first one without it.
+    /// The variant to run, such as `ap`; the first one by default.
     #[serde(default, alias = "consistency")]
     variant: Option<String>,
 }
@@ -186,7 +186,9 @@ impl Lab {
             }
             match self.alone(Wish::Step(cut_off::HEAL.to_owned())).await {
                 Ok(_) => return,
-                Err(problem) => tracing::debug!(reason = problem.detail, "a cut stays in the lab"),
+                Err(problem) => {
+                    tracing::debug!(reason = problem.detail, "the lab keeps a link cut")
+                }
             }
             sleep(LOOK).await; // another step is being made
         }
@@ -239,7 +241,7 @@ impl Lab {
     /// Does something that no other request may do meanwhile, and completes it when its client has left.
     async fn alone(self: &Arc<Self>, wish: Wish) -> Result<LabView, Problem> {
         if std::mem::replace(&mut self.state().is_busy, true) {
-            return Err(Problem::new(Code::Conflict, "the last step is still being made"));
+            return Err(Problem::new(Code::Conflict, "the previous step is still running"));
         }
         let lab = Arc::clone(self);
         let doing = self.steps.spawn(async move {
@@ -255,9 +257,9 @@ impl Lab {
             drop(busy);
             done
         });
-        doing.await.map_err(|error| {
-            Problem::new(Code::Conflict, format!("the step broke off: {error}"))
-        })??;
+        doing
+            .await
+            .map_err(|error| Problem::new(Code::Conflict, format!("the step failed: {error}")))??;
         self.look().ok_or_else(|| Problem::new(Code::NotFound, "there is no experiment"))
     }
 
@@ -435,7 +437,10 @@ impl Lab {
                 break;
             };
             if left == 0 {
-                tracing::warn!(reason = problem.detail, "an experiment could not be healed");
+                tracing::warn!(
+                    reason = problem.detail,
+                    "could not undo the faults of an experiment"
+                );
             } else {
                 sleep(LOOK).await;
             }
@@ -477,7 +482,7 @@ impl Lab {
                 let Err(problem) = remedy.apply(&self.main).await else { break };
                 tracing::warn!(
                     reason = problem.detail,
-                    "cannot heal what a killed console has left"
+                    "cannot undo the faults that a killed console left behind"
                 );
                 sleep(LOOK).await;
             }

@@ -59,7 +59,7 @@ pub struct LoadCommand {
     pub arguments: Vec<OsString>,
 }
 
-/// The load tests of this start.
+/// The load tests since the console started.
 #[derive(Debug)]
 pub(crate) struct Loads {
     command: LoadCommand,
@@ -88,7 +88,7 @@ struct Run {
 pub(crate) struct LoadOrder {
     /// How many.
     requests: u64,
-    /// A second; as many as possible without it.
+    /// Requests per second; unlimited if absent.
     #[serde(default)]
     rate: Option<f64>,
 }
@@ -100,21 +100,21 @@ pub(crate) struct LoadView {
     running: bool,
     /// Requests that were sent.
     sent: u64,
-    /// Requests in all.
+    /// Requests in total.
     of: u64,
-    /// As in the report. What the origin counted comes with that.
+    /// As in the report. The origin's counts are added when the report is ready.
     timeline: Vec<Value>,
-    /// What `meridian load --json` says.
+    /// The output of `meridian load --json`.
     report: Option<Value>,
     /// Why there is no report.
     #[serde(skip_serializing_if = "Option::is_none")]
     failure: Option<String>,
 }
 
-/// The load tests of this start.
+/// The load tests since the console started.
 #[derive(Debug, Serialize, JsonSchema)]
 pub(crate) struct LoadList {
-    /// The newest first, without their courses and reports.
+    /// The newest first, without their timelines and reports.
     loads: Vec<LoadView>,
 }
 

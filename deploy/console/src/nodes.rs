@@ -193,7 +193,7 @@ impl Nodes {
         patience: Duration,
     ) -> Result<http::Response<Bytes>, Problem> {
         let Some(url) = &node.api else {
-            let detail = format!("{} is no node of the cluster: it has no API", node.name);
+            let detail = format!("{} is not a node of the cluster: it has no API", node.name);
             return Err(Problem::new(Code::Conflict, detail));
         };
         let answer = self.calls.send(node.role, url, request, LARGEST, patience).await;
@@ -213,8 +213,10 @@ impl Nodes {
         let unknown = || Problem::new(Code::NotFound, format!("no node {name}"));
         let node = self.named(name).ok_or_else(unknown)?;
         if !is_handed_on(node.role, &head.method, path) {
-            let detail =
-                format!("{} {path} of {name} is not handed on: ask the node itself", head.method);
+            let detail = format!(
+                "{} {path} of {name} is not proxied: send the request to the node itself",
+                head.method
+            );
             return Err(Problem::new(Code::NotFound, detail));
         }
         let target = match head.uri.query() {
@@ -230,7 +232,7 @@ impl Nodes {
             Caller::Reads => self.send_bare(&node, request, PATIENCE).await?,
         };
         if caller == Caller::Reads && told.status() == StatusCode::UNAUTHORIZED {
-            return Err(no_key("reading this needs the key of this start"));
+            return Err(no_key("reading this requires the current console key"));
         }
         let (told, body) = told.into_parts();
         let mut answer = Answer::new(Body::from(body));

@@ -65,20 +65,24 @@ pub(crate) static ROUTES: &[Route] = &[
     Route {
         endpoint: get(
             "/v1/live",
-            "Tells events: cluster, second, change, load, waits, and answer for what is watched",
+            "Streams events: cluster, second, change, load, waits, and answer for watched paths",
         )
         .parameters(&[
             Parameter::query(
                 "watch",
-                "A path of this API, escaped: its answers are told when they change; may be repeated",
+                "A path of this API, escaped: its response is sent whenever it changes; may be \
+                 repeated",
             ),
-            Parameter::header("Last-Event-ID", "Go on after this event, if it is in the last 300 s"),
+            Parameter::header(
+                "Last-Event-ID",
+                "Resume after this event, if it is from the last 300 s",
+            ),
         ])
         .returns_content("text/event-stream"),
         does: Does::Live,
     },
     Route {
-        endpoint: change("POST", "/v1/ask", "Asks for a page as a client of a region does")
+        endpoint: change("POST", "/v1/ask", "Requests a page like a client in a region")
             .takes::<Question>()
             .returns::<Asked>(),
         does: Does::Ask,
@@ -94,7 +98,8 @@ pub(crate) static ROUTES: &[Route] = &[
         does: Does::HealCuts,
     },
     Route {
-        endpoint: get("/v1/loads", "Lists the load tests of this start").returns::<LoadList>(),
+        endpoint: get("/v1/loads", "Lists the load tests since the console started")
+            .returns::<LoadList>(),
         does: Does::ListLoads,
     },
     Route {
@@ -118,7 +123,7 @@ pub(crate) static ROUTES: &[Route] = &[
         does: Does::ShowLab,
     },
     Route {
-        endpoint: change("POST", "/v1/lab", "Begins an experiment, and ends the one before")
+        endpoint: change("POST", "/v1/lab", "Starts an experiment, and ends the previous one")
             .takes::<LabOrder>()
             .returns::<LabView>(),
         does: Does::BeginLab,
@@ -128,42 +133,45 @@ pub(crate) static ROUTES: &[Route] = &[
         does: Does::ShowExperiment,
     },
     Route {
-        endpoint: change("DELETE", "/v1/lab/{id}", "Ends an experiment, and heals what it broke")
+        endpoint: change("DELETE", "/v1/lab/{id}", "Ends an experiment, and undoes its faults")
             .returns::<LabView>(),
         does: Does::EndExperiment,
     },
     Route {
-        endpoint: change("POST", "/v1/lab/{id}/steps", "Makes a step of an experiment")
+        endpoint: change("POST", "/v1/lab/{id}/steps", "Runs a step of an experiment")
             .takes::<StepOrder>()
             .returns::<LabView>(),
         does: Does::MakeStep,
     },
     Route {
-        endpoint: get("/v1/origins", "Shows the origins as the edges see them, the sick ones first")
-            .returns::<OriginsView>(),
+        endpoint: get(
+            "/v1/origins",
+            "Shows the origins as the edges see them, the failing ones first",
+        )
+        .returns::<OriginsView>(),
         does: Does::ShowOrigins,
     },
     Route {
-        endpoint: get("/v1/stores", "Shows what each edge has stored").returns::<StoresView>(),
+        endpoint: get("/v1/stores", "Shows the cache usage of each edge").returns::<StoresView>(),
         does: Does::ShowStores,
     },
     Route {
         endpoint: get(
             "/v1/nodes/{path}",
-            "Hands a request on: the path is the name of a node and one of its own; control is the \
-             replica that leads",
+            "Proxies a request: the path is a node name followed by a path of its API; control is \
+             the leader",
         )
         .returns::<Value>(),
         does: Does::HandOn,
     },
     Route {
-        endpoint: change("POST", "/v1/nodes/{path}", "The same for changes")
+        endpoint: change("POST", "/v1/nodes/{path}", "Proxies a request that changes something")
             .takes::<Value>()
             .returns::<Value>(),
         does: Does::HandOn,
     },
     Route {
-        endpoint: change("PUT", "/v1/nodes/{path}", "The same for changes")
+        endpoint: change("PUT", "/v1/nodes/{path}", "Proxies a request that changes something")
             .takes::<Value>()
             .returns::<Value>(),
         does: Does::HandOn,

@@ -6,7 +6,7 @@ import { action, notes, quoted } from "./parts.js";
 
 const SHORT = 80; // characters of a value in the list
 
-const ROLES = { leader: "leads", follower: "follows", candidate: "asks for votes", learner: "learns", single: "is alone", peer: "is a peer", stopped: "has stopped" };
+const ROLES = { leader: "leads", follower: "follows", candidate: "is a candidate", learner: "learns", single: "is the only replica", peer: "is a peer", stopped: "has stopped" };
 const cityOf = (code) => live.cluster.regions.find(({ region }) => region === code)?.city || code;
 const path = (key) => key.split("/").map(encodeURIComponent).join("/"); // the slashes of a key are those of the path
 const json = (value, room) => JSON.stringify(value, null, room);
@@ -44,8 +44,8 @@ const priceRows = ({ rows, condition }) => rows.filter((row) => row.requests > 0
 
 export function controlPage(page, { signal }) {
   const title = h("h1"), story = h("p"), told = h("p", { class: "told", role: "status" });
-  const replicas = h("div", { class: "replicas" }), conflicts = h("div"), price = notes("What consistency costs", ["Median", "99 %", "Old by"]);
-  const registers = h("table", { class: "registers" }, h("caption", {}, "Registers"));
+  const replicas = h("div", { class: "replicas" }), conflicts = h("div"), price = notes("What consistency costs", ["Median", "99 %", "Staleness"]);
+  const registers = h("table", { class: "registers" }, h("caption", {}, "Configuration"));
   const empty = h("p", { class: "quiet" }), free = h("p", { class: "quiet" });
 
   const showReplicas = keep(replicas, ({ name }) => name, replica);
@@ -62,23 +62,23 @@ export function controlPage(page, { signal }) {
     const { replicas: all = [], consistency } = live.cluster ?? {}, reach = all.filter(({ reachable }) => reachable), leader = reach.find(({ role }) => role === "leader");
     title.textContent = !live.cluster ? "The control plane" : reach.length === all.length ? `${all.length === 1 ? "One replica decides" : `All ${all.length} replicas answer`}`
       : `${reach.length} of ${all.length} replicas answer`;
-    story.textContent = !live.cluster ? "" : /ap/.test(consistency) && !leader ? "Each answers for itself, and they exchange what is new. Two values that were written at once are both kept."
-      : all.length === 1 ? "Without others there is nothing to agree on, and no other copy." : `A change counts once ${Math.floor(all.length / 2) + 1} of ${all.length} have it. Without them, reads and writes are refused.`;
+    story.textContent = !live.cluster ? "" : /ap/.test(consistency) && !leader ? "Each replica answers on its own, and they exchange changes. Concurrent writes are both kept as a conflict."
+      : all.length === 1 ? "A single replica needs no consensus, and its data has no other copy." : `A change takes effect once ${Math.floor(all.length / 2) + 1} of ${all.length} have it. Without them, reads and writes are refused.`;
     if (live.cluster) showReplicas(all);
   };
   const showConflicts = keep(conflicts, ({ key, position }) => `${key} ${position}`, conflict(told));
   watch(signal, at("control", "v1/config"), ({ registers: all }) => {
     showRegisters(all);
-    empty.textContent = all.length ? "" : "No register has a value yet.";
+    empty.textContent = all.length ? "" : "No configuration key has a value yet.";
   }, ({ status, message }) => { // it needs the key
     showRegisters([]);
-    empty.textContent = status === 401 ? "Open the link that meridian up printed to see registers." : `✕ ${message}`;
+    empty.textContent = status === 401 ? "Open the link that meridian up printed to see the configuration." : `✕ ${message}`;
   });
   watch(signal, at("control", "v1/conflicts"), ({ conflicts: open }) => showConflicts(open.filter(({ kind }) => kind === "siblings")));
   watch(signal, at("control", "v1/pacelc"), (costs) => {
     const rows = priceRows(costs);
     price.show(rows);
-    free.textContent = rows.length ? "" : "Nothing was asked for yet: requests of this console do not count.";
+    free.textContent = rows.length ? "" : "No requests yet. Requests of this console are not included.";
   });
   on("cluster", signal, cluster);
   page.replaceChildren(h("div", { class: "split" },

@@ -26,7 +26,7 @@ function question(signal, only, place) {
     if (first < 0) throw said[0].reason;
     const title = (node) => (only ? node.name : cityOf(node.region));
     place.replaceChildren(...said.map(({ value, reason }, n) => (value ? answer(title(nodes[n]), value, narrow.matches ? n === first : nodes.length <= OPEN) : silent(title(nodes[n]), reason))));
-    told.textContent = "Asked, and nothing was changed by it.";
+    told.textContent = "Done. Explaining a URL does not change the cache.";
   };
   const ask = action("Ask", { type: "submit", class: "next", command, click, told, free: true });
   const form = h("form", { submit: (event) => event.preventDefault() }, h("div", { class: "line" }, url, ask));
@@ -36,7 +36,7 @@ function question(signal, only, place) {
   on("cluster", first.signal, begin);
   queueMicrotask(begin);
   return h("div", { class: "guide" }, h("h1", {}, "What happens to this URL?"),
-    h("p", {}, "A path, or a whole URL. Each region has its own store, so each may answer the next request in another way."), form, terminal(command, form), told);
+    h("p", {}, "A path or a full URL. Each region has its own cache, so each may handle the next request differently."), form, terminal(command, form), told);
 }
 
 /// What one edge says of itself, asked when its row is opened.
@@ -46,10 +46,10 @@ function inside(node, signal) {
     const { store, control, hit_ratio_estimates: estimates } = status, twice = estimates.find(({ memory }) => memory === 2), now = estimates.find(({ memory }) => memory === 1);
     told.replaceChildren();
     table.show([
-      ["Store", `${many(store.urls, "URL")}, ${size(store.bytes)} of ${size(store.capacity_bytes)}`],
+      ["Cache", `${many(store.urls, "URL")}, ${size(store.bytes)} of ${size(store.capacity_bytes)}`],
       twice && ["With twice the memory", `${percent(twice.hit_ratio)} hits${now ? ` instead of ${percent(now.hit_ratio)}` : ""}`],
       ["Pinned", many(store.pinned_urls, "URL")],
-      ["Control plane", !control ? "uses none" : control.reachable ? "in reach" : ["✕ out of reach", "fail"]],
+      ["Control plane", !control ? "not used" : control.reachable ? "reachable" : ["✕ unreachable", "fail"]],
       control && ["Purges", control.staleness_seconds == null ? "not known yet" : `late by at most ${control.staleness_seconds.toFixed(1)} s`],
       ["Clients", many(status.client_connections, "connection")],
       ["Address", h("a", { href: node.url }, node.url)],
@@ -86,7 +86,7 @@ function row(node, signal) {
 
 export function edgesPage(page, { path: [only], signal }) {
   const title = h("h2", { class: "title" }), place = h("div", { class: "answers" }), more = h("button", { type: "button", hidden: true, click: () => { most += PAGE; show(); } });
-  const table = h("table", { class: "edges" }, h("thead", {}, h("tr", {}, ["Edge", "State", "Hits", "A second", "Stored"].map((name) => h("th", { scope: "col" }, name)))));
+  const table = h("table", { class: "edges" }, h("thead", {}, h("tr", {}, ["Edge", "State", "Hits", "Per second", "Cached"].map((name) => h("th", { scope: "col" }, name)))));
   const fill = keep(table, ({ name }) => name, (node) => row(node, signal));
   let most = PAGE, stores = {};
   const show = () => {

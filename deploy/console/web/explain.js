@@ -4,19 +4,19 @@ import { h, s, size, span } from "./draw.js";
 
 /// Why a request goes to the origin (RFC 9211).
 const FORWARDED = {
-  "uri-miss": "nothing is stored", "vary-miss": "another variant is stored", stale: "what is stored is too old", partial: "only parts are stored",
-  bypass: "it is not stored by rule", request: "the request asks for it", method: "its method is not answered from a store", miss: "nothing is stored",
+  "uri-miss": "nothing is cached", "vary-miss": "another variant is cached", stale: "the cached response is stale", partial: "only parts are cached",
+  bypass: "a rule bypasses the cache", request: "the request requires it", method: "its method is not cacheable", miss: "nothing is cached",
 };
 
 /// The next answer in one line: who gives it, and why.
 export function next({ next: { decision, fwd, validates, refreshes }, stored, redirected_to: to }) {
   const found = stored.find(({ selected }) => selected), left = found?.ttl_seconds ?? 0;
   if (decision === "hit") {
-    return refreshes ? ["hit", "from the store", "stale, and refreshed meanwhile"]
-      : ["hit", "from the store", left > 0 ? `fresh for ${span(left)}` : `stale for ${span(-left)}`];
+    return refreshes ? ["hit", "from the cache", "stale, and refreshed meanwhile"]
+      : ["hit", "from the cache", left > 0 ? `fresh for ${span(left)}` : `stale for ${span(-left)}`];
   }
-  if (decision === "forward") return ["miss", "from the origin", validates ? "which says whether it changed" : FORWARDED[fwd] ?? fwd ?? ""];
-  if (decision === "redirect") return ["hit", "sent to another URL", to];
+  if (decision === "forward") return ["miss", "from the origin", validates ? "to revalidate it" : FORWARDED[fwd] ?? fwd ?? ""];
+  if (decision === "redirect") return ["hit", "redirected", to];
   return ["fail", "refused", decision];
 }
 
@@ -42,16 +42,16 @@ export function reasons(told) {
   const usable = one ? [["while it is refreshed", one.stale_while_revalidate_ends_in_seconds], ["on errors", one.stale_if_error_ends_in_seconds],
     ["without any origin", one.stale_if_disconnected_ends_in_seconds]].filter(([, ends]) => ends > Math.max(0, one.ttl_seconds)) : [];
   return [
-    one ? ["Stored", `${one.status}, ${size(one.body_bytes)}`] : ["Stored", "nothing"],
+    one ? ["Cached", `${one.status}, ${size(one.body_bytes)}`] : ["Cached", "nothing"],
     told.stored.length > 1 && ["Variants", `${told.stored.length}, by ${one.vary || "rules"}`],
-    one && ["Lifetime", `${span(one.lifetime_seconds)} (${one.lifetime_from})`],
+    one && ["TTL", `${span(one.lifetime_seconds)} (${one.lifetime_from})`],
     usable.length > 0 && ["Usable when stale", usable.map(([when, ends]) => `${when}: ${span(ends)}`).join(", ")],
     one?.cache_control && ["Cache-Control", one.cache_control],
     one?.etag && ["ETag", one.etag.length > 20 ? `${one.etag.slice(0, 16)}…` : one.etag],
     one?.tags.length > 0 && ["Tags", one.tags.join(" ")],
     purged ? ["Purged by", word(purged.selector)] : one?.selectors?.length > 0 && ["Purged by any of", one.selectors.map(({ selector }) => word(selector)).join(", ")],
     ...told.rules.map(({ name, does }) => [`Rule ${name}`, does.join("; ")]),
-    told.not_stored && ["Last answer", `was not stored ${span(told.not_stored.seconds_ago)} ago: ${told.not_stored.reason}`],
+    told.not_stored && ["Last response", `was not cached ${span(told.not_stored.seconds_ago)} ago: ${told.not_stored.reason}`],
     ["Site", told.site],
     ["Purges known", told.purges.staleness_seconds == null ? "unknown: no contact with control" : `all but the last ${told.purges.staleness_seconds.toFixed(1)} s`],
     ...told.origins.map((origin) => [origin.shield ? "Shield" : "Origin", `${origin.name}, breaker ${origin.breaker.state}`]),

@@ -21,8 +21,8 @@ const EXPERIMENTS = {
   orders: { link: "Ordered twice", title: "No reply. Order again?", columns: ["Found"],
     lines: () => ["Client", "Edge", "Order book"].map((name) => ({ id: name, name })),
     text: "A lost reply looks like a lost order. With an idempotency key it does no harm to order again." },
-  breaker: { link: "Sick origin", title: "Slow is worse than dead", columns: ["Breaker", "Retries", "No limit"], lines: () => [],
-    text: "Clients ask for new pages all the time. The breaker is a switch in the wire: once it is open, no client waits. Retries without a limit are a storm for a sick origin.",
+  breaker: { link: "Failing origin", title: "Slow is worse than dead", columns: ["Breaker", "Retries", "No limit"], lines: () => [],
+    text: "Clients keep requesting new pages. Once the circuit breaker is open, no client waits for the origin. Unlimited retries overload a failing origin.",
     ways: ["The edge has", ["breaker", "A breaker"], ["retries", "Few retries"], ["storm", "No limit"]] },
 };
 const MARKS = { done: "done", refused: "fail", old: "old" };
@@ -73,7 +73,7 @@ export function labPage(page, { path, signal }) {
   const chapters = h("nav", { class: "chapters", "aria-label": "Experiments" }, Object.entries(EXPERIMENTS).map(([one, { link }]) =>
     h("a", { href: `#lab/${one}`, "aria-current": one === name && "page" }, link)));
   const told = h("p", { class: "told", role: "status" }), moment = h("p", { class: "moment quiet" });
-  const table = notes("A tester's notes", about.columns), stage = h("div", { class: "stage" });
+  const table = notes("Results", about.columns), stage = h("div", { class: "stage" });
   let view = null, looking = null, variant = about.ways?.[1][0], drawing = null, starting = false;
 
   // Does it, and says why if it was refused.
@@ -83,7 +83,7 @@ export function labPage(page, { path, signal }) {
     try { await does(); } catch (error) { if (!signal.aborted) told.replaceChildren(h("span", { class: "fail" }, `✕ ${error.message}`)); }
   };
   const begin = () => attempt(async () => {
-    const slow = setTimeout(() => { told.textContent = "A cluster of its own starts…"; }, 700);
+    const slow = setTimeout(() => { told.textContent = "Starting a separate cluster…"; }, 700);
     starting = true;
     try { show(await send("POST", "/v1/lab", { experiment: name, ...(variant && { variant }) }, { patience: PATIENCE }), true); } finally {
       starting = false;
@@ -126,7 +126,7 @@ export function labPage(page, { path, signal }) {
       last ? [action(`Now: ${last[1]}`, { class: "next", click: forth })] : []);
     build(view ?? { lines: about.lines(), wall: name === "cap" });
     drawing.show?.(view?.rows ?? []);
-    moment.textContent = looking === null ? "" : `You look at ${view.rows[looking].at.toFixed(1)} s. The cluster goes on.`;
+    moment.textContent = looking === null ? "" : `Showing the state at ${view.rows[looking].at.toFixed(1)} s. The cluster keeps running.`;
     table.element.hidden = !view;
     if (view) table.show(view.notes.map(({ name: row, cells }) => [row, ...cells.map(({ text, kind }) => (text ? [text, MARKS[kind]] : ["not tried", "quiet"]))]));
   };

@@ -48,7 +48,7 @@ export const barred = () => (live.state === "lost" ? "The console does not answe
 /// What the console or a node refused, in its words.
 export class Refused extends Error {
   constructor(status, { code = "", detail = "" }) {
-    super(detail || `the answer was ${status}`);
+    super(detail || `the response status was ${status}`);
     Object.assign(this, { status, code });
   }
 }

@@ -38,9 +38,9 @@ const answers = ({ total, predicted, tool }) => [
   tool?.busy > 0.9 && ["Limited by", ["the generator", "fail"], ""],
 ];
 const waits = ({ total: { requests, errors, requests_per_second: rate, latency_seconds: late } }) => [
-  ["Requests", count(requests)], ["A second", count(rate)],
+  ["Requests", count(requests)], ["Per second", count(rate)],
   ["Errors", Object.keys(errors).length ? [Object.entries(errors).map(([kind, number]) => `${count(number)} ${kind}`).join(", "), "fail"] : "none"],
-  late && ["Half within", ms(late.p50 * 1000)], late && ["99 % within", ms(late.p99 * 1000)], late && ["Longest", ms(late.max * 1000)],
+  late && ["Median", ms(late.p50 * 1000)], late && ["99 % within", ms(late.p99 * 1000)], late && ["Longest", ms(late.max * 1000)],
 ];
 
 export function loadPage(page, { signal }) {
@@ -57,7 +57,7 @@ export function loadPage(page, { signal }) {
     drawing.show(report?.timeline ?? timeline, report?.predicted?.hit_ratio);
     const last = timeline.findLast((step) => step.claimed_hit_ratio != null), counted = timeline.findLast((step) => step.hit_ratio != null);
     ratios.show(report ? answers(report) : [["Measured", [percent(counted?.hit_ratio), "hit"], DASH], ["Claimed", percent(last?.claimed_hit_ratio), DASH], ["Predicted", "at the end", ""]]);
-    figures.show(report ? waits(report) : [["Half within", ms(last?.p50_seconds && last.p50_seconds * 1000)], ["99 % within", ms(last?.p99_seconds && last.p99_seconds * 1000)]]);
+    figures.show(report ? waits(report) : [["Median", ms(last?.p50_seconds && last.p50_seconds * 1000)], ["99 % within", ms(last?.p99_seconds && last.p99_seconds * 1000)]]);
     for (const table of [ratios, figures]) table.element.hidden = false;
     told.textContent = failure ?? (report?.notes ?? []).map((note) => `${note[0].toUpperCase()}${note.slice(1)}.`).join(" ");
     told.className = failure ? "told fail" : "told";
@@ -69,10 +69,10 @@ export function loadPage(page, { signal }) {
   } });
   const stop = action("Stop", { told, command: "Ctrl-C", hidden: true, click: () => send("DELETE", `/v1/loads/${run.id}`) });
   const form = h("form", { submit: (event) => event.preventDefault() },
-    h("div", { class: "pair" }, h("label", {}, "Requests", requests), h("label", {}, "A second", rate)), start, stop);
+    h("div", { class: "pair" }, h("label", {}, "Requests", requests), h("label", {}, "Per second", rate)), start, stop);
   page.replaceChildren(h("div", { class: "split" },
-    h("div", { class: "guide" }, h("h1", {}, "Do the edges say the truth?"),
-      h("p", {}, "The hit ratio is measured: what clients got, less what the origin sent. Next to it is what the edges claim, and what a simulation of the same requests predicts."),
+    h("div", { class: "guide" }, h("h1", {}, "Is the reported hit ratio correct?"),
+      h("p", {}, "The hit ratio is measured: what clients received, minus what the origin sent. Next to it is what the edges claim, and what a simulation of the same requests predicts."),
       form, terminal(command, form), told, ratios.element, figures.element),
     h("div", { class: "stage" }, title, h("ul", { class: "legend courses" }, ["measured", "claimed", "predicted"].map((kind) => h("li", { class: kind }, kind))), drawing.element)));
   drawing.show([], null);

@@ -59,7 +59,7 @@ function regionMenu(region, told) {
   const intend = (state) => send("PUT", at("control", `v1/regions/${encodeURIComponent(code)}/intent`), { state });
   return [
     drained
-      ? item("Give it clients again", `meridian region ${name} undrain`, { told, click: () => intend("active") })
+      ? item("Undrain: accept clients again", `meridian region ${name} undrain`, { told, click: () => intend("active") })
       : item("Drain: no new clients", `meridian region ${name} drain`, { told, click: () => intend("drained") }),
     cut
       ? item("Heal the network", "meridian net heal", { told, click: () => send("DELETE", "/v1/cuts") })
@@ -83,13 +83,13 @@ function column(region, roomy, ask) {
     const kind = status >= 500 ? "fail" : /;\s*hit\b/.test(says) ? "hit" : "miss";
     ask(kind);
     again = again === null && kind === "miss" ? path : null;
-    button.textContent = again ? "Ask for it again" : "Ask for a new page";
+    button.textContent = again ? "Request it again" : "Request a new page";
     told.title = says;
-    told.replaceChildren({ hit: "From the store: ", miss: "From the origin: ", fail: `✕ ${status} after ` }[kind], h("b", { class: kind }, ms(took)),
-      counted ? ". Its edge is of an earlier version, and counts it" : "");
+    told.replaceChildren({ hit: "From the cache: ", miss: "From the origin: ", fail: `✕ ${status} after ` }[kind], h("b", { class: kind }, ms(took)),
+      counted ? ". Its edge runs an earlier version, and includes it in its statistics" : "");
   };
   const command = () => `curl -si ${quoted(`${live.cluster?.site ?? ""}${again ?? "/"}`)} -H 'Meridian-From: ${code}'`;
-  const button = action("Ask for a new page", { click, told, command });
+  const button = action("Request a new page", { click, told, command });
   const [opener, list] = menu([region.city || code, " ", region.city && h("code", {}, code)], `Change ${region.city || code}`, () => regionMenu(region, told));
   const element = h("section", { class: "region", "aria-label": region.city || code }, h("h2", {}, opener), list,
     ratio, pace, s("svg", { class: "minute", viewBox: "0 0 180 40", "aria-hidden": "true" }, Object.values(bars)), roomy ? button : edges, told);
@@ -124,7 +124,7 @@ function headline() {
     title.replaceChildren(...(ratio === null ? ["No requests in the last minute"]
       : [h("span", { class: "hit" }, percent(ratio)), " of requests are answered at the edge"]));
     line.replaceChildren(...(ratio === null
-      ? [...(cluster.site ? [h("a", { href: cluster.site }, "Open the site"), ", ask"] : ["Ask"]), " for a page below, or ", h("a", { href: "#load" }, "start a load test"), ". "]
+      ? [...(cluster.site ? [h("a", { href: cluster.site }, "Open the site"), ", request"] : ["Request"]), " a page below, or ", h("a", { href: "#load" }, "start a load test"), ". "]
       : [`${count(last.requests / 10)} a second in all, ${count(last.misses / 10)} reach the origin. `]),
     ...(ratio === null || !cluster.origins?.length ? [] : [...breakers(cluster.origins), ", and "]), h("a", { href: "#control" }, `${agree().length} of ${replicas.length}`), " control replicas agree.");
   } };
@@ -205,7 +205,7 @@ export function mapPage(page, { signal }) {
     counts.hit = unit(all.hits / 10, counts.hit);
     counts.miss = unit(all.misses / 10, counts.miss);
     counts.fail = unit(all.errors / 10, counts.fail);
-    hitText.textContent = `${many(counts.hit, "hit")}, from the edge's store`;
+    hitText.textContent = `${many(counts.hit, "hit")}, from the edge's cache`;
     missText.textContent = `${many(counts.miss, "miss", "misses")}, from the origin`;
     failText.textContent = many(counts.fail, "error");
     failText.hidden = all.errors === 0;

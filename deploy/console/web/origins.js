@@ -39,7 +39,7 @@ function faults(signal) {
   }));
   const line = terminal(() => `curl -X PUT ${adminOf(origin()?.name)}/v1/faults -d ${quoted(JSON.stringify(body()))}`);
   const element = h("div", { class: "faults" }, options, line, told);
-  const foreign = h("p", { class: "quiet" }, "The origin is a web server of yours: it gets no faults from here.");
+  const foreign = h("p", { class: "quiet" }, "The origin is your own web server: the console cannot inject faults into it.");
   const show = () => {
     if (!heard || orders) return;
     const found = Object.entries(FAULTS).find(([, [, one]]) => JSON.stringify(one) === JSON.stringify(heard))?.[0];
@@ -94,7 +94,7 @@ function line({ name, of }, signal) {
     before = now;
     drawing.turn(breaker.state);
     state.textContent = breaker.state.replace("-", " ");
-    const load = [now.requests_waiting && `${count(now.requests_waiting)} wait`, now.requests_in_flight && `${count(now.requests_in_flight)} in flight`, now.latency_seconds != null && `half within ${ms(now.latency_seconds * 1000)}`];
+    const load = [now.requests_waiting && `${count(now.requests_waiting)} wait`, now.requests_in_flight && `${count(now.requests_in_flight)} in flight`, now.latency_seconds != null && `median ${ms(now.latency_seconds * 1000)}`];
     why.textContent = breaker.set !== "auto" ? `by an operator: ${NOW[breaker.state]}` : breaker.state === "closed" && load.some(Boolean) ? load.filter(Boolean).join(", ") : NOW[breaker.state];
     for (const to in orders) orders[to].setAttribute("aria-pressed", String(to === breaker.set));
   } };
@@ -108,7 +108,7 @@ export function originsPage(page, { signal }) {
   const cluster = () => {
     const { breakers = {} } = origin() ?? {}, open = (breakers.open ?? 0) + (breakers.half_open ?? 0);
     if (!origin()) return;
-    title.textContent = open ? `${many(open, "edge keeps", "edges keep")} away from the origin` : "Every edge asks the origin";
+    title.textContent = open ? `${many(open, "edge has", "edges have")} stopped using the origin` : "Every edge uses the origin";
     place.replaceChildren(live.cluster.foreign_origin ? form.foreign : form.element);
     if (!begun && !live.cluster.foreign_origin) { begun = true; form.begin(); }
   };
@@ -116,13 +116,13 @@ export function originsPage(page, { signal }) {
     const found = edges.flatMap(({ edge: name, origins }) => origins.map((of) => ({ name, of })));
     show(found);
     const sum = (what) => found.reduce((all, { of }) => all + of[what], 0), refused = found.reduce((all, { of }) => all + of.breaker.refusals, 0);
-    sums.show([["Requests for it", count(sum("requests"))], ["Attempts for each", (sum("attempts") / Math.max(1, sum("requests"))).toFixed(2)],
-      ["Retries refused", count(sum("retries_denied"))], ["Kept away by breakers", count(refused)]]);
+    sums.show([["Requests for it", count(sum("requests"))], ["Attempts per request", (sum("attempts") / Math.max(1, sum("requests"))).toFixed(2)],
+      ["Retries refused", count(sum("retries_denied"))], ["Rejected by breakers", count(refused)]]);
     rest.textContent = more ? `${many(more, "more edge")} ${more === 1 ? "is" : "are"} not drawn.` : "";
   });
   on("cluster", signal, cluster);
   page.replaceChildren(h("div", { class: "split" },
-    h("div", { class: "guide" }, title, h("p", {}, "A breaker opens when the origin fails or takes too long. Clients then get a quick answer, and the origin gets rest."), place, sums.element),
+    h("div", { class: "guide" }, title, h("p", {}, "A breaker opens when the origin fails or takes too long. Clients then get a quick response, and the origin can recover."), place, sums.element),
     h("div", { class: "stage" }, lines, rest)));
   cluster();
 }

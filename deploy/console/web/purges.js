@@ -49,7 +49,7 @@ function arrivals({ delivery }) {
     const line = h("i", { class: state === "acked" ? "way" : "way open" });
     line.style.setProperty("--far", `${state === "acked" ? share(late ?? 0) : 100}%`);
     return h("li", {}, h("span", {}, edge), line,
-      h("b", { class: state === "acked" ? "" : "fail" }, state === "acked" ? (late == null ? "applied" : ms(late)) : state === "lapsed" ? "stopped using its store" : state === "unreachable" ? "out of reach, still open" : "on its way"));
+      h("b", { class: state === "acked" ? "" : "fail" }, state === "acked" ? (late == null ? "applied" : ms(late)) : state === "lapsed" ? "stopped using its cache" : state === "unreachable" ? "unreachable, pending" : "on its way"));
   };
   if (delivery.length <= NAMED) return h("ol", { class: "arrivals" }, [...done, ...open].map(mark));
   const column = new Map(), points = done.map(({ latency_ms: late }) => {
@@ -60,7 +60,7 @@ function arrivals({ delivery }) {
   return h("div", {}, s("svg", { class: "crowd", viewBox: "0 0 920 124", role: "img", "aria-label": `${done.length} edges by the time at which they had applied it` },
     s("path", { class: "rule", d: "M0 100H920" }), s("path", { class: "dots out", d: points.join("") }),
     [0, 0.5, 1].map((part) => s("text", { x: 6 + part * 720, y: 119, "text-anchor": part ? "middle" : "start" }, ms(part * longest)))),
-  open.length > 0 && h("p", { class: "fail" }, `Still open: ${open.slice(0, 10).map(({ edge }) => edge).join(", ")}${open.length > 10 ? ` and ${open.length - 10} more` : ""}`));
+  open.length > 0 && h("p", { class: "fail" }, `Pending: ${open.slice(0, 10).map(({ edge }) => edge).join(", ")}${open.length > 10 ? ` and ${open.length - 10} more` : ""}`));
 }
 
 export function purgesPage(page, { signal }) {
@@ -100,7 +100,7 @@ export function purgesPage(page, { signal }) {
   }, (error) => drawn.replaceChildren(h("p", { class: "fail" }, `✕ ${error.message}`)));
   page.replaceChildren(h("div", { class: "split" },
     h("div", { class: "guide" }, h("h1", {}, "Purge, and watch it arrive"),
-      h("p", {}, "No edge uses what was purged any more, and each says when that was so. One that is cut off catches up later."),
+      h("p", {}, "Each edge stops serving the purged responses, and reports when it did. An edge that is cut off catches up later."),
       order(look)),
     h("div", { class: "stage" }, title, drawn, h("div", { class: "wide" }, table))));
   if (edgesOf().length === 0) drawn.replaceChildren();

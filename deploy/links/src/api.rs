@@ -108,7 +108,7 @@ impl Api {
         self.tokens.authorize(request.headers(), Scope::Operate)?;
         let body = read(request).await?;
         let order: LinkChange = serde_json::from_slice(&body)
-            .map_err(|error| Problem::new(Code::BadRequest, format!("the order: {error}")))?;
+            .map_err(|error| Problem::new(Code::BadRequest, format!("invalid request: {error}")))?;
         json(&self.table.apply(&order).await?)
     }
 }
@@ -118,14 +118,14 @@ async fn read(request: Request<Incoming>) -> Result<Bytes, Problem> {
     match timeout(PATIENCE, body.collect()).await {
         Ok(Ok(body)) => Ok(body.to_bytes()),
         Ok(Err(error)) if error.is::<LengthLimitError>() => {
-            let detail = format!("the order is larger than {LARGEST_BODY} bytes");
+            let detail = format!("the request is larger than {LARGEST_BODY} bytes");
             Err(Problem::new(Code::TooLarge, detail))
         }
         Ok(Err(error)) => {
-            Err(Problem::new(Code::BadRequest, format!("the order cannot be read: {error}")))
+            Err(Problem::new(Code::BadRequest, format!("the request cannot be read: {error}")))
         }
         Err(_elapsed) => {
-            let detail = format!("the order did not arrive within {PATIENCE:?}");
+            let detail = format!("the request did not arrive within {PATIENCE:?}");
             Err(Problem::new(Code::RequestTimeout, detail))
         }
     }

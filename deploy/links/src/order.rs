@@ -111,13 +111,13 @@ impl LinkChange {
             Ok(time.get())
         };
         let at_least_one = |name: &str, size: Option<ByteSize>| {
-            let size = size.ok_or_else(|| format!("{name}: is missing"))?;
+            let size = size.ok_or_else(|| format!("{name}: is required"))?;
             NonZeroU64::new(size.get()).ok_or_else(|| format!("{name} = {size}: must be above 0"))
         };
         Ok(match self.action {
             Action::Cut => Effect::Cut,
             Action::Delay => {
-                let delay = self.delay.ok_or("delay: is missing")?;
+                let delay = self.delay.ok_or("delay: is required")?;
                 let jitter = self.jitter.unwrap_or(HumanDuration::secs(0));
                 Effect::Delay(within("delay", delay)?, within("jitter", jitter)?)
             }
@@ -176,10 +176,10 @@ mod tests {
             (r#"{"action":"heal","a":"x"}"#, Err("a and b: both are needed")),
             (r#"{"action":"cut","a":"x","b":"y","delay":"1s"}"#, Err("delay: does not belong")),
             (r#"{"action":"reset","a":"x","b":"y","one_way":true}"#, Err("one_way: does not")),
-            (r#"{"action":"delay","a":"x","b":"y"}"#, Err("delay: is missing")),
+            (r#"{"action":"delay","a":"x","b":"y"}"#, Err("delay: is required")),
             (r#"{"action":"delay","a":"x","b":"y","delay":"2h"}"#, Err("delay = 2h: must be at")),
             (r#"{"action":"rate","a":"x","b":"y","rate":"0B"}"#, Err("rate = 0B: must be above 0")),
-            (r#"{"action":"slice","a":"x","b":"y"}"#, Err("slice: is missing")),
+            (r#"{"action":"slice","a":"x","b":"y"}"#, Err("slice: is required")),
         ];
         for (text, want) in rows {
             let order: LinkChange = serde_json::from_str(text).unwrap();

@@ -80,7 +80,7 @@ pub async fn arrive(
 ) -> Result<(), LoadError> {
     let Arrivals { stored, most_in_flight, timeout, seed, .. } = arrivals;
     if arrivals.servers.is_empty() || stored.is_empty() {
-        return Err(unusable("nobody, or nothing, is to be asked".to_owned()));
+        return Err(unusable("there are no clients or no objects to request".to_owned()));
     }
     let mut servers = servers(&arrivals.servers)?;
     let mut random = ChaCha8Rng::seed_from_u64(*seed);

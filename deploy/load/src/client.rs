@@ -317,7 +317,7 @@ pub(crate) async fn fetch(
     }
     match answer {
         (StatusCode::OK, whole) => Ok(whole),
-        (other, _) => Err(format!("the answer is {other}")),
+        (other, _) => Err(format!("the response status is {other}")),
     }
 }
 
@@ -343,7 +343,7 @@ async fn fetch_once(
     let asked = tokio::time::timeout(timeout, own.ask(server, path, collect)).await;
     let asked = asked.map_err(|_elapsed| format!("no answer within {timeout:?}"))?;
     if is_too_long {
-        return Err(format!("the answer is larger than {limit} bytes"));
+        return Err(format!("the response is larger than {limit} bytes"));
     }
     let (head, _) = asked.map_err(|failure| failure.to_string())?;
     Ok((head.status, whole))
@@ -354,7 +354,7 @@ impl std::fmt::Display for Failure {
         match self {
             Self::Connect(error) => write!(f, "no connection: {error}"),
             Self::Broken(error) => write!(f, "the connection broke: {error}"),
-            Self::Timeout => write!(f, "no answer in time"),
+            Self::Timeout => write!(f, "response timed out"),
         }
     }
 }

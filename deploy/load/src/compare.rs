@@ -67,7 +67,7 @@ const FIGURES: [(&str, Unit, Figure); 16] = [
     ("latency p99.9", Unit::Seconds, |report| latency(report, |all| all.p99_9)),
     ("latency p99 of hits", Unit::Seconds, |report| outcome(report, "hit")),
     ("latency p99 of misses", Unit::Seconds, |report| outcome(report, "forwarded")),
-    ("the tool's own share of its time", Unit::Ratio, |report| Some(report.tool.busy)),
+    ("time spent in the load generator", Unit::Ratio, |report| Some(report.tool.busy)),
 ];
 
 fn latency(report: &Report, of: fn(&Latency) -> f64) -> Option<f64> {

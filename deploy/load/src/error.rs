@@ -22,7 +22,7 @@ pub enum LoadError {
     #[error(transparent)]
     Trace(#[from] TraceError),
     /// An edge refuses connections before the run.
-    #[error("edge {edge} at {url} takes no connection")]
+    #[error("edge {edge} at {url} does not accept connections")]
     Unreachable {
         /// The edge.
         edge: NodeName,
@@ -62,10 +62,10 @@ pub enum LoadError {
         rule: String,
     },
     /// The system provides no timer.
-    #[error("cannot make a timer for each connection")]
+    #[error("cannot create a timer for each connection")]
     Timer(#[source] io::Error),
     /// A task panicked.
-    #[error("a connection of the load generator broke down")]
+    #[error("a connection task of the load generator failed")]
     Panicked(#[source] JoinError),
 }
 

@@ -216,6 +216,6 @@ mod tests {
         assert_eq!(drain(&feed, 0).await, ["/o/1"]);
         assert!(drain(&feed, 1).await.is_empty());
         let failure = feed.failure().unwrap().to_string();
-        assert!(failure.ends_with(":3: region \"sfo\" is none of fra, iad"), "{failure}");
+        assert!(failure.ends_with(":3: region \"sfo\" is not one of fra, iad"), "{failure}");
     }
 }

@@ -159,7 +159,8 @@ impl Answer {
             let before = (left.len(), self.at);
             left = self.step(left, body)?;
             if matches!(self.at, At::Length(0)) {
-                let head = self.head.take().ok_or_else(|| malformed("a body has no head"))?;
+                let head =
+                    self.head.take().ok_or_else(|| malformed("response body without headers"))?;
                 // Unexpected bytes make the connection unusable.
                 let goes_on = head.goes_on && left.is_empty();
                 return Ok(ControlFlow::Break(Head { goes_on, ..head }));
@@ -169,7 +170,7 @@ impl Answer {
             }
         }
         if left.len() > LONGEST {
-            return Err(malformed("a head is too long"));
+            return Err(malformed("response headers are too large"));
         }
         self.kept = left.to_vec();
         Ok(ControlFlow::Continue(()))
@@ -238,7 +239,7 @@ impl Answer {
         let Status::Complete(used) = parsed.map_err(malformed)? else { return Ok(None) };
         let status = StatusCode::from_u16(head.code.unwrap_or_default()).map_err(malformed)?;
         if status == StatusCode::SWITCHING_PROTOCOLS {
-            return Err(malformed("nobody asked for another protocol"));
+            return Err(malformed("unexpected protocol switch"));
         }
         if status.is_informational() {
             return Ok(Some((At::Head, used)));
@@ -277,9 +278,9 @@ fn framing(status: StatusCode, fields: &[Header<'_>]) -> io::Result<At> {
     let mut lengths = lines.flat_map(|line| line.split(',')).map(str::trim);
     let Some(length) = lengths.next() else { return Ok(At::Rest) };
     if lengths.any(|other| other != length) {
-        return Err(malformed("an answer has two lengths"));
+        return Err(malformed("response has conflicting lengths"));
     }
-    length.parse().map(At::Length).map_err(|_invalid| malformed("a length is no number"))
+    length.parse().map(At::Length).map_err(|_invalid| malformed("Content-Length is not a number"))
 }
 
 /// The values of all text lines with this name.

@@ -37,10 +37,11 @@ impl FromStr for Lifetimes {
             let (time, share) = part.split_once('=').unwrap_or((part, "1"));
             let time: HumanDuration = time.parse().map_err(|rule| format!("{time:?} {rule}"))?;
             if time.get().subsec_nanos() != 0 {
-                return Err(format!("{part:?}: a lifetime is a number of seconds"));
+                return Err(format!("{part:?}: a TTL must be a number of seconds"));
             }
             let share = share.parse::<f64>().ok().filter(|share| share.is_finite() && *share > 0.0);
-            let share = share.ok_or_else(|| format!("{part:?}: a share is a number above 0"))?;
+            let share =
+                share.ok_or_else(|| format!("{part:?}: a share must be a number above 0"))?;
             lifetimes.push((time.get().as_secs(), share));
         }
         Ok(Self(lifetimes))

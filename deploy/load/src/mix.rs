@@ -63,7 +63,7 @@ impl Mix {
             return Ok(());
         }
         let percent = sum * 100.0;
-        Err(format!("the shares of special requests add up to {percent}%, above all requests"))
+        Err(format!("the shares of special requests add up to {percent}%, which is more than 100%"))
     }
 }
 

@@ -247,7 +247,7 @@ impl Options {
     /// Checks for contradictions before anything is opened.
     pub(crate) fn check(&self) -> Result<(), LoadError> {
         if self.regions.is_empty() {
-            return Err(LoadError::options("there is no region to ask"));
+            return Err(LoadError::options("there is no region to send requests to"));
         }
         for region in &self.regions {
             if region.edges.is_empty() {
@@ -268,18 +268,20 @@ impl Options {
                 return Err(LoadError::options(rule));
             }
             Pace::Trace { .. } if !is_trace => {
-                return Err(LoadError::options("only a trace has a speed of its own"));
+                return Err(LoadError::options("a speed can only be set for a trace"));
             }
             Pace::Closed { .. } | Pace::Rate { .. } | Pace::Trace { .. } => {}
         }
         if is_trace && self.mix != Mix::default() {
-            return Err(LoadError::options("a trace is replayed as it is: nothing is mixed in"));
+            return Err(LoadError::options(
+                "a trace is replayed unchanged: special requests cannot be mixed in",
+            ));
         }
         self.mix.check().map_err(LoadError::options)?;
         if let Workload::Zipf { objects: Objects::Listed(list), .. } = &self.workload
             && list.is_empty()
         {
-            return Err(LoadError::options("the list of paths is empty: nothing to ask for"));
+            return Err(LoadError::options("the list of paths is empty: nothing to request"));
         }
         self.check_names()
     }

@@ -26,7 +26,7 @@ impl Spread {
         let known = |name: &Region| regions.iter().any(|region| region.name == *name);
         if let Some((stranger, _)) = shares.iter().find(|(name, _)| !known(name)) {
             return Err(LoadError::options(format!(
-                "a share is given for region {stranger}, which is none of {}",
+                "a share is given for region {stranger}, which is not one of {}",
                 names(regions.iter().map(|region| &region.name))
             )));
         }
@@ -74,7 +74,7 @@ impl Spread {
     pub(crate) fn named(&self, name: &str) -> Result<usize, String> {
         self.regions.iter().position(|place| place.name.as_str() == name).ok_or_else(|| {
             let known = names(self.regions.iter().map(|place| &place.name));
-            format!("region {name:?} is none of {known}")
+            format!("region {name:?} is not one of {known}")
         })
     }
 
@@ -146,7 +146,7 @@ mod tests {
         let error = Spread::new(&three(), &"sfo=1".parse().unwrap()).unwrap_err();
         assert_eq!(
             error.to_string(),
-            "a share is given for region sfo, which is none of fra, iad, nrt"
+            "a share is given for region sfo, which is not one of fra, iad, nrt"
         );
     }
 

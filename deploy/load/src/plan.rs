@@ -142,7 +142,7 @@ fn notes(requests: &Requests, left_out: &LeftOut) -> Vec<String> {
     if requests.halvings > 0 {
         notes.push(format!(
             "only one of {} objects was simulated: expect errors of one point in the ratios, and \
-             of two or three for the smallest stores",
+             of two or three for the smallest caches",
             requests.scale()
         ));
     }

@@ -83,11 +83,11 @@ impl Cause {
             Self::First => "first requests",
             Self::Capacity => "evicted",
             Self::Admission => "not admitted",
-            Self::Together => "at the same time as another",
-            Self::Lifetime => "lifetime over",
+            Self::Together => "concurrent with another",
+            Self::Lifetime => "TTL expired",
             Self::Variant => "other variants",
             Self::Passed => "not cacheable",
-            Self::EdgeItself => "asked by the edge itself",
+            Self::EdgeItself => "requested by the edge itself",
             Self::Unexplained => "not expected",
         }
     }

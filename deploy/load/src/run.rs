@@ -49,7 +49,7 @@ async fn whole(
     let (planned, left_out) = requests(&options).await?;
     let warm_up = options.warm_up;
     if warm_up >= planned {
-        let rule = format!("of {planned} requests {warm_up} warm up: none is left to be measured");
+        let rule = format!("{warm_up} of {planned} requests are warm-up: none is left to measure");
         return Err(LoadError::Options { rule });
     }
     reach(&options).await?;
@@ -63,7 +63,7 @@ async fn whole(
         let unmeasured = Tallies::new(&options.regions);
         (crew, _) = drive(crew, &feed, &unmeasured, (progress, warm_up), &stop).await?;
         if stop.is_cancelled() {
-            return Err(LoadError::options("stopped while it warmed up: nothing was measured"));
+            return Err(LoadError::options("stopped during warm-up: nothing was measured"));
         }
         sizes = unmeasured.sizes();
         feed.go_on();

@@ -143,10 +143,10 @@ fn between(points: &[(f64, f64)], share: f64) -> f64 {
 fn known(text: &str, points: Vec<(f64, f64)>) -> Result<Law, String> {
     let (quantiles, sizes) = (points.iter().map(|at| at.0), points.iter().map(|at| at.1));
     if points.is_empty() || !quantiles.is_sorted() || !sizes.is_sorted() {
-        return Err(format!("{text:?}: quantiles and sizes must be there, and grow together"));
+        return Err(format!("{text:?}: quantiles and sizes are required, and both must increase"));
     }
     if let Some((other, _)) = points.iter().find(|(at, _)| !(0.0..=1.0).contains(at)) {
-        return Err(format!("{text:?}: {other} is no quantile: they go from 0 to 1"));
+        return Err(format!("{text:?}: {other} is not a quantile: they go from 0 to 1"));
     }
     Ok(Law::Known { from: text.to_owned(), points: points.into() })
 }
@@ -309,7 +309,7 @@ mod tests {
             assert!(large.abs_diff(want) < 60, "{text}: {large}");
         }
         let falling = written("f.csv", "quantile,size\n0,2\n1,1\n");
-        assert!(format!("quantiles:{falling}").parse::<Sizes>().unwrap_err().contains("grow"));
+        assert!(format!("quantiles:{falling}").parse::<Sizes>().unwrap_err().contains("increase"));
         let percent = written("p.csv", "quantile,size\n0,1\n50,2\n100,3\n");
         assert!(format!("quantiles:{percent}").parse::<Sizes>().unwrap_err().contains("50 is no"));
         assert!("trace:/none".parse::<Sizes>().is_err());

@@ -24,14 +24,14 @@ impl FromStr for Shares {
                 .parse::<f64>()
                 .ok()
                 .filter(|share| share.is_finite() && *share >= 0.0)
-                .ok_or_else(|| format!("{part:?}: a share is a number not below 0"))?;
+                .ok_or_else(|| format!("{part:?}: a share must be a number of at least 0"))?;
             if shares.iter().any(|(known, _)| *known == region) {
                 return Err(format!("region {region} is given twice"));
             }
             shares.push((region, share));
         }
         if shares.iter().map(|(_, share)| share).sum::<f64>() <= 0.0 {
-            return Err(format!("{text:?}: one share at least must be above 0"));
+            return Err(format!("{text:?}: at least one share must be above 0"));
         }
         Ok(Self(shares))
     }

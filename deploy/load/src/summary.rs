@@ -232,44 +232,78 @@ fn notes(
     let figures = total.figures(1.0);
     let beyond = figures.hit_ratio.zip(figures.claimed_hit_ratio).map(|(hit, said)| hit - said);
     let reported = [
-        (tally.failed() > 0, format!(
-            "{} of {} requests failed: hit ratios and latencies are those of the others",
-            tally.failed(), tally.requests
-        )),
-        (is_long && tool.busy > BUSY, format!(
-            "the tool itself was at its limit: {} threads, {:.0} % busy; what is measured may be faster",
-            tool.threads, tool.busy * 100.0
-        )),
-        (is_long && tool.waited > STARVED, format!(
-            "the machine is busy: the tool waited for a processor in {:.0} % of its time, so the \
-             real latencies may be lower", tool.waited * 100.0
-        )),
-        (is_late, format!(
-            "requests were sent up to {:.1} ms late: latencies are too long by as much",
-            tool.lag_p99_seconds * 1e3
-        )),
-        (options.is_foreign && beyond.is_some_and(|more| more > 0.05),
+        (
+            tally.failed() > 0,
+            format!(
+                "{} of {} requests failed: hit ratios and latencies are those of the others",
+                tally.failed(),
+                tally.requests
+            ),
+        ),
+        (
+            is_long && tool.busy > BUSY,
+            format!(
+                "the load generator was at its limit: {} threads, {:.0} % busy; the server may be \
+             faster than measured",
+                tool.threads,
+                tool.busy * 100.0
+            ),
+        ),
+        (
+            is_long && tool.waited > STARVED,
+            format!(
+                "the machine is busy: the tool waited for a processor in {:.0} % of its time, so the \
+             real latencies may be lower",
+                tool.waited * 100.0
+            ),
+        ),
+        (
+            is_late,
+            format!(
+                "requests were sent up to {:.1} ms late: latencies are too long by as much",
+                tool.lag_p99_seconds * 1e3
+            ),
+        ),
+        (
+            options.is_foreign && beyond.is_some_and(|more| more > 0.05),
             "the responses claim fewer hits than were measured: perhaps --origin-stats does not \
-             belong to the origin of this cache".to_owned()),
-        (measured.purges > 0, format!(
-            "{} purges were applied during the run: the simulation does not include the additional \
-             fetches", measured.purges
-        )),
-        (queued, format!(
-            "{} requests were due while every connection was busy, which adds to their latency: \
-             try more connections to see whether the server is the cause", tally.queued
-        )),
-        (lost, "some hit ratios are not measured: counters were reset during the run"
-            .to_owned()),
-        (others > 0, format!(
-            "{others} more requests reached the origin by other ways than these edges"
-        )),
-        (measured.was_filled,
-            "the stores were not empty before: the prediction takes them to be, so expect more hits"
-                .to_owned()),
-        (unanswered > 0, format!(
-            "{unanswered} requests had no answer: what they cost the origin lowers the measured ratios"
-        )),
+             belong to the origin of this cache"
+                .to_owned(),
+        ),
+        (
+            measured.purges > 0,
+            format!(
+                "{} purges were applied during the run: the simulation does not include the additional \
+             fetches",
+                measured.purges
+            ),
+        ),
+        (
+            queued,
+            format!(
+                "{} requests were due while every connection was busy, which adds to their latency: \
+             try more connections to see whether the server is the cause",
+                tally.queued
+            ),
+        ),
+        (lost, "some hit ratios are not measured: counters were reset during the run".to_owned()),
+        (
+            others > 0,
+            format!("{others} more requests reached the origin by other ways than these edges"),
+        ),
+        (
+            measured.was_filled,
+            "the caches were not empty at the start: the prediction assumes that they were, so \
+             expect more hits"
+                .to_owned(),
+        ),
+        (
+            unanswered > 0,
+            format!(
+                "{unanswered} requests got no response: what they cost the origin lowers the measured \
+             ratios"
+            ),
+        ),
     ];
     let reported = reported.into_iter().filter(|(holds, _)| *holds).map(|(_, text)| text);
     counted.notes.into_iter().chain(reported).collect()

@@ -40,7 +40,7 @@ pub(crate) fn headline(report: &Report) -> Vec<String> {
         ),
     ];
     if report.warm_up > 0 {
-        lines.push(format!("{} requests before them filled the stores", report.warm_up));
+        lines.push(format!("{} earlier requests warmed up the caches", report.warm_up));
     }
     lines.push(explanation(report.counted_by).to_owned());
     lines
@@ -87,9 +87,9 @@ pub(crate) fn prediction(predicted: &Prediction) -> String {
     let disk = disk.unwrap_or_default();
     let stores = match predicted.memory {
         Some(memory) => {
-            format!("stores of {}{disk} that do as {}", bytes(memory), predicted.policy)
+            format!("caches of {}{disk} with the policy {}", bytes(memory), predicted.policy)
         }
-        None => "stores with room for everything".to_owned(),
+        None => "caches of unlimited capacity".to_owned(),
     };
     let on_disk = predicted.disk_hit_ratio.filter(|share| *share > 0.0);
     let on_disk = on_disk.map(|share| format!("; {} are only on disk", ratio(Some(share))));
@@ -118,8 +118,12 @@ pub(crate) fn outcomes(report: &Report) -> Vec<Vec<String>> {
 fn explanation(counted_by: CountedBy) -> &'static str {
     match counted_by {
         CountedBy::Origin => "measured: client traffic minus what the origin counted",
-        CountedBy::Edges => "measured: client traffic minus what the edges say they asked upstream",
-        CountedBy::Nobody => "measured: not at all, as neither origin nor edges count",
+        CountedBy::Edges => {
+            "measured: client traffic minus the upstream traffic that the edges report"
+        }
+        CountedBy::Nobody => {
+            "measured: no, because neither the origin nor the edges provide counters"
+        }
     }
 }
 

@@ -411,8 +411,8 @@ mod tests {
     #[test]
     fn surveys_find_errors_before_the_run() {
         let rows = [
-            ("key,region\n1,fra\n2,sfo\n", ":3: region \"sfo\" is none of fra, iad"),
-            ("key\n", ":1: the trace holds no request"),
+            ("key,region\n1,fra\n2,sfo\n", ":3: region \"sfo\" is not one of fra, iad"),
+            ("key\n", ":1: the trace contains no request"),
             ("key\n1\n2\nx\n", ":4: key \"x\" must be a number or begin with '/'"),
         ];
         for (text, rule) in rows {

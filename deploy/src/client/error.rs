@@ -106,7 +106,7 @@ impl ClientError {
 
 fn with_code(detail: &str, code: Option<&str>) -> String {
     match (detail, code) {
-        ("", None) => "nothing more".to_owned(),
+        ("", None) => "no details".to_owned(),
         ("", Some(code)) => code.to_owned(),
         (detail, None) => detail.to_owned(),
         (detail, Some(code)) => format!("{detail} ({code})"),

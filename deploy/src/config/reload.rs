@@ -94,7 +94,7 @@ fn described(Reloaded { node, receipt }: &Reloaded) -> String {
     let ReloadReceipt { applied, needs_restart } = receipt;
     let mut lines = match applied.as_slice() {
         [] if needs_restart.is_empty() => format!("{node}: nothing has changed"),
-        [] => format!("{node}: nothing counts yet"),
+        [] => format!("{node}: no change has taken effect yet"),
         applied => format!("{node}: changed {}", applied.join(", ")),
     };
     if !needs_restart.is_empty() {
@@ -132,6 +132,9 @@ mod tests {
         };
         assert_eq!(said(&[], &[]), "e: nothing has changed");
         assert_eq!(said(&["site.a", "watch"], &[]), "e: changed site.a, watch");
-        assert_eq!(said(&[], &["disk"]), "e: nothing counts yet\ne: needs a restart for disk");
+        assert_eq!(
+            said(&[], &["disk"]),
+            "e: no change has taken effect yet\ne: needs a restart for disk"
+        );
     }
 }

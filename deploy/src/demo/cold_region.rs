@@ -63,7 +63,7 @@ pub(crate) async fn play(running: Option<&Stage>, story: &mut Story) -> Result<(
     let clients = start_clients(&stage, &paths)?;
     clients.watch(watched).await?;
 
-    story.narrate("coming", "Edges start in Sydney and fetch what Tokyo has stored.")?;
+    story.narrate("coming", "Edges start in Sydney and fetch what Tokyo has cached.")?;
     let begun = Instant::now();
     let mut add = vec!["region", COLD, "add", "--edges", edges];
     add.extend((!story.broken).then_some("--warm"));

@@ -106,8 +106,8 @@ pub(crate) async fn play(running: Option<&Stage>, story: &mut Story) -> Result<(
     story.narrate(
         "normal",
         &format!(
-            "Each edge has {STORED} paths stored. {} requests arrive each second, one in five of \
-         them for a path that is not stored.",
+            "Each edge has {STORED} paths cached. {} requests arrive each second, one in five of \
+         them for a path that is not cached.",
             rhythm.rate
         ),
     )?;
@@ -153,7 +153,7 @@ async fn flap(
     stage.faults(&json!([{ "reset": true }])).await?;
     stage.expire_all().await?;
     story.narrate("down", &format!(
-        "Outage {number} of {all}: all stored responses are marked as stale, and for {half} s the \
+        "Outage {number} of {all}: all cached responses are marked as stale, and for {half} s the \
          origin resets every connection with a request."
     ))?;
     let is_over = |phase: &Phase| has_lasted(phase) && (phase.is_shielded() || phase.is_overdue());
@@ -187,7 +187,7 @@ fn judge(story: &mut Story, rhythm: Rhythm, edges: u64, flaps: &Flaps) {
         flaps;
     let at_most = |most: u64| Bound::AtMost(most as f64);
     let errors = all.seen.stored.errors as f64;
-    story.count("flapping: errors on stored paths", errors, "", Bound::Exactly(0.0));
+    story.count("flapping: errors on cached paths", errors, "", Bound::Exactly(0.0));
     let stale = all.seen.stored.stale as f64;
     story.count("flapping: stale responses instead", stale, "", Bound::AtLeast(1.0));
     let each = Bound::Exactly(f64::from(rhythm.flaps));

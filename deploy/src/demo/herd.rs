@@ -34,7 +34,7 @@ pub(crate) async fn play(running: Option<&Stage>, story: &mut Story) -> Result<(
         "cold",
         &format!(
             "{clients} clients, each with its own connection, request one object that is not \
-             stored from {edges} edges. The origin takes half a second for it."
+             cached from {edges} edges. The origin takes half a second for it."
         ),
     )?;
     let cold = herd(&stage, &path, clients).await?;

@@ -46,8 +46,8 @@ pub(crate) async fn play(running: Option<&Stage>, story: &mut Story) -> Result<(
     story.narrate(
         "normal",
         &format!(
-            "Each edge has {STORED} paths stored. {rate} requests arrive each second, one in five \
-         of them for a path that is not stored."
+            "Each edge has {STORED} paths cached. {rate} requests arrive each second, one in five \
+         of them for a path that is not cached."
         ),
     )?;
     let mut scene = Scene::begin(&stage, &paths, rate, UNIQUE_SHARE, TIMEOUT * 2).await?;
@@ -57,7 +57,7 @@ pub(crate) async fn play(running: Option<&Stage>, story: &mut Story) -> Result<(
     stage.expire_all().await?;
     story.narrate(
         "gone",
-        "The links to the origin are cut, and all stored responses are marked as stale. Stored \
+        "The links to the origin are cut, and all cached responses are marked as stale. Cached \
          paths are served stale; the other requests wait for their deadline until the breakers \
          open.",
     )?;
@@ -108,7 +108,7 @@ impl Course {
         story.count("before: failed requests", normal.seen.all().errors as f64, "", none);
         let without = [gone, open, back];
         let errors: u64 = without.iter().map(|phase| phase.seen.stored.errors).sum();
-        story.count("outage: errors on stored paths", errors as f64, "", none);
+        story.count("outage: errors on cached paths", errors as f64, "", none);
         let stale: u64 = without.iter().map(|phase| phase.seen.stored.stale).sum();
         story.count("outage: stale responses instead", stale as f64, "", Bound::AtLeast(1.0));
 

@@ -125,7 +125,7 @@ fn all_plots(story: &Story) -> [Plot<'static>; 6] {
         line.points = steps_of(&line.points);
     }
     [
-        plot("Answers per second", &ANSWERS),
+        plot("Responses per second", &ANSWERS),
         plot("Attempts at the origin per second", &ATTEMPTS),
         breaker,
         self::plot(story, "Latency in milliseconds", &TIMES, Scale::powers(times)),

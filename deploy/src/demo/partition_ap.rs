@@ -130,7 +130,7 @@ async fn apart(replicas: &[Replica], tag: &str, story: &mut Story) -> Result<(),
         let is_applied = |receipt: &PurgeReceipt| receipt.edges.acked > 0;
         let purged = repeat_until(send, |purged| purged.as_ref().is_ok_and(is_applied)).await?;
         let (_, consistency) = retry(async || client.get_at(&path(), "one").await).await?;
-        let staleness = consistency.split("staleness=").nth(1).unwrap_or("not told").to_owned();
+        let staleness = consistency.split("staleness=").nth(1).unwrap_or("not reported").to_owned();
         let read = decide(async || timed(client.get_at(&path(), "quorum")).await).await.outcome;
         let quorum = order(&format!("{own}-quorum"));
         let wide = word(&client.post_at("/v1/purges", quorum.into(), "quorum").await);
@@ -141,7 +141,7 @@ async fn apart(replicas: &[Replica], tag: &str, story: &mut Story) -> Result<(),
         ))?;
         let one = |yes: bool| f64::from(u8::from(yes));
         reached += one(is_applied(&purged));
-        reported += one(staleness != "0s" && staleness != "not told");
+        reported += one(staleness != "0s" && staleness != "not reported");
         refused += one(word(&read) == "503 no_quorum");
         // With a slow disk, `limits.call_timeout` may end the wait for the copies first.
         short += one(["504 durability_short", "504 outcome_unknown"].contains(&wide.as_str()));

@@ -44,7 +44,7 @@ pub(crate) async fn play(running: Option<&Stage>, story: &mut Story) -> Result<(
     story.narrate(
         "normal",
         &format!(
-            "{} has {} URLs stored, in memory and on its disk. {RATE} requests arrive each second, \
+            "{} has {} URLs cached, in memory and on its disk. {RATE} requests arrive each second, \
              for {STORED} of them.",
             edge.name,
             2 * URLS + STORED
@@ -79,14 +79,14 @@ pub(crate) async fn play(running: Option<&Stage>, story: &mut Story) -> Result<(
     scene.watch(story, 1).await?; // the second in which it was away
     scene.drain().await?;
 
-    story.narrate("back", &format!("{} goes on with what it had stored.", edge.name))?;
+    story.narrate("back", &format!("{} restarts with its cache intact.", edge.name))?;
     let mut after = scene.watch(story, phase).await?;
     after.seen.add(&scene.end().await?);
 
     let (of, none) = (format!("of {URLS}"), Bound::Exactly(0.0));
     let claim = "back: URLs whose old content answers the first request";
     story.count(claim, old as f64, &of, Bound::Exactly(URLS as f64));
-    story.count("back: purged URLs that are answered from the store", wrong as f64, &of, none);
+    story.count("back: purged URLs that are answered from the cache", wrong as f64, &of, none);
     let least = Bound::AtLeast(hit_ratio(&normal.seen) - TOLERANCE);
     story.count("back: hit ratio of the clients, as before", hit_ratio(&after.seen), "%", least);
     let errors = after.seen.all().errors as f64;

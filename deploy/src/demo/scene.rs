@@ -70,7 +70,7 @@ impl Paths {
             let results =
                 burst(&[edge], &self.stored, self.stored.len(), Duration::ZERO, TIMEOUT).await?;
             if results.iter().any(|results| results.status != Some(200)) {
-                let text = format!("a path was not stored before the demo: {results:?}");
+                let text = format!("a path was not cached before the demo: {results:?}");
                 return Err(CommandError::Failed(text));
             }
         }

@@ -114,8 +114,8 @@ pub(crate) async fn play(running: Option<&Stage>, story: &mut Story) -> Result<(
     paths.warm(&stage).await?;
 
     story.narrate("normal", &format!(
-        "{STORED} paths are stored. {rate} requests arrive each second, one in five of them for a \
-         path that is not stored."
+        "{STORED} paths are cached. {rate} requests arrive each second, one in five of them for a \
+         path that is not cached."
     ))?;
     let patience = bounds.deadline + TIMEOUT;
     let mut scene = Scene::begin(&stage, &paths, rate, UNIQUE_SHARE, patience).await?;
@@ -127,7 +127,7 @@ pub(crate) async fn play(running: Option<&Stage>, story: &mut Story) -> Result<(
         "crowd",
         &format!(
             "The origin is fast, and {clients} more clients come within {} s, each with its own \
-         connection and for a path that is not stored: this measures the effect of the new \
+         connection and for a path that is not cached: this measures the effect of the new \
          connections alone.",
             within.as_secs()
         ),
@@ -262,7 +262,7 @@ impl Course {
             p99.map_or("-".to_owned(), |time| format!("{:.2}", milliseconds(time)))
         };
         let [before, crowd, slow, at_once, after] = phases.map(p99);
-        table.row(["p99 of stored paths, ms".to_owned(), before, crowd, slow, at_once, after]);
+        table.row(["p99 of cached paths, ms".to_owned(), before, crowd, slow, at_once, after]);
         story.show(&format!("\n{table}"))
     }
 
@@ -270,10 +270,10 @@ impl Course {
         let Self { normal, spread, at_once, after, left, .. } = self;
         let none = Bound::Exactly(0.0);
         let errors = spread.phase.seen.stored.errors + at_once.phase.seen.stored.errors;
-        story.count("slow: errors on stored paths", errors as f64, "", none);
+        story.count("slow: errors on cached paths", errors as f64, "", none);
         // The burst itself costs latency, so compare it with the burst at a fast origin.
-        story.time("crowd: p99 of stored paths", Some(self.crowd.p99()));
-        story.time("slow: p99 of stored paths", Some(spread.p99()));
+        story.time("crowd: p99 of cached paths", Some(self.crowd.p99()));
+        story.time("slow: p99 of cached paths", Some(spread.p99()));
         self.waits(story);
         self.holds(story);
 

@@ -104,7 +104,9 @@ async fn purge_during_fetches(
     }
     // A fetch that begins after the purge may be stored.
     if !wait_until(async || stage.origin_requests().await.is_ok_and(|count| count >= goal)).await {
-        return Err(CommandError::Failed("not every edge has asked the origin".to_owned()));
+        return Err(CommandError::Failed(
+            "not every edge has sent a request to the origin".to_owned(),
+        ));
     }
     let begun = Instant::now();
     let receipt = stage.purge_everywhere(purge).await?;
@@ -152,7 +154,7 @@ async fn cut_off(
     }
     let still = away.serves_stored().await?;
     story.show(&format!(
-        "  missing: {missing:?}; {} {} its stored response",
+        "  missing: {missing:?}; {} {} its cached response",
         away.name,
         if still { "serves" } else { "does not serve" }
     ))?;

@@ -72,7 +72,8 @@ impl<'t> Switch<'t> {
         let key = format!("site/{site}");
         let (value, seen) = current(target, &key).await?;
         if value.get("origins").is_none() {
-            let text = format!("there is no site {site}; that of `meridian up` is called default");
+            let text =
+                format!("there is no site {site}; the site of `meridian up` is called default");
             return Err(CommandError::Usage(text));
         }
         Ok(Self { target, key, site: value, seen })

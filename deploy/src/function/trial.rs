@@ -45,7 +45,7 @@ pub(super) fn trial(args: &FunctionTestArgs) -> Result<(), CommandError> {
         let functions = Functions::new(Options::new(Limits::default()));
         Ok::<_, CommandError>(functions.call(&code, call, Arc::clone(&around) as _).await)
     })?;
-    notice(&format!("{:.2} ms of processor time", cost.cpu.as_secs_f64() * 1e3));
+    notice(&format!("{:.2} ms of CPU time", cost.cpu.as_secs_f64() * 1e3));
     match result {
         Ok(reply) => write_text(&answer(reply, &around)),
         Err(failure) => Err(CommandError::Failed(failed(&failure))),
@@ -53,7 +53,7 @@ pub(super) fn trial(args: &FunctionTestArgs) -> Result<(), CommandError> {
 }
 
 fn failed(failure: &Failure) -> String {
-    format!("the function gave no answer ({}): {failure}", failure.word())
+    format!("the function returned no response ({}): {failure}", failure.word())
 }
 
 /// The request that the arguments mean.
@@ -73,8 +73,9 @@ fn call(args: &FunctionTestArgs) -> Result<Call, CommandError> {
     }
     let default = if args.data.is_some() { "POST" } else { "GET" };
     let method = args.method.as_deref().unwrap_or(default).to_ascii_uppercase();
-    let method = Method::from_bytes(method.as_bytes())
-        .map_err(|_invalid| CommandError::Usage(format!("--method {method:?}: is no method")))?;
+    let method = Method::from_bytes(method.as_bytes()).map_err(|_invalid| {
+        CommandError::Usage(format!("--method {method:?}: is not an HTTP method"))
+    })?;
     let body = args.data.clone().map_or(CallBody::Empty, |data| CallBody::Bytes(data.into()));
     let client = Some(Ipv4Addr::LOCALHOST.into());
     Ok(Call { method, url, headers, body, client, country: None, options: FetchOptions::default() })

@@ -66,7 +66,7 @@ impl Versions {
         };
         let list = Self::deserialize(value).map_err(|error| {
             CommandError::Failed(format!(
-                "the register {LISTS}{site} has no list of versions: {error}"
+                "the configuration key {LISTS}{site} is not a list of versions: {error}"
             ))
         })?;
         Ok(Self { seen, ..list })

@@ -29,13 +29,13 @@ pub(crate) const DAY: Duration = Duration::from_secs(86_400);
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum IssueError {
     #[error(
-        "{} exists: a new authority would make all its certificates worthless; choose another folder \
-         with --dir", path.display()
+        "{} exists: a new CA would invalidate all its certificates; choose another folder with \
+         --dir", path.display()
     )]
     Exists { path: PathBuf },
-    #[error("no authority in {}: meridian identity new-authority creates one", dir.display())]
+    #[error("no CA in {}: meridian identity new-authority creates one", dir.display())]
     NoAuthority { dir: PathBuf },
-    #[error("{name} is the name of the authority's files: give the node another one")]
+    #[error("{name} is the name of the CA's files: choose another name for the node")]
     Reserved { name: NodeName },
     #[error("{name} has no certificate in {}: meridian identity issue {name} --role ROLE", dir.display())]
     Unknown { name: NodeName, dir: PathBuf },

@@ -61,7 +61,7 @@ impl Folder {
                 let entry = entry.map_err(|error| unreadable(&folder, &error))?;
                 let (path, name) = (entry.path(), entry.file_name());
                 let Some(name) = name.to_str().filter(|name| is_possible(name)) else {
-                    read.skipped.push(format!("{path:?}: the name is not possible in a URL"));
+                    read.skipped.push(format!("{path:?}: the name is not valid in a URL"));
                     continue;
                 };
                 if is_hidden(name.as_bytes()) {

@@ -96,10 +96,12 @@ impl Predecessor {
             return Err(io::ErrorKind::InvalidData.into());
         }
         handover::reach(Step::Entered);
-        tracing::info!("the running process accepts no more: this one does now");
+        tracing::info!(
+            "the old process has stopped accepting connections; this one accepts them now"
+        );
         let _end = channel.read_u8().await; // it says nothing more
         handover::reach(Step::Alone);
-        tracing::info!("the process before has ended");
+        tracing::info!("the old process has exited");
         Ok(())
     }
 }
@@ -122,11 +124,11 @@ impl Upgrades {
         let asked = signal(SignalKind::user_defined2())
             .map_err(|source| CommandError::System { what: "listen to signals", source })?;
         let refusal = if C::NAME == Control::NAME {
-            Some("its data belongs to one process at a time: restart the replicas one by one")
+            Some("only one process can open its data: restart the replicas one by one")
         } else if args.supervised {
-            Some("`meridian up` would miss it: restart that")
+            Some("`meridian up` would lose track of it: restart `meridian up` instead")
         } else if process::id() == 1 {
-            Some("the container ends with this process: renew the container")
+            Some("the container exits with this process: recreate the container")
         } else {
             None
         };
@@ -138,7 +140,7 @@ impl Upgrades {
         if let Some(before) = self.before.take()
             && let Err(error) = before.succeed().await
         {
-            tracing::error!(%error, "the process before has not made way; this one ends");
+            tracing::error!(%error, "the old process did not hand over; exiting");
             process::exit(1);
         }
         let _successor = loop {
@@ -173,14 +175,14 @@ impl Upgrades {
         }
         tracing::info!(by, "starting a new process in place of this one");
         let mut successor = Successor::start(stop).await.map_err(|error| {
-            tracing::error!(target: "event", %error, "not upgraded; this process goes on");
+            tracing::error!(target: "event", %error, "not upgraded; this process keeps running");
             let detail = format!("not upgraded: {error}");
             service_manager::explain(&detail);
             Problem::new(Code::Conflict, detail)
         })?;
         successor.enters(stop).await.map_err(|error| {
-            tracing::error!(%error, process = successor.id(), "the new process has ended");
-            Problem::new(Code::Internal, "the new process has ended after this one made way")
+            tracing::error!(%error, process = successor.id(), "the new process has exited");
+            Problem::new(Code::Internal, "the new process exited after the handover")
         })?;
         Ok(successor)
     }
@@ -193,7 +195,7 @@ enum UpgradeError {
     Start { program: OsString, source: io::Error },
     #[error("a system call has failed: {0}")]
     System(#[from] io::Error),
-    #[error("the new process has ended ({0}); its last messages say why")]
+    #[error("the new process has exited ({0}); see its log for the reason")]
     Ended(ExitStatus),
     #[error("the new process was not ready within {} s", MOST_START.as_secs())]
     Late,
@@ -238,10 +240,12 @@ impl Successor {
         handover::replace();
         stop.cancel();
         if timeout(MOST_SPEECH, handover::silent()).await.is_err() {
-            tracing::warn!("this process may still speak for the node; the new one begins");
+            tracing::warn!(
+                "this process may still be registered as the node; the new one starts anyway"
+            );
         }
         self.channel.write_all(&[ENTER]).await?;
-        tracing::info!(target: "event", process, "upgraded; this process finishes what is in flight");
+        tracing::info!(target: "event", process, "upgraded; this process drains its connections");
         Ok(())
     }
 }

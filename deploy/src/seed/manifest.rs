@@ -95,7 +95,7 @@ fn is_url(text: &str) -> bool {
 
 fn unlike(text: &str) -> String {
     let text: String = text.chars().take(SHOWN).collect();
-    format!("{text:?} is no URL: write http://host/path or /path")
+    format!("{text:?} is not a URL: write http://host/path or /path")
 }
 
 fn url(text: &str) -> Result<SeedUrl, String> {
@@ -106,7 +106,8 @@ fn url(text: &str) -> Result<SeedUrl, String> {
 fn doubts(names: Option<(usize, &str)>, all: &[(usize, &str)]) -> Vec<String> {
     let is_name = |line: &str| rows(line, None).any(|row| row.column(&URLS).is_some());
     let skipped = names.filter(|(_, line)| !is_name(line));
-    let skipped = skipped.map(|(number, line)| format!("line {number} is read as a title: {line}"));
+    let skipped =
+        skipped.map(|(number, line)| format!("line {number} is read as a heading: {line}"));
     let mark = all.first().and_then(|(_, line)| separator(line)).filter(|mark| *mark != b'\t');
     let is_in_all = |mark: &u8| all.iter().all(|(_, line)| line.as_bytes().contains(mark));
     let mark = mark.filter(|mark| all.len() > 1 && is_in_all(mark));
@@ -266,7 +267,7 @@ mod tests {
             ("/a;1\n/b", None),
             ("url;clicks\n/a;1", None),
             ("Seite;Klicks\n/a;1", Some("line 1 is read as names of columns")),
-            ("about\n/contact", Some("line 1 is read as a title: about")),
+            ("about\n/contact", Some("line 1 is read as a heading: about")),
         ];
         for (text, want) in rows {
             let remarks = manifest(text).unwrap().remarks.join("\n");
@@ -278,10 +279,10 @@ mod tests {
     #[test]
     fn errors_name_the_line_and_the_cause() {
         let rows = [
-            ("/x\n\na", "line 3: \"a\" is no URL: write http://host/path or /path"),
+            ("/x\n\na", "line 3: \"a\" is not a URL: write http://host/path or /path"),
             ("/x\n\n/a 1z", "line 3: \"1z\": a sha256 is 64 hexadecimal digits; a space"),
-            ("a\nb", "line 1: \"a\" is no URL"),
-            ("url;clicks\n/a;7\nTotal;7", "line 3: \"Total\" is no URL"),
+            ("a\nb", "line 1: \"a\" is not a URL"),
+            ("url;clicks\n/a;7\nTotal;7", "line 3: \"Total\" is not a URL"),
             ("url,clicks\n/a,b,7", "line 2: has 3 columns, but line 1 names 2: put a URL"),
             (
                 "/a\nhttp://müller.example/",

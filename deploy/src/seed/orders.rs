@@ -47,7 +47,7 @@ pub(super) async fn sent(
             if !views.is_empty() {
                 let (all, ids) = (orders.len(), ids(&views));
                 notice(&format!(
-                    "order {number} of {all} was not accepted; stop the earlier ones with \
+                    "batch {number} of {all} was not accepted; stop the earlier ones with \
                      `meridian seed --cancel {ids}`"
                 ));
             }
@@ -82,8 +82,9 @@ fn split(whole: SeedOrder, urls: usize, size: usize) -> Result<Vec<SeedOrder>, C
         let (count, all) =
             (orders.iter().map(|order| order.urls.len()).sum::<usize>(), orders.len());
         let rule = format!(
-            "{count} URLs are too many: they take {all} orders, and a seed has at most {MOST_ORDERS}; \
-             seed fewer, or raise seeds.max_urls and limits.body_size of the control plane"
+            "{count} URLs are too many: they take {all} batches, and a seed has at most \
+             {MOST_ORDERS}; seed fewer, or raise seeds.max_urls and limits.body_size of the \
+             control plane"
         );
         return Err(CommandError::Usage(rule));
     }

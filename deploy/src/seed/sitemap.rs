@@ -124,7 +124,7 @@ fn read(text: &str) -> Result<Map, String> {
     let mut open = Open::default();
     loop {
         let event = reader.read_event().map_err(|error| match open.root.as_str() {
-            "html" | "HTML" => "is a web page and no sitemap".to_owned(),
+            "html" | "HTML" => "is a web page, not a sitemap".to_owned(),
             _ => format!("line {}: is not XML: {error}", line_at(text, reader.error_position())),
         })?;
         match event {
@@ -334,9 +334,9 @@ mod tests {
             (set(&["http://müller.example/"]), "line 2: http://müller.example/: write the host"),
             (set(&["/a"]).replace("</urlset>", ""), "ends within <urlset>: a part is missing"),
             ("<urlset>\n<url><loc>/a</url></urlset>".to_owned(), "line 2: is not XML"),
-            ("<!doctype html><html><meta></html>".to_owned(), "is a web page and no sitemap"),
+            ("<!doctype html><html><meta></html>".to_owned(), "is a web page, not a sitemap"),
             ("<rss><channel/></rss>".to_owned(), "is <rss>, but a sitemap is <urlset>"),
-            ("not found".to_owned(), "line 1: \"not found\" is no URL"),
+            ("not found".to_owned(), "line 1: \"not found\" is not a URL"),
         ];
         for (text, want) in rows {
             let error = read(&text).unwrap_err();

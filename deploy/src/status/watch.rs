@@ -72,7 +72,7 @@ fn text(time: &str, moment: &Moment, changes: &VecDeque<String>) -> String {
     let view = &moment.view;
     text += &edges.to_string();
     if hidden > 0 {
-        text += &format!("and {hidden} more edges that work\n");
+        text += &format!("and {hidden} more healthy edges\n");
     }
     text += &format!("\n{}", replicas(view));
     let others = view.nodes.iter().filter(|node| !matches!(node.role, "edge" | "control"));
@@ -80,7 +80,7 @@ fn text(time: &str, moment: &Moment, changes: &VecDeque<String>) -> String {
         text += &format!("\n{} is {}\n", node.name, node.state.word());
     }
     for broken in &view.broken {
-        text += &format!("\non purpose: {}\n", broken.text);
+        text += &format!("\ninjected faults: {}\n", broken.text);
     }
     for (at, change) in changes.iter().enumerate() {
         text += &format!("{}{change}\n", if at == 0 { "\n" } else { "" });
@@ -188,7 +188,7 @@ fra-2  fra     unreachable           0     –      0       0          0
 REPLICA    REGION  ROLE    TERM  APPLIED  LAG
 control-1  iad     leader     3      120    –
 
-on purpose: nrt is cut off from the others
+injected faults: nrt is cut off from the others
 
 12:00:00Z  node fra-2 unreachable
 ";
@@ -204,6 +204,6 @@ on purpose: nrt is cut off from the others
         let moment = Moment { view, edges: BTreeMap::new(), changes: Vec::new() };
         let text = text("", &moment, &VecDeque::new());
         assert!(text.lines().nth(3).is_some_and(|line| line.starts_with("last")), "{text}");
-        assert!(text.contains(&format!("and {} more edges", 51 - MOST_EDGES)), "{text}");
+        assert!(text.contains(&format!("and {} more healthy edges", 51 - MOST_EDGES)), "{text}");
     }
 }

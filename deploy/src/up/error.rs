@@ -42,7 +42,7 @@ pub(crate) enum UpError {
     },
     /// Its control replicas have data that the requested ones could not read.
     #[error(
-        "the control replicas of {} can only go on with {same}: use these, another folder with \
+        "the control replicas of {} can only restart with {same}: use these, another folder with \
          --dir, or --fresh, which deletes {holds}", dir.display()
     )]
     OtherReplicas {

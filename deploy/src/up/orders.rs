@@ -115,7 +115,7 @@ async fn serve(stream: UnixStream, orders: &mpsc::Sender<Waiting>) -> io::Result
                 Err(_closed) => Err(ending.to_owned()),
             }
         }
-        Err(error) => Err(format!("invalid order: {error}")),
+        Err(error) => Err(format!("invalid request: {error}")),
     };
     let mut answer = serde_json::to_vec(&outcome)?;
     answer.push(b'\n');

@@ -75,7 +75,7 @@ impl Ports {
         option: &str,
     ) -> Result<SocketAddr, UpError> {
         let (address, socket) = reserve(address.ip(), address.port()).map_err(|source| {
-            UpError::Option(format!("{option} {address}: cannot be had: {source}"))
+            UpError::Option(format!("{option} {address}: cannot listen: {source}"))
         })?;
         self.held.push(socket);
         Ok(address)
@@ -116,7 +116,7 @@ impl Ports {
             .map_or_else(|| reserve(ip, 0), Ok)
             .map_err(|source| match ip {
                 LOOPBACK => UpError::Port { port: 0, source },
-                _ => UpError::Option(format!("{option} {ip}: cannot be had: {source}")),
+                _ => UpError::Option(format!("{option} {ip}: cannot listen: {source}")),
             })?;
         self.held.push(socket);
         Ok(address)

@@ -43,17 +43,14 @@ pub(crate) fn addresses(
         .https
         .as_ref()
         .map(|https| format!("  https    {https}: `meridian trust` makes browsers accept it\n"));
-    let console = console.map(|link| format!("  console  {link} shows and changes all of it\n"));
+    let console =
+        console.map(|link| format!("  console  {link} to inspect and control the cluster\n"));
     let edges = nodes.iter().filter(|(node, _)| node.kind == Kind::Edge).count();
     format!(
-        "{table}\n\
-         Ready after {:.1} s: {edges} edge{}.\n  \
-         serves   {serves}\n  \
-         front    {front}/ sends each client to its edge\n{https}{console}  \
-         look     meridian status{flag}\n{links}  \
-         explain  meridian explain /{flag}\n  \
-         files    {}\n  \
-         Ctrl-C   drains all and ends\n",
+        "{table}\nReady after {:.1} s: {edges} edge{}.\n  serves   {serves}\n  front    {front}/ \
+         sends each client to its edge\n{https}{console}  look     meridian status{flag}\n\
+         {links}  explain  meridian explain /{flag}\n  files    {}\n  Ctrl-C   drains and stops \
+         all nodes\n",
         took.as_secs_f64(),
         if edges == 1 { "" } else { "s" },
         dir.display(),

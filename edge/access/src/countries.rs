@@ -161,7 +161,7 @@ fn span_of(row: &Row) -> Result<(Span, usize), String> {
         Ok(((first, last, Country::of(code)), cells))
     } else {
         Err(format!(
-            "{:?} is no code of a country, such as DE",
+            "{:?} is not a country code, such as DE",
             code.chars().take(60).collect::<String>()
         ))
     }
@@ -209,7 +209,7 @@ mod tests {
             ("10.0.0.0/8,EU,DE\n11.0.0.0/8,NA,US", "must have the country right after the network"),
             ("10.0.0.0/8,DE\nx,DE", "line 2: must be a network and a country"),
             ("10.0.0.1/8,DE", "line 1: must be a network and a country"),
-            ("10.0.0.0/8,Germany", "line 1: \"Germany\" is no code of a country"),
+            ("10.0.0.0/8,Germany", "line 1: \"Germany\" is not a country code"),
             ("10.0.0.9,10.0.0.1,DE", "line 1: the last address must not be before"),
             ("10.0.0.9,::1,DE", "line 1: must be a network"),
         ];

@@ -64,10 +64,10 @@ impl fmt::Display for Refusal {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(match self {
             Self::Unsigned => "this URL needs a signature",
-            Self::Invalid => "the signature does not fit this URL",
+            Self::Invalid => "the signature does not match this URL",
             Self::OtherPath => "the signature is for other paths",
             Self::OtherAddress => "the signature is for another address",
-            Self::Expired => "the signature has expired: ask for a new URL",
+            Self::Expired => "the signature has expired: request a new URL",
             Self::Method => "a signature only allows reading (GET, HEAD)",
         })
     }

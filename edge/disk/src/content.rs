@@ -246,7 +246,7 @@ impl Content {
     pub fn clear(&self) -> io::Result<()> {
         let (done, gone) = channel();
         self.queue.clear(&self.stock.index, done);
-        let closed = |_| io::Error::new(ErrorKind::BrokenPipe, "the disk tier has ended");
+        let closed = |_| io::Error::new(ErrorKind::BrokenPipe, "the disk cache has stopped");
         gone.recv().map_err(closed)?
     }
 
@@ -266,7 +266,7 @@ impl Content {
         let threads = self.threads.lock();
         if threads.recv_timeout(CLOSING) == Err(RecvTimeoutError::Timeout) {
             let folder = self.stock.folder.path().display();
-            warn!(%folder, "left the disk tier before all was written: the disk does not answer");
+            warn!(%folder, "stopped the disk cache before all writes finished: the disk does not respond");
         }
     }
 
@@ -293,7 +293,7 @@ impl Content {
             queue: self.queue.cost(),
             state: match trouble {
                 Some(why) => State::Off(why),
-                None if self.queue.is_closed() => State::Off("it has ended".to_owned()),
+                None if self.queue.is_closed() => State::Off("it has stopped".to_owned()),
                 None if self.is_loaded() => State::On,
                 None => State::Loading,
             },

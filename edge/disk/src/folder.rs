@@ -265,7 +265,7 @@ impl Opened {
         if use_of.writers == 0 && !use_of.has_lost {
             let identity = Identity { closed_well: true, ..self.identity.clone() };
             if let Err(error) = identity.write(&*self.files, &self.path) {
-                info!(%error, folder = %self.path.display(), "could not note the end of the disk tier");
+                info!(%error, folder = %self.path.display(), "could not record the shutdown of the disk cache");
             }
         }
         drop(lock);
@@ -320,7 +320,7 @@ impl Identity {
         };
         let Some(bytes) = bytes else {
             let is_empty = ours(folder)?.is_empty();
-            let why = "its identity is missing".to_owned();
+            let why = "its identity file is missing".to_owned();
             return Ok(if is_empty { Found::Nothing } else { Found::Strange(why) });
         };
         Ok(match Head::decode(&bytes) {
@@ -329,9 +329,9 @@ impl Identity {
             }
             Ok(head) if head.kind == KIND => match Self::decode(&head, &bytes) {
                 Some(identity) => Found::Known(identity),
-                None => Found::Strange("its identity is damaged".to_owned()),
+                None => Found::Strange("its identity file is damaged".to_owned()),
             },
-            _ => Found::Strange("its identity is damaged".to_owned()),
+            _ => Found::Strange("its identity file is damaged".to_owned()),
         })
     }
 
@@ -402,6 +402,6 @@ fn set_aside(files: &dyn Files, folder: &Path, why: &str) -> Result<PathBuf, Ope
         }
     }
     files.sync_folder(folder).map_err(failed("sync", folder))?;
-    warn!(why, aside = %aside.display(), "set aside what was in the folder of the disk tier");
+    warn!(why, aside = %aside.display(), "moved the previous contents of the disk cache folder aside");
     Ok(aside)
 }

@@ -74,7 +74,7 @@ pub enum JournalError {
         at: u64,
     },
     /// A write or sync failed before, or the disk does not keep up.
-    #[error("the disk does not take the journal")]
+    #[error("cannot write the purge journal")]
     Off,
 }
 
@@ -273,7 +273,7 @@ impl Journal {
         if let Some((_, ended)) = thread.filter(|(id, _)| *id != thread::current().id())
             && ended.recv_timeout(CLOSING) == Err(RecvTimeoutError::Timeout)
         {
-            warn!("left the journal before all was written: the disk does not answer");
+            warn!("closed the purge journal before all writes finished: the disk does not respond");
         }
     }
 }
@@ -306,7 +306,7 @@ impl<S: Source> Writer<S> {
             let Queue { records, waiting, is_off, .. } = batch;
             let is_synced = !waiting.is_empty() || is_closing;
             let taken = match &mut self.now {
-                Some(_) if is_off => Err(io::Error::other("it does not keep up")),
+                Some(_) if is_off => Err(io::Error::other("writes are too slow")),
                 Some(now) => take_in(&self.folder, now, &records, is_synced),
                 None => Ok(false),
             };
@@ -360,7 +360,7 @@ impl<S: Source> Writer<S> {
 
     fn fail(&mut self, error: &io::Error) {
         let folder = self.folder.path().display();
-        warn!(%error, %folder, "could not write what the next start has to know: it will use nothing from the disk");
+        warn!(%error, %folder, "could not save the purge state: the disk cache will be discarded at the next start");
         self.now = None;
         let removed = remove_before(&self.folder, u64::MAX);
         if !removed {
@@ -379,7 +379,7 @@ impl<S: Source> Writer<S> {
         }
         match self.renew() {
             Ok(()) if self.now.is_some() => {
-                info!(folder = %self.folder.path().display(), "the disk takes the journal again");
+                info!(folder = %self.folder.path().display(), "the purge journal is writable again");
                 self.source.changed(true);
             }
             _ => {
@@ -473,7 +473,7 @@ fn remove_before(folder: &Folder, number: u64) -> bool {
 /// Adds a record to `out`, whose first byte is at `start` in the file.
 fn frame(record: &[u8], start: u64, out: &mut Vec<u8>, sums: Sums) {
     let at = out.len();
-    let len = u32::try_from(record.len()).expect("the queue takes no record of this size");
+    let len = u32::try_from(record.len()).expect("the record is too large for the queue");
     out.extend_from_slice(&[0; 8]);
     out.extend_from_slice(&(start + at as u64).to_le_bytes());
     out.extend_from_slice(&len.to_le_bytes());

@@ -188,7 +188,7 @@ impl Body {
         let pieces = self.pieces(&range)?;
         let len = range.end - range.start;
         if len > MOST_READ {
-            let what = format!("{len} bytes are more than are read at once: {MOST_READ}");
+            let what = format!("{len} bytes exceed the maximum read size of {MOST_READ}");
             return Err(io::Error::new(ErrorKind::InvalidInput, what));
         }
         // Both fit, as no more is read at once.

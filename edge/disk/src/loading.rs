@@ -26,7 +26,7 @@ pub(crate) fn load(stock: &Stock, queue: &Queue) {
         }
         if let Err(error) = load_segment(stock, segment) {
             add(&stock.counts.errors, 1);
-            warn!(%error, segment = segment.number, "gave up a segment that cannot be read");
+            warn!(%error, segment = segment.number, "dropped a segment that cannot be read");
             stock.give_up(segment.number);
         } else if segment.is_gone() {
             // It went while its records came.
@@ -35,7 +35,7 @@ pub(crate) fn load(stock: &Stock, queue: &Queue) {
     }
     queue.set_loaded();
     stock.index.retain(|_, place| !place.is_dropped());
-    info!(records = stock.index.len(), segments = segments.len(), "knows what is on disk");
+    info!(records = stock.index.len(), segments = segments.len(), "disk cache index loaded");
 }
 
 fn load_segment(stock: &Stock, segment: &Segment) -> io::Result<()> {
@@ -45,13 +45,18 @@ fn load_segment(stock: &Stock, segment: &Segment) -> io::Result<()> {
     let [_, path] = paths(folder, number);
     let bytes = read_whole(&**files, &path, list::MOST_BYTES)?.unwrap_or_default();
     let is_recent = folder.is_recent(&bytes, list::KIND, number.into());
-    let damaged = || io::Error::new(ErrorKind::InvalidData, "the head of its list is damaged");
+    let damaged = || io::Error::new(ErrorKind::InvalidData, "the header of its index is damaged");
     let is_recent = is_recent.ok_or_else(damaged)?;
     let listed = list::decode(&bytes, folder.sums());
     let mut list_end = bytes.len();
     if listed.whole < bytes.len() {
         // Each later start has to read the same: stamps that this one does not know stay unknown.
-        warn!(segment = number, at = listed.whole, bytes = bytes.len(), "mended a damaged list");
+        warn!(
+            segment = number,
+            at = listed.whole,
+            bytes = bytes.len(),
+            "repaired a damaged segment index"
+        );
         if listed.goes_on {
             let mended = list::mended(&bytes, &listed, folder.sums());
             replace(&**files, folder.path(), &format!("{number}.list"), &mended)?;

@@ -89,7 +89,8 @@ impl Output {
         let offset = u32::try_from(at / UNIT).map_err(is_full)?;
         let units = u32::try_from(front.units()).map_err(is_full)?;
         let encoded = front.encode(self.sums, self.segment.number, offset);
-        let too_long = || io::Error::new(ErrorKind::InvalidInput, "the front is too long");
+        let too_long =
+            || io::Error::new(ErrorKind::InvalidInput, "the record metadata is too long");
         self.append(&encoded.ok_or_else(too_long)?)?;
         Ok(Entry { hash, stamp: front.stamp, offset, units })
     }

@@ -50,7 +50,7 @@ impl Readers {
     pub(crate) fn work(&self) {
         while let Some(job) = self.next() {
             if catch_unwind(AssertUnwindSafe(|| job(true))).is_err() {
-                error!("the receiver of what was read from disk panicked");
+                error!("a disk read callback panicked");
             }
         }
     }

@@ -94,7 +94,7 @@ impl Segment {
     pub(crate) fn check_head(&self, folder: &Folder) -> io::Result<()> {
         let head = self.read(0, HEAD)?;
         let found = folder.is_recent(&head, KIND, self.number.into());
-        if found.is_some() { Ok(()) } else { Err(damaged("the head of the segment is damaged")) }
+        if found.is_some() { Ok(()) } else { Err(damaged("the segment header is damaged")) }
     }
 
     /// Its files became longer.
@@ -161,7 +161,7 @@ impl Segment {
         let whole = usize::try_from(units.saturating_mul(UNIT)).unwrap_or(usize::MAX);
         let first = if whole as u64 <= FIRST { whole.max(FIXED) } else { FIRST_OF_LARGE };
         let mut bytes = self.read(at, first)?;
-        let wrong = || damaged("the front of the record is damaged");
+        let wrong = || damaged("the record metadata is damaged");
         let len = Front::stated_len(&bytes).ok_or_else(wrong)?;
         if len > bytes.len() {
             bytes = self.read(at, len)?;

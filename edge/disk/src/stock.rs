@@ -115,7 +115,7 @@ impl Stock {
                 // The files are fine: the process may not open as many.
                 Err(error) if is_short_of_files(&error) => return Err(error),
                 Err(error) => {
-                    warn!(%error, segment = number, "gave up a segment that does not open");
+                    warn!(%error, segment = number, "dropped a segment that cannot be opened");
                     add(&stock.counts.errors, 1);
                     stock.give_up(number);
                 }
@@ -214,7 +214,7 @@ impl Stock {
     /// Gives up a segment that cannot be read. What its list says of older ones still counts.
     pub(crate) fn give_up(&self, number: u32) {
         if let Err(error) = self.pass_notes(number) {
-            warn!(%error, segment = number, "lost notes of dropped records: older ones may come back");
+            warn!(%error, segment = number, "could not record dropped records: older ones may reappear");
         }
         self.discard(number);
     }

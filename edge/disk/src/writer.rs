@@ -198,7 +198,7 @@ impl Writer {
             Err(error) => self.fail(&error),
             Ok(unsynced) => {
                 if !self.is_short && self.stock.counts.trouble().take().is_some() {
-                    info!("writes stored responses to disk again");
+                    info!("writing cached responses to disk again");
                 }
                 if unsynced >= MOST_UNSYNCED {
                     self.sync();
@@ -265,9 +265,9 @@ impl Writer {
         let is_news = counts.trouble().replace(error.to_string()).is_none();
         let folder = self.stock.folder.path().display();
         if is_news {
-            warn!(%error, %folder, "could not write stored responses to disk: trying again later");
+            warn!(%error, %folder, "could not write cached responses to disk; retrying later");
         } else {
-            debug!(%error, %folder, seconds = self.pause, "could not write to disk again");
+            debug!(%error, %folder, seconds = self.pause, "writing to disk still fails");
         }
         if is_full {
             self.evict(false);
@@ -295,7 +295,7 @@ impl Writer {
         for segment in self.stock.segments() {
             // Before that, the thread that loads may change the same lists.
             if segment.is_failing() && self.queue.is_loaded() {
-                warn!(segment = segment.number, "gave up a segment that cannot be read");
+                warn!(segment = segment.number, "dropped a segment that cannot be read");
                 if self
                     .output
                     .as_ref()

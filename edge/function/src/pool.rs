@@ -93,7 +93,8 @@ impl Functions {
                 return result;
             }
         }
-        let message = "it could not be tried: this machine starts no process for it".to_owned();
+        let message =
+            "it could not be checked: its worker process cannot start on this machine".to_owned();
         Err(ScriptError { message, place: None })
     }
 
@@ -102,17 +103,17 @@ impl Functions {
         let (mut call, mut host) = (call, host);
         loop {
             if self.share(&code.site).is_over(Instant::now()) {
-                return failed(Failure::Shed("it has used its share of the processor"));
+                return failed(Failure::Shed("it has used up its CPU share"));
             }
             let Some(running) = self.running(code) else {
-                return failed(Failure::Shed("too many other functions are at work"));
+                return failed(Failure::Shed("too many other functions are running"));
             };
             let (reply, answered) = oneshot::channel();
             match running.orders.try_send(Order::Call(Box::new(Job { call, host, reply }))) {
                 Ok(()) => match answered.await {
                     Ok(Answered::Done(outcome)) => return outcome,
                     Ok(Answered::Again(job)) => Job { call, host, .. } = *job,
-                    Err(_gone) => return failed(Failure::Lost("its process was ended")),
+                    Err(_gone) => return failed(Failure::Lost("its process was killed")),
                 },
                 Err(TrySendError::Closed(Order::Call(job))) => {
                     self.forget(&running);

@@ -223,7 +223,7 @@ pub(crate) fn framed(message: &impl Serialize) -> io::Result<Vec<u8>> {
 pub(crate) fn message<T: DeserializeOwned>(frame: &[u8]) -> io::Result<T> {
     match postcard::take_from_bytes(frame) {
         Ok((message, [])) => Ok(message),
-        Ok(_) => Err(io::Error::new(io::ErrorKind::InvalidData, "more than a message")),
+        Ok(_) => Err(io::Error::new(io::ErrorKind::InvalidData, "message too large")),
         Err(error) => Err(io::Error::new(io::ErrorKind::InvalidData, error)),
     }
 }

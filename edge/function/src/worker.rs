@@ -31,7 +31,7 @@ pub fn run() -> ExitCode {
     let Some(socket) = socket.ok().filter(|socket| socket.peer_addr().is_ok()) else {
         let told = writeln!(
             io::stderr(),
-            "meridian function-worker: edges start it, for the functions of sites"
+            "meridian function-worker: internal command that edges start to run site functions"
         );
         return ExitCode::from(if told.is_ok() { 2 } else { 1 });
     };

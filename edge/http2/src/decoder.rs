@@ -6,7 +6,8 @@ use crate::table::{SIZE, Table, size};
 
 const UNREADABLE: Fault = Fault::new(Code::Compression, "a header block cannot be decoded");
 /// A few bytes can refer to a large field again and again.
-pub(crate) const TOO_LARGE: Fault = Fault::new(Code::Calm, "a head is many times too large");
+pub(crate) const TOO_LARGE: Fault =
+    Fault::new(Code::Calm, "the headers are far above the size limit");
 
 /// Passes each field of a block to `field`.
 ///

@@ -45,10 +45,11 @@ pub(crate) fn encode(
 ) -> fmt::Result {
     let mut metric = encoder.encode_descriptor(
         "edge_disk_gate",
-        "1 for how the edge uses responses from before its start, 0 for the others. loading: it still \
-         reads what is on disk, and uses what it has found as in the other states. behind: not yet, missed \
-         purges are on their way. current: like any other. alone: as control_loss says, no control replica \
-         answers. off: not at all, the journal of purges cannot be written",
+        "1 for the current state of cached responses from before the last start, 0 for the others. \
+         loading: the disk index is still being read; loaded responses are used as in the other \
+         states. behind: not used until missed purges have arrived. current: used normally. \
+         alone: no control replica answers, so control_loss applies. off: not used, because the \
+         purge journal cannot be written",
         None,
         MetricType::Gauge,
     )?;
@@ -71,20 +72,20 @@ fn gauges(
     let gauges = [
         (
             "edge_disk_on",
-            "1 while the disk takes responses, else 0: after a fault, or while another process has its \
-             folder. The edge then works without it; /v1/status has the reason",
+            "1 while the disk cache accepts responses, else 0: after a failure, or while another \
+             process has its folder. The edge then works without it; /v1/status has the reason",
             None,
             u64::from(is_on),
         ),
         (
             "edge_disk_urls",
-            "URLs on disk, variants together. Most popular ones are in memory, too",
+            "URLs on disk, each with all its variants. The most popular ones are also in memory",
             None,
             of(|totals| totals.objects),
         ),
         (
             "edge_disk",
-            "Bytes of the files. At edge_disk_capacity_bytes, the oldest go",
+            "Size of the cache files. At edge_disk_capacity_bytes, the oldest are removed",
             Some(&Unit::Bytes),
             of(|totals| totals.bytes),
         ),
@@ -97,7 +98,8 @@ fn gauges(
         ),
         (
             "edge_disk_queue",
-            "Bytes that wait to be written. A rise: the disk is slower than what becomes popular",
+            "Bytes waiting to be written. A rise: the disk cannot keep up with newly popular \
+             responses",
             Some(&Unit::Bytes),
             of(|totals| totals.queue),
         ),
@@ -118,7 +120,7 @@ fn counters(
     let counters = [
         (
             "edge_disk_recalls",
-            "URLs that came back from the disk instead of an origin. After a restart, this replaces fetches",
+            "URLs served from disk instead of an origin. After a restart, this replaces fetches",
             disk.counters.recalled.load(Ordering::Relaxed),
         ),
         (
@@ -134,8 +136,8 @@ fn counters(
         ),
         (
             "edge_disk_written_bytes",
-            "Bytes written, copies of what stays popular included. Flash memory wears out by them: see \
-             disk.write_rate",
+            "Bytes written, including rewrites of popular responses. Writes wear out flash memory: \
+             see disk.write_rate",
             of(|totals| totals.written),
         ),
         ("edge_disk_read_bytes", "Bytes read, without large bodies", of(|totals| totals.read)),

@@ -21,8 +21,8 @@ pub(super) fn encode(sites: &Sites, encoder: &mut DescriptorEncoder<'_>) -> fmt:
     }
     let mut metric = encoder.encode_descriptor(
         "edge_function_requests",
-        "Requests that the function of a site got, by version and what became of them. A rise of threw: \
-         `meridian function logs` has the errors. Of stopped, memory or shed: it does too much for its limits \
+        "Requests to the function of a site, by version and outcome. A rise of threw: `meridian \
+         function logs` has the errors. A rise of stopped, memory or shed: it exceeds its limits \
          ([functions])",
         None,
         MetricType::Counter,
@@ -39,7 +39,7 @@ pub(super) fn encode(sites: &Sites, encoder: &mut DescriptorEncoder<'_>) -> fmt:
     }
     let mut metric = encoder.encode_descriptor(
         "edge_function_cpu",
-        "Processor time of the function of a site, by version. It comes on top of that of the edge",
+        "CPU time of the function of a site, by version. Not included in the CPU time of the edge",
         Some(&Unit::Seconds),
         MetricType::Counter,
     )?;

@@ -313,7 +313,7 @@ fn question(query: &str) -> Result<Question, String> {
                 let (field, value) = value
                     .split_once(':')
                     .ok_or_else(|| format!("header = {value:?}: must be \"Name: value\""))?;
-                let bad = |_| format!("header = {field:?}: must be a field name");
+                let bad = |_| format!("header = {field:?}: must be a header name");
                 let field = header::HeaderName::try_from(field.trim()).map_err(bad)?;
                 let value = HeaderValue::from_str(value.trim()).map_err(|_invalid| {
                     format!("header {field}: the value must not have control characters")

@@ -22,8 +22,8 @@ pub(crate) fn encode(sites: &Sites, encoder: &mut DescriptorEncoder<'_>) -> fmt:
     }
     let mut metric = encoder.encode_descriptor(
         "edge_limit_refusals",
-        "Requests refused by a limit of a site: they came too fast (rate), or too many were in flight. A \
-         rise: a client asks too often, or the limit is too strict",
+        "Requests refused by a rate limit of a site: too many per period (rate), or too many in \
+         flight. A rise: a client sends too many requests, or the limit is too strict",
         None,
         MetricType::Counter,
     )?;
@@ -38,8 +38,9 @@ pub(crate) fn encode(sites: &Sites, encoder: &mut DescriptorEncoder<'_>) -> fmt:
     }
     let mut metric = encoder.encode_descriptor(
         "edge_limit_shared",
-        "Requests that counted for the counter that clients share while max_counters are in use. A rise: \
-         many clients at once, or one that invents paths. A higher max_counters takes more memory",
+        "Requests counted in the shared overflow counter because max_counters was reached. A rise: \
+         many clients at once, or one that requests random paths. A higher max_counters takes \
+         more memory",
         None,
         MetricType::Counter,
     )?;
@@ -51,7 +52,8 @@ pub(crate) fn encode(sites: &Sites, encoder: &mut DescriptorEncoder<'_>) -> fmt:
     let gauges: [Gauge; 2] = [
         (
             "edge_limit_counters",
-            "Clients, values or paths with a counter. At max_counters of the limit, further ones share one",
+            "Clients, values or paths with a rate limit counter. At max_counters, further ones \
+             share one counter",
             |limit| limit.counts().counters.used(),
         ),
         ("edge_limit_clients_in_flight", "Clients with a request in flight", |limit| {

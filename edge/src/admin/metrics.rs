@@ -114,7 +114,7 @@ impl Reader {
         let mut metric = encoder.encode_descriptor(
             "edge_requests",
             "Answered requests by site and cache outcome. A rise of uri-miss or stale with a \
-             constant number of hits: the store is too small, or lifetimes are too short",
+             constant number of hits: the cache is too small, or TTLs are too short",
             None,
             MetricType::Counter,
         )?;
@@ -140,7 +140,7 @@ impl Reader {
         counter(
             encoder,
             "edge_misdirected_requests",
-            "Requests for an unknown host. A rise: a DNS name leads here that no site has",
+            "Requests for an unknown host. A rise: a DNS name that belongs to no site points here",
             load(&self.0.counters.misdirected),
         )
     }
@@ -205,8 +205,8 @@ impl Reader {
         gauge(
             encoder,
             "edge_store",
-            "Memory of stored responses, including heads. At edge_store_capacity_bytes, the store \
-             evicts",
+            "Memory of cached responses, including headers. At edge_store_capacity_bytes, the \
+             cache evicts",
             bytes,
             counts.bytes,
         )?;
@@ -217,26 +217,32 @@ impl Reader {
             bytes,
             self.0.settings().cache.capacity.get(),
         )?;
-        gauge(encoder, "edge_store_urls", "Stored URLs, variants together", None, counts.urls)?;
+        gauge(
+            encoder,
+            "edge_store_urls",
+            "Cached URLs, each with all its variants",
+            None,
+            counts.urls,
+        )?;
         counter(
             encoder,
             "edge_store_evictions",
-            "URLs that were evicted or not stored because the store was full. A steady rise: more \
-             cache.capacity would raise the hit ratio",
+            "URLs that were evicted or not admitted because the cache was full. A steady rise: \
+             more cache.capacity would raise the hit ratio",
             counts.evicted,
         )?;
         gauge(
             encoder,
             "edge_in_flight",
             "Memory of bodies that are still arriving or being sent. At cache.in_flight, new ones \
-             are not stored",
+             are not cached",
             bytes,
             self.0.in_flight.used(),
         )?;
         gauge(
             encoder,
             "edge_memory_files",
-            "Large stored bodies that the kernel sends without copying. At cache.memory_files, or \
+            "Large cached bodies that the kernel sends without copying. At cache.memory_files, or \
              a quarter of the process limit of open files, new ones are copied",
             None,
             self.0.memory_files.used(),
@@ -262,7 +268,7 @@ impl Reader {
         let (compressor, counts) = (&self.0.compressor, &self.0.compressor.counters);
         let mut metric = encoder.encode_descriptor(
             "edge_compressions",
-            "Compressed bodies created, by encoding. Each is created once per stored response: a \
+            "Compressed bodies created, by encoding. Each is created once per cached response: a \
              rise with a constant number of requests means that responses are evicted early",
             None,
             MetricType::Counter,
@@ -419,7 +425,7 @@ impl Reader {
         })?;
         let metric = encoder.encode_descriptor(
             "edge_upstream_first_byte_timeout",
-            "Time limit for the response head. If it adapts, a rise means a slower origin",
+            "Timeout for the response headers. If it is adaptive, a rise means a slower origin",
             Some(&Unit::Seconds),
             MetricType::Gauge,
         )?;
@@ -507,12 +513,12 @@ impl Reader {
             ),
             (
                 "edge_purge_unreadable_selectors",
-                "Selectors that no request can match. Look at who purges what",
+                "Purge selectors that no request can match. Check which client sends them",
                 load(&counts.unreadable),
             ),
             (
                 "edge_purge_drops",
-                "Times that the whole store was invalidated because purges may have been missed. A \
+                "Times that the whole cache was invalidated because purges may have been missed. A \
                  rise: the control plane lost its log, or was unreachable when this edge started",
                 load(&counts.dropped_all),
             ),
@@ -527,7 +533,7 @@ impl Reader {
                  which causes additional fetches. A rise: increase purge.max_selectors",
                 epochs.folded(),
             ),
-            ("edge_purge_swept", "Purged responses removed from the store", load(&counts.swept)),
+            ("edge_purge_swept", "Purged responses removed from the cache", load(&counts.swept)),
             (
                 "edge_purge_acknowledgements",
                 "Acknowledgements that the control plane received",

@@ -33,7 +33,7 @@ impl Admin {
         match self.edge.purge_alone(&order) {
             Ok(receipt) => {
                 self.edge.journal.keep_own().await;
-                tracing::info!(by, epoch = receipt.epoch, "purge applied at this edge alone");
+                tracing::info!(by, epoch = receipt.epoch, "purge applied at this edge only");
                 as_json(&receipt)
             }
             Err(rule) => problem(&method, StatusCode::CONFLICT, "has_control_plane", rule),

@@ -18,8 +18,8 @@ pub(super) fn encode(sites: &Sites, lost: u64, encoder: &mut DescriptorEncoder<'
     durations(sites, encoder)?;
     let metric = encoder.encode_descriptor(
         "edge_access_log_lost",
-        "Lines of the access log that were not written. A rise: its disk is full, its file cannot be made, or who \
-         reads it is too slow. The log of the edge has the reason",
+        "Access log lines that were not written. A rise: the disk is full, the file cannot be \
+         created, or its reader is too slow. The log of the edge has the reason",
         None,
         MetricType::Counter,
     )?;
@@ -33,8 +33,8 @@ fn read(count: &AtomicU64) -> u64 {
 fn responses(sites: &Sites, encoder: &mut DescriptorEncoder<'_>) -> fmt::Result {
     let mut metric = encoder.encode_descriptor(
         "edge_responses",
-        "Responses to clients by site and class of status. A rise of 5xx: edge_fetch_errors_total has the reason. Of \
-         4xx: links are broken, or clients are refused",
+        "Responses to clients by site and status class. A rise of 5xx: edge_fetch_errors_total has \
+         the reason. A rise of 4xx: links are broken, or clients are refused",
         None,
         MetricType::Counter,
     )?;
@@ -48,7 +48,7 @@ fn responses(sites: &Sites, encoder: &mut DescriptorEncoder<'_>) -> fmt::Result 
     }
     let mut metric = encoder.encode_descriptor(
         "edge_sent",
-        "Bytes of bodies that clients were sent, by site, those of tunnels too",
+        "Body bytes sent to clients, by site, including tunnels",
         Some(&Unit::Bytes),
         MetricType::Counter,
     )?;
@@ -63,9 +63,9 @@ fn responses(sites: &Sites, encoder: &mut DescriptorEncoder<'_>) -> fmt::Result 
 fn durations(sites: &Sites, encoder: &mut DescriptorEncoder<'_>) -> fmt::Result {
     let mut metric = encoder.encode_descriptor(
         "edge_request_duration",
-        "Time from a request to the last byte of its response, by site; hit: from the store, miss: all others. \
-         Tunnels and event streams count until their head. A rise of misses: the origin is slow. Of hits: the edge or \
-         the networks of clients are",
+        "Time from a request to the last byte of its response, by site; hit: from the cache, miss: \
+         all others. Tunnels and event streams are measured until their headers. Slower misses: \
+         the origin is slow. Slower hits: the edge or the networks of clients are slow",
         Some(&Unit::Seconds),
         MetricType::Histogram,
     )?;

@@ -66,34 +66,36 @@ pub(super) static ROUTES: &[Route] = &[
         endpoint: Endpoint::get("/v1/explain", "Explains what this edge does with a URL")
             .parameters(&[
                 Parameter::query("url", "A URL, or a path of the default site").required(),
-                Parameter::query(
-                    "header",
-                    "A header field of the request, `Name: value`; may be repeated",
-                ),
+                Parameter::query("header", "A request header, `Name: value`; may be repeated"),
             ])
             .returns::<Explanation>(),
         handler: Handler::Change(|admin, change| Box::pin(admin.explain(change))),
     },
     Route {
-        endpoint: Endpoint::get("/v1/store", "Counts the stored responses").returns::<StoreView>(),
+        endpoint: Endpoint::get("/v1/store", "Counts the cached responses").returns::<StoreView>(),
         handler: Handler::Read(Admin::store),
     },
     Route {
-        endpoint: Endpoint::get("/v1/stored", "Lists stored URLs")
+        endpoint: Endpoint::get("/v1/stored", "Lists cached URLs")
             .parameters(&[Parameter::query("most", "Maximum number of URLs, up to 10000")])
             .returns::<Vec<SeedUrl>>(),
         handler: Handler::Read(Admin::stored),
     },
     Route {
-        endpoint: Endpoint::change("PUT", "/v1/stored", PUBLISH, "Stores a response")
-            .parameters(&[
-                Parameter::query("url", "Its URL").required(),
-                Parameter::query("pin_until", "Keep it until this time, even if the store is full"),
-                Parameter::header("Repr-Digest", "The expected hash of the body (RFC 9530)"),
-            ])
-            .takes_content("application/octet-stream")
-            .statuses(&[201])
-            .returns::<StoredReceipt>(),
+        endpoint: Endpoint::change(
+            "PUT",
+            "/v1/stored",
+            PUBLISH,
+            "Uploads a response into the cache",
+        )
+        .parameters(&[
+            Parameter::query("url", "Its URL").required(),
+            Parameter::query("pin_until", "Pin it until this time, even if the cache is full"),
+            Parameter::header("Repr-Digest", "The expected hash of the body (RFC 9530)"),
+        ])
+        .takes_content("application/octet-stream")
+        .statuses(&[201])
+        .returns::<StoredReceipt>(),
         handler: Handler::Change(|admin, change| Box::pin(admin.put(change))),
     },
     Route {
@@ -124,7 +126,7 @@ pub(super) static ROUTES: &[Route] = &[
             "POST",
             "/v1/purges",
             PURGE,
-            "Purges stored responses of this edge, if it has no control plane",
+            "Purges cached responses of this edge, if it has no control plane",
         )
         .takes::<PurgeOrder>()
         .returns::<EdgePurgeReceipt>(),
@@ -135,7 +137,7 @@ pub(super) static ROUTES: &[Route] = &[
             "POST",
             "/v1/sweeps",
             OPERATE,
-            "Removes purged responses from the store now, and counts them",
+            "Removes purged responses from the cache now, and counts them",
         )
         .returns::<SweepReceipt>(),
         handler: Handler::Change(|admin, change| Box::pin(admin.sweep(change))),
@@ -155,7 +157,7 @@ pub(super) static ROUTES: &[Route] = &[
             "POST",
             "/v1/upgrade",
             OPERATE,
-            "Starts the program that is on disk now, and lets it take over",
+            "Starts the binary that is now on disk, and hands over to it",
         )
         .returns::<UpgradeReceipt>(),
         handler: Handler::Change(|admin, change| Box::pin(admin.upgrade(change))),
@@ -190,7 +192,7 @@ pub(super) static ROUTES: &[Route] = &[
     Route {
         endpoint: Endpoint::get(
             "/v1/uncounted",
-            "Tells the value of Meridian-Uncounted that keeps a client's request out of all figures",
+            "Returns the Meridian-Uncounted value that excludes a request from all statistics",
         )
         .returns::<UncountedMark>(),
         handler: Handler::Read(Admin::uncounted),

@@ -37,14 +37,14 @@ pub(crate) fn encode(
     let (urls, bytes, dropped) = pinned;
     let metric = encoder.encode_descriptor(
         "edge_pinned_urls",
-        "Pinned URLs, which the store keeps until a set time",
+        "Pinned URLs, which the cache keeps until a set time",
         None,
         MetricType::Gauge,
     )?;
     ConstGauge::new(urls).encode(metric)?;
     let metric = encoder.encode_descriptor(
         "edge_pinned",
-        "Memory of pinned responses that the store has evicted, in addition to edge_store_bytes",
+        "Memory of pinned responses that the cache has evicted, in addition to edge_cache_bytes",
         Some(&Unit::Bytes),
         MetricType::Gauge,
     )?;

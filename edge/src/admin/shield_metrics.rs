@@ -18,7 +18,7 @@ pub(crate) fn encode(counters: &Counters, encoder: &mut DescriptorEncoder<'_>) -
     let mut metric = encoder.encode_descriptor(
         "edge_shield_needs",
         "Requests of other edges by whether this one had the required purges: at once, after a \
-         wait, or not, so that they bypassed the store. A rise of bypassed: this edge receives \
+         wait, or not, so that they bypassed the cache. A rise of bypassed: this edge receives \
          purges late",
         None,
         MetricType::Counter,
@@ -36,7 +36,7 @@ pub(crate) fn encode(counters: &Counters, encoder: &mut DescriptorEncoder<'_>) -
     let mut metric = encoder.encode_descriptor(
         "edge_shield_fetches",
         "Responses of shields by the purges that they include: all required ones, fewer, unknown \
-         (not stored), or none because the shield does not recognize this edge (refused: compare \
+         (not cached), or none because the shield does not recognize this edge (refused: compare \
          the secrets and the names of the sites)",
         None,
         MetricType::Counter,

@@ -62,5 +62,5 @@ fn signature(edge: &Edge, order: &SignatureOrder) -> Result<SignatureView, Refus
         let (parameter, cookie) = (rule.parameter.clone(), rule.cookie.clone());
         Some(SignatureView { signature, parameter, cookie })
     })
-    .ok_or_else(|| Refusal::Undemanded(format!("no site rule with `signed` is for {url}")))
+    .ok_or_else(|| Refusal::Undemanded(format!("no site rule with `signed` matches {url}")))
 }

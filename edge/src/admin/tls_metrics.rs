@@ -27,9 +27,10 @@ pub(crate) fn encode(
     ConstGauge::new(tls.connections.load(Ordering::Relaxed)).encode(metric)?;
     let mut metric = encoder.encode_descriptor(
         "edge_tls_handshakes",
-        "TLS handshakes by result. A rise of no_certificate: a DNS name leads here that no \
-         certificate has. Of handshake_timeout: slow or hostile clients, or too little processor time. Of \
-         failed: clients that do not know the authority of a certificate, or only old versions of TLS",
+        "TLS handshakes by result. A rise of no_certificate: a DNS name without a certificate \
+         points here. Of handshake_timeout: slow or hostile clients, or too little CPU. Of \
+         failed: clients that do not trust the CA of a certificate, or only support old TLS \
+         versions",
         None,
         MetricType::Counter,
     )?;
@@ -39,8 +40,8 @@ pub(crate) fn encode(
     }
     let mut metric = encoder.encode_descriptor(
         "edge_certificate_validity",
-        "Time until the certificate expires that clients get for a name; negative: since then. Below a \
-         third of its lifetime: it was not renewed",
+        "Time until the certificate served for a name expires; negative if expired. Below a third \
+         of its lifetime: it was not renewed",
         Some(&Unit::Seconds),
         MetricType::Gauge,
     )?;
@@ -60,8 +61,8 @@ pub(crate) fn encode_own(
 ) -> fmt::Result {
     let metric = encoder.encode_descriptor(
         "edge_own_certificate_validity",
-        "Time until the certificate expires by which other nodes know this one; negative: since then. Below 30 \
-         days: renew it, or the nodes refuse each other",
+        "Time until the mTLS certificate of this node expires; negative if expired. Below 30 days: \
+         renew it, or the nodes will reject each other",
         Some(&Unit::Seconds),
         MetricType::Gauge,
     )?;
@@ -78,9 +79,10 @@ fn encode_http3(http3: &Http3, encoder: &mut DescriptorEncoder<'_>) -> fmt::Resu
     ConstGauge::new(http3.connections.load(Ordering::Relaxed)).encode(metric)?;
     let mut metric = encoder.encode_descriptor(
         "edge_http3_handshakes",
-        "Attempts to connect over HTTP/3 by result. A rise of address_unproven: many clients at once, or a flood \
-         with false addresses. Of refused: accept.max_connections is reached; these clients use TCP. Of \
-         handshake_timeout: a firewall that lets datagrams pass in one direction",
+        "Attempts to connect over HTTP/3 by result. A rise of address_unproven: many clients at \
+         once, or a flood with spoofed addresses. Of refused: accept.max_connections is reached; \
+         these clients use TCP. Of handshake_timeout: a firewall that lets datagrams pass in one \
+         direction",
         None,
         MetricType::Counter,
     )?;
@@ -90,8 +92,8 @@ fn encode_http3(http3: &Http3, encoder: &mut DescriptorEncoder<'_>) -> fmt::Resu
     }
     let mut metric = encoder.encode_descriptor(
         "edge_http3_moved_datagrams",
-        "Datagrams of clients whose address has changed, brought to the core of their connection. A rise of \
-         dropped: that core is overloaded",
+        "Datagrams of clients whose address has changed, forwarded to the core that has their \
+         connection. A rise of dropped: that core is overloaded",
         None,
         MetricType::Counter,
     )?;

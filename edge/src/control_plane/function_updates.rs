@@ -18,7 +18,7 @@ use crate::state::Edge;
 /// Why a site keeps its last function.
 #[derive(Debug, thiserror::Error)]
 pub(super) enum Unready {
-    #[error("the code {} of its function has not come yet", short(.0))]
+    #[error("the code {} of its function has not arrived yet", short(.0))]
     Waits(CodeName),
     #[error("its function {} cannot be loaded: {}", short(.0), .1)]
     Broken(CodeName, Broken),

@@ -108,7 +108,7 @@ impl Heartbeats {
                 debug!(replica = replica.name, %error, "heartbeat failed");
             }
             if let Err(error) = self.share_limits(&identity, &mut connection, &mut told).await {
-                debug!(replica = replica.name, %error, "cannot exchange what limits have counted");
+                debug!(replica = replica.name, %error, "cannot exchange rate limit counters");
             }
             sleep(self.beat.min(identity.beat)).await;
         }

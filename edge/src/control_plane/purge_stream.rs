@@ -274,7 +274,7 @@ impl Stream {
     async fn take_certificates(&self) {
         let edge = Arc::clone(&self.edge);
         if let Err(error) = sys::blocking(move || edge.take_certificates()).await {
-            error!(%error, "cannot take over certificates");
+            error!(%error, "cannot install certificates");
         }
     }
 

@@ -297,7 +297,7 @@ impl Registrar {
         }
         // Later, another process of this name runs without the disk. They may replace each other many times.
         if journal.has_old() && (is_first || !known.is_unused()) {
-            warn!(target: "event", "the disk is in an older state than the control plane remembers; invalidating the whole cache");
+            warn!(target: "event", "the disk is an older copy of the recorded one; invalidating the whole cache");
             self.edge.purges.purge_all();
         }
         journal.go_on_after(known);

@@ -34,7 +34,7 @@ pub(crate) fn resume(edge: &Edge, book: &SiteBook) {
             // No replica has promised this process anything.
             edge.lag.set(Fresh { at, lease: Some(Duration::ZERO) });
         }
-        info!(registers = keys.len(), "the change stream goes on from before the restart");
+        info!(registers = keys.len(), "resuming the change stream from before the restart");
     }
     book.end_resuming(edge);
 }

@@ -139,7 +139,8 @@ impl SiteBook {
             }
             Err(Unreadable::Io(error)) if error.kind() == io::ErrorKind::NotFound => {}
             Err(error) => {
-                warn!(path = %path.display(), %error, "the stored sites are not used: those of the configuration count until a replica answers")
+                warn!(path = %path.display(), %error, "the stored sites are not used: the sites in \
+                    the configuration file apply until a replica answers")
             }
         }
         book

@@ -38,7 +38,7 @@ impl StoredCode {
             let name = named(&path)?;
             let text = Text::of(&fs::read_to_string(&path).ok()?);
             if text.name != name {
-                warn!(path = %path.display(), "the stored code of a function is damaged, and not used");
+                warn!(path = %path.display(), "ignoring the damaged stored code of a function");
                 return None;
             }
             Some(text)
@@ -56,7 +56,7 @@ impl StoredCode {
         };
         match kept {
             Err(error) if error.kind() != io::ErrorKind::NotFound => {
-                warn!(path = %file.display(), %error, "cannot keep the code of a function for the next start");
+                warn!(path = %file.display(), %error, "cannot save the code of a function for the next start");
             }
             Ok(()) | Err(_) => {}
         }

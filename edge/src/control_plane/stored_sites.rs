@@ -46,7 +46,7 @@ pub(super) fn read(
         let value = match opened(seals, &name, &value) {
             Ok(value) => value,
             Err(error) => {
-                warn!(path = %path.display(), name, %error, "a stored site is not used");
+                warn!(path = %path.display(), name, %error, "ignoring a stored site");
                 continue;
             }
         };
@@ -55,7 +55,7 @@ pub(super) fn read(
                 sites.insert(name, site);
             }
             Err(violations) => {
-                warn!(path = %path.display(), name, %violations, "a stored site is not used")
+                warn!(path = %path.display(), name, %violations, "ignoring a stored site")
             }
         }
     }

@@ -15,8 +15,7 @@ use tracing::{info, warn};
 
 use crate::sys::clock::boot_id;
 
-pub(super) const UNUSABLE: &str =
-    "the disk behind the store cannot be used: the edge works without it";
+pub(super) const UNUSABLE: &str = "the disk cache cannot be used: the edge works without it";
 
 /// A folder that this process has.
 #[derive(Debug)]
@@ -96,7 +95,7 @@ impl Place {
         match opened {
             Ok(folder) => return Some(Taken { folder, written, before: self.before() }),
             Err(error) if is_in_use && is_news => {
-                info!(%error, "waiting for the folder of the disk");
+                info!(%error, "waiting for the disk cache folder");
             }
             Err(error) if is_news => warn!(%error, "{UNUSABLE}"),
             Err(_told) => {}

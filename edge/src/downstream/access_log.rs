@@ -153,7 +153,7 @@ impl AccessLog {
         let has_begun = self.config().is_some();
         self.stop();
         if has_begun && timeout(limit, self.desk.shared.ended.cancelled()).await.is_err() {
-            warn!(?limit, "access log not written to its end: what reads it is too slow");
+            warn!(?limit, "access log not flushed: its reader is too slow");
         }
     }
 

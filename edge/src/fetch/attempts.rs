@@ -446,7 +446,7 @@ impl Asking<'_> {
                 }
                 _ => {
                     let (upstream, reason) =
-                        (upstream.name.clone(), "it switched protocols unasked");
+                        (upstream.name.clone(), "it switched protocols without an Upgrade request");
                     Err(FetchError::HttpProtocolError { upstream, reason })
                 }
             };

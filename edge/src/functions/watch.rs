@@ -34,7 +34,7 @@ async fn look(saved: &Arc<Saved>, runtime: &dyn Runtime, unreadable: &mut BTreeS
     let text = match sys::blocking(move || content(&file)).await {
         Ok(Ok(text)) => text,
         Ok(Err(error)) => return warn_once(&saved.path, &error, unreadable),
-        Err(error) => return error!(%error, "cannot look at the file of a function"),
+        Err(error) => return error!(%error, "cannot check the file of a function"),
     };
     unreadable.remove(&saved.path);
     let file = saved.name();

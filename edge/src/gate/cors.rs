@@ -28,7 +28,7 @@ pub(crate) fn cors(
         return Some(Passage::Open(said(rule, rule.fields(fields))));
     }
     let Some(more) = rule.preflight(fields) else {
-        let detail = "pages of this origin may not read responses of this site";
+        let detail = "CORS: this origin is not allowed to read responses of this site";
         let (edge, error) = (&core.edge.name, "http_request_denied");
         let status = StatusCode::FORBIDDEN;
         let response = respond::own_error(edge, error, method, status, "wrong_origin", detail);

@@ -205,7 +205,10 @@ fn note(
         Ok(()) if missing.remove(&entry) => info!(site = name, path, "error page fetched again"),
         Ok(()) => {}
         Err(why) if missing.insert(entry) => {
-            warn!(site = name, path, why, "cannot fetch an error page: the last one stays");
+            warn!(
+                site = name,
+                path, why, "cannot fetch an error page: the previous one stays in use"
+            );
         }
         Err(_again) => {}
     }

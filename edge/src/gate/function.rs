@@ -145,7 +145,7 @@ impl Begins<'_> {
 async fn answered(visit: Arc<Visit>, version: Option<Arc<Version>>, call: Call) -> Response<Body> {
     let core = &visit.core;
     let Some(version) = version else {
-        let why = Failure::Lost("the code of the function has not come yet");
+        let why = Failure::Lost("the code of the function has not arrived yet");
         return failed(&visit, &why).await;
     };
     let host = Arc::clone(&visit) as _;
@@ -185,7 +185,7 @@ async fn failed(visit: &Visit, failure: &Failure) -> Response<Body> {
     }
     let (status, detail) = match failure {
         Failure::Shed(_) => {
-            (StatusCode::SERVICE_UNAVAILABLE, "the function of this site has too much to do")
+            (StatusCode::SERVICE_UNAVAILABLE, "the function of this site is overloaded")
         }
         Failure::Stopped(_) | Failure::Memory(_) => {
             (StatusCode::INTERNAL_SERVER_ERROR, "the function of this site has reached a limit")

@@ -35,7 +35,7 @@ pub(crate) fn in_words(rule: &SiteRule) -> Vec<String> {
     });
     let fields = rule.security_fields.as_ref().map(|fields| {
         let names: Vec<&str> = fields.all().into_iter().map(|(name, _)| name).collect();
-        or("adds ", &names.join(", "), "no security fields")
+        or("adds ", &names.join(", "), "no security headers")
     });
     let pages = rule.error_pages.as_ref().map(|pages| {
         let pages = pages.iter().map(|(status, page)| format!("{page} for {status}"));

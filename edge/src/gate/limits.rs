@@ -91,7 +91,7 @@ pub(crate) fn words(site: &Site, rule: &str) -> Vec<String> {
     let place = site.config.rule.iter().position(|one| one.name.as_str() == rule);
     match place.and_then(|place| site.gate.get(place)?.limits.as_ref()) {
         None => Vec::new(),
-        Some(None) => vec!["no limits of earlier rules".to_owned()],
+        Some(None) => vec!["no rate limits of earlier rules".to_owned()],
         Some(Some(limits)) => limits.iter().map(in_words).collect(),
     }
 }
@@ -102,7 +102,7 @@ fn in_words(limit: &Limit) -> String {
     let in_flight = config.in_flight.map(|most| format!("{most} in flight"));
     let allowed: Vec<String> = rate.into_iter().chain(in_flight).collect();
     let of_hits = if config.count_hits { "" } else { ", hits not counted" };
-    format!("limit {name}: {} by {}{of_hits}", allowed.join(" and "), config.by)
+    format!("rate limit {name}: {} by {}{of_hits}", allowed.join(" and "), config.by)
 }
 
 fn refused(
@@ -115,11 +115,11 @@ fn refused(
     let seconds = retry_after(*reason);
     let detail = match (reason, limit.config.rate, limit.config.in_flight) {
         (Reason::Rate(_), Some(rate), _) => {
-            format!("the limit {} allows {rate}: ask again in {seconds} s", limit.name)
+            format!("the rate limit {} allows {rate}: retry in {seconds} s", limit.name)
         }
         (_, _, in_flight) => {
             let most = in_flight.map_or(0, |most| most.get());
-            format!("the limit {} allows {most} requests at the same time", limit.name)
+            format!("the rate limit {} allows {most} concurrent requests", limit.name)
         }
     };
     let (edge, error) = (&core.edge.name, "http_request_denied");

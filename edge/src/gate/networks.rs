@@ -26,9 +26,9 @@ pub(super) fn networks(
     let address = client(core, fields, peer);
     let country = || credentials.find_country(core, fields, peer.trusted, address);
     let detail = match rule.denial(address, country)? {
-        Denial::Listed => "this site does not answer to your network or country",
-        Denial::NotListed => "this site answers only to other networks or countries",
-        Denial::Unknown => "this site answers only to some countries, and yours is not known",
+        Denial::Listed => "access from your network or country is denied",
+        Denial::NotListed => "access is allowed only from other networks or countries",
+        Denial::Unknown => "access is allowed only from some countries, and yours is unknown",
     };
     let (edge, error, status) = (&core.edge.name, "http_request_denied", StatusCode::FORBIDDEN);
     let response =

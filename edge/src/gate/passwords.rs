@@ -67,8 +67,8 @@ pub(super) fn passwords(
 pub(crate) fn words(rule: &SiteRule) -> Option<String> {
     let passwords = rule.passwords.as_ref()?;
     Some(match passwords.all().count() {
-        0 if passwords.is_open() => "no password".to_owned(),
-        users => format!("password of one of {users} users"),
+        0 if passwords.is_open() => "no basic auth".to_owned(),
+        users => format!("basic auth for {users} users"),
     })
 }
 

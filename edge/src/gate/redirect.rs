@@ -24,7 +24,7 @@ pub(crate) fn redirect(
     let (target, fields) = (request.uri(), request.headers());
     let path = spelled(target.path());
     let location = rule.location(&evaluate::asked(peer.scheme(fields), target, &path, fields))?;
-    let detail = "a rule of this site leads to another URL";
+    let detail = "a rule of this site redirects to another URL";
     let mut response = respond::problem(request.method(), rule.status, "redirected", detail);
     let fields = response.headers_mut();
     fields.insert(header::LOCATION, location);

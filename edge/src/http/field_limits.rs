@@ -35,7 +35,7 @@ pub(crate) fn fields(
     length: usize,
     parsed: &[Header<'_>],
 ) -> Result<HeaderMap, Unreadable> {
-    let malformed = || Unreadable::Malformed("malformed header field");
+    let malformed = || Unreadable::Malformed("malformed header");
     let section = Bytes::copy_from_slice(came.get(..length).unwrap_or_default());
     let mut fields = HeaderMap::with_capacity(parsed.len());
     for field in parsed {

@@ -32,7 +32,7 @@ pub(crate) fn broken_target<B>(request: &Request<B>) -> Option<&'static str> {
     }
     let of_server = path == "*" && *request.method() == Method::OPTIONS;
     let is_sound = path.starts_with('/') || of_server;
-    (!is_sound).then_some("the target must be a path or a URL with one")
+    (!is_sound).then_some("the target must be a path, or a URL with a path")
 }
 
 /// Normalises a host with its port: lower case, no dot at the end, no default port (RFC 9110
@@ -66,17 +66,17 @@ pub(crate) fn broken_host<B>(request: &Request<B>) -> Option<&'static str> {
     let mut fields = request.headers().get_all(header::HOST).iter();
     let (field, authority) = (fields.next(), request.uri().authority());
     if fields.next().is_some() {
-        return Some("a request must have only one Host field");
+        return Some("a request must have only one Host header");
     }
     if field.is_none() && request.version() == Version::HTTP_11 {
-        return Some("an HTTP/1.1 request must have a Host field");
+        return Some("an HTTP/1.1 request must have a Host header");
     }
     if authority.is_some_and(|authority| !is_host(authority.as_str().as_bytes())) {
         return Some("the authority must be a host with an optional port");
     }
     // An empty field is valid: it belongs to a target without an authority.
     if field.is_some_and(|field| !field.is_empty() && !is_host(field.as_bytes())) {
-        return Some("the Host field must be a host with an optional port");
+        return Some("the Host header must be a host with an optional port");
     }
     if request.version() < Version::HTTP_2 {
         return None; // in HTTP/1 the target's own authority wins (RFC 9112 §3.2.2)
@@ -84,7 +84,7 @@ pub(crate) fn broken_host<B>(request: &Request<B>) -> Option<&'static str> {
     match (field.map(HeaderValue::to_str), authority) {
         (None, None) => Some("a request must name its host"),
         (Some(Ok(field)), Some(authority)) if folded(field) != folded(authority.as_str()) => {
-            Some("the Host field and :authority must name the same host")
+            Some("the Host header and :authority must name the same host")
         }
         (None | Some(_), None | Some(_)) => None,
     }

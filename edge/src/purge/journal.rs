@@ -138,7 +138,7 @@ fn read(past: Result<Past, JournalError>, has_control: bool) -> Result<Option<Me
         }
         info!(
             at,
-            "the last purges before the power failed are lost: the control plane tells them again"
+            "the last purges before the power failure are lost: the control plane sends them again"
         );
     }
     Memory::read(&past.records).map_err(|error| error.to_string())
@@ -148,7 +148,7 @@ fn read(past: Result<Past, JournalError>, has_control: bool) -> Result<Option<Me
 fn read_all(folder: &Folder, has_control: bool) -> Result<Option<Memory>, String> {
     let memory = read(Journal::read(folder), has_control)?;
     if memory.is_some() && folder.was_passed_over() {
-        return Err("another process of this edge has worked without the disk".to_owned());
+        return Err("another process of this edge has run without the disk".to_owned());
     }
     Ok(memory)
 }
@@ -200,7 +200,7 @@ impl PurgeJournal {
             Err(error) => {
                 info!(
                     error,
-                    "what the other process has purged is not known: its disk will be emptied"
+                    "the purges of the other process are unknown: its disk cache will be discarded"
                 );
                 Self { has_facts: true, ..Self::none(limits, start.now.mono) }
             }
@@ -240,7 +240,7 @@ impl PurgeJournal {
         let memory = read_all(folder, patience.is_some()).unwrap_or_else(|error| {
             warn!(
                 error,
-                "the purges before the start are not known: nothing that is on disk will be used"
+                "the purges from before the start are unknown: the disk cache is discarded"
             );
             None
         });
@@ -316,7 +316,7 @@ impl PurgeJournal {
                 Some(Box::new(log))
             }
             Err(error) => {
-                warn!(%error, "the next start will use nothing from the disk");
+                warn!(%error, "the disk cache will be discarded at the next start");
                 self.gate.set_off(true);
                 None
             }
@@ -472,7 +472,8 @@ impl PurgeJournal {
             let hangs = Arc::clone(&log.hangs);
             log.journal.synced(move |_synced| hangs.store(false, Ordering::Relaxed));
             warn!(
-                "the disk does not answer: a restart now may bring back what an unsafe method has changed"
+                "the disk does not respond: a restart now may bring back responses that an unsafe \
+                 method invalidated"
             );
         }
     }

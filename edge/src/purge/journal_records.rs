@@ -77,7 +77,7 @@ pub(crate) struct Memory {
 pub(crate) enum Unreadable {
     #[error("a newer release wrote it, in version {0}")]
     Newer(u32),
-    #[error("record {0} has an unknown form")]
+    #[error("record {0} has an unknown format")]
     Unknown(usize),
 }
 

@@ -29,7 +29,7 @@ pub(crate) fn refused<B: HttpBody>(
     connection: &Connection,
 ) -> Option<Response<Body>> {
     if connection.had_bare_lf() {
-        let found = malformed("each line of a head ends with CRLF");
+        let found = malformed("each header line must end with CRLF");
         return Some(refusal(request.method(), request.version(), found));
     }
     let found = if request.body().is_end_stream() { None } else { coding(request.headers()) };
@@ -77,7 +77,7 @@ fn host<B>(request: &Request<B>) -> Option<Refusal> {
             return Some(malformed("a target must not contain user information"));
         }
         if !matches!(uri.scheme_str(), None | Some("http" | "https")) {
-            return Some(malformed("the target must be of http or https"));
+            return Some(malformed("the target's scheme must be http or https"));
         }
         let is_http2 = request.version() >= Version::HTTP_2;
         let differs = |field: &[u8]| !field.eq_ignore_ascii_case(authority.as_str().as_bytes());

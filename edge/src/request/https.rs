@@ -56,7 +56,7 @@ pub(crate) fn refusal(
     {
         return Some(redirect(method, location));
     }
-    let (status, detail) = (StatusCode::FORBIDDEN, "this site answers only over https");
+    let (status, detail) = (StatusCode::FORBIDDEN, "this site requires https");
     let error = "http_request_denied";
     Some(respond::own_error(&edge.name, error, method, status, "https_only", detail))
 }
@@ -82,7 +82,7 @@ fn over_https(port: u16, request: &Request<ClientBody>) -> Option<HeaderValue> {
 
 /// Browsers do not keep it: `hsts` is for that, and ends some day.
 fn redirect(method: &Method, location: HeaderValue) -> Response<Body> {
-    let (status, detail) = (StatusCode::PERMANENT_REDIRECT, "this site answers over https");
+    let (status, detail) = (StatusCode::PERMANENT_REDIRECT, "this site redirects to https");
     let mut response = respond::problem(method, status, "use_https", detail);
     response.headers_mut().insert(header::LOCATION, location);
     response

@@ -19,7 +19,7 @@ use crate::state::Edge;
 
 /// Why a strict edge refuses a token.
 const IN_CLEAR_TEXT: &str =
-    "no token in clear text from another machine (identity.strict = true): use https";
+    "tokens from other machines are refused over plain HTTP (identity.strict = true): use https";
 
 /// Whether the request is a purge by an operator of this edge.
 pub(crate) fn is_order(edge: &Edge, request: &Request<ClientBody>) -> bool {
@@ -59,7 +59,7 @@ pub(crate) fn answer(
     };
     match edge.purge_alone(&PurgeOrder { selectors: vec![selector], soft: false }) {
         Ok(receipt) => {
-            tracing::info!(by, epoch = receipt.epoch, "URL purged at this edge alone");
+            tracing::info!(by, epoch = receipt.epoch, "URL purged at this edge only");
             let mut response = Response::new(Body::whole(json!(receipt).to_string().into()));
             let fields = response.headers_mut();
             let json = HeaderValue::from_static("application/json");

@@ -35,7 +35,7 @@ pub(crate) fn refusal<B: HttpBody>(
     if *method == Method::CONNECT {
         // An edge connects only to the origins of its configuration.
         let status = StatusCode::NOT_IMPLEMENTED;
-        return refuse(status, "not_offered", "this edge offers no tunnels");
+        return refuse(status, "not_offered", "this edge does not support tunnels");
     }
     if let Some(rule) = host::broken_host(request).or_else(|| host::broken_target(request)) {
         let problem = problem(method, StatusCode::BAD_REQUEST, "bad_request", rule);
@@ -50,7 +50,7 @@ pub(crate) fn refusal<B: HttpBody>(
         && request.headers().len() > usize::from(limits.head_fields.get())
     {
         let status = StatusCode::REQUEST_HEADER_FIELDS_TOO_LARGE;
-        return refuse(status, "head_too_large", "more header fields than accept.head_fields");
+        return refuse(status, "head_too_large", "more headers than accept.max_headers");
     }
     match *method {
         Method::TRACE => trace(request, limits),
@@ -91,13 +91,13 @@ fn options<B>(request: &Request<B>, limits: &Accept) -> Option<Response<Body>> {
 fn trace<B: HttpBody>(request: &Request<B>, limits: &Accept) -> Option<Response<Body>> {
     let method = request.method();
     if !limits.trace {
-        let (status, detail) = (StatusCode::METHOD_NOT_ALLOWED, "TRACE is switched off");
+        let (status, detail) = (StatusCode::METHOD_NOT_ALLOWED, "TRACE is disabled");
         let mut response = problem(method, status, "method_not_allowed", detail);
         response.headers_mut().insert(header::ALLOW, ALLOW);
         return Some(response);
     }
     if !request.body().is_end_stream() {
-        let detail = "TRACE has no body";
+        let detail = "TRACE must not have a body";
         return Some(problem(method, StatusCode::BAD_REQUEST, "bad_request", detail));
     }
     (max_forwards(request.headers()) == Some(0)).then(|| echo(request))

@@ -317,7 +317,7 @@ pub(super) fn leave(
 /// expectation cannot be met.
 fn stopped(core: &Core, site: &Site, request: &Request<ClientBody>) -> Option<Answer> {
     let looped = core.edge.own_loop.closes(request.headers()).then(|| {
-        let detail = "this request has passed this edge before: an origin's address leads back";
+        let detail = "request loop detected: the address of an origin points back to this edge";
         let (edge, error) = (&core.edge.name, "proxy_loop_detected");
         let (method, status) = (request.method(), StatusCode::LOOP_DETECTED);
         respond::own_error(edge, error, method, status, "loop_detected", detail)

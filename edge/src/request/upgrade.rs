@@ -32,7 +32,7 @@ pub(crate) fn upgrade(
     };
     let Some(place) = core.edge.tunnels.place() else {
         let (status, detail) =
-            (StatusCode::SERVICE_UNAVAILABLE, "all of accept.max_tunnels are in use");
+            (StatusCode::SERVICE_UNAVAILABLE, "limit of accept.max_tunnels reached");
         let response = respond::problem(request.method(), status, "too_many_tunnels", detail);
         return Answer::ready(core.counted(site, Outcome::Refused, response));
     };

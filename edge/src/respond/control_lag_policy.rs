@@ -103,7 +103,7 @@ impl Closed {
     ) -> Option<Response<Body>> {
         self.words.as_ref()?;
         core.lagging(site, Lagging::Refused);
-        let detail = "the control plane is unreachable, so stored responses must not be used, and \
+        let detail = "the control plane is unreachable, so cached responses must not be used, and \
                       the origin did not answer";
         let (edge, code) = (&core.edge.name, StatusCode::SERVICE_UNAVAILABLE);
         let (error, method) = (error.token(), &client.method);

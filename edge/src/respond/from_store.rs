@@ -68,7 +68,7 @@ pub(crate) fn hit(
 
 /// The error for `only-if-cached` without a usable stored response (RFC 9111 §5.2.1.7).
 pub(crate) fn unsatisfiable(core: &Core, site: &Site, request: &RequestView<'_>) -> Response<Body> {
-    let detail = "only-if-cached is set, but no usable response is stored";
+    let detail = "only-if-cached is set, but no usable response is cached";
     let status = StatusCode::GATEWAY_TIMEOUT;
     let edge = &core.edge.name;
     let error = "proxy_internal_response"; // upstream was not asked

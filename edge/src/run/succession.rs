@@ -45,13 +45,13 @@ async fn enter(edge: Arc<Edge>) {
         }
     };
     if timeout(patience, told).await.is_err() {
-        warn!("no control replica answers: accepting clients with what is known");
+        warn!("no control replica answers: accepting clients with the last known state");
     }
     on_disk(move || edge.take_certificates()).await; // or waits for the stream, which may do so now
 }
 
 async fn on_disk(work: impl FnOnce() + Send + 'static) {
     if let Err(error) = sys::blocking(work).await {
-        error!(%error, "a step of the start has failed");
+        error!(%error, "a startup step failed");
     }
 }

@@ -70,7 +70,7 @@ pub(crate) fn aimed(
 ) -> Result<(Uri, HeaderMap, Arc<Site>), SeedOutcome> {
     let Ok(target) = url.url.parse::<Uri>() else { return Err(never("invalid URL")) };
     if is_ambiguous(target.path()) {
-        return Err(never("ambiguous path: never stored"));
+        return Err(never("ambiguous path: never cached"));
     }
     let mut fields = HeaderMap::new();
     let host = target.authority().map(|host| HeaderValue::from_str(host.as_str()));
@@ -105,7 +105,7 @@ pub(crate) async fn pull(core: &Arc<Core>, task: &SeedTask) -> SeedOutcome {
         let brought = match puller.read_through(&fields).await {
             Err(None) => puller.whole(&mut fields).await,
             brought => {
-                brought.map_err(|failed| failed.unwrap_or_else(|| later("it was not stored")))
+                brought.map_err(|failed| failed.unwrap_or_else(|| later("it was not cached")))
             }
         };
         match brought {
@@ -114,7 +114,7 @@ pub(crate) async fn pull(core: &Arc<Core>, task: &SeedTask) -> SeedOutcome {
             }
             Ok((_, _, false)) if !anew => {} // an older response was stored: ask the origin again
             Ok((_, sha256, _)) => {
-                return never(format!("its sha256 is {sha256}, not the ordered one"));
+                return never(format!("its sha256 is {sha256}, not the expected one"));
             }
             Err(failed) => return failed,
         }
@@ -185,18 +185,18 @@ impl Puller<'_> {
                     Forward { why: Fwd::Stale, validate: Some(stored), stale: None, store: true }
                 }
                 Decision::Unsatisfiable => {
-                    return Err(never("the request does not allow a stored response"));
+                    return Err(never("the request does not allow a cached response"));
                 }
             };
             if !forward.store {
-                return Err(never("a rule of its site bypasses the store"));
+                return Err(never("a rule of its site bypasses the cache"));
             }
             if self.fetch(&key, &client, forward).await? {
                 // A stored response also counts if each use must validate it.
                 return match core.edge.store.lookup(key.as_str(), &client.headers, core.now()) {
                     Lookup::Found(stored) => usable(stored, true),
                     Lookup::UriMiss | Lookup::VaryMiss => Err(never(
-                        "the store is full of more popular responses: pin it, or seed less",
+                        "the cache is full of more popular responses: pin it, or seed less",
                     )),
                 };
             }
@@ -222,11 +222,11 @@ impl Puller<'_> {
         let forward = Forward { why: Fwd::UriMiss, validate: None, stale: None, store: true };
         let response = match slices::serve(context, &key, &forward).await {
             RangeOutcome::Done(response) => *response,
-            RangeOutcome::Pass => return Err(Some(never("the response may not be stored"))),
+            RangeOutcome::Pass => return Err(Some(never("the response may not be cached"))),
             RangeOutcome::Whole => return Err(None),
         };
         if response.status() != StatusCode::OK {
-            return Err(Some(later(format!("the answer was {}", response.status()))));
+            return Err(Some(later(format!("the response status was {}", response.status()))));
         }
         let (mut body, mut bytes, mut sum) = (response.into_body(), 0, sha2::Sha256::new());
         while let Some(frame) = body.frame().await {
@@ -237,7 +237,7 @@ impl Puller<'_> {
             }
         }
         let Some(keys) = slices::all_here(context, &key) else {
-            return Err(Some(never("the store is full of more popular responses: seed less")));
+            return Err(Some(never("the cache is full of more popular responses: seed less")));
         };
         let pins = |until| keys.iter().all(|key| self.core.edge.store.pin(key, until));
         if !self.pin.is_none_or(pins) {
@@ -300,7 +300,7 @@ impl Puller<'_> {
             Landing::Refused { status, .. } => Err(later(format!("the origin answered {status}"))),
             Landing::Failed(error) => Err(later(error.to_string())),
             Landing::Private => {
-                let unknown = || never("the response may not be stored");
+                let unknown = || never("the response may not be cached");
                 Err(self.unstored(key, now).unwrap_or_else(unknown))
             }
         }
@@ -324,7 +324,7 @@ impl Puller<'_> {
         let (reason, _) = last.filter(|(_, at)| *at >= since)?;
         let passes =
             [Reason::NO_ROOM, Reason::INCOMPLETE, Reason::UNKNOWN_AGE, Reason::SERVER_ERROR];
-        let why = format!("the response was not stored: {}", reason.0);
+        let why = format!("the response was not cached: {}", reason.0);
         Some(if passes.contains(&reason) { later(why) } else { never(why) })
     }
 
@@ -378,7 +378,7 @@ fn usable(stored: Stored, fetched: bool) -> Result<(Stored, bool), SeedOutcome> 
         return Err(never(format!("the origin answered {status}")));
     }
     if !stored.body().is_whole() {
-        return Err(never("it is not stored in one piece"));
+        return Err(never("it is not cached in one piece"));
     }
     Ok((stored, fetched))
 }

@@ -94,8 +94,8 @@ pub(crate) fn announced(
             let place = place.to_str().ok().and_then(|text| text.parse::<Cursor>().ok());
             let known = place.and_then(|place| edge.cursors.stamp_of(&place));
             known.ok_or(
-                "meridian-fill-cursor is not a remembered position: GET /v1/store returns the \
-                 current one",
+                "meridian-fill-cursor is not a known position: GET /v1/store returns the current \
+                 one",
             )?
         }
     };
@@ -120,7 +120,7 @@ fn sha256_of(field: &HeaderValue) -> Result<Digest, String> {
         members.filter_map(|member| member.trim().strip_prefix("sha-256=:")?.strip_suffix(':'));
     let bytes = coded.next_back().and_then(|coded| STANDARD.decode(coded).ok());
     let bytes = bytes.and_then(|bytes| <[u8; 32]>::try_from(bytes).ok());
-    bytes.map(Digest).ok_or_else(|| "repr-digest must hold sha-256=:BASE64:".to_owned())
+    bytes.map(Digest).ok_or_else(|| "repr-digest must contain sha-256=:BASE64:".to_owned())
 }
 
 /// Stores it, or says why not.
@@ -150,9 +150,9 @@ async fn kept_by(core: &Arc<Core>, push: Push) -> Result<SeedOutcome, SeedOutcom
     let response = ResponseView { status: StatusCode::OK, headers: &fields };
     let times = Exchange { sent: began, received: core.now(), is_age_sure: false };
     let head = evaluate::stored_head(&site, client.matched, &view, &response, &times);
-    let mut head = head.map_err(|why| never(format!("it may not be stored: {}", why.token())))?;
+    let mut head = head.map_err(|why| never(format!("it may not be cached: {}", why.token())))?;
     if varies_by_edge(&fields) {
-        return Err(never("it varies by a field that only the edge sets"));
+        return Err(never("it varies by a header that only the edge sets"));
     }
     let surrogate = fetch::prepare(&site, &mut head, &times);
     let labels = labels(&core.edge.epochs, &key.resource(), &surrogate, &head.headers);
@@ -164,7 +164,7 @@ async fn kept_by(core: &Arc<Core>, push: Push) -> Result<SeedOutcome, SeedOutcom
         Lookup::Found(_)
     ) {
         return Err(never(
-            "it was purged meanwhile, or the store is full of more popular responses",
+            "it was purged meanwhile, or the cache is full of more popular responses",
         ));
     }
     for coding in CODINGS {

@@ -521,8 +521,8 @@ impl Rule {
             length.map(|length| format!("{name} {} s", length.as_secs_f64()))
         };
         let cookie = |what| match what {
-            SetCookie::Pass => "passes responses with Set-Cookie unstored",
-            SetCookie::Store => "stores Set-Cookie",
+            SetCookie::Pass => "does not cache responses with Set-Cookie",
+            SetCookie::Store => "caches Set-Cookie",
             SetCookie::Strip => "strips Set-Cookie",
         };
         let list = |verb: &str, names: Vec<String>| {
@@ -539,9 +539,9 @@ impl Rule {
             self.query.as_ref().map(|_| "its own query in the key".to_owned()),
             list("key by", fields(&self.key_headers)),
             list("key by cookie", self.key_cookies.iter().map(ToString::to_string).collect()),
-            seconds("edge_lifetime", self.ruled.lifetime),
+            seconds("ttl", self.ruled.lifetime),
             self.ruled.lift_restrictions.then(|| "override_no_store".to_owned()),
-            seconds("browser_lifetime", self.browser_lifetime),
+            seconds("browser_ttl", self.browser_lifetime),
             seconds("stale_while_revalidate", self.ruled.stale_while_revalidate),
             seconds("stale_if_error", self.ruled.stale_if_error),
             self.control_loss.map(|loss| format!("control_loss {}", loss.token())),

@@ -84,7 +84,7 @@ pub(crate) struct Levels {
 pub(crate) enum EncodeError {
     #[error("compressing would not save enough")]
     Useless,
-    #[error("given up")]
+    #[error("cancelled")]
     GivenUp,
     #[error("encoder failed")]
     Encoder(#[from] io::Error),

@@ -66,7 +66,7 @@ pub(crate) async fn connect(address: &str, limit: Duration) -> io::Result<TcpStr
 #[cfg(all(not(feature = "simulation"), target_os = "linux"))]
 pub(crate) fn end_unconfirmed(stream: &TcpStream, limit: Duration) {
     if let Err(error) = socket2::SockRef::from(stream).set_tcp_user_timeout(Some(limit)) {
-        tracing::debug!(%error, "could not limit the wait for a machine that may be gone");
+        tracing::debug!(%error, "could not set the timeout for unresponsive peers");
     }
 }
 

@@ -34,7 +34,7 @@ impl Sweeper {
                 continue;
             }
             let dropped = self.0.sweep(stop.clone()).await?;
-            debug!(dropped, selectors = epochs.selectors(), "swept the store");
+            debug!(dropped, selectors = epochs.selectors(), "swept the cache");
             swept = now;
         }
         Ok(())

@@ -75,14 +75,14 @@ impl OriginTls {
             Ok(is_new) => {
                 seen.reported = None;
                 if is_new {
-                    info!(target: "event", origin = self.origin, "files of [origin.tls] taken over");
+                    info!(target: "event", origin = self.origin, "files of [origin.tls] reloaded");
                 }
                 return is_new;
             }
             Err(problem) => problem.to_string(),
         };
         if seen.reported.as_ref() != Some(&problem) {
-            error!(target: "event", origin = self.origin, problem, "files of [origin.tls] not taken over; the last ones stay in use");
+            error!(target: "event", origin = self.origin, problem, "files of [origin.tls] not reloaded; keeping the old ones");
             seen.reported = Some(problem);
         }
         false

@@ -151,7 +151,7 @@ impl Nodes {
         let digest = Sha256::digest(secret.as_bytes()).into();
         let field = |text: &str| {
             HeaderValue::from_str(text)
-                .map_err(|_invalid| wrong("must be a valid field value".to_owned()))
+                .map_err(|_invalid| wrong("must be a valid header value".to_owned()))
         };
         let mut shown = field(&secret)?;
         shown.set_sensitive(true);

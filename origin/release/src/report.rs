@@ -54,11 +54,11 @@ impl Why {
 impl fmt::Display for Why {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Self::Missing => f.write_str("leads to no file of the site"),
+            Self::Missing => f.write_str("matches no file of the site"),
             Self::Computed => f.write_str("is computed at run time"),
             Self::Bare => f.write_str("is a module name, not a path"),
-            Self::Link => f.write_str("is a link, whose address users keep"),
-            Self::KeepsName => f.write_str("leads to a file that keeps its name"),
+            Self::Link => f.write_str("is a link, whose URL must stay the same"),
+            Self::KeepsName => f.write_str("points to a file that keeps its name"),
             Self::Unreadable(why) => write!(f, "cannot be read: {why}"),
         }
     }

@@ -120,7 +120,7 @@ pub enum BookError {
         found: u64,
     },
     /// Its folder cannot be created.
-    #[error("its folder cannot be made")]
+    #[error("its folder cannot be created")]
     Folder(#[source] std::io::Error),
     /// The disk has no room; nothing was ordered.
     #[error("the disk is full")]
@@ -153,8 +153,8 @@ impl BookError {
     /// How to get a usable file.
     pub(crate) fn remedy(&self) -> &'static str {
         match self {
-            Self::Newer { .. } => "start the newer one, the file stays as it is",
-            _ => "name a file of its own that can be written",
+            Self::Newer { .. } => "start the newer one, the file is unchanged",
+            _ => "name a dedicated, writable file",
         }
     }
 }

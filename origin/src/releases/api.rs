@@ -203,11 +203,13 @@ impl Releases {
             Received::Whole => Ok(json!({ "received": size, "complete": true })),
             Received::Part(here) => Ok(json!({ "received": here, "complete": false })),
             Received::Elsewhere(here) => {
-                let detail = format!("{here} bytes of it are here: go on there, not at {at}");
+                let detail =
+                    format!("{here} bytes of it were received: continue there, not at {at}");
                 Err(Problem::new(Code::Conflict, detail))
             }
             Received::Other => {
-                let detail = "what came has another hash or size; send it again from its start";
+                let detail =
+                    "the upload has a different hash or size; send it again from the start";
                 Err(Problem::new(Code::BadRequest, detail))
             }
         }

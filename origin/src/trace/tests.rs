@@ -72,8 +72,8 @@ fn objects_without_a_size_get_the_default() {
 #[test]
 fn names_the_line_and_rule_of_invalid_traces() {
     let rows = [
-        ("", "line 1: the trace holds no request"),
-        ("key,size\n", "line 1: the trace holds no request"),
+        ("", "line 1: the trace contains no request"),
+        ("key,size\n", "line 1: the trace contains no request"),
         ("a,b\n1,2\n", "line 1: \"a,b\" is neither a header with a column \"key\""),
         ("key,size\nabc,1\n", "line 2: key \"abc\" must be a number or begin with '/'"),
         ("key,size\n1,x\n", "line 2: size \"x\" is not a whole number of bytes"),

@@ -113,7 +113,7 @@ async fn refuses_to_start_beyond_loopback_without_a_token() {
     let mut config = config(sample());
     config.admin = "0.0.0.0:0".parse().unwrap();
     let reported = meridian_origin::bind(config).await.unwrap_err().to_string();
-    assert!(reported.starts_with("admin 0.0.0.0:0 is beyond loopback"), "{reported}");
+    assert!(reported.starts_with("admin 0.0.0.0:0 is not a loopback address"), "{reported}");
 }
 
 /// All listed paths, and the number of pages.

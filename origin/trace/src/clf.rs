@@ -11,7 +11,7 @@ pub(crate) fn read(line: &str) -> Found {
         return Found::Nothing;
     }
     let rule =
-        "is no entry like `10.0.0.1 - - [10/Oct/2000:13:55:36 -0700] \"GET / HTTP/1.1\" 200 9`";
+        "is not an entry like `10.0.0.1 - - [10/Oct/2000:13:55:36 -0700] \"GET / HTTP/1.1\" 200 9`";
     entry(line).map_or_else(|| Found::Broken(rule.to_owned()), Answer::found)
 }
 

@@ -48,11 +48,13 @@ impl LeftOut {
         let mut notes = Vec::new();
         if self.others > 0 {
             let count = self.others;
-            notes.push(format!("{count} lines of the log are no answered GET and were left out"));
+            notes.push(format!(
+                "{count} lines of the log are not answered GET requests and were skipped"
+            ));
         }
         if let Some(first) = &self.first {
             let count = self.unreadable;
-            notes.push(format!("unreadable lines, left out: {count}; the first: {first}"));
+            notes.push(format!("unreadable lines, skipped: {count}; the first: {first}"));
         }
         notes
     }
@@ -179,9 +181,10 @@ impl Reader {
     /// The error for a file without any request.
     pub fn without_requests(&self) -> TraceError {
         let rule = match (&self.format, self.left_out.others) {
-            (_, 0) => Cow::Borrowed("the trace holds no request"),
+            (_, 0) => Cow::Borrowed("the trace contains no request"),
             (Format::Node, _) => {
-                "the log holds no request: an edge writes them with `access = true` in [log]".into()
+                "the log contains no request: an edge writes them with `access = true` in [log]"
+                    .into()
             }
             (_, others) => format!("none of its {others} lines is an answered GET").into(),
         };

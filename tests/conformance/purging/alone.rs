@@ -105,7 +105,7 @@ async fn a_strict_edge_takes_no_token_in_clear_text_from_elsewhere() {
          PURGE /a HTTP/1.1\r\nHost: h\r\nAuthorization: {PURGER}\r\n\r\n"
     );
     let refused = raw::exchange(edge.url(), request.as_bytes(), raw::is_whole).await;
-    assert!(raw::status(&refused) == 403 && refused.contains("clear text"), "{refused}");
+    assert!(raw::status(&refused) == 403 && refused.contains("over plain HTTP"), "{refused}");
     assert_eq!(purge(&edge, "/a", Some(PURGER)).await.json(), json!({"edge": "fra-1", "epoch": 1}));
 }
 

@@ -143,7 +143,7 @@ async fn a_running_control_plane_returns_to_the_copy_and_keeps_its_purges() {
 
     let refused = run(&cluster, &["restore", file]).await;
     assert_eq!(refused.status.code(), Some(1));
-    assert!(refused.stderr.contains("in banner, notes: --replace"), "{refused:?}");
+    assert!(refused.stderr.contains("in banner, notes: use --replace"), "{refused:?}");
     assert_eq!(values(&cluster, "banner").await, [json!(["new"])]);
 
     done(&cluster, &["restore", file, "--replace"]).await;

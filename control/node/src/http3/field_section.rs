@@ -27,7 +27,7 @@ const MOST_DIGITS: u32 = 28;
 
 /// Lines that cannot be read end the connection: there is no dynamic table, since this edge offers none.
 const UNREADABLE: Fault =
-    Fault::Connection(Code::QPACK_DECOMPRESSION_FAILED, "the fields cannot be decoded");
+    Fault::Connection(Code::QPACK_DECOMPRESSION_FAILED, "cannot decode the headers");
 
 /// The kind of a field.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

@@ -30,10 +30,10 @@ struct Spans {
 impl Collector for Spans {
     fn encode(&self, mut encoder: DescriptorEncoder<'_>) -> Result<(), fmt::Error> {
         let (sent, lost) = (self.read)();
-        let of_lost = "Spans that the collector of traces did not get. A rise: it is down or too slow, \
-                       or telemetry.sample is too high.";
+        let of_lost = "Spans that were not delivered to the trace collector. A rise: it is down or \
+                       too slow, or telemetry.sample is too high.";
         let rows = [
-            ("trace_spans_sent", "Spans that the collector of traces has taken.", sent),
+            ("trace_spans_sent", "Spans accepted by the trace collector.", sent),
             ("trace_spans_lost", of_lost, lost),
         ];
         for (name, help, count) in rows {

@@ -106,7 +106,7 @@ impl Exporter {
         self.ending.cancel();
         let ended = self.ended.lock();
         if ended.recv_timeout(limit) == Err(RecvTimeoutError::Timeout) {
-            tracing::warn!("the last traces are lost: the collector takes too long");
+            tracing::warn!("the last traces are lost: the collector timed out");
             return false;
         }
         self.counts().1 == 0
@@ -195,7 +195,7 @@ impl Worker {
         let failure = self.last_failure.lock().take();
         let Err(error) = exported else {
             if std::mem::take(&mut self.is_failing) {
-                tracing::info!(collector = self.url, "the collector takes traces again");
+                tracing::info!(collector = self.url, "the collector accepts traces again");
             }
             return Ok(());
         };
@@ -207,7 +207,7 @@ impl Worker {
             tracing::warn!(
                 collector,
                 error,
-                "the collector does not take traces; some may be lost"
+                "cannot export traces to the collector; some may be lost"
             );
         }
         Err(failure)

@@ -190,7 +190,7 @@ fn add_variable(
 
 /// The value of a field: the only line of `file`.
 fn value_in(file: &Path) -> Result<String, String> {
-    let rule = || "must hold one line, the value of the header field".to_owned();
+    let rule = || "must contain one line, the header value".to_owned();
     let text = text_in(file, MAX_FILE).map_err(|error| match error {
         TextError::Read(error) => format!("cannot be read: {error}"),
         _ => rule(), // without the text, which may be the secret

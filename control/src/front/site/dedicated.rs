@@ -55,7 +55,10 @@ impl Dedicated {
         *request.headers_mut() = head.headers.clone();
         request.headers_mut().insert(DEDICATED, HeaderValue::from_static("yes"));
         self.sender.send_request(request).await.map_err(|error| {
-            Refusal::new(ErrorCode::UpstreamUnreachable, format!("the edge broke off: {error}"))
+            Refusal::new(
+                ErrorCode::UpstreamUnreachable,
+                format!("the edge closed the connection: {error}"),
+            )
         })
     }
 }

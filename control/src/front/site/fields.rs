@@ -59,7 +59,8 @@ impl Sender {
         if own.count() < MOST_VISITS {
             return Ok(());
         }
-        let detail = "the request has been here before: does the public_url of an edge lead here?";
+        let detail =
+            "request loop detected: does the public_url of an edge point to this front door?";
         Err(Refusal::new(ErrorCode::LoopDetected, detail))
     }
 

@@ -81,7 +81,7 @@ impl Tries {
         tokio::select! { // dropping the exchange closes its connection
             answer = self.ask_edges(door, asked, head, upload, single) => answer,
             () = upload.silence(self.patience) => {
-                let detail = format!("no edge began to answer within {:?}", self.patience);
+                let detail = format!("no edge responded within {:?}", self.patience);
                 Err(Refusal::new(ErrorCode::UpstreamTimeout, detail))
             }
         }
@@ -116,7 +116,7 @@ impl Tries {
         single: Option<&Connection>,
     ) -> Result<Response<Incoming>, Refusal> {
         let path: PathAndQuery = asked.path.parse().map_err(|error| {
-            Refusal::new(ErrorCode::BadRequest, format!("the target cannot be sent on: {error}"))
+            Refusal::new(ErrorCode::BadRequest, format!("the target cannot be forwarded: {error}"))
         })?;
         if let Some(client) = single
             && let Some(mut dedicated) = self.find_dedicated(door, asked, head, client).await
@@ -177,7 +177,7 @@ fn request(
 ) -> Result<Request<Lent>, Refusal> {
     let target = Uri::builder().scheme(Scheme::HTTP).authority(authority);
     let target = target.path_and_query(path.clone()).build().map_err(|error| {
-        Refusal::new(ErrorCode::BadRequest, format!("the target cannot be sent on: {error}"))
+        Refusal::new(ErrorCode::BadRequest, format!("the target cannot be forwarded: {error}"))
     })?;
     let mut request = Request::new(body);
     *request.method_mut() = head.method.clone();
@@ -194,6 +194,6 @@ fn is_broken(error: &Error) -> bool {
 }
 
 fn broke_off(edge: &NodeName, error: &Error) -> Refusal {
-    let what = if error.is_connect() { "cannot be reached" } else { "broke off" };
+    let what = if error.is_connect() { "cannot be reached" } else { "closed the connection" };
     Refusal::new(ErrorCode::UpstreamUnreachable, format!("edge {edge} {what}"))
 }

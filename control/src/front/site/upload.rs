@@ -102,7 +102,10 @@ impl<B: Body<Data = Bytes, Error: Into<Failure>> + Unpin> Body for Lent<B> {
             this.body = locked(&this.state).body.take();
         }
         let Some(body) = &mut this.body else {
-            return Poll::Ready(Some(Err(io::Error::other("another edge has the body").into())));
+            return Poll::Ready(Some(Err(io::Error::other(
+                "the request body was already sent to another edge",
+            )
+            .into())));
         };
         let frame = Pin::new(body).poll_frame(context).map_err(Into::into);
         if frame.is_ready() {

@@ -91,7 +91,7 @@ async fn forward_next(agreed: &dyn ControlStore, to: &ApStore) -> Result<bool, D
     let entries = agreed.entries(known, PAGE).await?;
     let lines: Vec<Bytes> = entries.into_iter().map(|entry| logged(&id, entry).line()).collect();
     if let Err(gap) = to.exchange.inbox.news(lines).await? {
-        tracing::error!(%gap, "could not forward the agreed log to edges");
+        tracing::error!(%gap, "could not forward the Raft log to edges");
         return Err(Denied::Unreadable);
     }
     to.exchange.announce();

@@ -45,9 +45,9 @@ impl Room {
         if self.0.trouble().refusing.swap(full, Ordering::Relaxed) != full {
             let folder = self.0.folder().display();
             if full {
-                tracing::error!(%folder, "disk full: changes are refused until it has room");
+                tracing::error!(%folder, "disk full: changes are refused until space is freed");
             } else {
-                tracing::info!(%folder, "the disk has room again: changes are accepted");
+                tracing::info!(%folder, "the disk has free space again: changes are accepted");
             }
         }
         full
@@ -69,7 +69,7 @@ impl Room {
             return false;
         }
         if self.full().replace(now).is_none() {
-            tracing::warn!(folder = %self.0.folder().display(), %error, "a write found no room");
+            tracing::warn!(folder = %self.0.folder().display(), %error, "a write failed: no space left");
         }
         !self.0.trouble().ending.load(Ordering::Relaxed)
     }

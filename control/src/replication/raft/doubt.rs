@@ -85,7 +85,8 @@ pub(super) enum Memory {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub(crate) enum Reluctance {
     #[error(
-        "the folder of this replica is a copy: it takes no part before the others have told what they have"
+        "the data folder of this replica is a copy: it does not participate until the other \
+         replicas have reported their logs"
     )]
     Unknown,
     #[error("that log lacks changes that this replica may have acknowledged")]

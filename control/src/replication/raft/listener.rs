@@ -281,7 +281,7 @@ impl Listener {
         let mut receiving = self.receiving.lock().await;
         if receiving.as_ref().is_none_or(|old| old.transfer != transfer) {
             if offset != 0 {
-                return Err(bad("earlier pieces missing: start again"));
+                return Err(bad("earlier chunks missing: start again"));
             }
             let folder = self.folder.clone();
             let made = blocking(move || SnapshotFile::create(&folder, "received")).await?;
@@ -289,7 +289,7 @@ impl Listener {
         }
         let Some(current) = receiving.as_mut() else { return Err(bad("no transfer in progress")) };
         if offset != current.length {
-            return Err(bad("unexpected piece: start again"));
+            return Err(bad("unexpected chunk: start again"));
         }
         let (file, taken) = (current.file.clone(), bytes.len());
         blocking(move || file.write(offset, &bytes)).await?;

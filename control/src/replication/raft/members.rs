@@ -180,11 +180,11 @@ async fn try_found(
     }
     match raft.initialize(members).await {
         Ok(()) => {
-            tracing::info!(members = replicas.len(), "cluster founded");
+            tracing::info!(members = replicas.len(), "cluster created");
             true
         }
         Err(error) => {
-            tracing::warn!(%error, "could not found the cluster");
+            tracing::warn!(%error, "could not create the cluster");
             matches!(error, RaftError::Fatal(_))
         }
     }

@@ -146,8 +146,8 @@ fn files(
 
 fn unbuilt(error: &Fatal<TypeConfig>, folder: &Path) -> RunError {
     RunError::Agreement(format!(
-        "{error}. If files are missing in {}, or are of different times: remove that folder, and this \
-         replica copies everything from the others",
+        "{error}. If files are missing in {}, or come from different backups: remove that folder, \
+         and this replica copies everything from the others",
         folder.display()
     ))
 }
@@ -191,7 +191,8 @@ fn join(
             writer.skip_to(applied).map_err(broken)
         }
         (Fit::Bad, _) => {
-            let why = "missing, or of another time than journal.redb next to it".to_owned();
+            let why =
+                "missing, or not from the same point in time as journal.redb next to it".to_owned();
             Err(StoreError::Damaged { file: folder.join("raft.redb"), why })
         }
         (Fit::Good | Fit::Behind, _) => Ok(()),

@@ -33,7 +33,7 @@ pub(crate) async fn recall(raft: Raft, speaker: &PeerClient, log: RaftLog) {
         reminded(&raft, speaker).await
     };
     if let Err(error) = outcome {
-        tracing::error!(%error, "could not find out what this replica may have forgotten");
+        tracing::error!(%error, "could not determine which log entries this replica may have lost");
     }
 }
 
@@ -61,7 +61,8 @@ async fn recovered(
 ) -> Result<(), Fatal<TypeConfig>> {
     tracing::warn!(
         target: "event",
-        "the data folder is a copy: this replica takes no part before the others have told what it lacks"
+        "the data folder is a copy: this replica does not participate until the other replicas \
+         have reported their logs"
     );
     let others = others(raft, speaker).await?;
     let (mut answers, mut is_reported) = (Answers::default(), false);
@@ -73,7 +74,7 @@ async fn recovered(
                 let missing: Vec<&str> = missing.map(NodeName::as_str).collect();
                 tracing::error!(
                     ?missing,
-                    "other replicas must tell what this one lacks: start them, with an empty folder \
+                    "waiting for the logs of the other replicas: start them, with an empty folder \
                      if their disk is lost"
                 );
             }
@@ -100,9 +101,9 @@ async fn recovered(
     match log.settle().await {
         Ok(()) => {
             speaker.doubts.set(Doubt { memory: Memory::Whole, owed: answers.last });
-            tracing::info!(target: "event", "has again all that it may have acknowledged");
+            tracing::info!(target: "event", "recovered all entries that this replica may have acknowledged");
         }
-        Err(error) => tracing::error!(%error, "cannot write that this folder is complete again"),
+        Err(error) => tracing::error!(%error, "cannot mark the data folder as recovered"),
     }
     Ok(())
 }

@@ -182,7 +182,7 @@ impl Shared {
                 let kept = self.put_aside()?;
                 tracing::error!(
                     file = %path.display(), %error, kept = %kept.display(),
-                    "snapshot not read, and kept under another name"
+                    "cannot read a snapshot; kept it under another name"
                 );
                 Ok(None)
             }
@@ -267,11 +267,7 @@ impl Shared {
         self.machine.restore(|on_disk, last| {
             let mut at = applied_of(on_disk)?.unwrap_or_default();
             let end = applied_of(last)?.unwrap_or_default().next();
-            tracing::info!(
-                from = at.next(),
-                end,
-                "applying entries again after an error of the disk"
-            );
+            tracing::info!(from = at.next(), end, "applying entries again after a disk error");
             let firsts = (at.next()..end).step_by(AT_ONCE);
             Ok(firsts.map(move |first| {
                 let most = u64::try_from(AT_ONCE).unwrap_or(u64::MAX);
@@ -406,7 +402,7 @@ impl StateMachine {
         let apply = move || shared.apply(batches, entries, position);
         let outcomes = match if is_quick { apply() } else { blocking(apply).await } {
             Err(error) if is_passing(&error) => {
-                tracing::warn!(%error, "could not apply entries; repeating it");
+                tracing::warn!(%error, "could not apply entries; retrying");
                 self.patiently(move |shared| shared.apply_logged(first, &after)).await?
             }
             outcomes => outcomes?,

@@ -118,7 +118,7 @@ impl CutOff {
         let _told = lab.resolve(stage, &first, 1).await;
         let told = lab.put(stage, &first, 1).await;
         if !told.is_done() {
-            let rule = format!("{} takes no value: {}", first.name, told.refusal());
+            let rule = format!("{} does not accept the write: {}", first.name, told.refusal());
             return Err(Problem::new(Code::Conflict, rule));
         }
         lab.settled(stage).await;
@@ -159,7 +159,7 @@ impl CutOff {
         let row = Row {
             on: "wall".to_owned(),
             say: "Cut".to_owned(),
-            more: "no byte passes".to_owned(),
+            more: "all links are cut".to_owned(),
             ..Row::default()
         };
         self.add(stage, record, &away, row).await;
@@ -188,7 +188,7 @@ impl CutOff {
             }
         } else if told.is_unsure() {
             self.unsure.insert(version);
-            let (say, more) = (format!("write v{version}: no answer"), "it may count, or not");
+            let (say, more) = (format!("write v{version}: no answer"), "the outcome is unknown");
             Row { kind: Kind::Refused, say, more: more.to_owned(), ..Row::default() }
         } else {
             self.refused += 1;
@@ -213,7 +213,7 @@ impl CutOff {
             self.old += u32::from(is_old);
             let (value, took) = (either(&found), words(told.took));
             let (kind, more, cell) = if is_old {
-                let more = format!("in {took}; up to {} old, it says", age(&told.consistency));
+                let more = format!("in {took}; reports it is up to {} old", age(&told.consistency));
                 (Kind::Old, more, Cell::old(format!("{value}, old")))
             } else {
                 (Kind::Done, format!("in {took}"), Cell::done(value.clone()))
@@ -324,10 +324,10 @@ impl CutOff {
             let is_away = self.is_away(replica);
             let refuses = is_away && self.is_refusing;
             let note = match (self.is_available, is_away) {
-                _ if refuses => "has it, and will not say it",
+                _ if refuses => "has a value, but refuses reads",
                 (true, true) => "answers with what it has",
-                (true, false) => "answers for itself",
-                (false, true) => "hears nothing",
+                (true, false) => "answers on its own",
+                (false, true) => "receives nothing",
                 (false, false) if leader.as_ref() == Some(&replica.name) => "leads",
                 (false, false) => "follows",
             };

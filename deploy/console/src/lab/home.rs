@@ -54,8 +54,7 @@ impl Home {
     /// The last line of the log.
     pub(crate) fn last_words(&self) -> String {
         let text = fs::read_to_string(self.path().join(LOG)).unwrap_or_default();
-        let last =
-            text.lines().rev().find(|line| !line.trim().is_empty()).unwrap_or("it said nothing");
+        let last = text.lines().rev().find(|line| !line.trim().is_empty()).unwrap_or("no output");
         last.chars().filter(|one| !one.is_control()).take(MOST_WORDS).collect()
     }
 }
@@ -74,10 +73,10 @@ pub(crate) fn remove_left(parent: &Path) {
         }
         match fs::remove_dir_all(&folder) {
             Ok(()) => {
-                tracing::info!(folder = %folder.display(), "removed what an experiment had left")
+                tracing::info!(folder = %folder.display(), "removed the files of an earlier experiment")
             }
             Err(error) => {
-                tracing::debug!(%error, folder = %folder.display(), "cannot remove what an experiment has left");
+                tracing::debug!(%error, folder = %folder.display(), "cannot remove the files of an earlier experiment");
             }
         }
     }

@@ -236,7 +236,7 @@ impl OldCopies {
         } else if old > 0 {
             format!("{old} of {all} regions show the old page")
         } else {
-            format!("{} of {all} asked the origin", found.misses)
+            format!("{} of {all} fetched from the origin", found.misses)
         };
         let on = self.edges.first().map(|edge| edge.name.clone()).unwrap_or_default();
         let heads = found.versions.iter().map(head).collect();
@@ -265,14 +265,14 @@ impl Experiment for OldCopies {
                 .like("meridian publish FOLDER"),
             Step::new("down", "The origin fails, the copies are old", !self.is_down)
                 .like(format!("meridian purge --url /{} --soft", self.name)),
-            Step::new("heal", "The origin is well again", self.is_down),
+            Step::new("heal", "The origin recovers", self.is_down),
         ]
     }
 
     fn introduce<'a>(&'a mut self, stage: &'a Stage, record: &'a Record) -> Doing<'a> {
         Box::pin(async move {
             let found = self.look(stage).await;
-            self.add(record, &found, Kind::Done, "v1 is stored".to_owned());
+            self.add(record, &found, Kind::Done, "v1 is cached".to_owned());
             Ok(())
         })
     }
@@ -287,7 +287,7 @@ impl Experiment for OldCopies {
                 "heal" => {
                     self.restore(stage).await?;
                     let found = self.look(stage).await;
-                    let say = format!("{} is well again", self.origin.name);
+                    let say = format!("{} has recovered", self.origin.name);
                     self.add(record, &found, Kind::Done, say);
                     Ok(())
                 }

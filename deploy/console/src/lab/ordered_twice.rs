@@ -37,7 +37,7 @@ pub(crate) const NOTES: [&str; 5] = [
     "With a key, reply lost",
     "Without a key, reply lost",
     "The same key, another order",
-    "Wishes and orders",
+    "Intended and actual orders",
     "Verdict",
 ];
 
@@ -131,7 +131,7 @@ impl OrderedTwice {
         self.restore(stage).await?;
         let say = format!("tries again: {}", told(&again));
         self.add(record, "client", Row { say, arrows: way(), ..Row::default() });
-        let say = format!("{new} new orders for one wish");
+        let say = format!("{new} new orders instead of one");
         let kind = if new == 1 { Kind::Done } else { Kind::Old };
         self.add(record, "book", Row { kind, say, ..Row::default() });
         let cell =
@@ -209,7 +209,7 @@ impl OrderedTwice {
             |value: String, note: &str| Head { value, note: note.to_owned(), ..Head::default() };
         let heads = vec![
             head(self.wishes.to_string(), "wishes"),
-            head(String::new(), "repeats what has a key"),
+            head(String::new(), "retries requests with a key"),
             head(self.orders.to_string(), "orders"),
         ];
         record.add(Row { on: on.to_owned(), heads, ..row });
@@ -256,7 +256,7 @@ impl Experiment for OrderedTwice {
                 _ => return Err(no_step(step)),
             }
             let both = format!("{} and {}", self.wishes, self.orders);
-            record.note("Wishes and orders", Cell::done(both));
+            record.note("Intended and actual orders", Cell::done(both));
             if let Some(kept) = self.is_kept {
                 let (yes, no) = ("with a key: once", "ordered twice in spite of the key");
                 record.note("Verdict", Cell::verdict(kept, yes, no));

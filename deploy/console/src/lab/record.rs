@@ -25,14 +25,14 @@ pub(crate) struct LabView {
     /// Grows with each change, so that a page knows which of two is newer.
     pub(crate) change: u64,
     pub(crate) experiment: &'static str,
-    /// Which of the two or more ways to do it, such as `cp`.
+    /// The variant, such as `cp`.
     pub(crate) variant: &'static str,
     pub(crate) running: bool,
-    /// It has a cluster of its own, and the one of the console stays as it is.
+    /// It runs in its own cluster, and does not affect the cluster of the console.
     pub(crate) own_cluster: bool,
     /// The folder of that cluster, for `meridian --dir`.
     pub(crate) dir: Option<String>,
-    /// Who takes part, from left to right.
+    /// The participants, from left to right.
     pub(crate) lines: Vec<Line>,
     /// The last of them may be cut off.
     pub(crate) wall: bool,
@@ -43,7 +43,7 @@ pub(crate) struct LabView {
     pub(crate) notes: Vec<Note>,
 }
 
-/// One that takes part.
+/// A participant.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, JsonSchema)]
 pub(crate) struct Line {
     pub(crate) id: String,
@@ -55,7 +55,7 @@ pub(crate) struct Line {
 pub(crate) struct Row {
     /// Seconds since the experiment began.
     pub(crate) at: f64,
-    /// The line where, or `wall`.
+    /// The line on which it happened, or `wall`.
     pub(crate) on: String,
     pub(crate) kind: Kind,
     pub(crate) say: String,
@@ -63,7 +63,7 @@ pub(crate) struct Row {
     pub(crate) arrows: Vec<Arrow>,
     /// The last line is cut off.
     pub(crate) cut: bool,
-    /// What each line had then, in their order.
+    /// The state of each line at that time, in their order.
     pub(crate) heads: Vec<Head>,
 }
 
@@ -96,7 +96,7 @@ pub(crate) struct Head {
     pub(crate) split: bool,
 }
 
-/// What people can do next.
+/// A step that the user can run next.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, JsonSchema)]
 pub(crate) struct Step {
     pub(crate) name: String,

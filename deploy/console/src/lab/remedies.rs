@@ -56,7 +56,7 @@ impl Remedies {
         let Some(file) = &self.0 else { return };
         let text = serde_json::to_vec(remedies).map_err(io::Error::from);
         if let Err(error) = text.and_then(|text| fs::write(file, text)) {
-            tracing::warn!(%error, file = %file.display(), "cannot write down what heals an experiment");
+            tracing::warn!(%error, file = %file.display(), "cannot record how to undo an experiment");
         }
     }
 
@@ -71,7 +71,7 @@ impl Remedies {
         let Some(file) = &self.0 else { return };
         match fs::remove_file(file) {
             Err(error) if error.kind() != ErrorKind::NotFound => {
-                tracing::warn!(%error, file = %file.display(), "cannot remove what healed an experiment");
+                tracing::warn!(%error, file = %file.display(), "cannot remove the undo record of an experiment");
             }
             _ => {}
         }

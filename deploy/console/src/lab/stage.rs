@@ -276,7 +276,7 @@ impl Own {
         if timeout(ENDS_WITHIN, self.up.wait()).await.is_err()
             && let Err(error) = self.up.kill().await
         {
-            tracing::warn!(%error, "the cluster of an experiment cannot be ended");
+            tracing::warn!(%error, "cannot stop the cluster of an experiment");
         }
         drop(self.home);
     }

@@ -63,7 +63,7 @@ async fn rejects_invalid_orders() {
         (r#"{"action":"melt"}"#.to_owned(), boss, 400, "bad_request", "unknown variant `melt`"),
         (r#"{"action":"cut"}"#.to_owned(), boss, 400, "bad_request", "a and b"),
         (r#"{"action":"heal","x":1}"#.to_owned(), boss, 400, "bad_request", "unknown field `x`"),
-        ("{".to_owned(), boss, 400, "bad_request", "the order"),
+        ("{".to_owned(), boss, 400, "bad_request", "invalid request"),
         (large, boss, 413, "too_large", "16384 bytes"),
     ];
     for (order, token, status, code, detail) in rows {

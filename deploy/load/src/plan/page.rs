@@ -14,19 +14,19 @@ const BOUND: &str = "bound";
 
 /// Explains the lines of the bound.
 pub(crate) const DASHED: &str =
-    "Dashed: what no policy can beat, not even one that knows the future.";
+    "Dashed: the upper bound for any policy, even one that knows the future.";
 
 /// Writes the page.
 pub fn page(plan: &Plan) -> String {
     let notes: Vec<String> = plan.notes.iter().map(|note| format!("Note: {note}.")).collect();
     let mut body = paragraphs(&summary(plan)) + &paragraphs(&notes);
-    let title = format!("Memory of each store for {} of the requests", share(plan.goal.hit_ratio));
+    let title = format!("Memory of each cache for {} of the requests", share(plan.goal.hit_ratio));
     body += &section(&title, &needs(plan));
     let policies = plan.total.curves.iter().map(|curve| curve.policy.as_str());
     let policies: Vec<&str> = policies.filter(|policy| *policy != BOUND).collect();
     let all = policies.iter().map(|policy| hit_ratio(plan.unit, &plan.total, policy, policy));
     let all = paragraphs(&[DASHED.to_owned()]) + &plots(&all.collect::<Vec<_>>());
-    body += &section("Hit ratio by the memory of each store", &(all + &figures(plan, &plan.total)));
+    body += &section("Hit ratio by the memory of each cache", &(all + &figures(plan, &plan.total)));
     if !plan.regions.is_empty() {
         body += &regions(plan, &policies);
     }
@@ -122,7 +122,7 @@ fn regions(plan: &Plan, policies: &[&str]) -> String {
         .iter()
         .map(|region| hit_ratio(plan.unit, &region.outlook, policy, &region.region));
     let plots = plots(&all.collect::<Vec<_>>());
-    let mut text = section(&format!("Each region with its own store, {policy}"), &plots);
+    let mut text = section(&format!("Each region with its own cache, {policy}"), &plots);
     for region in &plan.regions {
         let title = format!("Region {}, {} requests", region.region, region.outlook.requests);
         text += &section(&title, &figures(plan, &region.outlook));

@@ -114,7 +114,7 @@ fn a_disk_adds_room_for_what_is_requested_twice() {
     assert_eq!(ratios, [(0, 0.0), (10, 0.0), (30, 9.0 / 15.0)]);
     let text = render(&found);
     assert!(text.contains("\nmemory  no disk     10B      30B\n10B      0.00 %"), "{text}");
-    assert!(page(&found).contains("with a disk behind each store"));
+    assert!(page(&found).contains("with a disk behind each cache"));
 }
 
 #[test]
@@ -183,7 +183,7 @@ fn parts_of_a_log_are_read_in_order_of_time() {
     // A store for one object hits only where two parts meet: a, b | b, c | c, d.
     assert_eq!(found.total.curves[0].points[0].ratios.hit_ratio, 2.0 / 6.0);
     assert!(found.trace.ends_with("log and 3 more"), "{}", found.trace);
-    assert!(found.notes[0].contains("log.2:2: is no entry like"), "{:?}", found.notes);
+    assert!(found.notes[0].contains("log.2:2: is not an entry like"), "{:?}", found.notes);
 }
 
 #[test]
@@ -199,5 +199,5 @@ fn refuses_traces_without_requests() {
     let file = folder.path().join("t.csv");
     std::fs::write(&file, "key\n").unwrap();
     let error = plan(&options(file)).unwrap_err().to_string();
-    assert!(error.ends_with(":1: the trace holds no request"), "{error}");
+    assert!(error.ends_with(":1: the trace contains no request"), "{error}");
 }

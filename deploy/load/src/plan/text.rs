@@ -9,7 +9,7 @@ use crate::table::{absent, align, bytes, ratio};
 pub fn render(plan: &Plan) -> String {
     let [requests, best] = summary(plan);
     let mut text = format!("{}\n{requests}\n{best}\n\n", plan.trace);
-    let stores = if plan.regions.is_empty() { "" } else { ", all regions, a store in each" };
+    let stores = if plan.regions.is_empty() { "" } else { ", all regions, a cache in each" };
     text += &outlook(plan, &plan.total, stores);
     text += &goal(plan, &plan.goal);
     for region in &plan.regions {
@@ -46,7 +46,7 @@ pub(super) fn summary(plan: &Plan) -> [String; 2] {
     [
         format!("{} requests for {} objects{comma} {size}", total.requests, total.objects),
         format!(
-            "with room for everything: {} of the requests{}",
+            "with unlimited capacity: {} of the requests{}",
             ratio(Some(total.unlimited.hit_ratio)),
             of_bytes.unwrap_or_default()
         ),
@@ -93,7 +93,7 @@ pub(super) fn needed(unit: Unit, need: &Need) -> String {
 
 /// The title of the table for a shield.
 pub(super) fn behind(plan: &Plan, shield: &ShieldOutlook) -> String {
-    format!("with a shield of {} behind the stores", memory(plan.unit, shield.memory))
+    format!("with a shield of {} behind the caches", memory(plan.unit, shield.memory))
 }
 
 /// A row for each store size and policy.
@@ -119,7 +119,7 @@ pub(super) fn shield_rows(plan: &Plan, shield: &ShieldOutlook) -> Vec<Vec<String
 }
 
 /// The title of the tables for disks.
-pub(super) const DISK: &str = "with a disk behind each store (meridian)";
+pub(super) const DISK: &str = "with a disk behind each cache (meridian)";
 
 /// A row for each store size with the ratios of all disks.
 pub(super) fn disk_rows(plan: &Plan, of: fn(&Ratios) -> Option<f64>) -> Vec<Vec<String>> {

@@ -44,7 +44,7 @@ fn all_plots(report: &Report) -> Vec<Plot<'static>> {
     if let Some(predicted) = &report.predicted {
         let is_sized = predicted.ratios.byte_hit_ratio.is_some();
         let unit = if is_sized { outlook::Unit::Bytes } else { outlook::Unit::Objects };
-        let title = "Hit ratio by the memory of each store, predicted";
+        let title = "Hit ratio by the memory of each cache, predicted";
         let mut plot = hit_ratio(unit, &predicted.outlook, predicted.policy.name(), title);
         if let (Some(memory), Some(ratio)) = (predicted.memory, report.total.hit_ratio) {
             plot.dot = Some(((memory as f64, ratio * 100.0), "measured".to_owned()));
@@ -116,6 +116,6 @@ fn latencies(all: &[Distribution]) -> Plot<'static> {
     let lines: Vec<Curve> = all.iter().zip(Colour::SEVERAL).map(line).collect();
     let scale = Scale::powers(values(&lines));
     let share: Unit = |nines| percent(100.0 - 100.0 * 10_f64.powf(-nines));
-    let title = "Milliseconds that a share of the answers did not exceed";
+    let title = "Latency percentiles in milliseconds";
     plot(title, lines, (Scale::Even(END), share), (scale, number))
 }

@@ -279,7 +279,7 @@ async fn impossible_runs_fail_at_once() {
         (both, "edge iad-1 at http://127.0.0.1:"),
         (no_origin, "cannot read the origin's request counts from http://127.0.0.1:"),
         (twice, "two edges are named fra-1"),
-        (none, "there is no region to ask"),
+        (none, "there is no region to send requests to"),
         (no_file, "cannot read /none"),
     ];
     for (options, want) in rows {

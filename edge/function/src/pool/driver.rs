@@ -113,7 +113,7 @@ impl Driver {
     async fn load(code: &Code, options: &Options, share: Arc<Share>) -> Result<Self, NotLoaded> {
         let limits = options.limits.clone();
         let failed = |why: &dyn std::fmt::Display| {
-            tracing::warn!(site = code.site, %why, "The process of a function did not start");
+            tracing::warn!(site = code.site, %why, "function process failed to start");
             NotLoaded::NoProcess
         };
         let mut process = Process::start(options).await.map_err(|error| failed(&error))?;
@@ -131,7 +131,7 @@ impl Driver {
         let turn = process.turn(&load, limits.start * GRACE, limits.time).await;
         let turn = turn.map_err(|ended| match ended {
             Ended::Late => NotLoaded::Broken(ScriptError {
-                message: "it needs too much processor time to load".to_owned(),
+                message: "it exceeded the CPU time limit while loading".to_owned(),
                 place: None,
             }),
             Ended::Gone(error) => failed(&error),
@@ -240,7 +240,7 @@ impl Driver {
             self.happened(event);
         }
         if self.sessions.get(&ticket).is_some_and(|session| session.cost.cpu > self.limits.total) {
-            self.fail(ticket, Failure::Stopped("it needed too much processor time in all"));
+            self.fail(ticket, Failure::Stopped("it exceeded the total CPU time limit"));
             self.abandon(ticket);
         }
         self.sessions.retain(|_, session| !session.is_over());
@@ -304,14 +304,14 @@ impl Driver {
         let Some(mut session) = self.sessions.remove(&ticket) else { return };
         session.done(Err(Failure::Stopped("it took too long")));
         for ask in session.stop_waiting() {
-            self.refuse_wait(ticket, ask, "the time of this request is over".to_owned());
+            self.refuse_wait(ticket, ask, "the request has timed out".to_owned());
         }
     }
 
     /// Requests that wait for each other, or for nothing, would wait until their time is over.
     fn find_stuck(&mut self) {
         if self.waits.is_empty() && self.refused.is_empty() {
-            let why = "it has ended without a response, and waits for nothing that will come";
+            let why = "it ended without a response, and has nothing left to wait for";
             for mut session in std::mem::take(&mut self.sessions).into_values() {
                 session.done(Err(Failure::Threw(why.to_owned())));
             }
@@ -323,11 +323,11 @@ impl Driver {
         let (why, failure) = match ended {
             Ended::Late => (
                 "it did not stop in time".to_owned(),
-                Failure::Stopped("it needed too much processor time at once"),
+                Failure::Stopped("it used too much CPU time without yielding"),
             ),
             Ended::Gone(error) => (error.to_string(), Failure::Lost("its process has ended")),
         };
-        tracing::warn!(site = code.site, why, "The process of a function was ended");
+        tracing::warn!(site = code.site, why, "function process killed");
         let used = self.limits.turn * GRACE;
         self.share.use_up(Instant::now(), used);
         if let Some(session) = self.sessions.get_mut(ticket) {
@@ -335,7 +335,7 @@ impl Driver {
         }
         self.fail(*ticket, failure);
         for mut session in std::mem::take(&mut self.sessions).into_values() {
-            session.done(Err(Failure::Lost("its process was ended by another request")));
+            session.done(Err(Failure::Lost("its process was killed because of another request")));
         }
     }
 }

@@ -41,7 +41,7 @@ async fn what_does_not_start_is_not_the_fault_of_the_code() {
         Functions::new(Options::with_program(generous(), "/there/is/no/such/program", [""; 0]));
     let checked = functions.check(&code("shop", "export default { fetch() {} };")).await;
     assert!(
-        matches!(&checked, Err(ScriptError { message, .. }) if message.contains("starts no process")),
+        matches!(&checked, Err(ScriptError { message, .. }) if message.contains("worker process cannot start")),
         "{checked:?}"
     );
 }

@@ -30,7 +30,7 @@ async fn errors_in_code_have_their_place() {
         ("import x from \"lodash\";", "a function is one file. Bundle it first", None),
         (
             "await fetch(\"http://a.example/\");\nexport default { fetch() {} };",
-            "it waits for something while it loads",
+            "it awaits something while it loads",
             None,
         ),
     ];
@@ -48,7 +48,7 @@ async fn what_a_function_throws_is_told() {
         ("fetch() { return undefinedThing.a; }", "ReferenceError: undefinedThing is not defined"),
         ("fetch() { return \"text\"; }", "returned no Response, but: text"),
         ("async fetch() { await null; throw new TypeError(\"later\"); }", "TypeError: later"),
-        ("fetch() { return new Promise(() => {}); }", "waits for nothing that will come"),
+        ("fetch() { return new Promise(() => {}); }", "has nothing left to wait for"),
         (
             "async fetch() { const one = new Response(\"a\"); await one.text(); return new Response(one.body); }",
             "was read before",

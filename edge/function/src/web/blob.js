@@ -80,7 +80,7 @@ export function read(bytes, kind) {
     return form;
   }
   const boundary = /^multipart\/form-data\b.*;\s*boundary=(?:"([^"]+)"|([^;\s]+))/i.exec(kind);
-  if (!boundary) throw new TypeError(`a body of type ${JSON.stringify(kind)} is no form`);
+  if (!boundary) throw new TypeError(`a body of type ${JSON.stringify(kind)} is not a form`);
   // Each byte as a character: places in the text are places in the bytes.
   const text = new TextDecoder("x-user-defined").decode(bytes).replace(/[\uf780-\uf7ff]/g, (one) => String.fromCharCode(one.charCodeAt(0) & 0xff));
   const mark = `--${boundary[1] ?? boundary[2]}`;

@@ -3,7 +3,7 @@
 const COPIED = [Date, RegExp, Boolean, Number, String];
 
 export function structuredClone(value, { transfer = [] } = {}) {
-  if (transfer.length > 0) throw new DOMException("nothing can be transferred here", "DataCloneError");
+  if (transfer.length > 0) throw new DOMException("transferring objects is not supported", "DataCloneError");
   return copy(value, new Map());
 }
 

@@ -12,7 +12,7 @@ export function shown(value, depth = 0, seen = []) {
   if (typeof value !== "object" || value === null) return String(value);
   if (value instanceof Error) return failure(value);
   if (value instanceof Date || value instanceof RegExp) return JSON.stringify(value) === "null" ? "Invalid Date" : String(value instanceof Date ? value.toISOString() : value);
-  if (seen.includes(value)) return "[the same again]";
+  if (seen.includes(value)) return "[circular]";
   if (depth >= DEEPEST) return Array.isArray(value) ? "[...]" : "{...}";
   const inner = (one) => shown(one, depth + 1, [...seen, value]);
   const name = value.constructor?.name ?? "";

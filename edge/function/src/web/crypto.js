@@ -3,7 +3,7 @@
 import host from "./host.js";
 import { base64, bytesOf } from "./text.js";
 
-const missing = (what) => new DOMException(`${what} is not offered here`, "NotSupportedError");
+const missing = (what) => new DOMException(`${what} is not supported`, "NotSupportedError");
 const nameOf = (algorithm) => String(algorithm?.name ?? algorithm);
 const hashOf = (algorithm) => nameOf(algorithm?.hash).toUpperCase();
 const fromUrl = (text) => Uint8Array.fromBase64(text, { alphabet: "base64url" });
@@ -28,7 +28,7 @@ export class CryptoKey {
 }
 
 function usable(key, algorithm, usage) {
-  if (!(key instanceof CryptoKey)) throw new TypeError("this is no CryptoKey");
+  if (!(key instanceof CryptoKey)) throw new TypeError("this is not a CryptoKey");
   if (key.algorithm.name !== nameOf(algorithm)) throw new DOMException(`the key is for ${key.algorithm.name}`, "InvalidAccessError");
   if (!key.usages.includes(usage)) throw new DOMException(`the key is not meant to ${usage}`, "InvalidAccessError");
 }
@@ -36,7 +36,7 @@ function usable(key, algorithm, usage) {
 function hmacKey(bytes, algorithm, extractable, usages) {
   const hash = hashOf(algorithm);
   if (!(hash in BLOCKS)) throw missing(`HMAC with ${hash}`);
-  if (bytes.length === 0) throw new DOMException("a key of HMAC has at least one byte", "DataError");
+  if (bytes.length === 0) throw new DOMException("an HMAC key must have at least one byte", "DataError");
   return made([base64(bytes)], "secret", { name: "HMAC", hash: { name: hash }, length: bytes.length * 8 }, extractable, usages);
 }
 
@@ -70,7 +70,7 @@ const subtle = {
     return { kty: "oct", k: toUrl(bytes), alg: `HS${key.algorithm.hash.name.slice(4)}`, ext: true, key_ops: key.usages };
   },
   async generateKey(algorithm, extractable, usages) {
-    if (nameOf(algorithm) !== "HMAC") throw missing(`making keys for ${nameOf(algorithm)}`);
+    if (nameOf(algorithm) !== "HMAC") throw missing(`generating keys for ${nameOf(algorithm)}`);
     const length = (algorithm.length ?? 8 * (BLOCKS[hashOf(algorithm)] ?? 64)) / 8;
     return hmacKey(host.random(length), algorithm, extractable, usages);
   },

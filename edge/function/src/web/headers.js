@@ -10,14 +10,14 @@ export let ofClient, assignedIn;
 
 function nameOf(name) {
   name = String(name);
-  if (!NAME.test(name)) throw new TypeError(`${JSON.stringify(name)} is no name of a header field`);
+  if (!NAME.test(name)) throw new TypeError(`${JSON.stringify(name)} is not a valid header name`);
   return name.toLowerCase();
 }
 
 function valueOf(value, name) {
   value = String(value).trim();
   if (UNFIT.test(value)) {
-    throw new TypeError(`${name}: a header field cannot have line breaks and characters beyond Latin-1`);
+    throw new TypeError(`${name}: a header cannot contain line breaks or characters beyond Latin-1`);
   }
   return value;
 }
@@ -34,11 +34,11 @@ export class Headers {
 
   constructor(init) {
     if (init === undefined || init === null) return;
-    if (typeof init !== "object") throw new TypeError("headers are made of an object or a list of pairs");
+    if (typeof init !== "object") throw new TypeError("headers must be an object or a list of pairs");
     if (#list in init) { this.#list = [...init.#list]; this.#assigned = init.#assigned; return; }
     for (const pair of init[Symbol.iterator] ? init : Object.entries(init)) {
       const [name, value, ...more] = pair;
-      if (value === undefined || more.length > 0) throw new TypeError("a header field is a pair of name and value");
+      if (value === undefined || more.length > 0) throw new TypeError("a header must be a pair of name and value");
       this.append(name, value);
     }
   }

@@ -16,7 +16,7 @@ const NOT_CHECKED = Symbol("not checked");
 
 function methodOf(method) {
   method = String(method);
-  if (!/^[!#$%&'*+\-.^_`|~0-9A-Za-z]+$/.test(method)) throw new TypeError(`${JSON.stringify(method)} is no method`);
+  if (!/^[!#$%&'*+\-.^_`|~0-9A-Za-z]+$/.test(method)) throw new TypeError(`${JSON.stringify(method)} is not an HTTP method`);
   return USUAL.includes(method.toUpperCase()) ? method.toUpperCase() : method;
 }
 
@@ -89,7 +89,7 @@ export class Response extends Body {
   }
   static json(data, init = {}) {
     const text = JSON.stringify(data);
-    if (text === undefined) throw new TypeError("this is no data for JSON");
+    if (text === undefined) throw new TypeError("the value cannot be serialised as JSON");
     const headers = new Headers(init?.headers);
     if (!headers.has("content-type")) headers.set("content-type", "application/json");
     return new Response(text, { ...init, status: init?.status, statusText: init?.statusText, headers });

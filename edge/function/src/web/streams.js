@@ -117,7 +117,7 @@ export class ReadableStream {
 
   get locked() { return this.#reader !== null; }
   getReader({ mode } = {}) {
-    if (mode !== undefined) throw new TypeError("readers with buffers of their own are not offered here");
+    if (mode !== undefined) throw new TypeError("BYOB readers are not supported");
     if (this.locked) throw new TypeError("this stream has a reader");
     const own = () => { if (this.#reader !== reader) throw new TypeError("this reader was released"); };
     const reader = {

@@ -45,7 +45,7 @@ export class TextDecoder {
   #encoding; #fatal; #ignoreBOM; #rest = new Uint8Array();
   constructor(label = "utf-8", { fatal = false, ignoreBOM = false } = {}) {
     this.#encoding = host.encoding(String(label));
-    if (this.#encoding === undefined) throw new RangeError(`${label} is no encoding`);
+    if (this.#encoding === undefined) throw new RangeError(`${label} is not a supported encoding`);
     this.#fatal = Boolean(fatal);
     this.#ignoreBOM = Boolean(ignoreBOM);
   }

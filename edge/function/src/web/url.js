@@ -70,7 +70,7 @@ export class URL {
   constructor(url, base) {
     this.#parts = host.url(text(url), base === undefined ? undefined : text(base));
     if (this.#parts === undefined) {
-      throw new TypeError(`${JSON.stringify(String(url))} is no whole URL${base === undefined ? "" : ` below ${base}`}`);
+      throw new TypeError(`${JSON.stringify(String(url))} is not an absolute URL${base === undefined ? "" : ` below ${base}`}`);
     }
   }
   static canParse(url, base) { return host.url(text(url), base === undefined ? undefined : text(base)) !== undefined; }

@@ -88,7 +88,7 @@ impl Bridge {
             Some(array) => text::octets(ctx, &array.get::<String>(0)?)?.into(),
         };
         if bytes.len() > self.longest {
-            let why = format!("a function may make bodies of at most {} bytes", self.longest);
+            let why = format!("a function may create bodies of at most {} bytes", self.longest);
             return Err(Exception::throw_type(ctx, &why));
         }
         Ok(if bytes.is_empty() { Payload::Empty } else { Payload::Bytes(Blob(bytes)) })

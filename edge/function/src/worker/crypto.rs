@@ -20,7 +20,7 @@ pub(super) fn define(host: &Object<'_>) -> Result<()> {
 }
 
 fn unknown(ctx: &Ctx<'_>, name: &str) -> rquickjs::Error {
-    Exception::throw_dom(ctx, "NotSupportedError", &format!("{name} is not offered here"))
+    Exception::throw_dom(ctx, "NotSupportedError", &format!("{name} is not supported"))
 }
 
 fn hashed<'js>(ctx: Ctx<'js>, name: String, data: String) -> Result<Bytes<'js>> {

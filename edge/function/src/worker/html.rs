@@ -100,7 +100,7 @@ impl Reading {
         let data = data();
         let size = data.iter().fold(OF_PART, |sum, text| sum + text.len());
         let room = self.room.get().checked_sub(size);
-        self.room.set(room.ok_or("the HTML has too many parts with a handler")?);
+        self.room.set(room.ok_or("the HTML has too many parts that match a handler")?);
         self.found.borrow_mut().push(Part { rule, kind, element, data });
         Ok(Vec::new())
     }
@@ -228,7 +228,10 @@ impl Rules {
     fn new(ctx: &Ctx<'_>, selectors: &[String], kinds: Vec<String>) -> Result<Self> {
         let parsed = selectors.iter().map(|selector| {
             selector.parse().map_err(|error| {
-                Exception::throw_syntax(ctx, &format!("{selector:?} is no selector here: {error}"))
+                Exception::throw_syntax(
+                    ctx,
+                    &format!("{selector:?} is not a supported selector: {error}"),
+                )
             })
         });
         Ok(Self { selectors: parsed.collect::<Result<_>>()?, kinds })

@@ -90,7 +90,7 @@ impl Isolate {
             Ok(isolate) => (Some(isolate), Ok(())),
             Err(_thrown) if watch.stopped.get() => {
                 let most = load.limits.start.as_millis();
-                let message = format!("it needs more than {most} ms of processor time to load");
+                let message = format!("it needs more than {most} ms of CPU time to load");
                 (None, Err(Thrown { message, place: None }))
             }
             Err(thrown) => (None, Err(thrown)),
@@ -213,7 +213,8 @@ fn begun<'js>(ctx: &Ctx<'js>, web: &Object<'js>, load: &Load) -> rquickjs::Resul
         Module::declare(ctx.clone(), load.file.as_str(), load.source.as_str())?.eval()?;
     match done.finish::<Value<'js>>() {
         Err(Error::WouldBlock) => {
-            let why = "it waits for something while it loads: fetch and timers are there for requests only";
+            let why = "it awaits something while it loads: fetch and timers are only available \
+                during requests";
             return Err(rquickjs::Exception::throw_type(ctx, why));
         }
         finished => finished?,

@@ -19,10 +19,11 @@ pub(super) const WASTED: u32 = 1_000;
 /// A head that is too large gets 431 up to this size, or up to twice its limit.
 const MOST_REFUSED: usize = 128 << 10;
 
-const NO_PREFACE: Fault = Fault::new(Code::Protocol, "the connection does not begin as HTTP/2");
-const OUT_OF_PLACE: Fault = Fault::new(Code::Protocol, "a frame is out of place");
-const WRONG_NUMBER: Fault = Fault::new(Code::Protocol, "a frame has a number that is not allowed");
-const OVERFLOW: Fault = Fault::new(Code::FlowControl, "a window is exceeded, or too large");
+const NO_PREFACE: Fault = Fault::new(Code::Protocol, "invalid HTTP/2 connection preface");
+const OUT_OF_PLACE: Fault = Fault::new(Code::Protocol, "unexpected frame");
+const WRONG_NUMBER: Fault = Fault::new(Code::Protocol, "a frame has an invalid value");
+const OVERFLOW: Fault =
+    Fault::new(Code::FlowControl, "a flow control window is exceeded, or too large");
 const WASTEFUL: Fault = Fault::new(Code::Calm, "too many requests were cancelled or refused");
 
 /// What the caller has to act on.

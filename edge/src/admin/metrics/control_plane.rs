@@ -20,7 +20,7 @@ impl Reader {
         }
         let metric = encoder.encode_descriptor(
             "edge_control_staleness",
-            "Every purge that was acknowledged longer ago than this is applied here. A rise: the \
+            "Every purge acknowledged longer ago than this has been applied here. A rise: the \
              control plane is unreachable, and purges do not arrive",
             Some(&Unit::Seconds),
             MetricType::Gauge,
@@ -30,7 +30,7 @@ impl Reader {
         if let Some(left) = self.0.lag.lease_left(self.0.clock.mono()) {
             let metric = encoder.encode_descriptor(
                 "edge_control_lease",
-                "Rest of the lease. At 0, fail_closed routes use no stored response",
+                "Remaining time of the lease. At 0, fail_closed routes use no cached response",
                 Some(&Unit::Seconds),
                 MetricType::Gauge,
             )?;

@@ -59,7 +59,7 @@ impl Reader {
         if !by_memory.is_empty() {
             let mut metric = encoder.encode_descriptor(
                 "edge_estimated_hit_ratio",
-                "The hit ratio of the store (memory 1), and estimates for half, twice and four \
+                "The hit ratio of the cache (memory 1), and estimates for half, twice and four \
                  times cache.capacity. A large gap above 1: more memory would help",
                 None,
                 MetricType::Gauge,
@@ -72,7 +72,7 @@ impl Reader {
         if !by_disk.is_empty() {
             let mut metric = encoder.encode_descriptor(
                 "edge_disk_estimated_hit_ratio",
-                "The hit ratio of the store (disk 1), and estimates for half, twice and four times \
+                "The hit ratio of the cache (disk 1), and estimates for half, twice and four times \
                  disk.capacity. A large gap above 1: a larger disk would help",
                 None,
                 MetricType::Gauge,

@@ -137,14 +137,14 @@ impl Writer {
         if lost > self.known {
             if self.last_loss.is_none() {
                 let error = error.map_or_else(
-                    || "they come faster than they can be written".to_owned(),
+                    || "lines arrive faster than they can be written".to_owned(),
                     |error| error.to_string(),
                 );
-                warn!(error, "access log lines are lost: requests go on without them");
+                warn!(error, "access log lines are being dropped; requests are not affected");
             }
             (self.known, self.last_loss) = (lost, Some(now));
         } else if self.last_loss.is_some_and(|last| now.saturating_sub(last) > QUIET) {
-            info!(lost, "access log is complete again");
+            info!(lost, "access log lines are no longer dropped");
             self.last_loss = None;
         }
     }

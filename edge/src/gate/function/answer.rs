@@ -48,7 +48,9 @@ pub(super) async fn response(
             Some(Taken::OfResponse(body)) => body,
             Some(Taken::Read(bytes)) => Body::whole(bytes),
             Some(Taken::OfClient(body)) => visit.echoed(body).await?,
-            None => return Err(Failure::Lost("the function returned a body that was passed on")),
+            None => {
+                return Err(Failure::Lost("the function returned a body that was already used"));
+            }
         },
     };
     let mut response = Response::new(body);

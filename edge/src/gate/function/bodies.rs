@@ -107,7 +107,7 @@ impl Bodies {
     pub(super) async fn read(&self, number: Number, most: usize) -> Result<Bytes, String> {
         let kept = self.lock().kept.remove(&number);
         let (bytes, fields) = match kept {
-            None => return Err("this body was passed on, or is being read".to_owned()),
+            None => return Err("this body was already used, or is being read".to_owned()),
             Some(Kept::OfClient(body, fields)) => (collected(body, most).await?, fields),
             Some(Kept::OfResponse(body, fields)) => (collected(body, most).await?, fields),
             Some(Kept::Read(bytes, fields)) => (bytes, fields),

@@ -27,7 +27,7 @@ pub(super) fn decoded(body: &Bytes, fields: &HeaderMap, most: usize) -> Result<B
             format!("the body has the content coding {shown}, which cannot be read")
         })?;
         let plain = without(coding, &body, most);
-        body = plain.map_err(|error| format!("the body is no {shown}: {error}"))?;
+        body = plain.map_err(|error| format!("the body is not valid {shown}: {error}"))?;
         if body.len() > most {
             return Err(format!("the body has more than {most} bytes"));
         }

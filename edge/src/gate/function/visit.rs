@@ -161,7 +161,7 @@ impl Visit {
         let sites = self.core.edge.sites.load();
         let claimed = sites.claimed(host).cloned();
         claimed.ok_or_else(|| {
-            format!("no site of this CDN has the host {host}: fetch() reaches only those")
+            format!("no site of this CDN has the host {host}: fetch() can only reach its sites")
         })
     }
 
@@ -217,7 +217,7 @@ impl Visit {
             Some(Taken::OfClient(body)) => Ok(body),
             Some(Taken::Read(bytes)) => Ok(in_memory(bytes)),
             Some(Taken::OfResponse(body)) => collected(body, LONGEST_COPY).await.map(in_memory),
-            None => Err("this body was passed on already".to_owned()),
+            None => Err("this body was already used".to_owned()),
         }
     }
 
@@ -226,8 +226,9 @@ impl Visit {
         if !self.inner.fetches.one_more() {
             return Err(format!("a request may fetch at most {MOST_FETCHES} times"));
         }
-        let (scheme, url) = parsed(&call.url)
-            .ok_or_else(|| format!("{:?}: fetch() needs a whole URL of http or https", call.url))?;
+        let (scheme, url) = parsed(&call.url).ok_or_else(|| {
+            format!("{:?}: fetch() needs an absolute http or https URL", call.url)
+        })?;
         let site = self.site_of(&url)?;
         let target = url.path_and_query().map_or("/", |target| target.as_str());
         let longest = self.core.edge.settings().accept.target_size.get();

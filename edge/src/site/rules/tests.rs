@@ -152,7 +152,7 @@ fn describes_rules() {
         "[[rule]]\nname = 'r'\nedge_lifetime = '1m'\nset_cookie = 'strip'\n\
          response_remove = ['Server']\nkey_cookies = ['c']",
     );
-    let want = "key by cookie c, edge_lifetime 60 s, strips Set-Cookie, response_remove server";
+    let want = "key by cookie c, ttl 60 s, strips Set-Cookie, response_remove server";
     assert_eq!(rules.does("r").join(", "), want);
     assert!(rules.does("other").is_empty());
 }

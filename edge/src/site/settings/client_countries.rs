@@ -62,9 +62,9 @@ impl ClientCountries {
         let Some(file) = &self.file else { return };
         match self.read() {
             Ok(false) => {}
-            Ok(true) => info!(file = %file.display(), "countries read again"),
+            Ok(true) => info!(file = %file.display(), "GeoIP database reloaded"),
             Err(why) => {
-                warn!(file = %file.display(), why, "cannot read the countries: the last ones stay");
+                warn!(file = %file.display(), why, "cannot reload the GeoIP database: the previous one stays in use");
             }
         }
     }

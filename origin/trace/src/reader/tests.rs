@@ -193,7 +193,7 @@ fn few_unreadable_lines_are_counted() {
     let (found, left_out) = all(text.clone()).unwrap();
     assert_eq!((found.len(), left_out.unreadable), (200, 1));
     let first = "t.csv:2: size \"x\" is not a whole number of bytes, such as 1713";
-    assert_eq!(left_out.notes(), [format!("unreadable lines, left out: 1; the first: {first}")]);
+    assert_eq!(left_out.notes(), [format!("unreadable lines, skipped: 1; the first: {first}")]);
     text.push_str("1,y\n1,z\n");
     assert_eq!(error(text), format!("{first} (unreadable lines: 3)"));
 }
@@ -313,7 +313,7 @@ fn logs_may_have_lines_of_other_kinds() {
     assert_eq!(brief(&rows(table)), ["/b - -"]);
     let mostly = format!("{line}\nx\ny\n");
     let found = error(mostly);
-    assert!(found.starts_with("t.csv:2: is no entry like `10.0.0.1"), "{found}");
+    assert!(found.starts_with("t.csv:2: is not an entry like `10.0.0.1"), "{found}");
 }
 
 #[test]
@@ -345,6 +345,6 @@ fn empty_files_hold_no_request() {
     for text in ["", "\n \n", "key\n", "key,size\n\n"] {
         let mut reader = open(text).unwrap();
         assert!(reader.next_row().unwrap().is_none(), "{text:?}");
-        assert_eq!(reader.without_requests().to_string(), "t.csv:1: the trace holds no request");
+        assert_eq!(reader.without_requests().to_string(), "t.csv:1: the trace contains no request");
     }
 }

@@ -19,7 +19,7 @@ async fn the_command_tells_the_new_process_or_why_there_is_none() {
     std::fs::write(&file, "nonsense = true").unwrap();
     let said = Process::run(&["upgrade", service.edge.admin()]).await;
     assert_eq!(said.status.code(), Some(1), "{said:?}");
-    assert!(said.stderr.contains("the new process has ended"), "{said:?}");
+    assert!(said.stderr.contains("the new process has exited"), "{said:?}");
     assert!(runs_meridian(old));
 
     std::fs::write(&file, good).unwrap();
@@ -36,9 +36,9 @@ async fn the_command_tells_the_new_process_or_why_there_is_none() {
 async fn nodes_that_cannot_be_replaced_say_what_to_do() {
     let cluster = Cluster::start(&["--regions", "fra", "--replicas", "1"]).await;
     let rows = [
-        ("fra-1", "`meridian up` would miss it"),
-        ("origin-1", "`meridian up` would miss it"),
-        ("front", "`meridian up` would miss it"),
+        ("fra-1", "`meridian up` would lose track of it"),
+        ("origin-1", "`meridian up` would lose track of it"),
+        ("front", "`meridian up` would lose track of it"),
         ("control-1", "restart it"),
     ];
     for (node, want) in rows {

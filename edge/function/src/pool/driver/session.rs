@@ -37,8 +37,8 @@ impl From<Fault> for Failure {
     fn from(fault: Fault) -> Self {
         match fault {
             Fault::Threw(why) => Self::Threw(why),
-            Fault::Stopped => Self::Stopped("it needed too much processor time at once"),
-            Fault::Memory => Self::Memory("it needed too much memory"),
+            Fault::Stopped => Self::Stopped("it used too much CPU time without yielding"),
+            Fault::Memory => Self::Memory("it exceeded the memory limit"),
         }
     }
 }
@@ -64,7 +64,7 @@ impl Session {
     pub(super) fn answer(&mut self, status: u16, fields: Vec<Field>, body: Payload) {
         let reply = StatusCode::from_u16(status).ok().zip(headers(fields));
         let reply = reply.map(|(status, headers)| Reply { status, headers, body: body.into() });
-        self.done(reply.ok_or(Failure::Lost("its process sent no response of HTTP")));
+        self.done(reply.ok_or(Failure::Lost("its process sent an invalid HTTP response")));
     }
 
     pub(super) fn log(&mut self, level: u8, text: String, most: usize) {
@@ -79,7 +79,7 @@ impl Session {
             self.host.log(level, text);
         } else if self.lines == most + 1 {
             self.host
-                .log(Level::Warn, format!("a request may log {most} lines: the rest is left out"));
+                .log(Level::Warn, format!("a request may log {most} lines: the rest is dropped"));
         }
     }
 
@@ -93,7 +93,7 @@ impl Session {
         waits: &mut JoinSet<Settled>,
     ) -> Result<(), String> {
         if self.waits.len() >= MOST_WAITS {
-            return Err(format!("a request may wait for at most {MOST_WAITS} things at a time"));
+            return Err(format!("a request may have at most {MOST_WAITS} pending operations"));
         }
         let host = Arc::clone(&self.host);
         let settled = move |result| Settled { ticket, ask, result };
@@ -105,7 +105,7 @@ impl Session {
                 }
                 let method = Method::from_bytes(asked.method.as_bytes()).ok();
                 let (method, headers) =
-                    method.zip(headers(asked.fields)).ok_or("this is no request of HTTP")?;
+                    method.zip(headers(asked.fields)).ok_or("this is not a valid HTTP request")?;
                 let body: CallBody = asked.body.into();
                 let call = Call {
                     method,
