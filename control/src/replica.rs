@@ -69,7 +69,7 @@ const AGREED: &str = "agreed";
 
 /// Minimum length of the `cp` log if there is also `ap` data. Edges receive the entries a moment
 /// after they were applied, and entries that have left the log by then would be lost.
-const LEAST_KEPT: NonZeroU32 = NonZeroU32::new(10_000).expect("it is not zero");
+const MIN_KEPT: NonZeroU32 = NonZeroU32::new(10_000).expect("it is not zero");
 
 /// A replica with open listeners that does not serve yet.
 #[derive(Debug)]
@@ -240,7 +240,7 @@ async fn open(config: &Control, parts: impl Fn(Choice) -> Parts) -> Result<Opene
         return Ok(Opened { ap: Some(ap), ..Opened::of(exchanged, exchange) });
     }
     let mut beside = Control { data: config.data.join(AGREED), ..config.clone() };
-    beside.journal.keep = beside.journal.keep.max(LEAST_KEPT);
+    beside.journal.keep = beside.journal.keep.max(MIN_KEPT);
     let parts = Parts { bounds: single::bounds(&beside), ..parts(Choice::Cp) };
     let mut opened = agreed(&beside, parts).await?;
     let stores = Stores::mixed(classes, &exchanged, opened.stores.of(Class::Config));
@@ -417,11 +417,11 @@ async fn bid_farewell(hub: Arc<Hub>, stop: CancellationToken) {
 /// Records and logs changes of edge states, and removes expired edges. Only the leader does this,
 /// so that it happens once.
 async fn watch(context: Arc<Context>, stop: CancellationToken) {
-    const LEAST: Duration = Duration::from_millis(10);
-    const MOST: Duration = Duration::from_secs(1);
+    const MIN_INTERVAL: Duration = Duration::from_millis(10);
+    const MAX_INTERVAL: Duration = Duration::from_secs(1);
     // A change is recorded at most a quarter of `edge_lapse` late. Requests for edge states do not
     // depend on this.
-    let period = (context.config.health.edge_lapse.get() / 4).clamp(LEAST, MOST);
+    let period = (context.config.health.edge_lapse.get() / 4).clamp(MIN_INTERVAL, MAX_INTERVAL);
     let (mut leads, mut silent) = (None, Silent::default());
     let forever = async {
         loop {

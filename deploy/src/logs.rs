@@ -15,7 +15,7 @@ use crate::running;
 const FOLDER: &str = "log";
 
 /// Bytes read of each log at once.
-const MOST: u64 = 256 << 10;
+const MAX_READ: u64 = 256 << 10;
 
 /// Pause between two looks for new lines.
 const LOOK: Duration = Duration::from_millis(200);
@@ -78,14 +78,14 @@ fn read(logs: &mut [Log]) -> Result<Vec<(String, String)>, CommandError> {
 }
 
 impl Log {
-    /// The lines since the last call, of the last [`MOST`] bytes.
+    /// The lines since the last call, of the last [`MAX_READ`] bytes.
     fn next(&mut self) -> io::Result<String> {
         let mut file = File::open(&self.file)?;
         let length = file.metadata()?.len();
         if length < self.read {
             self.read = 0; // a full log was renamed, and this is the next one
         }
-        let from = self.read.max(length.saturating_sub(MOST));
+        let from = self.read.max(length.saturating_sub(MAX_READ));
         file.seek(SeekFrom::Start(from))?;
         let mut bytes = Vec::new();
         file.take(length - from).read_to_end(&mut bytes)?;

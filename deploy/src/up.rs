@@ -76,13 +76,13 @@ use crate::up::yard::{Pending, Yard};
 const READY_WITHIN: Duration = Duration::from_secs(60);
 
 /// Queued events; beyond that, output of nodes only goes to their logs.
-const MOST_EVENTS: usize = 1_024;
+const MAX_EVENTS: usize = 1_024;
 
 /// Log lines to print when a node fails.
 const TAIL: usize = 12;
 
 /// The requested limit of open files.
-const MOST_OPEN_FILES: u64 = 65_536;
+const MAX_OPEN_FILES: u64 = 65_536;
 
 /// Threads that monitor the nodes and read their output.
 const WORKERS: usize = 2;
@@ -182,7 +182,7 @@ fn take_over(options: &Options, dir: &ClusterDir) -> Result<(), UpError> {
 /// refuses more, `up` continues with the current limit.
 pub(crate) fn raise_open_files() {
     let Rlimit { current, maximum } = getrlimit(Resource::Nofile);
-    let wanted = maximum.map_or(MOST_OPEN_FILES, |maximum| maximum.min(MOST_OPEN_FILES));
+    let wanted = maximum.map_or(MAX_OPEN_FILES, |maximum| maximum.min(MAX_OPEN_FILES));
     if current.is_some_and(|current| current < wanted) {
         setrlimit(Resource::Nofile, Rlimit { current: Some(wanted), maximum }).ok();
     }
@@ -262,7 +262,7 @@ struct Stage {
 impl Running {
     /// Starts all nodes at once: a node that needs another one retries until that is ready.
     fn start(nodes: impl Iterator<Item = Node>, cluster: Cluster, dir: &ClusterDir) -> Self {
-        let (sender, events) = mpsc::channel(MOST_EVENTS);
+        let (sender, events) = mpsc::channel(MAX_EVENTS);
         let kill = CancellationToken::new();
         let stage = || Stage { stop: CancellationToken::new(), tasks: JoinSet::new() };
         let stages = Kind::ALL.map(|kind| (kind, stage())).into();

@@ -14,7 +14,7 @@ use html5gum::{StartTag, Token, Tokenizer};
 const HEAD: usize = 1_024;
 
 /// Limit of examined bytes.
-const MOST: usize = 4 << 20;
+const MAX_EXAMINED: usize = 4 << 20;
 
 /// Length limit of a charset name (RFC 2978 §2.3).
 const LONGEST_NAME: usize = 40;
@@ -63,7 +63,7 @@ impl Probe {
 
     /// Adds the next bytes.
     pub(crate) fn push(&mut self, piece: &[u8]) {
-        let piece = piece.get(..MOST - self.length).unwrap_or(piece);
+        let piece = piece.get(..MAX_EXAMINED - self.length).unwrap_or(piece);
         self.length += piece.len();
         self.head.extend(piece.iter().take(HEAD - self.head.len()));
         if self.seen == Seen::Other {
@@ -90,7 +90,7 @@ impl Probe {
 
     /// Whether more bytes would not change the result.
     pub(crate) fn is_full(&self) -> bool {
-        self.length == MOST
+        self.length == MAX_EXAMINED
     }
 
     /// The charset to send with the text; `None` if only the reader can guess it.
@@ -172,7 +172,7 @@ fn label(name: &str) -> Option<String> {
 
 #[cfg(test)]
 mod tests {
-    use super::{HEAD, Language, MOST, Probe};
+    use super::{HEAD, Language, MAX_EXAMINED, Probe};
 
     fn charset(language: Language, text: &[u8]) -> Option<String> {
         Probe::of(text).charset(language)
@@ -253,11 +253,11 @@ mod tests {
                 assert_eq!(probe.charset(Language::Plain), whole, "{text:?} by {length}");
             }
         }
-        let mut long = Probe::of(&vec![b'a'; MOST - 1]);
+        let mut long = Probe::of(&vec![b'a'; MAX_EXAMINED - 1]);
         long.push("\u{e9}".as_bytes());
         assert!(long.is_full());
         long.push(b"\xe9");
-        assert_eq!((long.head.len(), long.length), (HEAD, MOST));
+        assert_eq!((long.head.len(), long.length), (HEAD, MAX_EXAMINED));
         assert_eq!(long.charset(Language::Plain).as_deref(), Some("utf-8"));
     }
 }

@@ -19,7 +19,7 @@ const START: usize = 1_024;
 const SEARCHED: usize = 256 << 10;
 
 /// Limit of remembered files.
-const MOST_TOLD: usize = 1_000;
+const MAX_TOLD: usize = 1_000;
 
 /// Without what editors put before the text.
 fn trimmed(text: &str) -> &str {
@@ -65,7 +65,7 @@ impl Told {
     /// Names `path` in the log, once.
     pub(crate) fn tell(&self, path: PathBuf) {
         let mut told = self.0.lock();
-        if told.len() < MOST_TOLD && !told.contains(&path) {
+        if told.len() < MAX_TOLD && !told.contains(&path) {
             tracing::warn!(?path, "not serving a private key in the folder");
             told.push(path);
         }

@@ -10,7 +10,7 @@ use crate::http3::connect;
 use crate::wait::{PATIENCE, scaled};
 
 /// More than any answer has that is read here.
-const MOST: usize = 1 << 20;
+const MAX_RESPONSE: usize = 1 << 20;
 
 /// The fate of a request, or of its connection.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -97,7 +97,7 @@ impl RawH3 {
     pub async fn fate(&self, from: &mut RecvStream) -> Fate {
         let mut answer = Vec::new();
         let read = async {
-            while let Some(chunk) = from.read_chunk(MOST, true).await? {
+            while let Some(chunk) = from.read_chunk(MAX_RESPONSE, true).await? {
                 answer.extend_from_slice(&chunk.bytes);
             }
             Ok(())

@@ -8,7 +8,7 @@ use meridian_tests::process::Process;
 use serde_json::Value;
 
 /// All files together, in bytes.
-const MOST: usize = 150_000;
+const MAX_SIZE: usize = 150_000;
 
 /// What browsers read as markup or code: text from a cluster must not get there.
 const MARKUP: [&str; 8] = [
@@ -96,7 +96,7 @@ fn is_known(path: &str, known: &[String]) -> bool {
 fn the_pages_of_the_console_are_small_and_self_contained() {
     let files = files();
     let size: usize = files.iter().map(|(_, text)| text.len()).sum();
-    assert!(size <= MOST, "{size} bytes, more than {MOST}");
+    assert!(size <= MAX_SIZE, "{size} bytes, more than {MAX_SIZE}");
     for (name, text) in &files {
         assert_eq!(foreign(text), [""; 0], "{name} names another host");
         let markup: Vec<_> = MARKUP.iter().filter(|word| text.contains(**word)).collect();

@@ -9,7 +9,7 @@ use meridian_tests::raw_h2::{Outcome, RawH2};
 const TIME: Duration = Duration::from_millis(500);
 
 /// Answers that a client may get in this time. Without a limit there are many times as many.
-const MOST: usize = 3_000;
+const MAX_ANSWERS: usize = 3_000;
 
 const GET: [(&[u8], &[u8]); 4] =
     [(b":method", b"GET"), (b":scheme", b"http"), (b":authority", b"localhost"), (b":path", b"/")];
@@ -31,7 +31,7 @@ async fn every_listener_slows_down_clients_that_only_ping() {
             assert!(matches!(outcome, Outcome::Answered(..)), "{listener}: {outcome:?}");
         }
         let answered = client.ping_for(TIME).await;
-        assert!((100..MOST).contains(&answered), "{listener} answered {answered} pings");
+        assert!((100..MAX_ANSWERS).contains(&answered), "{listener} answered {answered} pings");
         assert!(Client::try_get(listener).await.is_ok(), "{listener} answers others");
     }
 }

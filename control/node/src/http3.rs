@@ -50,7 +50,7 @@ use crate::http3::keys::Keys;
 use crate::http3::offer::{Http3, Opening};
 use crate::http3::served::{Entered, Limits, Listener};
 use crate::http3::strays::{CoreSocket, OwnIds, Strays};
-use crate::http3::streams::LEAST_UNSENT;
+use crate::http3::streams::MIN_UNSENT;
 use crate::sys::handover::{self, Offer, Step};
 
 /// Streams that a client may open besides its requests. It needs three, and some send more to see that they are
@@ -287,7 +287,7 @@ fn transport(limits: &Limits) -> TransportConfig {
         .max_concurrent_uni_streams(OTHER_STREAMS.into())
         .stream_receive_window(UNREAD.into())
         .receive_window(UNREAD.into())
-        .send_window(LEAST_UNSENT)
+        .send_window(MIN_UNSENT)
         .max_idle_timeout(IdleTimeout::try_from(silence).ok())
         .keep_alive_interval(Some(silence / 3))
         .datagram_receive_buffer_size(None);

@@ -35,7 +35,7 @@ use crate::sys::{self, TcpStream};
 pub const REMEMBERED: Duration = Duration::from_secs(10);
 
 /// Nodes that are remembered; beyond that, all are forgotten.
-const MOST_REMEMBERED: usize = 4_096;
+const MAX_REMEMBERED: usize = 4_096;
 
 /// Interval between looks at the files.
 const LOOK: Duration = Duration::from_secs(1);
@@ -247,7 +247,7 @@ impl Own {
 
     fn remember(&self, address: &str) {
         let mut clear_text = self.clear_text();
-        if clear_text.len() >= MOST_REMEMBERED {
+        if clear_text.len() >= MAX_REMEMBERED {
             clear_text.clear();
         }
         if clear_text.insert(address.to_owned(), sys::now() + REMEMBERED).is_none() {

@@ -18,7 +18,7 @@ pub const TRACESTATE: HeaderName = HeaderName::from_static("tracestate");
 /// `traceparent` in version 00: version, trace, span and flags in hexadecimal digits.
 const LENGTH: usize = 55;
 /// The most members of `tracestate`.
-const MOST_MEMBERS: usize = 32;
+const MAX_MEMBERS: usize = 32;
 const SAMPLED: u8 = 1;
 /// The trace has a random number. Only version 00 says so.
 const RANDOM: u8 = 2;
@@ -136,7 +136,7 @@ pub fn state(fields: &HeaderMap) -> Option<HeaderValue> {
     let text = lines.collect::<Result<Vec<_>, _>>().ok()?.join(",");
     let members = text.split(',').map(|member| member.trim_matches([' ', '\t']));
     let members: Vec<&str> = members.filter(|member| !member.is_empty()).collect();
-    let is_valid = (1..=MOST_MEMBERS).contains(&members.len())
+    let is_valid = (1..=MAX_MEMBERS).contains(&members.len())
         && members.iter().all(|member| {
             member.split_once('=').is_some_and(|(key, value)| is_key(key) && is_value(value))
         });

@@ -35,7 +35,7 @@ use crate::seeding::PREFIX;
 /// The longest key, in bytes.
 const MAX_KEY: usize = 255;
 /// How often a register below `tls/` is tried to be set while others change it.
-const MOST_TRIES: u32 = 8;
+const MAX_TRIES: u32 = 8;
 
 /// `GET /v1/config/{key}`.
 pub(super) async fn read(call: Call<'_>) -> Result<Answer, Refusal> {
@@ -88,7 +88,7 @@ async fn set_unless_secret(context: &Context, change: &Change) -> Result<Arc<Rev
         held.as_ref().map_or(Ok(()), |held| refuse_secret(key, held))?;
         let (condition, is_final) = still(&change.condition, held.map(|held| held.seq));
         match store.change(Change { condition, ..change.clone() }).await {
-            Err(Denied::Refused(Refused::Conflict { .. })) if !is_final && tries < MOST_TRIES => {
+            Err(Denied::Refused(Refused::Conflict { .. })) if !is_final && tries < MAX_TRIES => {
                 tries += 1;
             }
             changed => return changed.map_err(denied),

@@ -34,7 +34,7 @@ use crate::replication::store::{Denied, Entry, LogPosition, What};
 const PAGE: usize = 1_000;
 
 /// Entries that a list of the newest purges reads: there may be long runs of other changes between them.
-const MOST_READ: usize = 20_000;
+const MAX_READ: usize = 20_000;
 
 /// Entries that it reads first.
 const FIRST_STEP: usize = 64;
@@ -240,7 +240,7 @@ async fn newest(context: &Context, before: Option<u64>, most: usize) -> Result<A
     let state = store.state();
     let mut end = before.unwrap_or(u64::MAX).min(state.last.saturating_add(1)); // the first that is left out
     let (mut found, mut read, mut step) = (Vec::new(), 0, most.max(FIRST_STEP));
-    while found.len() < most && end > state.low_water.saturating_add(1) && read < MOST_READ {
+    while found.len() < most && end > state.low_water.saturating_add(1) && read < MAX_READ {
         let wanted = u64::try_from(step).unwrap_or(u64::MAX);
         let from = end.saturating_sub(wanted.saturating_add(1)).max(state.low_water);
         step = (step * 2).min(PAGE);

@@ -1,7 +1,7 @@
 //! What to do next for the certificate of a site: a pure function of the registers and the time.
 //!
 //! # Invariants
-//! - At most [`MOST_SAME`] certificates for the same names in a week, whatever the CA's window says.
+//! - At most [`MAX_SAME`] certificates for the same names in a week, whatever the CA's window says.
 //! - An open order is finished before another one begins, unless its site has other names now, or another CA, or
 //!   the order has failed for hours.
 
@@ -17,9 +17,9 @@ pub(crate) const WEEK: Seconds = 7 * DAY;
 const PAUSES: [Seconds; 5] = [MINUTE, 10 * MINUTE, HOUR, 6 * HOUR, DAY];
 
 /// Certificates for the same names in a week. CAs allow five: one is left for an emergency.
-const MOST_SAME: usize = 4;
+const MAX_SAME: usize = 4;
 /// Certificates of one site in a week, for a site whose names change again and again.
-pub(crate) const MOST_OF_SITE: usize = 30;
+pub(crate) const MAX_OF_SITE: usize = 30;
 
 /// A certificate that is valid for less is renewed after half of its lifetime, not two thirds.
 const SHORT: Seconds = 10 * DAY;
@@ -99,7 +99,7 @@ fn allowed(site: &Site, elsewhere: &[Seconds], now: Seconds) -> Seconds {
     let own = site.order.issued.iter();
     let same = own.clone().filter(|one| one.names == names).map(|one| one.at);
     let same = same.chain(elsewhere.iter().copied()).collect();
-    free_at(same, MOST_SAME, now).max(free_at(own.map(|one| one.at).collect(), MOST_OF_SITE, now))
+    free_at(same, MAX_SAME, now).max(free_at(own.map(|one| one.at).collect(), MAX_OF_SITE, now))
 }
 
 /// When fewer than `most` of these times are within a week.

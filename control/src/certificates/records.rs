@@ -47,7 +47,7 @@ pub(crate) fn directory_in_use(seals: &Seals, tls: &Registers) -> Option<String>
 }
 
 /// Names in one certificate. CAs allow no more.
-const MOST_NAMES: usize = 100;
+const MAX_NAMES: usize = 100;
 
 /// The account at the CA.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -209,7 +209,7 @@ fn names_of(site: &Value, profile: &str) -> (Vec<String>, Vec<String>) {
     hosts.dedup();
     let (mut names, mut others): (Vec<_>, Vec<_>) =
         hosts.into_iter().partition(|host| is_provable(host, profile));
-    others.extend(names.split_off(names.len().min(MOST_NAMES)));
+    others.extend(names.split_off(names.len().min(MAX_NAMES)));
     (names, others)
 }
 

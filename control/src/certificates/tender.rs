@@ -32,7 +32,7 @@ use tokio::task::JoinSet;
 
 use crate::certificates::board::Board;
 use crate::certificates::ca::{Ca, Challenge, Trouble, finish};
-use crate::certificates::plan::{MOST_OF_SITE, Step, WEEK, moment, next, next_question, pause};
+use crate::certificates::plan::{MAX_OF_SITE, Step, WEEK, moment, next, next_question, pause};
 use crate::certificates::records::{
     ACCOUNT, Account, Failure, Issued, ORDER, Open, Order, Seconds, Site, Unreadable, Window,
     directory_in_use, fingerprint, opened, read, sealed,
@@ -48,16 +48,16 @@ const FRONT_DOORS: Duration = Duration::from_secs(1);
 /// Orders at the same time.
 const AT_ONCE: usize = 4;
 /// Steps for one site in a row.
-const MOST_STEPS: usize = 8;
+const MAX_STEPS: usize = 8;
 /// How often a new order is stored again, a second apart, while the replicas take no changes.
-const MOST_STORES: usize = 15;
+const MAX_STORES: usize = 15;
 /// Failures in a row, over some hours, after which an open order is given up: some CAs do not say clearly that they
 /// have forgotten it.
-const MOST_FAILURES: u32 = 5;
+const MAX_FAILURES: u32 = 5;
 /// The longest chain of certificates, in bytes: a register fits into a frame for edges.
-const MOST_CHAIN: usize = 256 << 10;
+const MAX_CHAIN: usize = 256 << 10;
 /// The longest reason for a failure that is kept, in characters.
-const MOST_WHY: usize = 2_000;
+const MAX_WHY: usize = 2_000;
 /// Pause after an error of this replica, and the longest pause of the leader.
 const MINUTE: Seconds = 60;
 /// Pause while the replicas take no changes.
@@ -221,7 +221,7 @@ impl<B: Board> Tender<B> {
 
     /// Takes steps for one site until it has to wait, and returns for how long.
     async fn tend(self: Arc<Self>, name: String, elsewhere: Vec<Seconds>) -> Seconds {
-        for _ in 0..MOST_STEPS {
+        for _ in 0..MAX_STEPS {
             let site = match self.site(&name) {
                 Ok(site) => site,
                 Err(error) => return self.halted(&name, &error.into()),
@@ -360,7 +360,7 @@ impl<B: Board> Tender<B> {
         let issued = Issued { names: fingerprint(&order.names), at: now };
         let recent = order.issued.iter().filter(|one| one.at + WEEK > now).cloned();
         let mut all: Vec<Issued> = recent.chain([issued]).collect();
-        all.drain(..all.len().saturating_sub(MOST_OF_SITE));
+        all.drain(..all.len().saturating_sub(MAX_OF_SITE));
         all
     }
 
@@ -374,7 +374,7 @@ impl<B: Board> Tender<B> {
         let Trouble { why, is_void } = trouble;
         let why = readable(&why);
         tracing::warn!(site = name, why, next_in_seconds = pause, "certificate order failed");
-        let open = order.open.filter(|_| !is_void && failures < MOST_FAILURES);
+        let open = order.open.filter(|_| !is_void && failures < MAX_FAILURES);
         let failure = Some(Failure { at, why });
         let order = Order { open, failures, failure, not_before: at + pause, ..order };
         self.put_order(name, &order, ordered_at).await.map(drop)
@@ -506,7 +506,7 @@ impl<B: Board> Tender<B> {
 
     /// Stores what the CA has begun, as soon as there is a majority: an order that no register names is lost.
     async fn keep_order(&self, name: &str, order: &Order, seen: Option<u64>) -> Result<u64, Halt> {
-        for _ in 0..MOST_STORES {
+        for _ in 0..MAX_STORES {
             match self.put_order(name, order, seen).await {
                 Err(halt) if halt.is_short() => self.board.pause(FOLLOWER).await,
                 done => return done,
@@ -564,7 +564,7 @@ async fn joined(working: &mut JoinSet<Seconds>) -> Option<Seconds> {
 /// A reason for logs and terminals. CAs quote what the servers that they asked have sent.
 fn readable(why: &str) -> String {
     let visible = why.chars().map(|one| if one.is_control() { ' ' } else { one });
-    visible.take(MOST_WHY).collect()
+    visible.take(MAX_WHY).collect()
 }
 
 /// The certificate that an order renews, if the CA wants to know. Not after a failure: it may have caused it.
@@ -575,8 +575,8 @@ fn replaced(site: &Site) -> Option<&str> {
 }
 
 fn certificate(chain: String, key: Private, directory: &str) -> Result<SiteCertificate, String> {
-    if chain.len() > MOST_CHAIN {
-        return Err(format!("its chain is longer than {MOST_CHAIN} bytes"));
+    if chain.len() > MAX_CHAIN {
+        return Err(format!("its chain is longer than {MAX_CHAIN} bytes"));
     }
     let read = Certificate::from_pem(chain.as_bytes(), key.0.as_bytes());
     let read = read.map_err(|error| error.to_string())?;

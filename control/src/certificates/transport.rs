@@ -27,7 +27,7 @@ use tokio_rustls::rustls::pki_types::ServerName;
 const PATIENCE: Duration = Duration::from_secs(30);
 
 /// The largest response: a long chain of certificates.
-const MOST: usize = 1 << 20;
+const MAX_RESPONSE: usize = 1 << 20;
 
 /// Sends requests to a CA.
 #[derive(Clone)]
@@ -84,7 +84,7 @@ impl Transport {
         let mut driver = JoinSet::new(); // ends with this function
         driver.spawn(async move { drop(connection.await) });
         let (head, body) = sender.send_request(request).await.map_err(broken)?.into_parts();
-        let body = Limited::new(body, MOST).collect().await;
+        let body = Limited::new(body, MAX_RESPONSE).collect().await;
         let body = body.map_err(|error| Unanswered::Answer(host.clone(), error))?;
         Ok(Response::from_parts(head, Full::new(body.to_bytes())))
     }

@@ -24,7 +24,7 @@ use crate::replication::store::{CursorState, LogPosition};
 
 /// Limits of the kept positions: their age and their number.
 const KEPT: Duration = Duration::from_secs(30);
-const MOST_KEPT: usize = 10_000;
+const MAX_KEPT: usize = 10_000;
 
 /// See the module.
 #[derive(Debug)]
@@ -86,7 +86,7 @@ impl AckExchange for Gossip {
         early.retain(|(since, received)| {
             !self.counts(&hub, received, now) && now.saturating_duration_since(*since) < KEPT
         });
-        let surplus = early.len().saturating_sub(MOST_KEPT);
+        let surplus = early.len().saturating_sub(MAX_KEPT);
         drop(early.drain(..surplus));
     }
 }

@@ -19,7 +19,7 @@ use meridian_control_wire::limits::{Heard, LimitNews, LimitReport, MAX_BYTES, To
 const KEPT: Duration = Duration::from_secs(5);
 
 /// Most batches that wait in a region.
-const MOST_KEPT: usize = 1_024;
+const MAX_KEPT: usize = 1_024;
 
 /// What was told, by region.
 #[derive(Debug)]
@@ -62,7 +62,7 @@ impl LimitBoard {
             notes.kept.push_back(Note { place: notes.last, at: now, told });
         }
         let is_old = |note: &Note| now.saturating_duration_since(note.at) > KEPT;
-        while notes.kept.len() > MOST_KEPT || notes.kept.front().is_some_and(is_old) {
+        while notes.kept.len() > MAX_KEPT || notes.kept.front().is_some_and(is_old) {
             notes.kept.pop_front();
         }
         let heard = report.heard.filter(|heard| heard.replica == self.run);
@@ -146,7 +146,7 @@ mod tests {
         }
         let many = (1..=2_000).map(|number| batch(number, 1)).collect();
         hears(&mut board, "fra-1", &mut one, many, now);
-        assert_eq!(board.regions.values().map(|notes| notes.kept.len()).sum::<usize>(), MOST_KEPT);
+        assert_eq!(board.regions.values().map(|notes| notes.kept.len()).sum::<usize>(), MAX_KEPT);
         let later = now + KEPT + Duration::from_millis(1);
         assert_eq!(hears(&mut board, "fra-2", &mut other, vec![], later), [0; 0]);
     }

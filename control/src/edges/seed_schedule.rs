@@ -29,7 +29,7 @@ use meridian_control_wire::seed::{
 const TOLD: usize = 100;
 
 /// Limit for the text of URLs in one answer, in bytes.
-const MOST_TEXT: usize = 32 << 10;
+const MAX_TEXT: usize = 32 << 10;
 
 /// First pause of an edge after a batch without success; it doubles each time.
 const FIRST_REST: Duration = Duration::from_millis(250);
@@ -322,7 +322,7 @@ impl Desk {
             let Some(share) = file.shares.get_mut(edge) else { continue };
             share.record_results(&reported, tries, now);
             let pin_ms = file.job.order.pin_until.map(|until| Moment::at(until.after(wall)).ms);
-            while tasks.len() < MAX_TASKS && text < MOST_TEXT && !share.rests(now) {
+            while tasks.len() < MAX_TASKS && text < MAX_TEXT && !share.rests(now) {
                 let Some(number) = share.take(urls) else { break };
                 let at = usize::try_from(number).ok();
                 let Some(url) = at.and_then(|at| file.job.order.urls.get(at)) else { break };

@@ -48,7 +48,7 @@ enum PollError {
 
 /// Minimum time limit for an answer, which is otherwise two poll intervals. It is longer after a
 /// round without any answer, since all replicas may be slow.
-const LEAST_PATIENCE: Duration = Duration::from_millis(250);
+const MIN_PATIENCE: Duration = Duration::from_millis(250);
 
 /// A longer timeout is halved after this many answers in a row. Each timeout costs a new TLS
 /// handshake, which makes a busy machine slower still.
@@ -146,7 +146,7 @@ impl Follower {
     }
 
     async fn ask(&mut self, door: &Door, address: &Address) -> Result<Edges, PollError> {
-        let patience = door.config.poll.get().saturating_mul(2).max(LEAST_PATIENCE);
+        let patience = door.config.poll.get().saturating_mul(2).max(MIN_PATIENCE);
         let patience = patience.saturating_mul(2_u32.saturating_pow(self.doublings));
         let limit = patience.min(door.config.limits.call_timeout.get());
         let most = door.config.limits.body_size.to_usize();

@@ -33,10 +33,10 @@ use tokio::task::JoinSet;
 use crate::error::RunError;
 
 /// Sockets that one holder keeps: a front door takes five of them at most.
-const MOST_SOCKETS: usize = 16;
+const MAX_SOCKETS: usize = 16;
 
 /// Limit of concurrent clients.
-const MOST_TAKERS: usize = 64;
+const MAX_TAKERS: usize = 64;
 
 /// The longest request: an IPv6 address with its port is shorter.
 const LONGEST: u64 = 128;
@@ -72,7 +72,7 @@ fn bind(path: &Path) -> io::Result<UnixListener> {
 type Held = Arc<Mutex<BTreeMap<String, OwnedFd>>>;
 
 async fn hand_over(listener: &UnixListener, held: &Held) {
-    let places = Arc::new(Semaphore::new(MOST_TAKERS));
+    let places = Arc::new(Semaphore::new(MAX_TAKERS));
     let mut takers = JoinSet::new();
     while let Ok(place) = Arc::clone(&places).acquire_owned().await {
         match listener.accept().await {
@@ -120,8 +120,8 @@ fn wanted(held: &Held, wish: &str) -> io::Result<OwnedFd> {
     if let Some(socket) = held.get(wish) {
         return socket.try_clone();
     }
-    if held.len() == MOST_SOCKETS {
-        return Err(io::Error::other(format!("the limit of {MOST_SOCKETS} sockets is reached")));
+    if held.len() == MAX_SOCKETS {
+        return Err(io::Error::other(format!("the limit of {MAX_SOCKETS} sockets is reached")));
     }
     let socket: OwnedFd = match (kind, address.parse()) {
         ("tcp", Ok(address)) => sys::listener(address)?.into(),

@@ -28,7 +28,7 @@ use crate::front::door::Door;
 const PAUSE: Duration = Duration::from_secs(1);
 
 /// Edges that are asked at one time.
-const MOST: usize = 256;
+const MAX_PROBES: usize = 256;
 
 /// An unhealthy edge.
 #[derive(Debug)]
@@ -89,7 +89,7 @@ pub(super) async fn ask(door: Arc<Door>, stop: CancellationToken) {
         loop {
             let mut asking = JoinSet::new();
             for lost in lost(&door) {
-                if asking.len() >= MOST {
+                if asking.len() >= MAX_PROBES {
                     asking.join_next().await;
                 }
                 asking.spawn(lost.tell(Arc::clone(&door)));

@@ -25,7 +25,7 @@ use crate::front::message::{
 const PAYLOAD: u16 = 1_232;
 
 /// The limit for resolvers that do not announce another one.
-const LEAST_PAYLOAD: u16 = 512;
+const MIN_PAYLOAD: u16 = 512;
 
 /// The option with the client's subnet (RFC 7871 §6).
 const SUBNET: u16 = 8;
@@ -116,7 +116,7 @@ impl Zone {
                 self.fill(&query, client, &mut answer, lead)
             }
         };
-        let taken = edns.map_or(LEAST_PAYLOAD, |edns| edns.payload.clamp(LEAST_PAYLOAD, PAYLOAD));
+        let taken = edns.map_or(MIN_PAYLOAD, |edns| edns.payload.clamp(MIN_PAYLOAD, PAYLOAD));
         Some(answer.write(match way {
             Way::Datagram => taken.into(), // the resolver repeats the query over TCP
             Way::Stream => usize::from(u16::MAX),

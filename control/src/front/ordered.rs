@@ -2,7 +2,7 @@
 //!
 //! # Invariants
 //! - A CA may ask before this front door knows the answer: its question waits for that, up to [`PATIENCE`]. No more than
-//!   [`MOST_WAITING`] wait, since every client can ask like a CA.
+//!   [`MAX_WAITING`] wait, since every client can ask like a CA.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -20,7 +20,7 @@ use tokio::time::timeout;
 /// How long a CA waits for an answer: for as long as the leader waits for edges to know it.
 const PATIENCE: Duration = Duration::from_secs(2);
 /// Questions that wait at one time.
-const MOST_WAITING: usize = 64;
+const MAX_WAITING: usize = 64;
 
 /// See the module.
 #[derive(Debug)]
@@ -39,7 +39,7 @@ impl Ordered {
     pub(super) fn read(config: &Front) -> Result<Option<Self>, SealError> {
         let Some(seal_file) = &config.seal_file else { return Ok(None) };
         let secrets = SharedSecrets::open(Some(seal_file), config.state.as_deref())?;
-        let (known, waiting) = (watch::Sender::new(()), Semaphore::new(MOST_WAITING));
+        let (known, waiting) = (watch::Sender::new(()), Semaphore::new(MAX_WAITING));
         Ok(Some(Self { secrets, known, waiting }))
     }
 

@@ -6,8 +6,8 @@
 //! the leader counts once, at the replica that the client asked.
 //!
 //! # Invariants
-//! - Bounded: at most [`MOST_ROWS`] rows of fixed size. Client input never creates a row.
-//! - Recent: older samples weigh less. A row halves its samples each time it has [`MOST_SAMPLES`].
+//! - Bounded: at most [`MAX_ROWS`] rows of fixed size. Client input never creates a row.
+//! - Recent: older samples weigh less. A row halves its samples each time it has [`MAX_SAMPLES`].
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -18,10 +18,10 @@ use meridian_control_wire::pacelc::{Condition, CostRow};
 use parking_lot::{Mutex, MutexGuard};
 
 /// Limit for combinations of operation, level, engine and condition; more would be a defect.
-const MOST_ROWS: usize = 256;
+const MAX_ROWS: usize = 256;
 
 /// Samples after which a row halves them.
-const MOST_SAMPLES: u64 = 16_384;
+const MAX_SAMPLES: u64 = 16_384;
 
 /// Upper limit of recorded times, in microseconds.
 const LONGEST: u64 = 600_000_000;
@@ -109,7 +109,7 @@ impl Pacelc {
     /// Records an answer.
     pub(crate) fn count(&self, case: Case, sample: Sample) {
         let mut rows = self.rows();
-        if rows.len() >= MOST_ROWS && !rows.contains_key(&case) {
+        if rows.len() >= MAX_ROWS && !rows.contains_key(&case) {
             return;
         }
         rows.entry(case).or_insert_with(Row::new).count(sample);
@@ -131,7 +131,7 @@ impl Row {
     }
 
     fn count(&mut self, sample: Sample) {
-        if self.took.len() >= MOST_SAMPLES {
+        if self.took.len() >= MAX_SAMPLES {
             halve(&mut self.took);
             halve(&mut self.staleness);
             self.failed /= 2;
@@ -246,15 +246,15 @@ mod tests {
     #[test]
     fn older_samples_weigh_less() {
         let table = Pacelc::default();
-        for _ in 0..MOST_SAMPLES {
+        for _ in 0..MAX_SAMPLES {
             table.count(CASE, Sample { failed: true, ..sample(500) });
         }
-        for _ in 0..4 * MOST_SAMPLES {
+        for _ in 0..4 * MAX_SAMPLES {
             table.count(CASE, sample(1));
         }
         let line = table.rows_by_case().remove(0);
         assert!(line.p50_ms < 2.0 && line.error_share < 0.1, "{line:?}");
-        assert_eq!(line.requests, 5 * MOST_SAMPLES);
+        assert_eq!(line.requests, 5 * MAX_SAMPLES);
     }
 
     proptest! {

@@ -23,7 +23,7 @@ use meridian_control_tls::node_role::NodeRole;
 use parking_lot::{Mutex, MutexGuard};
 
 /// Idle connections per replica.
-const MOST_KEPT: usize = 32;
+const MAX_KEPT: usize = 32;
 
 /// The client for all other replicas.
 #[derive(Debug)]
@@ -139,7 +139,7 @@ impl Peers {
         let kept = Kept { connection, since: sys::now() };
         let mut all = self.kept();
         let connections = all.entry(name.clone()).or_default();
-        if connections.len() < MOST_KEPT {
+        if connections.len() < MAX_KEPT {
             connections.push(kept);
         }
     }

@@ -15,7 +15,7 @@ use serde::{Deserialize, Serialize};
 use crate::replication::store::CursorState;
 
 /// Limit of remembered incarnations; older cursors are foreign.
-pub(crate) const MOST: usize = 1_000;
+pub(crate) const MAX_INCARNATIONS: usize = 1_000;
 
 /// A start of a replica, or a leadership.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
@@ -43,7 +43,7 @@ impl Incarnations {
     /// must be unique. Sets the cluster's id unless it has one.
     pub(crate) fn begin(&mut self, cluster: [u8; 16], last: u64, seed: u64) {
         let id = self.lives.last().map_or(seed, |life| seed.max(life.id.saturating_add(1)));
-        let surplus = (self.lives.len() + 1).saturating_sub(MOST);
+        let surplus = (self.lives.len() + 1).saturating_sub(MAX_INCARNATIONS);
         self.lives.drain(..surplus);
         self.lives.push(Incarnation { id, start: last });
         self.cluster.get_or_insert(cluster);
@@ -90,7 +90,7 @@ impl Incarnations {
 mod tests {
     use proptest::prelude::proptest;
 
-    use super::{Incarnations, MOST};
+    use super::{Incarnations, MAX_INCARNATIONS};
     use crate::replication::store::CursorState;
 
     const CLUSTER: [u8; 16] = [1; 16];
@@ -149,12 +149,12 @@ mod tests {
     fn incarnations_are_limited_and_their_numbers_grow() {
         let mut lives = begun(&Incarnations::default(), 0, 1_000);
         let oldest = lives.cursor(0);
-        for _ in 0..MOST {
+        for _ in 0..MAX_INCARNATIONS {
             let before = lives.current();
             lives = begun(&lives, 0, 7);
             assert!(lives.current() > before);
         }
-        assert_eq!(lives.all().count(), MOST);
+        assert_eq!(lives.all().count(), MAX_INCARNATIONS);
         assert_eq!(lives.cursor_state(&oldest, 0), CursorState::Foreign);
     }
 

@@ -36,7 +36,7 @@ use crate::replication::store::{
 };
 
 /// Limit of commands in one sync, which bounds the wait of the first.
-const MOST_AT_ONCE: usize = 1_024;
+const MAX_AT_ONCE: usize = 1_024;
 
 /// A pause of this length is used to make the next start after a crash a quick one.
 pub(crate) const SETTLE_AFTER: Duration = Duration::from_secs(1);
@@ -137,7 +137,7 @@ impl Writer {
                     }
                     Waiting::End => self.orders.close(), // commands already in the queue are still written
                 }
-                next = if orders.len() < MOST_AT_ONCE { self.orders.try_recv().ok() } else { None };
+                next = if orders.len() < MAX_AT_ONCE { self.orders.try_recv().ok() } else { None };
             }
             self.commit(orders, answers);
         }

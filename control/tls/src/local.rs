@@ -3,7 +3,7 @@
 //!
 //! # Invariants
 //! - No other name gets one, and none that the authority does not count for.
-//! - At most [`MOST`] certificates are remembered. Past that, all are made anew.
+//! - At most [`MAX_CERTIFICATES`] certificates are remembered. Past that, all are made anew.
 
 use std::collections::{BTreeSet, HashMap};
 use std::fmt;
@@ -24,7 +24,7 @@ pub const CERTIFICATE: &str = "ca.pem";
 pub const KEY: &str = "ca.key";
 
 /// Certificates that are remembered, each for one name.
-const MOST: usize = 1_000;
+const MAX_CERTIFICATES: usize = 1_000;
 const DAY: Duration = Duration::from_secs(86_400);
 /// How long each counts. Clients refuse more than 397 days.
 const LIFETIME: Duration = Duration::from_secs(30 * DAY.as_secs());
@@ -91,7 +91,7 @@ impl Local {
             return Some(known.clone());
         }
         let certificate = self.issue(&host, now).ok()?;
-        if made.len() >= MOST {
+        if made.len() >= MAX_CERTIFICATES {
             made.clear();
         }
         made.insert(host, certificate.clone());

@@ -32,7 +32,7 @@ const ID: usize = 8;
 /// The longest file, in bytes.
 const MAX_FILE: u64 = 4_096;
 /// Secrets in a file: the present one, and those before and after it.
-const MOST: usize = 3;
+const MAX_KEYS: usize = 3;
 /// The shortest secret, in characters. Sealed values are in backups, where there is time to guess.
 const SHORTEST: usize = 32;
 
@@ -198,11 +198,11 @@ fn keys_in(file: &Path) -> Result<Vec<Arc<Key>>, SealError> {
     let lines: Vec<&str> = text.lines().map(str::trim).filter(|line| !line.is_empty()).collect();
     let is_good =
         |line: &&str| line.len() >= SHORTEST && line.bytes().all(|byte| byte.is_ascii_graphic());
-    if lines.is_empty() || lines.len() > MOST || !lines.iter().all(is_good) {
+    if lines.is_empty() || lines.len() > MAX_KEYS || !lines.iter().all(is_good) {
         return Err(broken(format!(
             "must contain a key of at least {SHORTEST} visible characters in its first line, and \
              at most {} others below it; `openssl rand -hex 32` generates one",
-            MOST - 1
+            MAX_KEYS - 1
         )));
     }
     let key = |line: &&str| {

@@ -2,7 +2,7 @@
 //!
 //! # Invariants
 //! - A request that may have changed something is sent once, on a connection of its own.
-//! - At most [`MOST_KEPT`] idle connections are kept, one for each listener.
+//! - At most [`MAX_KEPT`] idle connections are kept, one for each listener.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};
@@ -21,7 +21,7 @@ use serde::de::DeserializeOwned;
 use crate::cluster::{Cluster, Role};
 
 /// Idle connections.
-const MOST_KEPT: usize = 1_024;
+const MAX_KEPT: usize = 1_024;
 
 /// The largest answer with the state of a node: a register of thousands of edges.
 const LARGEST_STATE: usize = 16 << 20;
@@ -95,7 +95,7 @@ impl Calls {
         let mut tokens = self.read_tokens.lock();
         tokens.of_replicas = cluster.token.as_deref().and_then(bearer_of);
         tokens.of_edges = cluster.read_token.as_deref().and_then(bearer_of);
-        if tokens.challengers.len() > MOST_KEPT {
+        if tokens.challengers.len() > MAX_KEPT {
             tokens.challengers.clear();
         }
     }
@@ -210,7 +210,7 @@ impl Calls {
 
     fn keep(&self, url: &str, connection: Connection) {
         let mut kept = self.kept.lock();
-        if kept.len() < MOST_KEPT && connection.is_open() {
+        if kept.len() < MAX_KEPT && connection.is_open() {
             kept.insert(url.to_owned(), connection);
         } else {
             kept.retain(|_, connection| connection.is_open()); // those of nodes that are gone

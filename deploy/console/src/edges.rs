@@ -13,7 +13,7 @@ use crate::cluster::Role;
 use crate::nodes::{Known, Nodes};
 
 /// Edges that are asked for their view of the origins.
-const MOST: usize = 12;
+const MAX_EDGES: usize = 12;
 
 /// Time limit for all of them.
 const PATIENCE: Duration = Duration::from_millis(900);
@@ -59,9 +59,9 @@ pub(crate) async fn origins(nodes: &Nodes) -> OriginsView {
     };
     let mut asked: Vec<_> = cluster.nodes.iter().filter(|node| node.role == Role::Edge).collect();
     asked.sort_by_key(|node| !is_open(&node.name)); // else in their order
-    let more = asked.len().saturating_sub(MOST);
+    let more = asked.len().saturating_sub(MAX_EDGES);
     let mut asking = JoinSet::new();
-    for (at, node) in asked.into_iter().take(MOST).enumerate() {
+    for (at, node) in asked.into_iter().take(MAX_EDGES).enumerate() {
         let (calls, api) = (nodes.calls.clone(), node.api.clone().unwrap_or_default());
         asking.spawn(async move {
             let path = "/v1/status";

@@ -28,13 +28,13 @@ const HISTORY: Duration = Duration::from_secs(300);
 const SECONDS: usize = 300;
 
 /// Events that are kept, however many there are in that time.
-const MOST_EVENTS: usize = 20_000;
+const MAX_EVENTS: usize = 20_000;
 
 /// Bytes of all events that are kept.
-const MOST_BYTES: usize = 32 << 20;
+const MAX_BYTES: usize = 32 << 20;
 
 /// Open streams: one for each tab that is seen.
-const MOST_STREAMS: usize = 64;
+const MAX_STREAMS: usize = 64;
 
 /// Pieces that wait for a browser.
 const QUEUE: usize = 8;
@@ -133,7 +133,7 @@ impl Feed {
             began: sys::now(),
             kept: Mutex::default(),
             newest: watch::Sender::new(0),
-            streams: Arc::new(Semaphore::new(MOST_STREAMS)),
+            streams: Arc::new(Semaphore::new(MAX_STREAMS)),
             tasks: TaskTracker::new(),
             stop,
         })
@@ -189,8 +189,7 @@ impl Feed {
         viewer: Viewer,
     ) -> Result<Answer, Problem> {
         let permit = Arc::clone(&self.streams).try_acquire_owned().map_err(|_full| {
-            let detail =
-                format!("{MOST_STREAMS} streams are open: close other tabs of the console");
+            let detail = format!("{MAX_STREAMS} streams are open: close other tabs of the console");
             Problem::new(Code::TooMany, detail)
         })?;
         let (pieces, taken) = mpsc::channel(QUEUE);
@@ -295,8 +294,8 @@ impl Kept {
         self.events.push_back(event);
         let is_old = |event: &Event| now.saturating_duration_since(event.at) > HISTORY;
         while self.events.len() > 1
-            && (self.events.len() > MOST_EVENTS
-                || self.bytes > MOST_BYTES
+            && (self.events.len() > MAX_EVENTS
+                || self.bytes > MAX_BYTES
                 || self.events.front().is_some_and(is_old))
         {
             if let Some(old) = self.events.pop_front() {
@@ -353,7 +352,7 @@ mod tests {
     use meridian_control_node::sys;
     use tokio_util::sync::CancellationToken;
 
-    use super::{CLUSTER, Feed, HISTORY, MOST_STREAMS, SECOND, Viewer};
+    use super::{CLUSTER, Feed, HISTORY, MAX_STREAMS, SECOND, Viewer};
     use crate::figures::Counts;
     use crate::view::{NodeState, NodeView, RegionView, Spot, View};
 
@@ -452,7 +451,7 @@ mod tests {
     async fn limits_the_number_of_streams() {
         let feed = feed();
         let open: Vec<_> =
-            (0..MOST_STREAMS).map(|_| feed.open(None, viewer(false)).unwrap()).collect();
+            (0..MAX_STREAMS).map(|_| feed.open(None, viewer(false)).unwrap()).collect();
         let refused = feed.open(None, viewer(false)).unwrap_err();
         assert_eq!(refused.code, Code::TooMany);
         drop(open);

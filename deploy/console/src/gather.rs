@@ -30,7 +30,7 @@ const PATIENCE: Duration = Duration::from_millis(900);
 const FRESH_MS: u64 = 2_500;
 
 /// Edges that are asked themselves in one second; the next ones follow in the next.
-const MOST_DIRECT: usize = 64;
+const MAX_DIRECT: usize = 64;
 
 /// What the nodes said, some of it in an earlier second.
 #[derive(Debug, Default)]
@@ -228,7 +228,7 @@ impl Gatherer {
         let mut wanted: Vec<&str> =
             edges.map(|node| node.name.as_str()).filter(|name| !is_told(name)).collect();
         wanted.sort_by_key(|name| asked.contains(*name)); // those that waited come first
-        self.direct = wanted.into_iter().take(MOST_DIRECT).map(str::to_owned).collect();
+        self.direct = wanted.into_iter().take(MAX_DIRECT).map(str::to_owned).collect();
     }
 }
 

@@ -63,7 +63,7 @@ const LOOK: Duration = Duration::from_secs(1);
 const TIDY_EVERY: u32 = 10;
 
 /// How often healing is tried: a busy node answers late, and a killed one starts again.
-const MOST_TRIES: u32 = 5;
+const MAX_TRIES: u32 = 5;
 
 /// An experiment, its variants, and the rows of its notes.
 struct Plan {
@@ -180,7 +180,7 @@ impl Lab {
 
     /// After all links were healed by another button: an experiment that had cut some goes on without the cut.
     pub(crate) async fn links_are_healed(self: &Arc<Self>) {
-        for _ in 0..MOST_TRIES {
+        for _ in 0..MAX_TRIES {
             if !self.broken().iter().any(|broken| broken.what == cut_off::CUT) {
                 return;
             }
@@ -430,7 +430,7 @@ impl Lab {
 
     async fn heal(&self, mut running: Running) {
         // A cluster of its own ends, with all that is broken in it.
-        let tries = if running.stage.is_own() { 0 } else { MOST_TRIES };
+        let tries = if running.stage.is_own() { 0 } else { MAX_TRIES };
         for left in (0..tries).rev() {
             let Err(problem) = running.play.heal(&running.stage).await else {
                 self.remedies.forget();
@@ -478,7 +478,7 @@ impl Lab {
             sleep(LOOK).await; // it is not known yet
         }
         for remedy in &left {
-            for _ in 0..MOST_TRIES {
+            for _ in 0..MAX_TRIES {
                 let Err(problem) = remedy.apply(&self.main).await else { break };
                 tracing::warn!(
                     reason = problem.detail,

@@ -72,7 +72,7 @@ use crate::view::View;
 use crate::watch::Watch;
 
 /// Open connections: of a browser with several tabs, of phones, of scripts.
-const MOST_CONNECTIONS: usize = 256;
+const MAX_CONNECTIONS: usize = 256;
 
 /// Size limit of the head of a request.
 const LARGEST_HEAD: usize = 64 << 10;
@@ -200,7 +200,7 @@ impl Bound {
 /// Limits of the listener.
 fn limits() -> Limits {
     Limits {
-        connections: MOST_CONNECTIONS,
+        connections: MAX_CONNECTIONS,
         head_size: LARGEST_HEAD,
         head_fields: HEAD_FIELDS,
         streams: STREAMS,

@@ -2,7 +2,7 @@
 //!
 //! # Invariants
 //! - One runs at a time, and for [`LONGEST`] at most. The console takes it with it when it ends.
-//! - The last [`MOST_KEPT`] are kept in memory, with their reports.
+//! - The last [`MAX_KEPT`] are kept in memory, with their reports.
 
 use std::collections::VecDeque;
 use std::ffi::OsString;
@@ -27,10 +27,10 @@ use tokio_util::task::TaskTracker;
 use crate::feed::Feed;
 
 /// Runs that are kept.
-const MOST_KEPT: usize = 8;
+const MAX_KEPT: usize = 8;
 
 /// Requests of one run.
-const MOST_REQUESTS: u64 = 10_000_000;
+const MAX_REQUESTS: u64 = 10_000_000;
 
 /// Requests a second.
 const HIGHEST_RATE: f64 = 100_000.0;
@@ -45,10 +45,10 @@ const GRACE: Duration = Duration::from_secs(20);
 const LARGEST_REPORT: u64 = 8 << 20;
 
 /// Lines of errors that are kept.
-const MOST_WORDS: usize = 8;
+const MAX_WORDS: usize = 8;
 
 /// Steps of the course that are told while it runs; then two of them become one.
-const MOST_STEPS: usize = 150;
+const MAX_STEPS: usize = 150;
 
 /// How to run `meridian load` for this cluster.
 #[derive(Debug, Clone, Default)]
@@ -129,8 +129,8 @@ struct StepLine {
 impl LoadOrder {
     fn check(&self) -> Result<(), Problem> {
         let bad = |rule: String| Err(Problem::new(Code::BadRequest, rule));
-        if !(1..=MOST_REQUESTS).contains(&self.requests) {
-            return bad(format!("requests = {}: must be 1 to {MOST_REQUESTS}", self.requests));
+        if !(1..=MAX_REQUESTS).contains(&self.requests) {
+            return bad(format!("requests = {}: must be 1 to {MAX_REQUESTS}", self.requests));
         }
         match self.rate {
             Some(rate) if !(rate > 0.0 && rate <= HIGHEST_RATE) => {
@@ -194,7 +194,7 @@ impl Loads {
             LoadView { id: id.clone(), running: true, of: order.requests, ..LoadView::default() };
         let stop = self.stop.child_token();
         runs.kept.push_front(Run { view: view.clone(), stop: stop.clone() });
-        runs.kept.truncate(MOST_KEPT);
+        runs.kept.truncate(MAX_KEPT);
         drop(runs);
         let loads = Arc::clone(self);
         self.tasks.spawn(async move { loads.follow(&id, child, stop).await });
@@ -282,13 +282,13 @@ impl Loads {
                 Ok(StepLine { sent, of, step }) => self.update(id, |view| {
                     (view.sent, view.of) = (sent, of);
                     view.timeline.push(step);
-                    if view.timeline.len() > MOST_STEPS {
+                    if view.timeline.len() > MAX_STEPS {
                         view.timeline = halved(std::mem::take(&mut view.timeline));
                     }
                 }),
                 Err(_) => {
                     words.push_back(line);
-                    if words.len() > MOST_WORDS {
+                    if words.len() > MAX_WORDS {
                         words.pop_front();
                     }
                 }

@@ -43,7 +43,7 @@ const POLICY: HeaderValue = HeaderValue::from_static(
 const RESOURCE_POLICY: HeaderName = HeaderName::from_static("cross-origin-resource-policy");
 
 /// Paths that one stream watches: a page shows some tables.
-const MOST_WATCHED: usize = 16;
+const MAX_WATCHED: usize = 16;
 
 /// The largest body of a request.
 const LARGEST_BODY: usize = 1 << 20;
@@ -137,8 +137,8 @@ impl Console {
     fn viewer(self: &Arc<Self>, head: &Parts, caller: Caller) -> Result<Viewer, Problem> {
         let query = head.uri.query().unwrap_or_default().split('&');
         let wanted: Vec<&str> = query.filter_map(|part| part.strip_prefix("watch=")).collect();
-        if wanted.len() > MOST_WATCHED {
-            let detail = format!("a stream watches at most {MOST_WATCHED} paths");
+        if wanted.len() > MAX_WATCHED {
+            let detail = format!("a stream watches at most {MAX_WATCHED} paths");
             return Err(Problem::new(Code::BadRequest, detail));
         }
         let mut topics = Vec::new();

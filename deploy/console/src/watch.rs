@@ -29,7 +29,7 @@ const SECOND: Duration = Duration::from_secs(1);
 const PATIENCE: Duration = Duration::from_millis(500);
 
 /// Purges and registers that are told in one second.
-const MOST_NEWS: usize = 20;
+const MAX_NEWS: usize = 20;
 
 /// Looks at the cluster once a second.
 pub struct Watch {
@@ -136,7 +136,7 @@ impl Watch {
     }
 
     async fn new_purges(&self, url: &str, told: &Position) -> Vec<Change> {
-        let target = format!("/v1/purges?most={MOST_NEWS}");
+        let target = format!("/v1/purges?most={MAX_NEWS}");
         let state = State::Agreed(None);
         let purges = self.calls.get::<PurgeHistory>(Role::Control, url, &target, state, PATIENCE);
         let purges = purges.await.map(|history| history.purges).unwrap_or_default();
@@ -148,7 +148,7 @@ impl Watch {
         let (target, state) = ("/v1/config?only=keys", State::Agreed(Some(token)));
         let keys = self.calls.get::<Registers>(Role::Control, url, target, state, PATIENCE);
         let keys = keys.await.ok().and_then(|registers| registers.keys).unwrap_or_default();
-        let new = keys.iter().filter(|one| one.position > *told).take(MOST_NEWS);
+        let new = keys.iter().filter(|one| one.position > *told).take(MAX_NEWS);
         new.map(|one| Change::new("config", &one.key, "changed")).collect()
     }
 
@@ -167,7 +167,7 @@ impl Watch {
 /// The registers that are new or have changed, by the hashes of their values.
 fn differing(before: &BTreeMap<String, u64>, now: &BTreeMap<String, u64>) -> Vec<Change> {
     let new = now.iter().filter(|(key, print)| before.get(*key) != Some(*print));
-    new.take(MOST_NEWS).map(|(key, _)| Change::new("config", key, "changed")).collect()
+    new.take(MAX_NEWS).map(|(key, _)| Change::new("config", key, "changed")).collect()
 }
 
 /// A hash of what a register holds, wherever it is in the log.

@@ -30,7 +30,7 @@ use crate::order::LinkChange;
 use crate::table::Table;
 
 /// Limit of connections, enough for people, scripts and a dashboard.
-const MOST_CONNECTIONS: usize = 64;
+const MAX_CONNECTIONS: usize = 64;
 
 /// Time limit for a head, and for a body.
 const PATIENCE: Duration = Duration::from_secs(10);
@@ -58,7 +58,7 @@ pub(crate) struct Api {
 /// Serves `listener` until it is dropped.
 pub(crate) async fn serve(api: Arc<Api>, listener: TcpListener) {
     let limits = Limits {
-        connections: MOST_CONNECTIONS,
+        connections: MAX_CONNECTIONS,
         head_size: LARGEST_HEAD,
         head_fields: HEAD_FIELDS,
         streams: STREAMS,

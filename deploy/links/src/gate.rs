@@ -24,7 +24,7 @@ use crate::link::Link;
 use crate::relay::{Pool, abort, relay};
 
 /// Limit of connections per link; more wait in the backlog.
-const MOST_CONNECTIONS: usize = 4_096;
+const MAX_CONNECTIONS: usize = 4_096;
 
 /// Connections that wait to be accepted.
 const BACKLOG: i32 = 1_024;
@@ -33,14 +33,14 @@ const BACKLOG: i32 = 1_024;
 const FULL: Duration = Duration::from_millis(20);
 
 /// Limit of connections used to fill a queue: Linux needs only one.
-const MOST_FILLERS: usize = 8;
+const MAX_FILLERS: usize = 8;
 
 /// Pause after a failed accept, usually for lack of file descriptors.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
 
 /// Serves a link until it is dropped.
 pub(crate) async fn serve(link: Arc<Link>, listener: TcpListener, pool: Arc<Pool>) {
-    let permits = Arc::new(Semaphore::new(MOST_CONNECTIONS));
+    let permits = Arc::new(Semaphore::new(MAX_CONNECTIONS));
     let mut connections = JoinSet::new();
     let mut states = link.follow();
     loop {
@@ -95,7 +95,7 @@ async fn shut(listener: &TcpListener, address: SocketAddr) -> Vec<TcpStream> {
     if SockRef::from(listener).listen(0).is_err() {
         return fillers; // attempts will wait in the queue instead
     }
-    while fillers.len() < MOST_FILLERS {
+    while fillers.len() < MAX_FILLERS {
         let Ok(socket) = TcpSocket::new_v4() else { break };
         match timeout(FULL, socket.connect(address)).await {
             Ok(Ok(filler)) => fillers.push(filler),

@@ -3,7 +3,7 @@
 //! # Invariants
 //! - Uses neither clock nor sockets: the caller passes the time and the data.
 //! - Data is delivered in the order in which it was pushed, including the end.
-//! - Holds at most [`MOST_HELD`] plus the last piece.
+//! - Holds at most [`MAX_HELD`] plus the last piece.
 
 use std::collections::VecDeque;
 use std::time::Duration;
@@ -20,7 +20,7 @@ use crate::shape::Shape;
 pub(crate) const PIECE: usize = 32 << 10;
 
 /// Limit of queued bytes: 1 MiB is enough for 80 Mbit/s with 100 ms of delay.
-pub(crate) const MOST_HELD: usize = 1 << 20;
+pub(crate) const MAX_HELD: usize = 1 << 20;
 
 /// With a rate limit, data for this time is read in advance.
 const AHEAD: Duration = Duration::from_millis(100);
@@ -111,14 +111,14 @@ impl Direction {
     /// How many bytes may be pushed now; 0 if the sender must wait.
     pub(crate) fn room(&self) -> usize {
         let Some(rate) = self.shape.rate.filter(|_| !self.shape.cut) else {
-            return MOST_HELD.saturating_sub(self.held).min(PIECE);
+            return MAX_HELD.saturating_sub(self.held).min(PIECE);
         };
         let worth = |time: Duration| {
             let bytes = time.as_millis().saturating_mul(u128::from(rate.get())) / 1_000;
             usize::try_from(bytes).unwrap_or(usize::MAX)
         };
         let under_way = AHEAD.saturating_add(self.shape.delay).saturating_add(self.shape.jitter);
-        let most = worth(under_way).clamp(1, MOST_HELD);
+        let most = worth(under_way).clamp(1, MAX_HELD);
         most.saturating_sub(self.held).min(worth(AHEAD / 2).clamp(1, PIECE))
     }
 
@@ -196,7 +196,7 @@ mod tests {
     use proptest::prelude::*;
     use tokio::time::Instant;
 
-    use super::{Direction, End, MOST_HELD, Next, PIECE};
+    use super::{Direction, End, MAX_HELD, Next, PIECE};
     use crate::pace::Pace;
     use crate::shape::Shape;
 
@@ -274,7 +274,7 @@ mod tests {
         while line.room() > 0 {
             line.push(Bytes::from(vec![0; line.room()]), now, &pace);
         }
-        assert_eq!(line.held(), MOST_HELD);
+        assert_eq!(line.held(), MAX_HELD);
     }
 
     proptest! {

@@ -14,7 +14,7 @@ pub const ALL: &str = "all";
 pub const REST: &str = "rest";
 
 /// Limit of names in an error.
-const MOST_LISTED: usize = 24;
+const MAX_LISTED: usize = 24;
 
 /// A node with links.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -84,8 +84,8 @@ fn meant(nodes: &[Node], word: &str) -> Result<BTreeSet<NodeName>, NameError> {
 
 fn known(nodes: &[Node]) -> String {
     let list = |what: &str, words: BTreeSet<&str>| {
-        let mut reported = words.iter().take(MOST_LISTED).copied().collect::<Vec<_>>().join(", ");
-        if let Some(more @ 1..) = words.len().checked_sub(MOST_LISTED) {
+        let mut reported = words.iter().take(MAX_LISTED).copied().collect::<Vec<_>>().join(", ");
+        if let Some(more @ 1..) = words.len().checked_sub(MAX_LISTED) {
             reported.push_str(&format!(" and {more} more"));
         }
         format!("{what}: {reported}")

@@ -30,7 +30,7 @@ use crate::sizes::Sizes;
 const LARGEST_PAGE: usize = 16 << 20;
 
 /// Limit of listed objects: a few hundred megabytes of memory.
-const MOST_LISTED: usize = 2_000_000;
+const MAX_LISTED: usize = 2_000_000;
 
 /// Time limit for an admin listener.
 const ADMIN_TIMEOUT: Duration = Duration::from_secs(10);
@@ -153,8 +153,8 @@ pub async fn list_origin(origin: &Endpoint) -> Result<Vec<Listed>, LoadError> {
         for Entry { path, size } in page.paths {
             found.push(Listed { path: path_of(&path).map_err(failed)?, size });
         }
-        let Some(next) = page.next.filter(|_| more && found.len() < MOST_LISTED) else {
-            found.truncate(MOST_LISTED);
+        let Some(next) = page.next.filter(|_| more && found.len() < MAX_LISTED) else {
+            found.truncate(MAX_LISTED);
             return Ok(found);
         };
         let after = format!("/v1/paths?after={next}");

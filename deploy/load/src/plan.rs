@@ -213,7 +213,7 @@ struct Places {
 }
 
 /// With more regions than this, the column must hold something else.
-const MOST_REGIONS: usize = 1_000;
+const MAX_REGIONS: usize = 1_000;
 
 impl Places {
     fn new(shares: &Shares) -> Result<Self, LoadError> {
@@ -236,8 +236,8 @@ impl Places {
             (None, None, Some(spread)) => spread.at(hash(&number) as f64 / u64::MAX as f64),
             (None, _, None) => self.named("all"),
         };
-        let at = u16::try_from(at).ok().filter(|at| usize::from(*at) < MOST_REGIONS);
-        at.ok_or_else(|| format!("there are more than {MOST_REGIONS} regions"))
+        let at = u16::try_from(at).ok().filter(|at| usize::from(*at) < MAX_REGIONS);
+        at.ok_or_else(|| format!("there are more than {MAX_REGIONS} regions"))
     }
 
     fn named(&mut self, name: &str) -> usize {

@@ -167,7 +167,7 @@ fn quantiles(file: &Path) -> Result<Vec<(f64, f64)>, String> {
 }
 
 /// Limit of quantiles taken from a trace.
-const MOST_POINTS: usize = 1_000;
+const MAX_POINTS: usize = 1_000;
 
 /// The distribution of sizes in a trace, each object counted once.
 fn sizes_of(file: &Path) -> Result<Vec<(f64, f64)>, String> {
@@ -183,7 +183,7 @@ fn sizes_of(file: &Path) -> Result<Vec<(f64, f64)>, String> {
     let mut sizes: Vec<u64> = objects.into_values().collect();
     sizes.sort_unstable();
     let last = sizes.len().saturating_sub(1);
-    let steps = last.clamp(1, MOST_POINTS);
+    let steps = last.clamp(1, MAX_POINTS);
     let at =
         |step: usize| Some((step as f64 / steps as f64, *sizes.get(last * step / steps)? as f64));
     Ok((0..=steps).filter_map(at).collect())

@@ -1,7 +1,7 @@
 //! The course of a run, second by second.
 //!
 //! # Invariants
-//! - At most [`MOST`] steps are kept; beyond that, pairs are merged.
+//! - At most [`MAX_STEPS`] steps are kept; beyond that, pairs are merged.
 
 use serde::{Deserialize, Serialize};
 
@@ -9,7 +9,7 @@ use crate::tally::Window;
 use crate::watch::Growth;
 
 /// A plot cannot show more steps.
-const MOST: usize = 600;
+const MAX_STEPS: usize = 600;
 
 /// Counts of one step.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
@@ -80,7 +80,7 @@ impl Timeline {
                 self.filled = 1;
             }
         }
-        if self.steps.len() > MOST {
+        if self.steps.len() > MAX_STEPS {
             let mut old = std::mem::take(&mut self.steps).into_iter();
             while let Some((mut end, mut first)) = old.next() {
                 if let Some((later, mut second)) = old.next() {
@@ -126,7 +126,7 @@ pub(crate) fn steady_since(steps: &[Step]) -> Option<f64> {
 
 #[cfg(test)]
 mod tests {
-    use super::{MOST, Step, Timeline, steady_since};
+    use super::{MAX_STEPS, Step, Timeline, steady_since};
     use crate::tally::Window;
     use crate::watch::Growth;
 
@@ -138,7 +138,7 @@ mod tests {
             timeline.add(f64::from(second), window);
         }
         let steps = timeline.steps(&Growth::default());
-        assert!(steps.len() <= MOST && steps.len() > MOST / 2, "{}", steps.len());
+        assert!(steps.len() <= MAX_STEPS && steps.len() > MAX_STEPS / 2, "{}", steps.len());
         assert_eq!(steps.iter().map(|step| step.requests).sum::<u64>(), 6_000);
         assert_eq!(steps.last().unwrap().seconds, 2_000.0);
         assert!(steps.iter().all(|step| step.claimed_hit_ratio == Some(0.5)));

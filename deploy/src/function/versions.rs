@@ -22,7 +22,7 @@ use crate::function::switch::Switch;
 use crate::table::Table;
 
 /// Versions that can be returned to.
-const MOST: usize = 20;
+const MAX_VERSIONS: usize = 20;
 /// Prefix of the registers with lists.
 const LISTS: &str = "versions/";
 
@@ -94,7 +94,7 @@ impl Versions {
         control: &Client,
         site: &str,
     ) -> Result<Vec<CodeName>, CommandError> {
-        let dropped = self.versions.split_off(self.versions.len().min(MOST));
+        let dropped = self.versions.split_off(self.versions.len().min(MAX_VERSIONS));
         write(control, &format!("{LISTS}{site}"), &json!(self), self.seen.as_deref()).await?;
         Ok(dropped.into_iter().map(|version| version.code).collect())
     }

@@ -13,9 +13,9 @@ use crate::error::{CommandError, chain};
 use crate::target::{EdgeAddress, Target};
 
 /// Limit of pages to check.
-const MOST_PAGES: usize = 50;
+const MAX_PAGES: usize = 50;
 /// Limit of assets to check.
-const MOST_ASSETS: usize = 500;
+const MAX_ASSETS: usize = 500;
 /// Larger files are skipped: the client would reject them.
 const LARGEST: u64 = 16 << 20;
 
@@ -39,7 +39,7 @@ pub(crate) async fn verify(
     let entry = ["/index.html".to_owned()];
     let is_page = |path: &&String| path.ends_with(".html") && manifest.files.contains_key(*path);
     let pages: BTreeSet<&String> =
-        entry.iter().chain(changed).filter(is_page).take(MOST_PAGES).collect();
+        entry.iter().chain(changed).filter(is_page).take(MAX_PAGES).collect();
     let edges = target.edges().await?;
     let mut asking = JoinSet::new();
     for edge in &edges {
@@ -73,7 +73,7 @@ async fn look(
         let Some(entry) = manifest.files.get(&path).filter(|entry| entry.size <= LARGEST) else {
             continue;
         };
-        if seen.len() >= MOST_PAGES + MOST_ASSETS || !seen.insert(path.clone()) {
+        if seen.len() >= MAX_PAGES + MAX_ASSETS || !seen.insert(path.clone()) {
             continue;
         }
         let difference = match client.bytes(&written(&path)).await {

@@ -57,12 +57,12 @@ const READY: u8 = b'r';
 const ENTER: u8 = b'e';
 
 /// How long a new process may take until it is ready: it may have to wait for a slow disk.
-const MOST_START: Duration = Duration::from_secs(60);
+const MAX_START: Duration = Duration::from_secs(60);
 /// How long the new process waits for the sockets, which are there already.
-const MOST_SOCKETS: Duration = Duration::from_secs(5);
+const MAX_SOCKETS: Duration = Duration::from_secs(5);
 /// How long the old one may take until it no longer speaks for the node. Nothing there waits for anything, but a busy
 /// machine; two that speak could answer with what is purged.
-const MOST_SPEECH: Duration = Duration::from_secs(5);
+const MAX_SPEECH: Duration = Duration::from_secs(5);
 
 /// The running process that this one replaces.
 #[derive(Debug)]
@@ -78,7 +78,7 @@ impl Predecessor {
         }
         let take = || {
             let channel = StdStream::from(io::stdin().as_fd().try_clone_to_owned()?);
-            channel.set_read_timeout(Some(MOST_SOCKETS))?;
+            channel.set_read_timeout(Some(MAX_SOCKETS))?;
             handover::inherit(received(&channel)?)?;
             channel.set_nonblocking(true)?;
             Ok(Some(Self(channel)))
@@ -197,7 +197,7 @@ enum UpgradeError {
     System(#[from] io::Error),
     #[error("the new process has exited ({0}); see its log for the reason")]
     Ended(ExitStatus),
-    #[error("the new process was not ready within {} s", MOST_START.as_secs())]
+    #[error("the new process was not ready within {} s", MAX_START.as_secs())]
     Late,
     #[error("this process is stopping")]
     Stopping,
@@ -222,7 +222,7 @@ impl Successor {
         let error = tokio::select! {
             true = ready => return Ok(Self { child, channel }),
             ended = child.wait() => return Err(UpgradeError::Ended(ended?)),
-            () = sleep(MOST_START) => UpgradeError::Late,
+            () = sleep(MAX_START) => UpgradeError::Late,
             () = stop.cancelled() => UpgradeError::Stopping,
         };
         child.kill().await?;
@@ -239,7 +239,7 @@ impl Successor {
         service_manager::follow(process);
         handover::replace();
         stop.cancel();
-        if timeout(MOST_SPEECH, handover::silent()).await.is_err() {
+        if timeout(MAX_SPEECH, handover::silent()).await.is_err() {
             tracing::warn!(
                 "this process may still be registered as the node; the new one starts anyway"
             );

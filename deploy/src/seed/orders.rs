@@ -19,7 +19,7 @@ const MAX_URLS: usize = 10_000;
 const MAX_SIZE: usize = 1 << 20;
 
 /// Limit of orders for one seed: the control plane keeps each in memory until it ends.
-const MOST_ORDERS: usize = 50;
+const MAX_ORDERS: usize = 50;
 
 /// Sends `whole` in as many orders as it takes, each until it is accepted or refused.
 pub(super) async fn sent(
@@ -78,12 +78,12 @@ fn split(whole: SeedOrder, urls: usize, size: usize) -> Result<Vec<SeedOrder>, C
         orders.push(SeedOrder { urls: vec![url], ..rest.clone() });
         length = frame + own;
     }
-    if orders.len() > MOST_ORDERS {
+    if orders.len() > MAX_ORDERS {
         let (count, all) =
             (orders.iter().map(|order| order.urls.len()).sum::<usize>(), orders.len());
         let rule = format!(
             "{count} URLs are too many: they take {all} batches, and a seed has at most \
-             {MOST_ORDERS}; seed fewer, or raise seeds.max_urls and limits.body_size of the \
+             {MAX_ORDERS}; seed fewer, or raise seeds.max_urls and limits.body_size of the \
              control plane"
         );
         return Err(CommandError::Usage(rule));
@@ -197,7 +197,7 @@ mod tests {
     use meridian_control_wire::seed::{SeedOrder, SeedState, SeedUrl, SeedView};
     use serde_json::{Value, json};
 
-    use super::{MOST_ORDERS, json as bytes, sent, split, together};
+    use super::{MAX_ORDERS, json as bytes, sent, split, together};
     use crate::client::Client;
     use crate::scripted::{Scripted, ok};
 
@@ -227,7 +227,7 @@ mod tests {
             assert!(bytes(&part).unwrap().len() <= exact && part.urls.len() >= 99);
         }
         assert_eq!(split(order(3), 10, 1).unwrap().len(), 3); // the replica tells which URL is too long
-        let error = split(order(MOST_ORDERS + 1), 1, 1 << 20).unwrap_err().to_string();
+        let error = split(order(MAX_ORDERS + 1), 1, 1 << 20).unwrap_err().to_string();
         assert!(error.contains("51 URLs are too many"), "{error}");
     }
 

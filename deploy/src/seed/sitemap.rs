@@ -3,7 +3,7 @@
 //! They may be XML in any declared encoding, or lists of URLs, gzipped or not.
 //!
 //! # Invariants
-//! - It reads at most [`MOST_MAPS`] sitemaps, each once, so cycles end.
+//! - It reads at most [`MAX_MAPS`] sitemaps, each once, so cycles end.
 //! - A sitemap from a server never names a file of this machine.
 
 use std::collections::{BTreeSet, VecDeque};
@@ -24,10 +24,10 @@ use crate::seed::manifest::{LONGEST_LIST, manifest};
 use crate::typed;
 
 /// Limit of nested sitemaps.
-const MOST_MAPS: usize = 1_000;
+const MAX_MAPS: usize = 1_000;
 
 /// Limit of pages: what the control plane takes by default.
-const MOST_PAGES: usize = 500_000;
+const MAX_PAGES: usize = 500_000;
 
 /// Time limit for one sitemap: many sites write it for each request.
 const PATIENCE: Duration = Duration::from_secs(60);
@@ -71,8 +71,8 @@ pub(super) async fn pages(place: &str, ca: Option<&Path>) -> Result<Vec<SeedUrl>
             };
             next.push_back(Place { name, server: server.clone() });
         }
-        if seen.len() + next.len() > MOST_MAPS || pages.len() > MOST_PAGES {
-            let rule = format!("has more than {MOST_MAPS} nested sitemaps or {MOST_PAGES} pages");
+        if seen.len() + next.len() > MAX_MAPS || pages.len() > MAX_PAGES {
+            let rule = format!("has more than {MAX_MAPS} nested sitemaps or {MAX_PAGES} pages");
             return Err(CommandError::Usage(format!("--sitemap {place}: {rule}")));
         }
     }

@@ -20,10 +20,10 @@ use crate::run::runtime;
 use crate::table::Table;
 
 /// Edges in the table. With more, those that do not work come first, then the busiest.
-const MOST_EDGES: usize = 30;
+const MAX_EDGES: usize = 30;
 
 /// Changes that stay visible.
-const MOST_CHANGES: usize = 8;
+const MAX_CHANGES: usize = 8;
 
 /// Moves to the first line of the terminal, and clears the rest.
 const CLEAR: &str = "\x1b[H\x1b[J";
@@ -56,7 +56,7 @@ pub(crate) fn watch(args: &TargetArgs) -> Result<(), CommandError> {
             for change in &moment.changes {
                 changes.push_front(format!("{time}  {} {} {}", change.what, change.of, change.to));
             }
-            changes.truncate(MOST_CHANGES);
+            changes.truncate(MAX_CHANGES);
             write_text(&format!("{clear}{}", text(&time, &moment, &changes)))?;
         }
     })
@@ -93,12 +93,12 @@ fn edges(moment: &Moment) -> (Table, usize) {
     let counts = |name: &str| moment.edges.get(name).copied().unwrap_or_default();
     let edges = moment.view.nodes.iter().filter(|node| node.role == "edge");
     let mut edges: Vec<_> = edges.map(|node| (node, counts(&node.name))).collect();
-    let hidden = edges.len().saturating_sub(MOST_EDGES);
+    let hidden = edges.len().saturating_sub(MAX_EDGES);
     if hidden > 0 {
         edges.sort_by_key(|(node, counts)| {
             (node.state == NodeState::Healthy, u64::MAX - counts.requests)
         });
-        edges.truncate(MOST_EDGES);
+        edges.truncate(MAX_EDGES);
     }
     let table = Table::default().words("EDGE").words("REGION").words("STATE");
     let table = table.numbers("REQUESTS/S").numbers("HITS").numbers("STALE").numbers("ERRORS");
@@ -152,7 +152,7 @@ mod tests {
     use meridian_console::view::{Broken, NodeState, NodeView, ReplicaView, View};
     use meridian_console::watch::Moment;
 
-    use super::{MOST_EDGES, text};
+    use super::{MAX_EDGES, text};
 
     fn edge(name: &str, state: NodeState) -> NodeView {
         let (name, region) = (name.to_owned(), Some("fra".to_owned()));
@@ -204,6 +204,6 @@ injected faults: nrt is cut off from the others
         let moment = Moment { view, edges: BTreeMap::new(), changes: Vec::new() };
         let text = text("", &moment, &VecDeque::new());
         assert!(text.lines().nth(3).is_some_and(|line| line.starts_with("last")), "{text}");
-        assert!(text.contains(&format!("and {} more healthy edges", 51 - MOST_EDGES)), "{text}");
+        assert!(text.contains(&format!("and {} more healthy edges", 51 - MAX_EDGES)), "{text}");
     }
 }

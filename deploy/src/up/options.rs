@@ -29,7 +29,7 @@ use crate::up::remembered::Remembered;
 use crate::up::web_server::WebServer;
 
 /// More control replicas would only make commits slower.
-const MOST_REPLICAS: u16 = 7;
+const MAX_REPLICAS: u16 = 7;
 
 /// Size limit of a file with settings of the origin, as of configuration files.
 const LONGEST_SETTINGS: u64 = 1 << 20;
@@ -124,8 +124,8 @@ impl Options {
             let text = format!("{all} edges are too many: --max-edges is {}", args.max_edges);
             return Err(UpError::Option(text).into());
         }
-        if args.replicas.get() > MOST_REPLICAS {
-            let text = format!("--replicas {}: at most {MOST_REPLICAS}", args.replicas);
+        if args.replicas.get() > MAX_REPLICAS {
+            let text = format!("--replicas {}: at most {MAX_REPLICAS}", args.replicas);
             return Err(UpError::Option(text).into());
         }
         let mut site = match (&args.trace, &args.site) {

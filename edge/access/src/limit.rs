@@ -25,7 +25,7 @@ use std::time::Duration;
 
 /// Bursts that other edges may have used in advance, at most: then a counter is full again after that
 /// many times its usual time.
-const MOST_DEBT: u64 = 4;
+const MAX_DEBT: u64 = 4;
 
 /// A rate with a burst.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -71,7 +71,7 @@ impl Quota {
 
     /// After this time without a request, a counter is like a new one. `in_region`: other edges add to it.
     pub const fn forgotten_after(&self, in_region: bool) -> Duration {
-        let times = if in_region { MOST_DEBT } else { 1 };
+        let times = if in_region { MAX_DEBT } else { 1 };
         Duration::from_nanos(self.room().saturating_mul(times))
     }
 
@@ -118,7 +118,7 @@ impl Counter {
     /// Adds requests that passed elsewhere.
     pub fn add(&self, quota: &Quota, now: Duration, requests: u32) {
         let now = nanoseconds(now);
-        let most = now.saturating_add(quota.room().saturating_mul(MOST_DEBT));
+        let most = now.saturating_add(quota.room().saturating_mul(MAX_DEBT));
         let more = quota.interval.saturating_mul(u64::from(requests));
         // Not `min` alone: what was used stays used if the quota has become smaller.
         self.change(|full| full.max(full.max(now).saturating_add(more).min(most)));

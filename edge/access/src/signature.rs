@@ -26,7 +26,7 @@ use crate::readings::{Readings, plain};
 /// What precedes the authentication code.
 const MAC: &str = "~mac=";
 /// Signatures of a request that are looked at: browsers send a cookie for each path that has its own.
-const MOST_SIGNATURES: usize = 8;
+const MAX_SIGNATURES: usize = 8;
 
 /// Why a request is refused.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -117,7 +117,7 @@ impl Signed {
     pub fn check(&self, signatures: &[String], asked: &Asked<'_>) -> Result<(), Refusal> {
         let checked = |text: &String| self.keys.check(text, asked, self.leeway);
         let mut refusal = None;
-        for checked in signatures.iter().take(MOST_SIGNATURES).map(checked) {
+        for checked in signatures.iter().take(MAX_SIGNATURES).map(checked) {
             match checked {
                 Ok(_) if asked.reads => return Ok(()),
                 Ok(_) => return Err(Refusal::Method),

@@ -21,8 +21,8 @@ use crate::stock::{Stock, add};
 use crate::writer::{Writer, most_record};
 
 /// Records that may wait to be read. Beyond that an origin answers sooner.
-const MOST_LOOKUPS: usize = 1024;
-const MOST_READERS: usize = 256;
+const MAX_LOOKUPS: usize = 1024;
+const MAX_READERS: usize = 256;
 /// `write_rate` is an average over so many seconds.
 const HOUR: u64 = 3600;
 /// Time between two beats of the writer.
@@ -133,7 +133,7 @@ impl Content {
         };
         spawn("disk-lists", Box::new(load_and_beat))?;
         spawn("disk-writer", Box::new(move || writer.run()))?;
-        (0..options.readers.clamp(1, MOST_READERS)).try_for_each(|_| {
+        (0..options.readers.clamp(1, MAX_READERS)).try_for_each(|_| {
             let readers = Arc::clone(&self.readers);
             spawn("disk-reader", Box::new(move || readers.work()))
         })
@@ -193,7 +193,7 @@ impl Content {
             drop((stock, queue));
             then(found.filter(|kept| kept.key == key));
         };
-        self.readers.put(MOST_LOOKUPS, Box::new(job));
+        self.readers.put(MAX_LOOKUPS, Box::new(job));
     }
 
     /// Leaves a record to the writer; it takes the place of an older one with the same key. `false`

@@ -28,9 +28,9 @@ const LOCK: &str = "lock";
 /// A note that no segment in the folder counts, while they are being removed.
 pub(crate) const CLEARED: &str = "cleared";
 /// An identity is far smaller.
-const MOST_IDENTITY: u64 = 64 << 10;
+const MAX_IDENTITY: u64 = 64 << 10;
 /// Folders that were set aside. Each may be as large as the disk tier, so an operator has to look.
-const MOST_ASIDE: u32 = 8;
+const MAX_ASIDE: u32 = 8;
 
 /// Where the disk tier of an edge is, and what it may take.
 #[derive(Debug, Clone)]
@@ -64,7 +64,7 @@ pub enum OpenError {
         source: io::Error,
     },
     /// Nothing more is set aside.
-    #[error("{} has {MOST_ASIDE} folders that were set aside: remove those named aside-N", .0.display())]
+    #[error("{} has {MAX_ASIDE} folders that were set aside: remove those named aside-N", .0.display())]
     TooManyAside(PathBuf),
 }
 
@@ -314,7 +314,7 @@ impl Identity {
 
     fn find(files: &dyn Files, folder: &Path) -> Result<Found, OpenError> {
         let path = folder.join(IDENTITY);
-        let bytes = match read_whole(files, &path, MOST_IDENTITY) {
+        let bytes = match read_whole(files, &path, MAX_IDENTITY) {
             Err(error) if error.kind() == io::ErrorKind::FileTooLarge => Some(Vec::new()),
             read => read.map_err(failed("read", &path))?,
         };
@@ -391,7 +391,7 @@ fn is_ours(name: &str) -> bool {
 
 /// Moves the files of a disk tier to a folder of their own, and returns it.
 fn set_aside(files: &dyn Files, folder: &Path, why: &str) -> Result<PathBuf, OpenError> {
-    let mut names = (1..=MOST_ASIDE).map(|n| folder.join(format!("aside-{n}")));
+    let mut names = (1..=MAX_ASIDE).map(|n| folder.join(format!("aside-{n}")));
     let Some(aside) = names.find(|path| !path.exists()) else {
         return Err(OpenError::TooManyAside(folder.to_owned()));
     };

@@ -39,9 +39,9 @@ const KIND: Kind = *b"jour";
 /// Bytes of a record before its own.
 const FRAME: usize = 20;
 /// A journal is far shorter: it begins anew long before that.
-const MOST: u64 = 4 << 30;
+const MAX_SIZE: u64 = 4 << 30;
 /// Records that the disk has not taken yet. With more of them it counts as failed.
-const MOST_WAITING: usize = 8 << 20;
+const MAX_WAITING: usize = 8 << 20;
 /// After so many bytes, a file is synced even if nothing waits for that.
 const SYNC_AFTER: u64 = 4 << 20;
 /// A file begins anew after so many bytes, or as many as its snapshot has.
@@ -171,7 +171,8 @@ impl Journal {
     pub fn read(folder: &Folder) -> Result<Past, JournalError> {
         let Some(number) = numbers(folder)?.pop() else { return Ok(Past::default()) };
         let path = path_of(folder, number);
-        let bytes = read_whole(&**folder.files(), &path, MOST).map_err(failed("read", &path))?;
+        let bytes =
+            read_whole(&**folder.files(), &path, MAX_SIZE).map_err(failed("read", &path))?;
         let bytes = bytes.unwrap_or_default();
         let is_recent = folder.is_recent(&bytes, KIND, number);
         let found = is_recent.ok_or(0).and_then(|recent| past(&bytes, folder.sums(), recent));
@@ -238,7 +239,7 @@ impl Journal {
         if !queue.is_off && !queue.is_closing {
             queue.bytes += record.len() + FRAME;
             queue.records.push(record);
-            queue.is_off = queue.bytes > MOST_WAITING;
+            queue.is_off = queue.bytes > MAX_WAITING;
             self.shared.changed.notify_one();
         }
     }

@@ -13,9 +13,9 @@ use crate::record::{Front, PIECE, Piece, UNIT};
 use crate::segment::Segment;
 
 /// Reads of bodies that may wait: about as many as clients that are being answered.
-const MOST_WAITING: usize = 64 << 10;
+const MAX_WAITING: usize = 64 << 10;
 /// Bytes of a body that are read at once.
-const MOST_READ: u64 = 4 << 20;
+const MAX_READ: u64 = 4 << 20;
 
 /// A record as it was written.
 #[derive(Debug)]
@@ -116,7 +116,7 @@ impl FileRange {
     pub fn read(&self, range: Range<u64>, then: impl FnOnce(io::Result<Bytes>) + Send + 'static) {
         let body = Arc::clone(&self.body);
         let job = move |go| then(if go { body.read(range) } else { Err(busy()) });
-        self.readers.put(MOST_WAITING, Box::new(job));
+        self.readers.put(MAX_WAITING, Box::new(job));
     }
 
     /// Whether each part of the body was found whole once.
@@ -137,7 +137,7 @@ impl FileRange {
         }
         let body = Arc::clone(&self.body);
         let job = move |go| then(if go { body.check(&range) } else { Err(busy()) });
-        self.readers.put(MOST_WAITING, Box::new(job));
+        self.readers.put(MAX_WAITING, Box::new(job));
     }
 }
 
@@ -187,8 +187,8 @@ impl Body {
     fn read(&self, range: Range<u64>) -> io::Result<Bytes> {
         let pieces = self.pieces(&range)?;
         let len = range.end - range.start;
-        if len > MOST_READ {
-            let what = format!("{len} bytes exceed the maximum read size of {MOST_READ}");
+        if len > MAX_READ {
+            let what = format!("{len} bytes exceed the maximum read size of {MAX_READ}");
             return Err(io::Error::new(ErrorKind::InvalidInput, what));
         }
         // Both fit, as no more is read at once.

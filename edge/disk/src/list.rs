@@ -17,7 +17,7 @@ use crate::format::{HEAD, Kind, Sums, take};
 
 pub(crate) const KIND: Kind = *b"list";
 /// Bytes of the longest list: far more than any segment has records.
-pub(crate) const MOST_BYTES: u64 = 16 << 30;
+pub(crate) const MAX_BYTES: u64 = 16 << 30;
 const BATCH: usize = 24;
 const ENTRY: usize = 24;
 

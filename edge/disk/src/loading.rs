@@ -43,7 +43,7 @@ fn load_segment(stock: &Stock, segment: &Segment) -> io::Result<()> {
     let files = folder.files();
     segment.check_head(folder)?;
     let [_, path] = paths(folder, number);
-    let bytes = read_whole(&**files, &path, list::MOST_BYTES)?.unwrap_or_default();
+    let bytes = read_whole(&**files, &path, list::MAX_BYTES)?.unwrap_or_default();
     let is_recent = folder.is_recent(&bytes, list::KIND, number.into());
     let damaged = || io::Error::new(ErrorKind::InvalidData, "the header of its index is damaged");
     let is_recent = is_recent.ok_or_else(damaged)?;

@@ -19,7 +19,7 @@ use crate::stock::Stock;
 
 /// Bytes and records that are written at once.
 const BUFFER: usize = 1 << 20;
-const MOST_FRESH: usize = 256;
+const MAX_FRESH: usize = 256;
 /// Between the end of a record and the [start](Front::start) of the next one.
 const PADDING: [u8; PAGE] = [0; PAGE];
 
@@ -77,7 +77,7 @@ impl Output {
     }
 
     pub(crate) fn is_due(&self) -> bool {
-        self.buffer.len() >= BUFFER || self.fresh.len() >= MOST_FRESH
+        self.buffer.len() >= BUFFER || self.fresh.len() >= MAX_FRESH
     }
 
     /// Writes the front of a record. Its bodies have to follow, then [`end`](Self::end).

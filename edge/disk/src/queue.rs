@@ -17,9 +17,9 @@ use crate::list::Entry;
 use crate::record::Record;
 
 /// Bytes of records that wait. A greater record waits alone.
-const MOST_WAITING: u64 = 64 << 20;
+const MAX_WAITING: u64 = 64 << 20;
 /// Notes of dropped keys that wait. With more of them the writer drops everything.
-const MOST_DROPS: usize = 1 << 20;
+const MAX_DROPS: usize = 1 << 20;
 
 /// A record on its way to the disk.
 #[derive(Debug)]
@@ -115,7 +115,7 @@ impl State {
     }
 
     fn note_drop(&mut self, hash: u64) {
-        if self.drops.len() < MOST_DROPS {
+        if self.drops.len() < MAX_DROPS {
             self.drops.push(hash);
         } else if self.clears.is_empty() {
             self.clears.push(None);
@@ -132,7 +132,7 @@ impl Queue {
     /// not count.
     pub(crate) fn offer(&self, hash: u64, record: Record, cost: u64, index: &Index) -> bool {
         let mut state = self.lock();
-        let is_full = state.cost > 0 && state.cost.saturating_add(cost) > MOST_WAITING;
+        let is_full = state.cost > 0 && state.cost.saturating_add(cost) > MAX_WAITING;
         if is_full || state.is_ending {
             return false;
         }

@@ -26,7 +26,7 @@ const ALIGNED: u64 = 256 << 10;
 /// Bytes of a front before the first length.
 pub(crate) const FIXED: usize = 40;
 /// Bytes of the longest front: key, `meta` and the checksums of 30 GiB.
-const MOST_FRONT: u64 = 4 << 20;
+const MAX_FRONT: u64 = 4 << 20;
 /// What a record takes in memory besides its bytes, roughly.
 const OVERHEAD: u64 = 256;
 
@@ -61,7 +61,7 @@ impl Record {
         let pieces = bodies / PIECE as u64 + self.bodies.len() as u64;
         let sums = 8 * (pieces + self.bodies.len() as u64);
         let front = FIXED as u64 + sums + self.key.len() as u64 + self.meta.len() as u64;
-        (front <= MOST_FRONT).then_some(front + bodies + OVERHEAD)
+        (front <= MAX_FRONT).then_some(front + bodies + OVERHEAD)
     }
 }
 
@@ -149,13 +149,13 @@ impl Front {
         out.extend_from_slice(&self.meta);
         let sum = sums.of(out.get(8..)?).to_le_bytes();
         out.first_chunk_mut::<8>()?.copy_from_slice(&sum);
-        (out.len() as u64 <= MOST_FRONT).then_some(out)
+        (out.len() as u64 <= MAX_FRONT).then_some(out)
     }
 
     /// How long a front says that it is; not yet checked.
     pub(crate) fn stated_len(bytes: &[u8]) -> Option<usize> {
         let len = u32::from_le_bytes(*bytes.get(36..)?.first_chunk()?);
-        (len as usize >= FIXED && u64::from(len) <= MOST_FRONT).then_some(len as usize)
+        (len as usize >= FIXED && u64::from(len) <= MAX_FRONT).then_some(len as usize)
     }
 
     /// Reads a front that belongs exactly there; `None` if it is damaged.

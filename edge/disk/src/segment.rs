@@ -28,13 +28,13 @@ const KIND: Kind = *b"segm";
 const FIRST: u64 = 2 * PIECE as u64;
 const FIRST_OF_LARGE: usize = 8 << 10;
 /// Records up to this size are read on the caller's thread if they are in memory: a few µs.
-const MOST_READY: usize = 32 << 10;
+const MAX_READY: usize = 32 << 10;
 thread_local! {
     /// What such a record is read into. Its parts are copied to the memory that they need.
     static ROOM: RefCell<Vec<u8>> = const { RefCell::new(Vec::new()) };
 }
 /// Errors in a minute after which a segment is given up.
-const MOST_ERRORS: u32 = 8;
+const MAX_ERRORS: u32 = 8;
 
 /// One segment: readable as long as it is held, whatever became of its name.
 #[derive(Debug)]
@@ -122,7 +122,7 @@ impl Segment {
     }
 
     pub(crate) fn is_failing(&self) -> bool {
-        self.errors.load(Ordering::Relaxed) >= MOST_ERRORS
+        self.errors.load(Ordering::Relaxed) >= MAX_ERRORS
     }
 
     pub(crate) fn forget_errors(&self) {
@@ -174,11 +174,11 @@ impl Segment {
     /// not, or damaged.
     pub(crate) fn ready(&self, offset: u32, units: u64) -> Option<(Front, Vec<Bytes>)> {
         let len = usize::try_from(units.saturating_mul(UNIT)).ok()?;
-        if len > MOST_READY || self.is_spoiled(offset) {
+        if len > MAX_READY || self.is_spoiled(offset) {
             return None;
         }
         ROOM.with_borrow_mut(|room| {
-            room.resize(MOST_READY, 0);
+            room.resize(MAX_READY, 0);
             let room = room.get_mut(..len)?;
             let read = self.files.read_ready(&self.file, room, u64::from(offset) * UNIT).ok()?;
             let read = room.get(..read)?;

@@ -222,7 +222,7 @@ impl Stock {
     /// What the list of a segment says.
     pub(crate) fn listed(&self, number: u32) -> io::Result<Vec<Entry>> {
         let [_, path] = paths(&self.folder, number);
-        let bytes = read_whole(&**self.folder.files(), &path, list::MOST_BYTES)?;
+        let bytes = read_whole(&**self.folder.files(), &path, list::MAX_BYTES)?;
         Ok(list::decode(&bytes.unwrap_or_default(), self.folder.sums()).entries)
     }
 

@@ -24,21 +24,21 @@ use crate::stock::{Stock, add};
 
 /// Beats after which what was written is synced, and bytes after which it is at once.
 const SYNC_AFTER: u64 = 5;
-const MOST_UNSYNCED: u64 = 64 << 20;
+const MAX_UNSYNCED: u64 = 64 << 20;
 /// Beats of the longest pause after an error.
-const MOST_PAUSE: u64 = 64;
+const MAX_PAUSE: u64 = 64;
 /// Beats in which a few errors do not matter.
 const MINUTE: u64 = 60;
 
 /// Segments have 256 MiB, or less in a small folder; in a large one more, as each is an open file.
 const SEGMENT: u64 = 256 << 20;
-const LEAST_SEGMENT: u64 = 64 << 10;
+const MIN_SEGMENT: u64 = 64 << 10;
 /// The places in a segment reach up to 256 GiB.
-const MOST_SEGMENT: u64 = 128 << 30;
+const MAX_SEGMENT: u64 = 128 << 30;
 
 /// Bytes after which a segment ends.
 fn segment_len(capacity: u64) -> u64 {
-    (capacity / 64).min(SEGMENT).max(capacity / 256).clamp(LEAST_SEGMENT, MOST_SEGMENT)
+    (capacity / 64).min(SEGMENT).max(capacity / 256).clamp(MIN_SEGMENT, MAX_SEGMENT)
 }
 
 /// Bytes of the largest record that is kept.
@@ -200,7 +200,7 @@ impl Writer {
                 if !self.is_short && self.stock.counts.trouble().take().is_some() {
                     info!("writing cached responses to disk again");
                 }
-                if unsynced >= MOST_UNSYNCED {
+                if unsynced >= MAX_UNSYNCED {
                     self.sync();
                 }
             }
@@ -257,7 +257,7 @@ impl Writer {
     fn fail(&mut self, error: &io::Error) {
         self.abandon_output();
         let is_full = matches!(error.kind(), ErrorKind::StorageFull | ErrorKind::QuotaExceeded);
-        self.pause = if is_full { 1 } else { (self.pause * 2).clamp(1, MOST_PAUSE) };
+        self.pause = if is_full { 1 } else { (self.pause * 2).clamp(1, MAX_PAUSE) };
         self.retry = self.now + self.pause;
         let counts = &self.stock.counts;
         add(&counts.errors, 1);

@@ -5,9 +5,9 @@ pub(crate) const PREFACE: &[u8] = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n";
 /// Bytes before the payload of a frame.
 pub(crate) const HEAD: usize = 9;
 /// The longest payload that every client takes.
-pub(crate) const MOST_SENT: usize = 16 << 10;
+pub(crate) const MAX_SENT: usize = 16 << 10;
 /// The longest payload that a client may send.
-pub(crate) const MOST_READ: u32 = 64 << 10;
+pub(crate) const MAX_READ: u32 = 64 << 10;
 /// The highest number of a stream, and the largest window.
 pub(crate) const LARGEST: u32 = u32::MAX >> 1;
 
@@ -89,7 +89,7 @@ impl<'b> Frame<'b> {
         let Some((head, rest)) = bytes.split_first_chunk::<HEAD>() else { return Ok(None) };
         let [a, b, c, kind, flags, id @ ..] = *head;
         let length = u32::from_be_bytes([0, a, b, c]);
-        if length > MOST_READ {
+        if length > MAX_READ {
             return Err(WRONG_SIZE);
         }
         let Some((payload, rest)) = rest.split_at_checked(length as usize) else { return Ok(None) };

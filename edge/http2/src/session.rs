@@ -115,7 +115,7 @@ impl Session {
         let settings = [
             (frame::MAX_CONCURRENT_STREAMS, limits.streams),
             (frame::INITIAL_WINDOW_SIZE, WINDOW),
-            (frame::MAX_FRAME_SIZE, frame::MOST_READ),
+            (frame::MAX_FRAME_SIZE, frame::MAX_READ),
             (frame::MAX_HEADER_LIST_SIZE, limits.head_size),
         ];
         let settings = settings.map(|(name, value)| {
@@ -169,7 +169,7 @@ impl Session {
             self.encoder.field(&mut self.output, name, value);
         }
         let further =
-            self.output.split_off(self.output.len().min(start + frame::HEAD + frame::MOST_SENT));
+            self.output.split_off(self.output.len().min(start + frame::HEAD + frame::MAX_SENT));
         let ends = |is_so, flag| if is_so { flag } else { 0 };
         let flags = ends(is_last, frame::END_STREAM) | ends(further.is_empty(), frame::END_HEADERS);
         if let Some((head, payload)) =
@@ -177,7 +177,7 @@ impl Session {
         {
             *head = Frame { kind: frame::HEADERS, flags, id, payload }.head();
         }
-        let mut further = further.chunks(frame::MOST_SENT).peekable();
+        let mut further = further.chunks(frame::MAX_SENT).peekable();
         while let Some(part) = further.next() {
             self.write(
                 frame::CONTINUATION,
@@ -198,7 +198,7 @@ impl Session {
             return 0;
         };
         let room = usize::try_from(stream.room.min(self.room)).unwrap_or_default();
-        let (now, later) = bytes.split_at(bytes.len().min(room).min(frame::MOST_SENT));
+        let (now, later) = bytes.split_at(bytes.len().min(room).min(frame::MAX_SENT));
         let length = now.len() as i64;
         (stream.room, self.room) = (stream.room - length, self.room - length);
         if is_last && later.is_empty() {

@@ -39,7 +39,7 @@ use crate::upstream::resilience::breaker::Forced;
 /// The longest body of a breaker change.
 const MAX_BODY: usize = 4_096;
 /// The most URLs in one list of stored URLs.
-const MOST_LISTED: usize = 10_000;
+const MAX_LISTED: usize = 10_000;
 /// Time limit for the request body.
 pub(super) const BODY_TIMEOUT: Duration = Duration::from_secs(5);
 
@@ -252,10 +252,10 @@ impl Admin {
     /// `?most=N`: stored URLs in the format of seeds. A full store keeps the most popular ones.
     pub(super) fn stored(&self, call: &Call<'_>) -> Response<Body> {
         let most = match call.query.strip_prefix("most=").map(str::parse) {
-            None if call.query.is_empty() => MOST_LISTED,
-            Some(Ok(most)) if most <= MOST_LISTED => most,
+            None if call.query.is_empty() => MAX_LISTED,
+            Some(Ok(most)) if most <= MAX_LISTED => most,
             _ => {
-                let detail = format!("the only parameter is most=N, at most {MOST_LISTED}");
+                let detail = format!("the only parameter is most=N, at most {MAX_LISTED}");
                 return problem(call.method, StatusCode::BAD_REQUEST, "bad_request", &detail);
             }
         };

@@ -25,7 +25,7 @@ use parking_lot::{Mutex, MutexGuard};
 use slab::Slab;
 
 use crate::error::BodyError;
-use crate::sys::memory_file::LEAST;
+use crate::sys::memory_file::MIN_FILE_SIZE;
 
 /// Bytes that a spilled flow buffers for its slowest reader.
 pub(crate) const WINDOW: u64 = 256 * 1024;
@@ -62,7 +62,7 @@ impl InFlight {
 
 /// Bodies from this size on take noticeable time to store. Holding back the end of smaller ones
 /// would only wake all waiting readers twice.
-const SLOW: u64 = LEAST as u64;
+const SLOW: u64 = MIN_FILE_SIZE as u64;
 
 /// The body.
 #[derive(Debug)]

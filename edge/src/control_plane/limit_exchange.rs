@@ -20,10 +20,10 @@ use crate::site::Sites;
 use crate::state::Edge;
 
 /// Batches that are kept for replicas that do not answer at once.
-const MOST_KEPT: usize = 32;
+const MAX_KEPT: usize = 32;
 
 /// Names of other edges that are remembered.
-const MOST_EDGES: usize = 4_096;
+const MAX_EDGES: usize = 4_096;
 
 /// The edge's part in the exchange.
 pub(crate) struct LimitExchange {
@@ -115,7 +115,7 @@ impl LimitExchange {
             state.last += 1;
             batch.number = state.last;
             state.kept.push_back(batch);
-            if state.kept.len() > MOST_KEPT {
+            if state.kept.len() > MAX_KEPT {
                 state.kept.pop_front();
             }
         }
@@ -143,7 +143,7 @@ impl LimitExchange {
         for batch in news.told {
             let is_new = {
                 let mut state = self.state.lock();
-                if state.received.len() >= MOST_EDGES && !state.received.contains_key(&batch.edge) {
+                if state.received.len() >= MAX_EDGES && !state.received.contains_key(&batch.edge) {
                     state.received.clear();
                 }
                 let received = state.received.entry(batch.edge).or_default();

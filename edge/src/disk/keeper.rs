@@ -5,7 +5,7 @@
 //!   the disk gets records and drops in the order of the changes in the store.
 //! - A response is looked at while the store still has it, so that no purge is forgotten before. Later purges
 //!   have higher numbers than the record, which is why their selectors are held until it is written.
-//! - Bounded: beyond [`MOST_WAITING`] responses stay out. They are offered again when they are evicted.
+//! - Bounded: beyond [`MAX_WAITING`] responses stay out. They are offered again when they are evicted.
 
 use std::collections::{HashMap, VecDeque};
 use std::sync::Arc;
@@ -18,11 +18,11 @@ use crate::store::Stored;
 use crate::store::behind::Copied;
 
 /// Memory of responses that wait to be written. A larger one waits alone.
-const MOST_WAITING: u64 = 64 << 20;
+const MAX_WAITING: u64 = 64 << 20;
 /// Their number.
-const MOST_OFFERS: usize = 16_384;
+const MAX_OFFERS: usize = 16_384;
 /// Memory of the variants of one URL, unless there is only one: they are written together.
-const MOST_TOGETHER: u64 = MOST_WAITING;
+const MAX_TOGETHER: u64 = MAX_WAITING;
 /// How long an offer waits for compressed forms that are being made.
 const PATIENCE: Duration = Duration::from_secs(1);
 /// How often it looks for them.
@@ -47,7 +47,7 @@ impl Offer {
         let mut sum = 0;
         let fits = |stored: &&Stored| {
             sum += weight(stored);
-            sum <= MOST_TOGETHER
+            sum <= MAX_TOGETHER
         };
         let most = variants.iter().rev().take_while(fits).count().max(1);
         for left_out in variants.drain(..variants.len().saturating_sub(most)) {
@@ -134,9 +134,9 @@ impl Keeper {
             state.making = None; // an older version
         }
         if state.is_closed
-            || state.bytes > 0 && state.bytes + offer.weight > MOST_WAITING
-            || state.offers.len() >= MOST_OFFERS
-            || state.order.len() >= 2 * MOST_OFFERS
+            || state.bytes > 0 && state.bytes + offer.weight > MAX_WAITING
+            || state.offers.len() >= MAX_OFFERS
+            || state.order.len() >= 2 * MAX_OFFERS
         {
             return false;
         }

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use meridian_edge_disk::Waiting;
 
 /// With more of them, everything on the disk goes.
-const MOST: usize = 1 << 20;
+const MAX_MISSED: usize = 1 << 20;
 
 /// See the module.
 #[derive(Debug, Default)]
@@ -25,7 +25,7 @@ impl Missed {
 
     pub(super) fn add(&mut self, key: &str) {
         let Some(before) = &self.before else { return };
-        self.is_too_much |= self.hashes.len() >= MOST;
+        self.is_too_much |= self.hashes.len() >= MAX_MISSED;
         if !self.is_too_much {
             self.hashes.insert(before.hash(key.as_bytes()));
         }

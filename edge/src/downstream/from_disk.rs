@@ -30,7 +30,7 @@ use crate::store::disk_body::{CHECKED, DiskBody};
 const READ: u64 = 64 << 10;
 
 /// How long a client waits for these if another source has them, too. A busy disk takes some milliseconds.
-const MOST_WAIT: Duration = Duration::from_secs(5);
+const MAX_WAIT: Duration = Duration::from_secs(5);
 
 /// Parts of a body, read one after the other.
 pub(crate) struct FromDisk {
@@ -116,7 +116,7 @@ impl Segments for FromDisk {
             Poll::Ready(read) => read.ok().and_then(Result::ok),
             Poll::Pending if self.elsewhere.is_none() => return Poll::Pending,
             Poll::Pending => {
-                let overdue = reading.overdue.get_or_insert_with(|| Box::pin(sleep(MOST_WAIT)));
+                let overdue = reading.overdue.get_or_insert_with(|| Box::pin(sleep(MAX_WAIT)));
                 ready!(overdue.as_mut().poll(context));
                 None
             }

@@ -4,7 +4,7 @@
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, Ordering};
 
-use crate::functions::runtime::MOST_FETCHES;
+use crate::functions::runtime::MAX_FETCHES;
 
 /// See the module.
 #[derive(Debug, Clone)]
@@ -33,6 +33,6 @@ pub(crate) struct Fetches(AtomicU32);
 impl Fetches {
     /// Whether one more is allowed.
     pub(crate) fn one_more(&self) -> bool {
-        self.0.fetch_add(1, Ordering::Relaxed) < MOST_FETCHES
+        self.0.fetch_add(1, Ordering::Relaxed) < MAX_FETCHES
     }
 }

@@ -22,7 +22,7 @@ use crate::downstream::handshake::{HANDSHAKE, complete};
 use crate::downstream::secured::{Secured, Wire};
 
 /// Handshakes at one time; more wait. A cluster has fewer nodes that connect at once.
-const MOST: usize = 256;
+const MAX_HANDSHAKES: usize = 256;
 
 /// Time limit of a handshake.
 const LIMIT: Duration = Duration::from_secs(10);
@@ -40,7 +40,7 @@ impl NodeHandshakes {
     /// `None`: this edge has no certificate for other nodes.
     pub(crate) fn new(identity: &Identity) -> Option<Arc<Self>> {
         identity.server_config()?;
-        Some(Arc::new(Self { identity: identity.clone(), places: Semaphore::new(MOST) }))
+        Some(Arc::new(Self { identity: identity.clone(), places: Semaphore::new(MAX_HANDSHAKES) }))
     }
 
     /// Reads the first bytes of a connection into `early`, and tells whether they begin a handshake.

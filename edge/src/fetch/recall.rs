@@ -29,8 +29,8 @@ use crate::store::key::CacheKey;
 
 /// How long a request waits for the disk: about as long as for its origin, within these limits. A busy disk
 /// takes some milliseconds.
-const LEAST: Duration = Duration::from_millis(50);
-const MOST: Duration = Duration::from_secs(1);
+const MIN_DISK_WAIT: Duration = Duration::from_millis(50);
+const MAX_DISK_WAIT: Duration = Duration::from_secs(1);
 /// If the latency of the origin is unknown.
 const USUAL: Duration = Duration::from_millis(250);
 /// If the origin is down.
@@ -199,7 +199,7 @@ pub(crate) fn first_read(
 /// now on.
 pub(crate) async fn prepare(core: &Core, site: &Site, matched: Matched, unread: &Unread) {
     let Unread { stored, body, part } = unread;
-    let most = patience(site, matched, core.mono()).max(MOST);
+    let most = patience(site, matched, core.mono()).max(MAX_DISK_WAIT);
     if !body.prepare(part.clone(), most).await
         && let StoredBody::Disk(whole) = stored.body()
     {
@@ -210,7 +210,9 @@ pub(crate) async fn prepare(core: &Core, site: &Site, matched: Matched, unread: 
 fn patience(site: &Site, matched: Matched, now: Instant) -> Duration {
     match site.origins_for(matched).first() {
         Some(origin) if !origin.guard.is_up(now) => LONG,
-        Some(origin) => origin.guard.latency(0.9).unwrap_or(USUAL).clamp(LEAST, MOST),
+        Some(origin) => {
+            origin.guard.latency(0.9).unwrap_or(USUAL).clamp(MIN_DISK_WAIT, MAX_DISK_WAIT)
+        }
         None => USUAL,
     }
 }

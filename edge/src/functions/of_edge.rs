@@ -7,7 +7,7 @@ use meridian_config::edge::functions::Functions as Config;
 use meridian_edge_function::limits::Limits;
 use meridian_edge_function::pool::{Functions, Options};
 
-use crate::functions::runtime::{MOST_FETCHES, Runtime};
+use crate::functions::runtime::{MAX_FETCHES, Runtime};
 use crate::functions::shelf::Shelf;
 
 /// The functions of an edge.
@@ -33,7 +33,7 @@ fn limits(config: &Config) -> Limits {
         memory: config.memory.to_usize(),
         share: config.share.get(),
         body: config.body.to_usize(),
-        fetches: usize::try_from(MOST_FETCHES).unwrap_or(usize::MAX),
+        fetches: usize::try_from(MAX_FETCHES).unwrap_or(usize::MAX),
         lines: count(config.log_lines),
         waiting: count(config.max_waiting),
         functions: usize::from(config.max_running.get()),

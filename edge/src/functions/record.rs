@@ -1,7 +1,7 @@
 //! What the functions of a site have said and done: the last lines of their log, and counters by version.
 //!
 //! # Invariants
-//! - A log has at most [`MOST_LINES`] lines and [`MOST_BYTES`] bytes: the oldest go first.
+//! - A log has at most [`MAX_LINES`] lines and [`MAX_BYTES`] bytes: the oldest go first.
 //! - No line has a secret of the function.
 
 use std::collections::{BTreeMap, VecDeque};
@@ -16,10 +16,10 @@ use parking_lot::Mutex;
 use crate::functions::last_fetches::LastFetches;
 
 /// Enough for the requests of some minutes of development.
-const MOST_LINES: usize = 1_000;
-const MOST_BYTES: usize = 256 << 10;
+const MAX_LINES: usize = 1_000;
+const MAX_BYTES: usize = 256 << 10;
 /// Versions with counters: those in use, and the last ones before.
-const MOST_VERSIONS: usize = 16;
+const MAX_VERSIONS: usize = 16;
 /// Shorter secrets would mask ordinary words.
 const SHORTEST_SECRET: usize = 4;
 
@@ -130,7 +130,7 @@ impl Record {
         said.next += 1;
         said.bytes += line.text.len();
         said.lines.push_back(line);
-        while said.lines.len() > MOST_LINES || said.bytes > MOST_BYTES {
+        while said.lines.len() > MAX_LINES || said.bytes > MAX_BYTES {
             let Some(oldest) = said.lines.pop_front() else { break };
             said.bytes -= oldest.text.len();
         }
@@ -150,7 +150,7 @@ impl Record {
         let last = known.and_then(|at| versions.remove(at));
         let (name, counters) = last.unwrap_or_else(|| (name.clone(), Arc::default()));
         versions.push_back((name, Arc::clone(&counters)));
-        if versions.len() > MOST_VERSIONS {
+        if versions.len() > MAX_VERSIONS {
             versions.pop_front();
         }
         counters
@@ -182,15 +182,15 @@ mod tests {
     #[test]
     fn the_log_keeps_the_last_lines() {
         let record = Record::default();
-        for n in 0..MOST_LINES + 5 {
+        for n in 0..MAX_LINES + 5 {
             record.say("v", n.to_string(), UNIX_EPOCH);
         }
         let (lines, next) = record.since(0);
-        assert_eq!((lines.len(), lines[0].text.as_str(), next), (MOST_LINES, "5", 1_005));
+        assert_eq!((lines.len(), lines[0].text.as_str(), next), (MAX_LINES, "5", 1_005));
         assert_eq!(record.since(1_003).0.len(), 2);
-        record.say("v", "x".repeat(MOST_BYTES), UNIX_EPOCH);
+        record.say("v", "x".repeat(MAX_BYTES), UNIX_EPOCH);
         assert_eq!(record.since(0).0.len(), 1);
-        record.say("v", "x".repeat(MOST_BYTES + 1), UNIX_EPOCH);
+        record.say("v", "x".repeat(MAX_BYTES + 1), UNIX_EPOCH);
         assert_eq!(record.since(0), (vec![], 1_007));
     }
 

@@ -6,7 +6,7 @@ use meridian_edge_function::call::{Call, Code, Host, Later, Outcome, ScriptError
 use meridian_edge_function::pool::Functions;
 
 /// Requests that functions may make for one client's request.
-pub(crate) const MOST_FETCHES: u32 = 8;
+pub(crate) const MAX_FETCHES: u32 = 8;
 
 pub(crate) trait Runtime: Send + Sync {
     /// Loads the code.

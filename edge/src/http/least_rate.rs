@@ -133,7 +133,7 @@ impl Drop for Waits {
 mod tests {
     use super::*;
 
-    const LEAST: LeastRate = LeastRate { bytes: 100, grace: Duration::from_secs(10) };
+    const MIN_RATE: LeastRate = LeastRate { bytes: 100, grace: Duration::from_secs(10) };
 
     #[test]
     fn slow_clients_fail_only_after_the_grace_period() {
@@ -142,9 +142,9 @@ mod tests {
             pace.wait(0);
             for second in 1..=10 {
                 pace.count(bytes);
-                assert!(!pace.is_below(LEAST, second * 1_000), "{bytes} within the grace");
+                assert!(!pace.is_below(MIN_RATE, second * 1_000), "{bytes} within the grace");
             }
-            assert_eq!(pace.is_below(LEAST, 10_001), is_below, "{bytes} in a second");
+            assert_eq!(pace.is_below(MIN_RATE, 10_001), is_below, "{bytes} in a second");
         }
     }
 
@@ -153,10 +153,10 @@ mod tests {
         let pace = Pace::default();
         pace.wait(0);
         pace.go_on(5_000);
-        assert!(!pace.is_below(LEAST, 900_000), "the origin is slow, not the client");
+        assert!(!pace.is_below(MIN_RATE, 900_000), "the origin is slow, not the client");
         pace.wait(900_000);
-        assert!(!pace.is_below(LEAST, 905_000));
-        assert!(pace.is_below(LEAST, 905_001), "but what was waited before counts");
+        assert!(!pace.is_below(MIN_RATE, 905_000));
+        assert!(pace.is_below(MIN_RATE, 905_001), "but what was waited before counts");
     }
 
     #[test]
@@ -164,9 +164,9 @@ mod tests {
         let pace = Pace::default();
         pace.wait(0);
         pace.count(1 << 30);
-        assert!(!pace.is_below(LEAST, 10_001));
-        assert!(!pace.is_below(LEAST, 20_001));
-        assert!(pace.is_below(LEAST, 20_002));
+        assert!(!pace.is_below(MIN_RATE, 10_001));
+        assert!(!pace.is_below(MIN_RATE, 20_001));
+        assert!(pace.is_below(MIN_RATE, 20_002));
     }
 
     #[test]
@@ -175,18 +175,18 @@ mod tests {
         pace.wait(0);
         pace.wait(1_000);
         pace.go_on(2_000);
-        assert!(pace.is_below(LEAST, 10_001));
+        assert!(pace.is_below(MIN_RATE, 10_001));
         pace.go_on(10_001);
         pace.begin_anew();
         pace.wait(20_000);
-        assert!(!pace.is_below(LEAST, 30_000));
-        assert!(pace.is_below(LEAST, 30_001));
+        assert!(!pace.is_below(MIN_RATE, 30_000));
+        assert!(pace.is_below(MIN_RATE, 30_001));
     }
 
     #[test]
     fn zero_means_no_limit() {
         let pace = Pace::default();
         pace.wait(0);
-        assert!(!pace.is_below(LeastRate { bytes: 0, ..LEAST }, u64::MAX - 1));
+        assert!(!pace.is_below(LeastRate { bytes: 0, ..MIN_RATE }, u64::MAX - 1));
     }
 }

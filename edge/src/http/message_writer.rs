@@ -17,7 +17,7 @@ use crate::error::BodyError;
 /// Data up to this size is copied next to the lines before it, as one write is cheaper than two.
 pub(crate) const SMALL: usize = 4096;
 /// Lines and small data are gathered up to this size.
-const MOST: usize = 16 << 10;
+const MAX_BUFFERED: usize = 16 << 10;
 
 /// A message that is being sent.
 #[derive(Debug)]
@@ -96,7 +96,7 @@ impl<B: Body<Data = Bytes, Error = BodyError> + Unpin> Outgoing<B> {
                 self.lines.extend_from_slice(b"\r\n");
                 self.owes_end = false;
             }
-            while !self.is_over && self.data.is_empty() && self.lines.len() < MOST {
+            while !self.is_over && self.data.is_empty() && self.lines.len() < MAX_BUFFERED {
                 match self.poll_next(context) {
                     Poll::Ready(next) => next.map_err(Unsent::Body)?,
                     Poll::Pending if self.is_held_up() => break, // send the buffered bytes meanwhile

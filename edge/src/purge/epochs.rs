@@ -186,7 +186,7 @@ pub(crate) trait PurgeLog: Send + Sync {
 }
 
 /// More purges than a log can lose when the power fails.
-pub(crate) const MOST_LOST: u64 = 1 << 20;
+pub(crate) const MAX_LOST: u64 = 1 << 20;
 
 /// The table. See the module.
 pub struct Epochs {
@@ -223,7 +223,7 @@ impl Epochs {
 
     /// The table of an earlier life of this edge, with the `seed` that it had.
     pub(crate) fn restored(limits: Limits, seed: u64, kept: KeptEpochs) -> Arc<Self> {
-        let first = kept.number.saturating_add(MOST_LOST);
+        let first = kept.number.saturating_add(MAX_LOST);
         let epochs = Self::from_number(limits, seed, kept.number, first);
         epochs.table.raise_all(kept.all);
         let mut writer = epochs.writer.lock();

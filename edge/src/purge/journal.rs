@@ -33,7 +33,7 @@ use crate::purge::journal_records::{Facts, KeptMoment, Memory, Record};
 use crate::purge::selector_table::Newest;
 
 /// How long an answer waits for a disk that hangs.
-const MOST_WAIT: Duration = Duration::from_secs(2);
+const MAX_WAIT: Duration = Duration::from_secs(2);
 
 /// How often the journal says that all purges are known.
 const COMPLETE_EVERY: Duration = Duration::from_secs(1);
@@ -465,7 +465,7 @@ impl PurgeJournal {
             hangs.store(false, Ordering::Relaxed);
             drop(tell.send(synced));
         });
-        if timeout(MOST_WAIT, told).await.is_err() {
+        if timeout(MAX_WAIT, told).await.is_err() {
             log.own_settled.fetch_max(number, Ordering::Relaxed);
             log.hangs.store(true, Ordering::Relaxed);
             // The disk may have answered just now: its next answer counts.

@@ -18,9 +18,9 @@ const SURROGATE_KEY: HeaderName = HeaderName::from_static("surrogate-key");
 const CACHE_TAG: HeaderName = HeaderName::from_static("cache-tag");
 
 /// Limit of tag fields in a combined response: half of the fields that another edge accepts.
-const MOST_FIELDS: usize = 128;
+const MAX_HEADERS: usize = 128;
 /// Limit of their bytes: half of the head that another edge accepts.
-const MOST_BYTES: usize = 32 * 1024;
+const MAX_BYTES: usize = 32 * 1024;
 
 /// Hashed tags and groups of a response that will be stored for `resource`.
 pub(crate) fn labels(
@@ -78,7 +78,7 @@ pub(crate) fn combined(new: &HeaderMap, old: &HeaderMap) -> Option<HeaderMap> {
         }
     }
     let bytes: usize = both.values().map(HeaderValue::len).sum();
-    let fits = both.len() <= MOST_FIELDS && bytes <= MOST_BYTES;
+    let fits = both.len() <= MAX_HEADERS && bytes <= MAX_BYTES;
     (fits || both.len() == new.len()).then_some(both)
 }
 
@@ -120,7 +120,7 @@ mod tests {
     #[test]
     fn combined_parts_keep_all_tags_within_limits() {
         let line = |n: usize, length| format!("{n:0length$}");
-        for (length, parts) in [(4, MOST_FIELDS), (1_000, MOST_BYTES / 1_000)] {
+        for (length, parts) in [(4, MAX_HEADERS), (1_000, MAX_BYTES / 1_000)] {
             let mut all = HeaderMap::new();
             for part in 0..parts {
                 let new = fields(&[("surrogate-key", line(part, length).as_bytes())]);
@@ -132,7 +132,7 @@ mod tests {
             let next = fields(&[("surrogate-key", line(parts, length).as_bytes())]);
             assert_eq!(combined(&next, &all), None, "{parts} tags of {length} bytes, and one more");
         }
-        let large = fields(&[("cache-tag", &[b'x'; MOST_BYTES])]);
+        let large = fields(&[("cache-tag", &[b'x'; MAX_BYTES])]);
         assert_eq!(combined(&large, &large), Some(large.clone()), "as its origin sent it");
     }
 

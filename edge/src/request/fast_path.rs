@@ -55,7 +55,7 @@ thread_local! {
 }
 
 /// The most fields of a plain request.
-const MOST_FIELDS: usize = 64;
+const MAX_HEADERS: usize = 64;
 
 /// The answer to a plain request.
 pub(crate) enum PlainAnswer {
@@ -204,7 +204,7 @@ pub(crate) fn read(head: &[u8], limits: &Accept) -> Option<Request<ClientBody>> 
         heads.extend_from_slice(head);
         heads.split().freeze()
     });
-    let mut fields = [const { MaybeUninit::uninit() }; MOST_FIELDS];
+    let mut fields = [const { MaybeUninit::uninit() }; MAX_HEADERS];
     let mut parsed = httparse::Request::new(&mut []);
     let length = parsed.parse_with_uninit_headers(&head, &mut fields).ok()?;
     let is_whole = length == httparse::Status::Complete(head.len())

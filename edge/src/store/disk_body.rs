@@ -28,7 +28,7 @@ const STAYS: u64 = 1_000;
 const ALONE: u64 = 16 << 20;
 /// How long [`DiskBody::load`] waits for a piece: a disk that hangs must not hold the threads that compress
 /// and write.
-const MOST_WAIT: Duration = Duration::from_secs(10);
+const MAX_WAIT: Duration = Duration::from_secs(10);
 
 /// What is checked of `part` before a response with it begins: if nothing else has the rest, all of it, unless it is very
 /// large.
@@ -128,7 +128,7 @@ impl DiskBody {
             let (tell, told) = sync_channel(1);
             let end = self.length.min(at + PIECE as u64);
             file.read(at..end, move |read| drop(tell.send(read)));
-            let read = told.recv_timeout(MOST_WAIT).ok()?;
+            let read = told.recv_timeout(MAX_WAIT).ok()?;
             let bytes = read.ok().filter(|bytes| !bytes.is_empty())?;
             at += bytes.len() as u64;
             chunks.push(bytes);

@@ -19,7 +19,7 @@ const BROTLI_WINDOW: i32 = 22;
 const BROTLI_BUFFER: usize = 4_096;
 
 /// A compressed body must save at least this fraction (1/n) of the original.
-const LEAST_SAVING: u64 = 20;
+const MIN_SAVING: u64 = 20;
 
 /// Compression settings of a site.
 #[derive(Debug, Clone)]
@@ -101,7 +101,7 @@ pub(crate) fn encode(
     goes_on: impl Fn() -> bool,
 ) -> Result<Bytes, EncodeError> {
     let length: u64 = pieces.iter().map(|piece| piece.len() as u64).sum();
-    let most = length - length.div_ceil(LEAST_SAVING).min(length);
+    let most = length - length.div_ceil(MIN_SAVING).min(length);
     let most = usize::try_from(most).unwrap_or(usize::MAX);
     let mut out = Bounded { bytes: Vec::new(), most };
     let fed = match coding {

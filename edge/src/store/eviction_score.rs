@@ -10,7 +10,7 @@
 //! - The score of a stored response never falls while its weight stays the same.
 
 /// Limit for the counted uses: with more, formerly popular responses would stay too long.
-pub(crate) const MOST_USES: u8 = 63;
+pub(crate) const MAX_USES: u8 = 63;
 
 /// The last bits of a score keep the order of arrival among equal scores.
 const ORDER: u64 = (1 << 20) - 1;
@@ -79,7 +79,7 @@ impl Memory {
         }
         let counts = self.places(hash).map(|place| self.counts.get(place).copied());
         let before = counts.into_iter().flatten().min().unwrap_or_default();
-        let uses = before.saturating_add(1).min(MOST_USES);
+        let uses = before.saturating_add(1).min(MAX_USES);
         self.remember(hash, uses);
         uses
     }
@@ -105,7 +105,7 @@ mod tests {
         assert!(worth(1, 1_000) > worth(1, 2_000));
         assert!(worth(6, 60_000) > worth(1, 1_000), "six uses for sixty times the place");
         assert!(worth(5, 60_000) < worth(1, 1_000));
-        let floor = worth(MOST_USES, 1_000);
+        let floor = worth(MAX_USES, 1_000);
         let late = Worth::new(1, u32::MAX, u64::MAX, floor);
         assert!(late > floor, "who comes now is above who went");
         assert_eq!(worth(1, 0), worth(1, 1));
@@ -127,8 +127,8 @@ mod tests {
         memory.remember(7, 40);
         assert_eq!(memory.comes(7, 5_000), 41, "also when there is more room");
         assert_eq!(memory.comes(8, 5_000), 1);
-        memory.remember(7, MOST_USES);
-        assert_eq!(memory.comes(7, 0), MOST_USES);
+        memory.remember(7, MAX_USES);
+        assert_eq!(memory.comes(7, 0), MAX_USES);
         for stranger in 0..2_000 {
             memory.comes(1_000 + stranger, 0);
         }

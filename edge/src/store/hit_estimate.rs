@@ -8,7 +8,7 @@
 //!
 //! # Invariants
 //! - A request outside the sample costs one hash and one comparison.
-//! - At most [`MOST`] names are remembered, and requests never wait for the lock.
+//! - At most [`MAX_SAMPLED`] names are remembered, and requests never wait for the lock.
 
 use std::collections::HashMap;
 use std::hash::BuildHasher;
@@ -21,7 +21,7 @@ use parking_lot::Mutex;
 const SIZES: [f64; 4] = [0.5, 1.0, 2.0, 4.0];
 
 /// Limit of names. Beyond it, every other name is dropped and the sample is halved.
-const MOST: usize = 8_192;
+const MAX_SAMPLED: usize = 8_192;
 
 /// The initial sample has 1 of 32 names, enough for a store of a few megabytes.
 const FIRST_MASK: u64 = 31;
@@ -30,7 +30,7 @@ const FIRST_MASK: u64 = 31;
 const WINDOW: u32 = 16_384;
 
 /// With fewer misses there is no estimate.
-const LEAST: f64 = 32.0;
+const MIN_MISSES: f64 = 32.0;
 
 /// What the store has room for.
 #[derive(Debug, Clone, Copy)]
@@ -120,7 +120,7 @@ impl Ghosts {
         let now = |size: &AtomicU64| size.load(Ordering::Relaxed);
         let room = Room { memory: now(memory), disk: now(disk), ..self.room };
         names.request(hash, weight, room, 1.0 / (mask + 1) as f64);
-        if names.known.len() > MOST {
+        if names.known.len() > MAX_SAMPLED {
             let mask = mask * 2 + 1;
             names.arrange(|hash| hash & mask == 0);
             self.mask.store(mask, Ordering::Relaxed);
@@ -135,7 +135,7 @@ impl Ghosts {
         let relative = |missed: [f64; SIZES.len()]| {
             SIZES.into_iter().zip(missed).map(|(size, missed)| (size, missed / now)).collect()
         };
-        (now >= LEAST).then(|| Misses {
+        (now >= MIN_MISSES).then(|| Misses {
             by_memory: relative(by_memory),
             by_disk: if self.room.disk > 0 { relative(by_disk) } else { Vec::new() },
         })
@@ -145,7 +145,7 @@ impl Ghosts {
 impl Names {
     /// `share` is that of the sample.
     fn request(&mut self, hash: u64, weight: u64, room: Room, share: f64) {
-        if self.next >= 2 * MOST || self.sums.is_empty() {
+        if self.next >= 2 * MAX_SAMPLED || self.sums.is_empty() {
             self.arrange(|_| true);
         }
         let before = self.known.get(&hash).copied();
@@ -180,7 +180,7 @@ impl Names {
         let mut left: Vec<(u64, Name)> =
             self.known.drain().filter(|(hash, _)| stays(*hash)).collect();
         left.sort_unstable_by_key(|(_, name)| name.place);
-        (self.sums, self.next, self.weight) = (vec![0; 2 * MOST + 1], 0, 0);
+        (self.sums, self.next, self.weight) = (vec![0; 2 * MAX_SAMPLED + 1], 0, 0);
         for (hash, name) in left {
             self.known.insert(hash, Name { place: self.next, ..name });
             self.change(self.next, |sum| *sum += name.weight);
@@ -210,7 +210,7 @@ impl Names {
 
 #[cfg(test)]
 mod tests {
-    use super::{Ghosts, MOST, Room};
+    use super::{Ghosts, MAX_SAMPLED, Room};
 
     /// Requests `things` names of weight 100 in turn and at random, `rounds` times each.
     fn requested(memory: u64, things: u64, rounds: u64) -> Ghosts {
@@ -255,8 +255,8 @@ mod tests {
     fn names_are_limited() {
         let ghosts = requested(1 << 30, 400_000, 2);
         let names = ghosts.names.lock();
-        assert!(names.known.len() <= MOST && names.known.len() > MOST / 4);
-        assert!(names.sums.len() <= 2 * MOST + 1);
+        assert!(names.known.len() <= MAX_SAMPLED && names.known.len() > MAX_SAMPLED / 4);
+        assert!(names.sums.len() <= 2 * MAX_SAMPLED + 1);
         let weight: u64 = names.known.values().map(|name| name.weight).sum();
         assert_eq!((names.weight, names.sum(names.next)), (weight, weight));
     }

@@ -17,7 +17,7 @@ use parking_lot::{RwLock, RwLockWriteGuard};
 /// Bytes of all shared copies.
 const ROOM: usize = 4 << 20;
 /// The largest shared copy.
-const MOST: usize = 4 << 10;
+const MAX_INTERNED: usize = 4 << 10;
 /// Hashes of what came once; a new one replaces the old one in its place.
 const PLACES: usize = 4_096;
 
@@ -63,7 +63,7 @@ impl<T: Common> Interner<T> {
             return 0;
         }
         let weight = own.weight();
-        if weight > MOST || !self.came_before(hash) {
+        if weight > MAX_INTERNED || !self.came_before(hash) {
             return weight;
         }
         let mut shared = self.write();
@@ -145,17 +145,17 @@ mod tests {
     #[test]
     fn shared_copies_have_a_limit() {
         let interner = Interner::new();
-        let text = |n: usize| format!("{n:0width$}", width = MOST);
+        let text = |n: usize| format!("{n:0width$}", width = MAX_INTERNED);
         let twice = |n| [kept(&interner, &text(n)), kept(&interner, &text(n))];
-        let held: Vec<_> = (0..2 * ROOM / MOST).map(twice).collect();
+        let held: Vec<_> = (0..2 * ROOM / MAX_INTERNED).map(twice).collect();
         let free = held.iter().filter(|[_, (_, weight)]| *weight == 0).count();
-        assert_eq!(free, ROOM / MOST, "the others are weighed with their responses");
+        assert_eq!(free, ROOM / MAX_INTERNED, "the others are weighed with their responses");
         assert!(interner.write().weight <= ROOM);
         drop(held);
         // The room of copies that are no longer used is found again.
-        assert!((0..2 * ROOM / MOST).any(|_| kept(&interner, &text(usize::MAX)).1 == 0));
-        assert!(interner.write().weight <= MOST);
-        let large = "x".repeat(MOST + 1);
-        assert!((0..3).all(|_| kept(&interner, &large).1 == MOST + 1));
+        assert!((0..2 * ROOM / MAX_INTERNED).any(|_| kept(&interner, &text(usize::MAX)).1 == 0));
+        assert!(interner.write().weight <= MAX_INTERNED);
+        let large = "x".repeat(MAX_INTERNED + 1);
+        assert!((0..3).all(|_| kept(&interner, &large).1 == MAX_INTERNED + 1));
     }
 }

@@ -10,7 +10,7 @@ use parking_lot::Mutex;
 use crate::store::key::CacheKey;
 
 /// Limit of remembered keys; beyond it, all are cleared.
-const MOST: usize = 1_024;
+const MAX_KEYS: usize = 1_024;
 
 /// A reason that `NotStorable` does not cover, for `Cache-Status` and `explain`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -39,7 +39,7 @@ impl NotStored {
     /// Records why an answer for `key` was not stored.
     pub(crate) fn note(&self, key: &CacheKey, why: Reason, now: Instant) {
         let Some(mut known) = self.0.try_lock() else { return };
-        if known.len() >= MOST && !known.contains_key(key) {
+        if known.len() >= MAX_KEYS && !known.contains_key(key) {
             known.clear();
         }
         known.insert(key.clone(), (why, now));
@@ -64,10 +64,10 @@ mod tests {
         memory.note(&key(0), Reason::NO_ROOM, now);
         assert_eq!(memory.last(&key(0)), Some((Reason::NO_ROOM, now)));
         assert_eq!(memory.last(&key(1)), None);
-        for n in 0..MOST * 3 {
+        for n in 0..MAX_KEYS * 3 {
             memory.note(&key(n), Reason::MAX_BODY, now);
-            assert!(memory.0.lock().len() <= MOST);
+            assert!(memory.0.lock().len() <= MAX_KEYS);
         }
-        assert!(memory.last(&key(MOST * 3 - 1)).is_some());
+        assert!(memory.last(&key(MAX_KEYS * 3 - 1)).is_some());
     }
 }

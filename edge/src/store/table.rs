@@ -18,7 +18,7 @@ use hashbrown::HashTable;
 use parking_lot::{Mutex, MutexGuard, RwLock, RwLockWriteGuard};
 
 use crate::store::eviction_queue::{Balance, Kind, Queue, Turn};
-use crate::store::eviction_score::{MOST_USES, Worth};
+use crate::store::eviction_score::{MAX_USES, Worth};
 
 /// Number of shards, high enough that cores rarely wait for each other.
 const SHARDS: usize = 256;
@@ -77,7 +77,7 @@ impl<V: TableValue> Entry<V> {
     fn used(&self, balance: &Balance) -> u8 {
         // Two simultaneous uses may count as one, which is cheaper and accurate enough.
         let uses = self.uses.load(Ordering::Relaxed);
-        if uses < MOST_USES {
+        if uses < MAX_USES {
             self.uses.store(uses + 1, Ordering::Relaxed);
         }
         let floor = balance.floor_when_used(self.kind);

@@ -25,7 +25,7 @@ use tracing::debug;
 pub(crate) const PIECE: usize = 1 << 20;
 /// Bodies from this size on get a file. Smaller ones gain little, and waste more of their last
 /// page.
-pub(crate) const LEAST: usize = 64 << 10;
+pub(crate) const MIN_FILE_SIZE: usize = 64 << 10;
 /// Memory files may take one in this many of the process's open files; the others are connections.
 const SHARE: u64 = 4;
 /// Size of a memory page.
@@ -67,7 +67,7 @@ impl MemoryFiles {
     /// run after each [`PIECE`].
     pub(crate) async fn hold(&self, chunks: &[Bytes]) -> Option<MemoryFile> {
         let len: usize = chunks.iter().map(Bytes::len).sum();
-        if len < LEAST {
+        if len < MIN_FILE_SIZE {
             return None;
         }
         let place = Arc::clone(&self.free).try_acquire_owned().ok()?;
@@ -168,7 +168,7 @@ mod tests {
     #[tokio::test]
     async fn files_hold_the_body_and_are_sealed() {
         let files = MemoryFiles::new(1);
-        for (len, each) in [(LEAST, 1_400), (PIECE, PIECE), (2 * PIECE + 1, 3 * PIECE)] {
+        for (len, each) in [(MIN_FILE_SIZE, 1_400), (PIECE, PIECE), (2 * PIECE + 1, 3 * PIECE)] {
             let chunks = chunks(len, each);
             let mut held = files.hold(&chunks).await.unwrap();
             assert_eq!((held.len(), held.pieces().concat()), (len as u64, chunks.concat()));
@@ -184,8 +184,8 @@ mod tests {
 
     #[tokio::test]
     async fn number_and_size_of_files_are_limited() {
-        let (files, large) = (MemoryFiles::new(1), chunks(LEAST, LEAST));
-        assert!(files.hold(&chunks(LEAST - 1, LEAST)).await.is_none());
+        let (files, large) = (MemoryFiles::new(1), chunks(MIN_FILE_SIZE, MIN_FILE_SIZE));
+        assert!(files.hold(&chunks(MIN_FILE_SIZE - 1, MIN_FILE_SIZE)).await.is_none());
         let first = files.hold(&large).await;
         assert!(first.is_some() && files.hold(&large).await.is_none());
         assert_eq!(files.used(), 1);

@@ -27,7 +27,7 @@ use crate::sys::memory_file::MemoryFile;
 
 /// Limit for sending a file in one call, so that other tasks on this core can run.
 #[cfg(all(not(feature = "simulation"), target_os = "linux"))]
-const MOST_SENT: usize = 1 << 20;
+const MAX_SENT: usize = 1 << 20;
 
 /// Unsent bytes that the kernel buffers for an origin.
 #[cfg(all(not(feature = "simulation"), target_os = "linux"))]
@@ -35,7 +35,7 @@ const UNSENT: u32 = 128 << 10;
 
 /// Limit of the addresses of a name that are tried.
 #[cfg(not(feature = "simulation"))]
-const MOST_ADDRESSES: usize = 8;
+const MAX_ADDRESSES: usize = 8;
 
 /// After this time without an answer, the next address is tried as well (RFC 8305 §5).
 #[cfg(not(feature = "simulation"))]
@@ -51,7 +51,7 @@ pub(crate) async fn connect(address: &str, limit: Duration) -> io::Result<TcpStr
     #[cfg(not(feature = "simulation"))]
     let stream = {
         let addresses: Vec<_> =
-            tokio::net::lookup_host(address).await?.take(MOST_ADDRESSES).collect();
+            tokio::net::lookup_host(address).await?.take(MAX_ADDRESSES).collect();
         first(&addresses, limit).await?
     };
     #[cfg(all(not(feature = "simulation"), target_os = "linux"))]
@@ -162,7 +162,7 @@ impl Socket for TcpStream {
         file: &MemoryFile,
         from: u64,
     ) -> Poll<io::Result<usize>> {
-        poll_send_file(self, context, heads, file.file().as_fd(), (from, MOST_SENT))
+        poll_send_file(self, context, heads, file.file().as_fd(), (from, MAX_SENT))
     }
 
     fn poll_send_disk(
@@ -173,7 +173,7 @@ impl Socket for TcpStream {
         part: Range<u64>,
     ) -> Poll<io::Result<usize>> {
         let length = usize::try_from(part.end - part.start).unwrap_or(usize::MAX);
-        let place = (file.offset() + part.start, length.min(MOST_SENT));
+        let place = (file.offset() + part.start, length.min(MAX_SENT));
         poll_send_file(self, context, heads, file.as_fd(), place)
     }
 

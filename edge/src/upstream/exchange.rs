@@ -31,7 +31,7 @@ use crate::upstream::resilience::guard::Call;
 use crate::upstream::resilience::permit::Permit;
 
 /// How often a request is sent again over HTTP/2 because its connection ended before the origin has looked at it.
-const MOST_REFUSALS: u32 = 3;
+const MAX_REFUSALS: u32 = 3;
 /// The pause after the first refused stream. It doubles with each: a busy origin is not asked all the time.
 const FIRST_PAUSE: Duration = Duration::from_millis(5);
 
@@ -297,7 +297,7 @@ async fn over_http2(
             }
             Unanswered::Unprocessed(unsent) => {
                 refusals += 1;
-                (unsent.or(spare), refusals <= MOST_REFUSALS)
+                (unsent.or(spare), refusals <= MAX_REFUSALS)
             }
             Unanswered::Refused => {
                 let is_again = spare.is_some() && rest(upstream, deadline, &mut pause).await;
@@ -305,7 +305,7 @@ async fn over_http2(
             }
             Unanswered::Broken(Broken::Ended(source)) if is_reused && may_repeat => {
                 connection.retire();
-                if refusals == MOST_REFUSALS {
+                if refusals == MAX_REFUSALS {
                     return Err(failure(upstream, Broken::Ended(source)).into());
                 }
                 refusals += 1;

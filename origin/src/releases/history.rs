@@ -12,7 +12,7 @@ use std::collections::BTreeSet;
 use serde::{Deserialize, Serialize};
 
 /// Limit of remembered orders and keys.
-const MOST: usize = 1_000;
+const MAX_REMEMBERED: usize = 1_000;
 
 /// The effect of an order.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -153,7 +153,7 @@ impl History {
     fn add(&mut self, release: &str, act: Act, signed: Signed) {
         let Signed { key, by, at_ms } = signed;
         self.orders.push(ReleaseChange { key, release: release.to_owned(), act, at_ms, by });
-        if self.orders.len() > MOST {
+        if self.orders.len() > MAX_REMEMBERED {
             // The last switch is always kept, as it names the current release.
             let last = self.orders.iter().rposition(|order| order.act != Act::Prepare);
             self.orders.remove(usize::from(last == Some(0)));
@@ -163,7 +163,7 @@ impl History {
 
 #[cfg(test)]
 mod tests {
-    use super::{History, MOST, Mismatch, Signed, Switch};
+    use super::{History, MAX_REMEMBERED, Mismatch, Signed, Switch};
 
     fn signed(key: &str) -> Signed {
         Signed { key: key.to_owned(), by: "test".to_owned(), at_ms: 0 }
@@ -219,10 +219,10 @@ mod tests {
             history.prepare(release, signed(release)).unwrap();
         }
         assert_eq!(Vec::from_iter(history.kept(2)), ["b", "c", "y", "z"]);
-        for n in 0..2 * MOST {
+        for n in 0..2 * MAX_REMEMBERED {
             history.prepare(&n.to_string(), signed(&n.to_string())).unwrap();
         }
-        assert_eq!(history.orders.len(), MOST);
+        assert_eq!(history.orders.len(), MAX_REMEMBERED);
         assert_eq!(history.current().map(|(release, _)| release), Some("b"));
         assert!(history.kept(2).contains("b"));
     }

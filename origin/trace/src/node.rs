@@ -15,11 +15,11 @@ use crate::time::moment;
 const REQUEST: &str = " access: request ";
 
 /// Words that are examined: what other programs put before the time, and the start of the event.
-const MOST_WORDS: usize = 10;
+const MAX_WORDS: usize = 10;
 
 /// Whether this is a line of a node: a time, a level and a target.
 pub(crate) fn is_event(line: &str) -> bool {
-    let words: Vec<&str> = line.split_ascii_whitespace().take(MOST_WORDS).collect();
+    let words: Vec<&str> = line.split_ascii_whitespace().take(MAX_WORDS).collect();
     words.windows(3).any(|words| match words {
         [time, "ERROR" | "WARN" | "INFO" | "DEBUG", target] => {
             time.ends_with('Z') && target.ends_with(':') && moment(time).is_some()

@@ -9,7 +9,7 @@ use crate::answer::Found;
 use crate::fields::{Field, Fields, Name};
 
 /// A row with line breaks in quotes may have so many lines: beyond that a quote is missing.
-const MOST_LINES: usize = 16;
+const MAX_LINES: usize = 16;
 
 /// Splits lines into fields.
 pub(crate) struct Splitter {
@@ -99,7 +99,7 @@ impl Table {
             return Found::Nothing;
         }
         if !self.splitter.add(line) {
-            return if self.splitter.lines < MOST_LINES { Found::Nothing } else { self.open() };
+            return if self.splitter.lines < MAX_LINES { Found::Nothing } else { self.open() };
         }
         if self.splitter.fields().all(str::is_empty) {
             return Found::Nothing;

@@ -35,7 +35,7 @@ const LAST_REQUESTS: u32 = 100;
 /// The longest time that the node waits for them.
 const LAST_CALL: Duration = Duration::from_secs(1);
 /// Requests without a valid head that a connection may have: h3 0.0.8 and quinn 0.11 remember each until its end.
-const MOST_SPOILED: u32 = 100;
+const MAX_SPOILED: u32 = 100;
 
 /// A client and what answers it.
 pub(super) struct Conversation<H: Handler> {
@@ -123,7 +123,7 @@ impl<H: Handler> Conversation<H> {
         request: RequestResolver<Streams<H::Connection>, Bytes>,
         mut over: Over,
     ) -> bool {
-        let most_unread = self.limits.streams.saturating_add(MOST_SPOILED);
+        let most_unread = self.limits.streams.saturating_add(MAX_SPOILED);
         if self.unread.fetch_add(1, Ordering::Relaxed) >= most_unread {
             self.connection.retire();
         }

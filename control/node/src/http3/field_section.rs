@@ -23,7 +23,7 @@ const PATH: usize = 3;
 /// The entry of the static table with an empty `:authority` (RFC 9204, Appendix A).
 const EMPTY_AUTHORITY: usize = 0;
 /// Longer numbers do not occur in a head within its limit.
-const MOST_DIGITS: u32 = 28;
+const MAX_DIGITS: u32 = 28;
 
 /// Lines that cannot be read end the connection: there is no dynamic table, since this edge offers none.
 const UNREADABLE: Fault =
@@ -120,7 +120,7 @@ fn number(lines: &mut &[u8], bits: u32) -> Option<usize> {
     let (first, mut rest) = lines.split_first()?;
     let mut number = usize::from(*first) & full;
     if number == full {
-        for shift in (0..MOST_DIGITS).step_by(7) {
+        for shift in (0..MAX_DIGITS).step_by(7) {
             let (byte, after) = rest.split_first()?;
             rest = after;
             number += usize::from(byte & 0x7f) << shift;

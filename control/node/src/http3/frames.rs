@@ -209,7 +209,7 @@ fn number(from: &mut &[u8]) -> Option<u64> {
 mod tests {
     use super::*;
 
-    const MOST: usize = 1_000;
+    const MAX_LENGTH: usize = 1_000;
     /// `GET https://` with the path `/`.
     const HEAD: &[u8] = &[1, 5, 0, 0, 0xd1, 0xd7, 0xc1];
 
@@ -221,14 +221,14 @@ mod tests {
             while let Some(bytes) = frames.next(&mut part)? {
                 passed.extend_from_slice(&bytes);
             }
-            assert!(part.is_empty() && frames.begun.len() <= MOST + 16);
+            assert!(part.is_empty() && frames.begun.len() <= MAX_LENGTH + 16);
         }
         frames.end().map(|()| passed)
     }
 
     fn fails(stream: &[u8], with: Code) {
         for each in [1, 3, 7_000] {
-            match passed(Frames::of_request(MOST), stream, each) {
+            match passed(Frames::of_request(MAX_LENGTH), stream, each) {
                 Err(Fault::Connection(code, _)) if code == with => {}
                 other => panic!("{stream:?}: {other:?}"),
             }
@@ -243,7 +243,7 @@ mod tests {
         let stream = [&ignored, HEAD, &empty, &content, &ignored, &content, &trailers].concat();
         let want = [HEAD, &content, &content, &trailers].concat();
         for each in [1, 2, 5, 5_000, stream.len()] {
-            assert_eq!(passed(Frames::of_request(MOST), &stream, each).unwrap(), want);
+            assert_eq!(passed(Frames::of_request(MAX_LENGTH), &stream, each).unwrap(), want);
         }
     }
 
@@ -260,7 +260,7 @@ mod tests {
         fails(&HEAD[..4], Code::H3_FRAME_ERROR);
         fails(&after_head(&[0x40, 33, 0x80, 1, 0, 0]), Code::H3_EXCESSIVE_LOAD);
         let long = [1, 0x80, 1, 0, 0, 0];
-        assert_eq!(passed(Frames::of_request(MOST), &long, 1), Err(Fault::TooLong));
+        assert_eq!(passed(Frames::of_request(MAX_LENGTH), &long, 1), Err(Fault::TooLong));
     }
 
     #[test]
@@ -280,7 +280,7 @@ mod tests {
         ] {
             let stream = [kind, rest].concat();
             for each in [1, 100] {
-                let passed = passed(Frames::of_client(MOST), &stream, each);
+                let passed = passed(Frames::of_client(MAX_LENGTH), &stream, each);
                 let found = passed.map(drop).map_err(|fault| match fault {
                     Fault::Connection(code, _) => code,
                     other => panic!("{other:?}"),

@@ -29,9 +29,9 @@ use crate::http3::frames::Frames;
 /// Size of a read.
 const READ: usize = 64 << 10;
 /// Unsent bytes of a connection at first: more than a network takes at once.
-pub(super) const LEAST_UNSENT: u64 = 128 << 10;
+pub(super) const MIN_UNSENT: u64 = 128 << 10;
 /// The most unsent bytes of a connection, as kernels have it for TCP.
-const MOST_UNSENT: u64 = 4 << 20;
+const MAX_UNSENT: u64 = 4 << 20;
 
 /// A response that only says 431, for heads that h3 does not get: `:status` by its name in the static table.
 const TOO_LONG: &[u8] = b"\x01\x08\0\0\x5f\x09\x03431";
@@ -384,10 +384,10 @@ impl<C: Connection> Sending<C> {
         }
         self.connection.went(bytes);
         self.wrote += bytes as u64;
-        if self.wrote >= LEAST_UNSENT / 2 {
+        if self.wrote >= MIN_UNSENT / 2 {
             self.wrote = 0;
             let taken = self.quic.stats().path.cwnd;
-            self.quic.set_send_window((2 * taken).clamp(LEAST_UNSENT, MOST_UNSENT));
+            self.quic.set_send_window((2 * taken).clamp(MIN_UNSENT, MAX_UNSENT));
         }
     }
 

@@ -31,7 +31,7 @@ const HOP_BY_HOP: [HeaderName; 6] = [
 
 /// A request that has passed here so often runs in a circle. Twice may be one CDN before another, whose
 /// front doors have the same name.
-const MOST_VISITS: usize = 3;
+const MAX_VISITS: usize = 3;
 
 /// What this front door says of itself.
 #[derive(Debug)]
@@ -56,7 +56,7 @@ impl Sender {
         let lines = fields.get_all(header::VIA).iter().filter_map(|line| line.to_str().ok());
         let entries = lines.flat_map(|line| line.split(','));
         let own = entries.filter(|entry| entry.split_whitespace().nth(1) == Some(&self.name));
-        if own.count() < MOST_VISITS {
+        if own.count() < MAX_VISITS {
             return Ok(());
         }
         let detail =

@@ -3,7 +3,7 @@
 //! # Invariants
 //! - What an edge may have read goes to another one only if repeating it does no harm: its method says so,
 //!   and no part of its body was sent (RFC 9110 §9.2.2).
-//! - There are [`MOST`] tries at most, with one deadline for all of them. An edge is asked twice only
+//! - There are [`MAX_TRIES`] tries at most, with one deadline for all of them. An edge is asked twice only
 //!   where no other is left: an idle connection may have ended as it was used.
 //! - What may not be repeated goes out on a connection of its own: an idle one may end as it is used.
 
@@ -29,13 +29,13 @@ use crate::front::site::upload::{Lent, Upload};
 use crate::net::refusal::Refusal;
 
 /// Edges that one request may be sent to.
-const MOST: usize = 3;
+const MAX_TRIES: usize = 3;
 
 /// How long an idle connection to an edge is kept: half of what edges keep.
 const IDLE: Duration = Duration::from_secs(30);
 
 /// Idle connections to one edge.
-const MOST_IDLE: usize = 1_024;
+const MAX_IDLE: usize = 1_024;
 
 /// Sends requests to edges.
 #[derive(Debug)]
@@ -66,7 +66,7 @@ impl Tries {
                 .build(connector.clone())
         };
         let patience = config.site_timeout.get();
-        Self { pooled: client(MOST_IDLE), fresh: client(0), connector, patience }
+        Self { pooled: client(MAX_IDLE), fresh: client(0), connector, patience }
     }
 
     /// The answer of the first edge that gives one. `single`: the client's connection, if it carries one client.
@@ -127,7 +127,7 @@ impl Tries {
         }
         let is_safe = head.method.is_idempotent() && upload.is_empty();
         let (mut tried, mut again, mut failure) = (Vec::new(), None, None);
-        while tried.len() < MOST
+        while tried.len() < MAX_TRIES
             && let Some(edge) = next(door, asked, &tried).or_else(|| again.take())
         {
             tried.push(edge.name.clone());

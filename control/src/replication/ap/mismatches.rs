@@ -8,7 +8,7 @@ use crate::replication::ap::rows::{Known, Mismatch};
 use crate::replication::machine::tables::{Fault, Writing};
 
 /// Limit of remembered mismatches.
-const MOST: usize = 1_000;
+const MAX_MISMATCHES: usize = 1_000;
 
 /// The purge of a different request with the same key as `id`, if that key is from `since_ms` or
 /// later.
@@ -36,7 +36,7 @@ pub(crate) fn note_mismatches(
             mismatches.push(mismatch);
         }
     }
-    let surplus = mismatches.len().saturating_sub(MOST);
+    let surplus = mismatches.len().saturating_sub(MAX_MISMATCHES);
     mismatches.drain(..surplus);
     disk.put_mismatches(mismatches)
 }

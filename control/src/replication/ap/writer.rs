@@ -15,7 +15,7 @@ use crate::replication::single::SETTLE_AFTER;
 use crate::replication::store::Denied;
 
 /// Limit of work items in one sync.
-const MOST_AT_ONCE: usize = 1_024;
+const MAX_AT_ONCE: usize = 1_024;
 
 type Reply = oneshot::Sender<Result<Outcome, Denied>>;
 
@@ -85,7 +85,7 @@ impl Writer {
                     }
                     None => self.inbox.close(), // queued work is still written
                 }
-                next = if work.len() < MOST_AT_ONCE { self.inbox.try_recv().ok() } else { None };
+                next = if work.len() < MAX_AT_ONCE { self.inbox.try_recv().ok() } else { None };
             }
             if !work.is_empty() {
                 self.write(work, replies).await;

@@ -16,7 +16,7 @@ use crate::replication::disk::room::Room;
 use crate::replication::store::Denied;
 
 /// Limit of commands in a batch, which bounds the wait of the first.
-const MOST_AT_ONCE: usize = 1_024;
+const MAX_AT_ONCE: usize = 1_024;
 
 const WAITING: u8 = 0;
 const TAKEN: u8 = 1;
@@ -99,7 +99,7 @@ impl Outlet {
         };
         let (mut size, mut batch) = (first.size, Vec::new());
         self.take(first, &mut batch);
-        while batch.len() < MOST_AT_ONCE
+        while batch.len() < MAX_AT_ONCE
             && let Ok(next) = self.waiting.try_recv()
         {
             if size.saturating_add(next.size) > self.most_bytes {

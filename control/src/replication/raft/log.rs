@@ -47,10 +47,10 @@ const FORMAT: u64 = 5;
 const QUEUE: usize = 1_024;
 
 /// Limit of entries in one sync.
-const MOST_AT_ONCE: usize = 1_024;
+const MAX_AT_ONCE: usize = 1_024;
 
 /// Limit of entries that are only in the write-ahead log, which bounds the wait of the next one.
-const MOST_AHEAD: usize = 1_024;
+const MAX_AHEAD: usize = 1_024;
 
 type Entry = EntryOf<TypeConfig>;
 type LogId = LogIdOf<TypeConfig>;
@@ -335,7 +335,7 @@ impl LogWriter {
     /// Writes the rows from the place `new` on.
     fn append(&mut self, new: usize) -> io::Result<()> {
         let rows = self.ahead.get(new..).unwrap_or_default();
-        if !self.broken && self.ahead.len() <= MOST_AHEAD && self.wal.append(rows)? {
+        if !self.broken && self.ahead.len() <= MAX_AHEAD && self.wal.append(rows)? {
             return Ok(());
         }
         self.write(|_| Ok(()))
@@ -401,7 +401,7 @@ impl LogWriter {
             Job::Settle(to) => return (Work::Settle(to), None),
         };
         let (mut waiting, mut next) = (vec![flushed], None);
-        while rows.len() < MOST_AT_ONCE {
+        while rows.len() < MAX_AT_ONCE {
             match self.jobs.try_recv() {
                 Ok(Job::Append(more, flushed)) => {
                     rows.extend(more);

@@ -36,7 +36,7 @@ use crate::replication::store::Denied;
 use crate::replication::version::{FIRST, Readers, VERSION};
 
 /// Limit of commands in a batch, which bounds the wait of the first.
-const MOST_AT_ONCE: usize = 1_024;
+const MAX_AT_ONCE: usize = 1_024;
 
 /// How often a leader looks whether all members read a later version.
 const LOOK: Duration = Duration::from_secs(1);
@@ -151,7 +151,7 @@ impl Proposer {
             let Some(first) = first else { break };
             let mut size = first.size;
             batch.push(first);
-            while batch.len() < MOST_AT_ONCE
+            while batch.len() < MAX_AT_ONCE
                 && size < self.speaker.limits.batch_size.to_usize()
                 && let Ok(next) = self.inbox.try_recv()
             {

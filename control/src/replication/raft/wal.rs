@@ -18,7 +18,7 @@ use redb::StorageBackend;
 use sha2::{Digest, Sha256};
 
 /// Limit of the file size.
-const MOST_BYTES: usize = 4 << 20;
+const MAX_BYTES: usize = 4 << 20;
 
 /// Step by which the file grows.
 const STEP: usize = 256 << 10;
@@ -49,7 +49,7 @@ impl Wal {
     /// Opens the file. Returns its rows if `epoch` is still valid.
     pub(crate) fn open(file: Box<dyn StorageBackend>, epoch: u64) -> io::Result<(Self, Vec<Row>)> {
         let length = usize::try_from(file.len()?).unwrap_or(usize::MAX);
-        let mut bytes = vec![0; length.min(MOST_BYTES)];
+        let mut bytes = vec![0; length.min(MAX_BYTES)];
         file.read(0, &mut bytes)?;
         if begun_in(&bytes).is_some_and(|begun| begun > epoch) {
             let text = "newer than raft.redb: that is damaged, or was put back from an older copy. \
@@ -83,7 +83,7 @@ impl Wal {
     pub(crate) fn append(&mut self, rows: &[Row]) -> io::Result<bool> {
         let size = rows.iter().map(|row| HEAD + row.bytes.len()).sum::<usize>();
         let end = self.end.saturating_add(size);
-        if end > MOST_BYTES {
+        if end > MAX_BYTES {
             return Ok(false);
         }
         let mut bytes = Vec::with_capacity(size);
@@ -180,7 +180,7 @@ mod tests {
     use redb::StorageBackend;
     use redb::backends::InMemoryBackend;
 
-    use super::{HEAD, MOST_BYTES, Row, STEP, Wal, put, rows};
+    use super::{HEAD, MAX_BYTES, Row, STEP, Wal, put, rows};
 
     fn row(index: u64, length: usize) -> Row {
         Row { index, agreed: index / 2, bytes: vec![b'x'; length] }
@@ -282,7 +282,7 @@ mod tests {
     fn appends_everything_or_nothing() {
         let (mut wal, found) = Wal::open(Box::new(InMemoryBackend::new()), 0).unwrap();
         assert_eq!(found, []);
-        let most = MOST_BYTES - 2 * HEAD - 5;
+        let most = MAX_BYTES - 2 * HEAD - 5;
         assert!(wal.append(&[row(1, 5)]).unwrap());
         assert!(!wal.append(&[row(2, 0), row(3, most)]).unwrap());
         assert!(wal.append(&[row(2, most)]).unwrap());

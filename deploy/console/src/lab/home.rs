@@ -17,7 +17,7 @@ use crate::cluster::LAB_HOME;
 const LOG: &str = "up.log";
 
 /// Characters of it that a page shows.
-const MOST_WORDS: usize = 300;
+const MAX_WORDS: usize = 300;
 
 /// See the module.
 #[derive(Debug)]
@@ -55,7 +55,7 @@ impl Home {
     pub(crate) fn last_words(&self) -> String {
         let text = fs::read_to_string(self.path().join(LOG)).unwrap_or_default();
         let last = text.lines().rev().find(|line| !line.trim().is_empty()).unwrap_or("no output");
-        last.chars().filter(|one| !one.is_control()).take(MOST_WORDS).collect()
+        last.chars().filter(|one| !one.is_control()).take(MAX_WORDS).collect()
     }
 }
 

@@ -3,7 +3,7 @@
 //!
 //! # Invariants
 //! - Each change is told to all pages at once.
-//! - Rows are only added, up to [`MOST_ROWS`]; then the oldest leave.
+//! - Rows are only added, up to [`MAX_ROWS`]; then the oldest leave.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -16,7 +16,7 @@ use serde::Serialize;
 use crate::answers::Answers;
 
 /// Rows of a record: an hour of clicks.
-const MOST_ROWS: usize = 200;
+const MAX_ROWS: usize = 200;
 
 /// An experiment, as the pages draw it.
 #[derive(Debug, Clone, PartialEq, Serialize, JsonSchema)]
@@ -214,7 +214,7 @@ impl Record {
     pub(crate) fn add(&self, row: Row) {
         let at = self.seconds();
         self.change(|view| {
-            if view.rows.len() >= MOST_ROWS {
+            if view.rows.len() >= MAX_ROWS {
                 view.rows.remove(0);
             }
             view.rows.push(Row { at, ..row });

@@ -8,7 +8,7 @@ use std::collections::VecDeque;
 use crate::policies::cache::Cache;
 
 /// Requests after which an object is written, as by default at the edge.
-const LEAST_USES: u8 = 2;
+const MIN_USES: u8 = 2;
 
 /// One of so many parts of what leaves may be written again.
 const PARTS: u64 = 4;
@@ -24,7 +24,7 @@ pub(crate) struct WithDisk<'a> {
     held: Vec<bool>,
     /// Whether it was requested since it was written.
     is_used: Vec<bool>,
-    /// Counted up to [`LEAST_USES`].
+    /// Counted up to [`MIN_USES`].
     uses: Vec<u8>,
     /// Size of what has left, less [`PARTS`] times what was written again; at most the capacity.
     spare: u64,
@@ -71,9 +71,9 @@ impl Cache for WithDisk<'_> {
     fn ask(&mut self, object: u32) -> bool {
         let at = object as usize;
         let is_hit = self.memory.ask(object) || self.held[at];
-        self.uses[at] = (self.uses[at] + 1).min(LEAST_USES);
+        self.uses[at] = (self.uses[at] + 1).min(MIN_USES);
         self.is_used[at] = true;
-        if !self.held[at] && self.uses[at] == LEAST_USES && self.sizes[at] <= self.capacity {
+        if !self.held[at] && self.uses[at] == MIN_USES && self.sizes[at] <= self.capacity {
             self.write(object);
             while self.used > self.capacity && self.make_room().is_some() {}
         }

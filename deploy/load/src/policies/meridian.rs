@@ -11,7 +11,7 @@ use crate::policies::cache::Cache;
 use crate::policies::ranks::Rank;
 
 /// Limit of counted uses.
-pub(super) const MOST_USES: u32 = 63;
+pub(super) const MAX_USES: u32 = 63;
 
 /// Queues: objects requested once, and the others.
 pub(super) const NEW: usize = 0;
@@ -73,7 +73,7 @@ impl<'a> Meridian<'a> {
     /// Counts a request, and returns the object's queue.
     fn use_once(&mut self, object: u32) -> usize {
         let at = object as usize;
-        self.uses[at] = (self.uses[at] + 1).min(MOST_USES);
+        self.uses[at] = (self.uses[at] + 1).min(MAX_USES);
         let queue = queue(self.uses[at]);
         let own = own_worth(self.uses[at], self.sizes[at], self.capacity);
         // Non-negative floats are ordered like their bits.

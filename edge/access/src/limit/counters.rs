@@ -21,7 +21,7 @@ use moka::sync::Cache;
 use crate::limit::Counter;
 
 /// The shortest idle time: making a counter anew for each request would cost more than keeping it.
-pub const LEAST_IDLE: Duration = Duration::from_secs(10);
+pub const MIN_IDLE: Duration = Duration::from_secs(10);
 
 /// Who is counted together.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]

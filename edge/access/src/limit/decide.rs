@@ -16,12 +16,12 @@ use meridian_config::site_rule::limits::{By, Limit as Config};
 use parking_lot::Mutex;
 use sha2::{Digest, Sha256};
 
-use crate::limit::counters::{Counted, Counters, LEAST_IDLE, Who};
+use crate::limit::counters::{Counted, Counters, MIN_IDLE, Who};
 use crate::limit::in_flight::{InFlight, Place};
 use crate::limit::{Left, Quota};
 
 /// Clients whose requests are told to other edges at a time; of others this edge alone knows.
-const MOST_TOLD: usize = 256;
+const MAX_TOLD: usize = 256;
 
 /// The limits of a rule.
 #[derive(Debug)]
@@ -156,7 +156,7 @@ impl Counts {
         let most = usize::try_from(config.max_counters.get()).unwrap_or(usize::MAX);
         let idle = quota(config).map(|quota| quota.forgotten_after(config.region));
         Self {
-            counters: Counters::new(most, idle.unwrap_or_default().max(LEAST_IDLE)),
+            counters: Counters::new(most, idle.unwrap_or_default().max(MIN_IDLE)),
             in_flight: Arc::new(InFlight::new(most)),
             over_rate: AtomicU64::new(0),
             over_in_flight: AtomicU64::new(0),
@@ -328,7 +328,7 @@ impl Taken<'_> {
         let worth_telling = (quota.burst() / 16).max(1);
         if counted.untold.fetch_add(1, Ordering::Relaxed) + 1 == worth_telling {
             let mut to_tell = self.limit.to_tell();
-            if to_tell.len() < MOST_TOLD {
+            if to_tell.len() < MAX_TOLD {
                 to_tell.push(*who);
             } else {
                 counted.untold.store(0, Ordering::Relaxed);

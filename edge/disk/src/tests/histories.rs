@@ -129,13 +129,13 @@ fn play(steps: Vec<Step>, capacity: u64) {
 #[test]
 fn a_key_is_known_while_it_goes_from_the_queue_to_the_index() {
     /// Looks for the commit of one key: minutes, where the writer needs a millisecond.
-    const MOST_LOOKS: u32 = 10_000_000;
+    const MAX_LOOKS: u32 = 10_000_000;
     let folder = tempfile::tempdir().unwrap();
     let content = open(folder.path());
     for number in 0..2_000 {
         let key = number.to_string();
         write(&content, &key, &[1]);
-        let is_committed = (0..MOST_LOOKS).any(|_| {
+        let is_committed = (0..MAX_LOOKS).any(|_| {
             assert!((0..50).all(|_| content.has(key.as_bytes())), "{key} is lost");
             content.totals().objects > number
         });

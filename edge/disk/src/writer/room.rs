@@ -20,7 +20,7 @@ use crate::segment::Segment;
 /// The part of a segment that may survive it.
 const SHARE: u64 = 4;
 /// Each is an open file. There are that many only after many starts, each of which begins one.
-const MOST_SEGMENTS: usize = 384;
+const MAX_SEGMENTS: usize = 384;
 /// So many purges more may always be remembered.
 const FEW_PURGES: u64 = 1 << 15;
 
@@ -34,7 +34,7 @@ impl Writer {
     pub(super) fn fit(&mut self, len: u64) -> bool {
         let limit = self.capacity().saturating_sub(segment_len(self.capacity()) / SHARE);
         loop {
-            let is_many = self.stock.len() > MOST_SEGMENTS;
+            let is_many = self.stock.len() > MAX_SEGMENTS;
             let (live, held) = self.stock.bytes();
             if held.saturating_add(len) <= limit && !is_many {
                 return true;

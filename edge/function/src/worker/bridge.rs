@@ -23,7 +23,7 @@ use crate::worker::{crypto, html, text, urls};
 /// Length limit of a line of the log.
 const LONGEST_LINE: usize = 4 << 10;
 /// Limit of what happens in a turn. No script that means well comes near it.
-const MOST_EVENTS: usize = 1_000;
+const MAX_EVENTS: usize = 1_000;
 
 /// What has happened in this turn.
 pub(super) struct Bridge {
@@ -62,7 +62,7 @@ impl Bridge {
 
     fn happened(&self, ctx: &Ctx<'_>, event: Event) -> Result<()> {
         let mut events = self.events.borrow_mut();
-        if events.len() >= MOST_EVENTS {
+        if events.len() >= MAX_EVENTS {
             return Err(Exception::throw_range(ctx, "too many logs and requests at once"));
         }
         events.push(event);

@@ -91,11 +91,11 @@ fn rsa(name: &str) -> Option<&'static RsaParameters> {
 }
 
 fn random<'js>(ctx: Ctx<'js>, length: usize) -> Result<Bytes<'js>> {
-    let mut bytes = vec![0; length.min(MOST_RANDOM)];
+    let mut bytes = vec![0; length.min(MAX_RANDOM)];
     rand::fill(&mut bytes)
         .map_err(|_unspecified| Exception::throw_internal(&ctx, "no random numbers"))?;
     TypedArray::new_copy(ctx, bytes)
 }
 
 /// That of the standard.
-const MOST_RANDOM: usize = 65_536;
+const MAX_RANDOM: usize = 65_536;

@@ -17,7 +17,7 @@ use crate::window::Window;
 /// Requests that a client may waste beyond its streams. Then its connection takes no more; at twice as many it ends.
 pub(super) const WASTED: u32 = 1_000;
 /// A head that is too large gets 431 up to this size, or up to twice its limit.
-const MOST_REFUSED: usize = 128 << 10;
+const MAX_REFUSED: usize = 128 << 10;
 
 const NO_PREFACE: Fault = Fault::new(Code::Protocol, "invalid HTTP/2 connection preface");
 const OUT_OF_PLACE: Fault = Fault::new(Code::Protocol, "unexpected frame");
@@ -142,7 +142,7 @@ impl Session {
     }
 
     fn most_refused(&self) -> usize {
-        (self.limits.head_size as usize).saturating_mul(2).max(MOST_REFUSED)
+        (self.limits.head_size as usize).saturating_mul(2).max(MAX_REFUSED)
     }
 
     /// A whole header block.

@@ -242,7 +242,7 @@ fn content_waits_for_both_windows() {
     assert_eq!((events(&mut session, &less), all(&mut session)), (vec!["Room(1)".into()], 5));
     assert_eq!(events(&mut session, &setting(frame::INITIAL_WINDOW_SIZE, 1 << 20)), ["RoomForAll"]);
     assert_eq!((all(&mut session), session.has_room()), (65_535 - 15, false));
-    assert!(sent(&mut session).iter().all(|frame| frame.3.len() <= frame::MOST_SENT));
+    assert!(sent(&mut session).iter().all(|frame| frame.3.len() <= frame::MAX_SENT));
     session.data(1, &[], true);
     assert_eq!(sent(&mut session), [(DATA, END_STREAM, 1, Vec::new())], "the end needs no room");
 }

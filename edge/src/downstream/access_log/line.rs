@@ -22,7 +22,7 @@ const CLIENT_GONE: u16 = 499;
 const LONGEST: usize = 4 << 10;
 
 /// A larger buffer is not kept for the next request.
-const MOST_KEPT: usize = 64 << 10;
+const MAX_KEPT: usize = 64 << 10;
 
 thread_local! {
     /// The buffer of the last line, for the next one.
@@ -137,7 +137,7 @@ impl Line {
             lane.push(entry, &self.texts);
         }
         let texts = std::mem::take(&mut self.texts);
-        if texts.capacity() <= MOST_KEPT {
+        if texts.capacity() <= MAX_KEPT {
             // At the end of a thread there is no next one.
             let _kept = TEXTS.try_with(|kept| kept.set(texts));
         }

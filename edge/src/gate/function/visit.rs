@@ -15,7 +15,7 @@ use crate::downstream::client_request::{KeptPeer, Peer};
 use crate::downstream::inner::Inner;
 use crate::functions::last_fetches::Fetched;
 use crate::functions::record::masked;
-use crate::functions::runtime::MOST_FETCHES;
+use crate::functions::runtime::MAX_FETCHES;
 use crate::functions::version::Version;
 use crate::gate::function::bodies::{Bodies, Taken, collected, in_memory};
 use crate::gate::function::fields::Fields;
@@ -224,7 +224,7 @@ impl Visit {
     async fn fetched(&self, call: Call) -> Result<Reply, String> {
         self.got().has_asked = true;
         if !self.inner.fetches.one_more() {
-            return Err(format!("a request may fetch at most {MOST_FETCHES} times"));
+            return Err(format!("a request may fetch at most {MAX_FETCHES} times"));
         }
         let (scheme, url) = parsed(&call.url).ok_or_else(|| {
             format!("{:?}: fetch() needs an absolute http or https URL", call.url)

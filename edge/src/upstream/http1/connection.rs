@@ -38,7 +38,7 @@ use crate::upstream::request::OriginRequest;
 /// Size of a read if the amount of data is unknown.
 const ROOM: usize = 16 << 10;
 /// The largest read.
-const MOST: u64 = 128 << 10;
+const MAX_READ: u64 = 128 << 10;
 
 /// Receives interim responses (RFC 9110 §15.2).
 pub(crate) type Interims<'a> = &'a (dyn Fn(StatusCode, &HeaderMap) + Sync);
@@ -280,7 +280,7 @@ impl Wire {
         if let Rest::Length(left) | Rest::Chunk(left) = self.rest
             && left > ROOM as u64
         {
-            let wanted = usize::try_from(left.min(MOST)).unwrap_or(ROOM);
+            let wanted = usize::try_from(left.min(MAX_READ)).unwrap_or(ROOM);
             if self.came.capacity() - self.came.len() < ROOM {
                 self.came.reserve(wanted);
             }

@@ -28,12 +28,12 @@ use crate::sys::clock::SharedClock;
 use crate::upstream::http2::upload::Upload;
 
 /// Most requests at once on a connection, also if the origin takes more.
-pub(crate) const MOST_STREAMS: usize = 100;
+pub(crate) const MAX_STREAMS: usize = 100;
 /// What the HTTP library takes for the limit of the origin until that has told it. No origin can say this number.
 const UNTOLD: usize = usize::MAX - 1;
 /// Unread data of a response.
 const WINDOW: u32 = 256 << 10;
-/// Unread data of all responses of a connection: of [`MOST_STREAMS`].
+/// Unread data of all responses of a connection: of [`MAX_STREAMS`].
 const WHOLE_WINDOW: u32 = WINDOW * 100;
 /// Unsent data of a request.
 const UNSENT: usize = 64 << 10;
@@ -93,7 +93,7 @@ impl Connection {
             let ended = loop {
                 if connection.current_max_send_streams() != UNTOLD {
                     break poll_fn(|context| {
-                        let most = connection.current_max_send_streams().clamp(1, MOST_STREAMS);
+                        let most = connection.current_max_send_streams().clamp(1, MAX_STREAMS);
                         known.store(most, Ordering::Relaxed);
                         tell.send_if_modified(|room| std::mem::replace(room, most) != most);
                         connection.as_mut().poll(context)

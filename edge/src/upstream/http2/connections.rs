@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::Semaphore;
 
-use crate::upstream::http2::connection::{Carried, Connection, MOST_STREAMS};
+use crate::upstream::http2::connection::{Carried, Connection, MAX_STREAMS};
 use crate::upstream::pool::LONGEST_USE;
 
 /// Origins keep a connection for longer than this after its last response.
@@ -36,7 +36,7 @@ pub(crate) struct OfCore {
 impl Connections {
     /// At most `most` are kept for each core, and each for at most `idle_timeout` without a request.
     pub(crate) fn new(cores: usize, most: u32, idle_timeout: Duration) -> Self {
-        let core = |_| OfCore { open: Mutex::default(), opening: Semaphore::new(MOST_STREAMS) };
+        let core = |_| OfCore { open: Mutex::default(), opening: Semaphore::new(MAX_STREAMS) };
         let cores = (0..cores).map(core).collect();
         let (prefers_http1, room) = (AtomicBool::new(false), Arc::default());
         Self { cores, prefers_http1, room, most: most as usize, idle_timeout }
@@ -60,11 +60,11 @@ impl Connections {
         Arc::clone(&self.room)
     }
 
-    /// How many of the [`MOST_STREAMS`] turns a new connection takes: as many as the requests that it can carry. So
+    /// How many of the [`MAX_STREAMS`] turns a new connection takes: as many as the requests that it can carry. So
     /// the fewer those are, the more connections are opened at once.
     pub(crate) fn share(&self) -> u32 {
         let room = self.room.load(Ordering::Relaxed);
-        let share = if room == 0 { MOST_STREAMS } else { room };
+        let share = if room == 0 { MAX_STREAMS } else { room };
         u32::try_from(share).unwrap_or(1)
     }
 

@@ -11,7 +11,7 @@
 //! # Invariants
 //! - Failures of one URL, one path or one client leave the general breaker closed.
 //! - An origin that cannot be reached trips the general breaker, even if only one URL is asked for.
-//! - At most [`MOST`] breakers, failures and paths are kept: breakers until they close, paths until they have
+//! - At most [`MAX_ENTRIES`] breakers, failures and paths are kept: breakers until they close, paths until they have
 //!   not been asked for for a while.
 
 use std::collections::VecDeque;
@@ -23,7 +23,7 @@ use crate::upstream::resilience::breaker::{
 };
 
 /// Limit of breakers, of failures and of paths.
-const MOST: usize = 64;
+const MAX_ENTRIES: usize = 64;
 /// How long a slow path is kept after its last call.
 const REMEMBERED: Duration = Duration::from_secs(600);
 
@@ -218,7 +218,7 @@ impl Breakers {
         };
         let breaker = self.all.split(now);
         self.narrow.retain(|narrow| narrow.scope.join(scope) != Some(scope));
-        if self.narrow.len() >= MOST {
+        if self.narrow.len() >= MAX_ENTRIES {
             self.narrow.remove(0);
         }
         self.narrow.push(Narrow { number: self.next, scope, breaker });
@@ -233,7 +233,7 @@ impl Breakers {
             self.slow_paths.retain(|(known, _)| *known != path);
             self.slow_paths.push((path, now));
         }
-        let excess = self.slow_paths.len().saturating_sub(MOST);
+        let excess = self.slow_paths.len().saturating_sub(MAX_ENTRIES);
         self.slow_paths.drain(..excess);
     }
 
@@ -269,6 +269,6 @@ impl Breakers {
 }
 
 fn remember(cases: &mut VecDeque<Case>, case: Case) {
-    cases.truncate(MOST - 1);
+    cases.truncate(MAX_ENTRIES - 1);
     cases.push_front(case);
 }

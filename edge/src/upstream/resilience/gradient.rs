@@ -2,13 +2,13 @@
 //! the ratio of long-term to current latency (Netflix's "gradient2").
 //!
 //! # Invariants
-//! - The limit is between [`LEAST`] and the configured maximum.
+//! - The limit is between [`MIN_LIMIT`] and the configured maximum.
 //! - It only grows while it is used: an idle origin proves nothing.
 
 use std::time::Duration;
 
 /// The minimum, even for the slowest origin.
-pub(crate) const LEAST: u32 = 4;
+pub(crate) const MIN_LIMIT: u32 = 4;
 /// The limit shrinks when the current latency exceeds the long-term one by this factor.
 const TOLERANCE: f64 = 1.5;
 /// The part of a change that is applied at once.
@@ -29,7 +29,7 @@ pub(crate) struct Gradient {
 
 impl Gradient {
     pub(crate) fn new(most: u32) -> Self {
-        let most = f64::from(most.max(LEAST));
+        let most = f64::from(most.max(MIN_LIMIT));
         Self { most, limit: most, long: None, short: None }
     }
 
@@ -47,7 +47,7 @@ impl Gradient {
         let target = self.limit * gradient + self.limit.sqrt();
         if is_used || target < self.limit {
             let step = SMOOTHING * (target - self.limit);
-            self.limit = (self.limit + step).clamp(f64::from(LEAST).min(self.most), self.most);
+            self.limit = (self.limit + step).clamp(f64::from(MIN_LIMIT).min(self.most), self.most);
         }
         self.limit()
     }
@@ -56,7 +56,7 @@ impl Gradient {
         #[expect(
             clippy::cast_possible_truncation,
             clippy::cast_sign_loss,
-            reason = "held between LEAST and most, which is a u32"
+            reason = "held between MIN_LIMIT and most, which is a u32"
         )]
         let limit = self.limit as u32;
         limit
@@ -105,7 +105,7 @@ mod tests {
             let mut gradient = Gradient::new(most);
             for (took, in_flight) in samples {
                 let limit = gradient.add(millis(took), in_flight);
-                prop_assert!((LEAST..=most.max(LEAST)).contains(&limit), "{}", limit);
+                prop_assert!((MIN_LIMIT..=most.max(MIN_LIMIT)).contains(&limit), "{}", limit);
             }
         }
     }

@@ -10,7 +10,7 @@
 use std::time::{Duration, Instant};
 
 /// Limit of distinguished paths.
-const MOST: usize = 64;
+const MAX_PATHS: usize = 64;
 
 /// When it changes its mind.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -63,7 +63,7 @@ impl Health {
             if self.failed.contains(&path) {
                 return None;
             }
-            if self.failed.len() < MOST {
+            if self.failed.len() < MAX_PATHS {
                 self.failed.push(path);
             }
         }

@@ -11,7 +11,7 @@
 use std::time::{Duration, Instant};
 
 /// The lower end of the first bucket, in seconds.
-const LEAST: f64 = 100e-6;
+const MIN_SECONDS: f64 = 100e-6;
 /// The ratio of a bucket's end to its start.
 const GROWTH: f64 = 1.1;
 /// Covers slightly more than 100 s.
@@ -79,7 +79,7 @@ impl Latency {
 }
 
 fn bucket(took: Duration) -> usize {
-    let exponent = (took.as_secs_f64() / LEAST).max(1.0).log(GROWTH);
+    let exponent = (took.as_secs_f64() / MIN_SECONDS).max(1.0).log(GROWTH);
     #[expect(
         clippy::cast_possible_truncation,
         clippy::cast_sign_loss,
@@ -92,7 +92,7 @@ fn bucket(took: Duration) -> usize {
 /// The upper end of a bucket.
 fn end(index: usize) -> Duration {
     let exponent = i32::try_from(index).unwrap_or(i32::MAX).saturating_add(1);
-    Duration::from_secs_f64(LEAST * GROWTH.powi(exponent))
+    Duration::from_secs_f64(MIN_SECONDS * GROWTH.powi(exponent))
 }
 
 /// A deadline that follows the measured latency.

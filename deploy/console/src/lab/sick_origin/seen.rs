@@ -12,7 +12,7 @@ use crate::lab::record::{Cell, words};
 pub(crate) const SHOWN: f64 = 40.0;
 
 /// Phases of the breaker, and turns of the origin, that are kept.
-const MOST_KEPT: usize = 500;
+const MAX_KEPT: usize = 500;
 
 /// Requests that the origin gets for each one of a client, as long as retries have a budget.
 const FEW: f64 = 1.3;
@@ -137,8 +137,8 @@ impl Seen {
             self.asked.pop_front();
         }
         let (phases, turns) = (self.phases.len(), self.turns.len());
-        self.phases.drain(..phases.saturating_sub(MOST_KEPT));
-        self.turns.drain(..turns.saturating_sub(MOST_KEPT));
+        self.phases.drain(..phases.saturating_sub(MAX_KEPT));
+        self.turns.drain(..turns.saturating_sub(MAX_KEPT));
     }
 
     /// What the last turn meant for clients, and for the origin.

@@ -25,7 +25,7 @@ const PACE: Duration = Duration::from_millis(100);
 const TELL_EVERY: u64 = 5;
 
 /// Requests in flight: all that may wait for the deadline of an edge.
-const MOST_WAITING: usize = 400;
+const MAX_WAITING: usize = 400;
 
 /// Time limit of a client.
 const PATIENCE: Duration = Duration::from_secs(40);
@@ -117,7 +117,7 @@ impl Traffic {
                 Some(_) = clients.join_next() => {}
                 _ = pace.tick() => {
                     number += 1;
-                    if clients.len() < MOST_WAITING {
+                    if clients.len() < MAX_WAITING {
                         let (traffic, stage, record) = (Arc::clone(&self), Arc::clone(&stage), Arc::clone(&record));
                         clients.spawn(async move { traffic.client(&stage, &record, number).await });
                     }

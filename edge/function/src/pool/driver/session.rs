@@ -14,7 +14,7 @@ use crate::pool::order::Answered;
 use crate::wire::{AskId, Blob, Fault, Field, Given, Payload, Ticket, Want, fields, headers};
 
 /// Limit of what one request may wait for at a time.
-const MOST_WAITS: usize = 100;
+const MAX_WAITS: usize = 100;
 
 /// Something that a script waited for.
 pub(super) struct Settled {
@@ -92,8 +92,8 @@ impl Session {
         limits: &Limits,
         waits: &mut JoinSet<Settled>,
     ) -> Result<(), String> {
-        if self.waits.len() >= MOST_WAITS {
-            return Err(format!("a request may have at most {MOST_WAITS} pending operations"));
+        if self.waits.len() >= MAX_WAITS {
+            return Err(format!("a request may have at most {MAX_WAITS} pending operations"));
         }
         let host = Arc::clone(&self.host);
         let settled = move |result| Settled { ticket, ask, result };
