@@ -47,8 +47,8 @@ use crate::disk::missed::Missed;
 use crate::disk::place::{Place, Taken, UNUSABLE};
 use crate::disk::recalls::{Recall, Recalls};
 use crate::disk::record::Moment;
+use crate::purge::disk_validity::{DiskValidity, Old};
 use crate::purge::epochs::{Epochs, Limits, PurgeState, Stamp};
-use crate::purge::gate::{Gate, Old};
 use crate::purge::journal::{self, PurgeJournal};
 use crate::store::Stored;
 use crate::store::behind::{Behind, Copied};
@@ -181,7 +181,7 @@ fn open_now(place: Place, has_control: bool, limits: Limits, clock: &SharedClock
         Some(taken) => {
             let journal = PurgeJournal::open(&taken.folder, limits, patience, &start);
             if place.config.patience.is_none() && !taken.folder.same_boot() {
-                journal.gate.expect_replicas(REPLICA_START);
+                journal.validity.expect_replicas(REPLICA_START);
             }
             journal
         }
@@ -383,12 +383,17 @@ impl Disk {
         self.recalls.end(key, recall, found);
     }
 
-    /// Reads all variants under `key` that were not purged, as far as `gate` allows it. `reading` is that of
+    /// Reads all variants under `key` that were not purged, as far as `validity` allows it. `reading` is that of
     /// the site.
-    pub(crate) async fn read(&self, key: &CacheKey, reading: Reading, gate: &Gate) -> Option<Back> {
+    pub(crate) async fn read(
+        &self,
+        key: &CacheKey,
+        reading: Reading,
+        validity: &DiskValidity,
+    ) -> Option<Back> {
         // First, as what is read waits in memory, and many may ask at a start.
-        if let Old::Soon(until) = gate.now(self.clock.mono()) {
-            gate.opened(until).await;
+        if let Old::Soon(until) = validity.now(self.clock.mono()) {
+            validity.opened(until).await;
         }
         let (tell, told) = oneshot::channel();
         let held = {
@@ -398,7 +403,7 @@ impl Disk {
             held
         };
         let kept = told.await.ok().flatten()?;
-        if self.epochs.is_old(kept.stamp) && !may_use(gate, self.clock.mono()).await {
+        if self.epochs.is_old(kept.stamp) && !may_use(validity, self.clock.mono()).await {
             return None;
         }
         if !are_whole(&kept.bodies).await {
@@ -408,12 +413,17 @@ impl Disk {
     }
 
     /// The same for a small record that the system has in memory. `None`: it is for [`Disk::read`].
-    pub(crate) fn read_now(&self, key: &CacheKey, reading: Reading, gate: &Gate) -> Option<Back> {
+    pub(crate) fn read_now(
+        &self,
+        key: &CacheKey,
+        reading: Reading,
+        validity: &DiskValidity,
+    ) -> Option<Back> {
         let (content, now) = (self.content.load(), self.clock.mono());
         let content = content.as_ref()?;
         let held = self.hold(content, key)?;
         let kept = content.read_now(key.as_str().as_bytes())?;
-        let may_use = || matches!(gate.now(now), Old::Yes | Old::Lagging);
+        let may_use = || matches!(validity.now(now), Old::Yes | Old::Lagging);
         if self.epochs.is_old(kept.stamp) && !may_use() {
             return None;
         }
@@ -512,9 +522,9 @@ impl Disk {
 
 /// Whether the purges are known that came while the edge was away, or the site does without them: the
 /// decision about the request considers that. Waits for them, but not for long.
-async fn may_use(gate: &Gate, now: Instant) -> bool {
-    let old = match gate.now(now) {
-        Old::Soon(until) => gate.opened(until).await,
+async fn may_use(validity: &DiskValidity, now: Instant) -> bool {
+    let old = match validity.now(now) {
+        Old::Soon(until) => validity.opened(until).await,
         old @ (Old::Yes | Old::Lagging | Old::No) => old,
     };
     matches!(old, Old::Yes | Old::Lagging)

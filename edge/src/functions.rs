@@ -5,7 +5,7 @@
 //! - [`version`] one version, ready to be called · [`record`] its log and counters, by site
 //!
 //! Absent on purpose: which requests a function gets ([`crate::site::function`]), and what it may do to them
-//! (`gate/function.rs`).
+//! (`access_rules/function.rs`).
 
 pub(crate) mod last_fetches;
 pub(crate) mod of_edge;

@@ -7,7 +7,7 @@
 //! - [`admin`] metrics, health, `explain`, changes by operators
 //! - [`control_plane`] registration, heartbeats, purges, sites and seed orders
 //! - [`request`] the steps of a request, in order
-//! - [`gate`] what a site decides before its cache is asked
+//! - [`access_rules`] what a site decides before its cache is asked
 //! - [`seeding`] fills the store before clients ask
 //! - [`range`] ranges and slices
 //! - [`fetch`] asks origins, judges their responses, and receives the bodies
@@ -29,6 +29,7 @@
 //!
 //! Absent on purpose: consensus, which is up to the control replicas; a third tier of edges.
 
+mod access_rules;
 mod admin;
 mod collapse;
 mod control_plane;
@@ -37,7 +38,6 @@ mod downstream;
 pub mod error;
 mod fetch;
 mod functions;
-mod gate;
 mod http;
 mod http3;
 pub mod purge;

@@ -5,14 +5,14 @@
 //! - [`tags`] tags and groups of a response · [`seen_as`] further URLs of it
 //! - [`cursors`] positions in the purge log · [`staleness`], [`control_lag`] how far behind it the edge is
 //! - [`journal`] keeps it on disk for the next start, as [`journal_records`]
-//! - [`gate`] whether responses from before a restart may be used
+//! - [`disk_validity`] whether responses from before a restart may be used
 
 pub(crate) mod control_lag;
 pub(crate) mod cursors;
+pub(crate) mod disk_validity;
 pub mod epochs;
 #[cfg(test)]
 mod epochs_laws;
-pub(crate) mod gate;
 pub(crate) mod journal;
 mod journal_records;
 mod prefix_lengths;

@@ -229,7 +229,7 @@ pub(crate) fn build(
     let (most, name) = (at_most(config.purge.max_selectors), config.name.to_string());
     let limits = Limits { selectors: most, shards: EPOCH_SHARDS };
     let (journal, disk) = disk::open(config, limits, &clock);
-    let (epochs, gate) = (Arc::clone(&journal.epochs), Arc::clone(&journal.gate));
+    let (epochs, disk_validity) = (Arc::clone(&journal.epochs), Arc::clone(&journal.validity));
     let max_cursors = shield.map_or_else(default_max_cursors, |shield| shield.max_cursors);
     Ok(Arc::new(Edge {
         via: via(&name)?,
@@ -255,7 +255,7 @@ pub(crate) fn build(
         epochs,
         functions: EdgeFunctions::new(cores, &config.functions, &book.shelf),
         journal,
-        gate,
+        disk_validity,
         not_stored: NotStored::default(),
         in_flight: InFlight::new(config.cache.in_flight.get()),
         memory_files: MemoryFiles::new(config.cache.memory_files),

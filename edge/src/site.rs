@@ -70,8 +70,8 @@ pub(crate) struct Site {
     pub(crate) compression: Option<Coding>,
     /// Exceptions for some requests.
     pub(crate) rules: SiteRules,
-    /// What each of them decides before the cache is asked ([`crate::gate`]); empty if none does.
-    pub(crate) gate: Box<[Layers]>,
+    /// What each of them decides before the cache is asked ([`crate::access_rules`]); empty if none does.
+    pub(crate) access_rules: Box<[Layers]>,
     /// The fields of the rules that tell browsers to be careful; empty if none has any.
     pub(crate) careful: Box<[Option<Box<[FieldChange]>>]>,
     /// Code that handles its requests.
@@ -156,13 +156,14 @@ impl Site {
 
     /// The limits of all its rules.
     pub(crate) fn limits(&self) -> impl Iterator<Item = &decide::Limit> {
-        let limits = self.gate.iter().filter_map(|layers| layers.limits.as_ref()?.as_ref());
+        let limits = self.access_rules.iter().filter_map(|layers| layers.limits.as_ref()?.as_ref());
         limits.flat_map(Limits::iter)
     }
 
     /// The path that a rule gives to requests that match these rules.
     pub(crate) fn rewrite(&self, matched: Matched) -> Option<&Rewrite> {
-        let rules = self.gate.iter().enumerate().rev().filter(|(place, _)| matched.has(*place));
+        let rules =
+            self.access_rules.iter().enumerate().rev().filter(|(place, _)| matched.has(*place));
         rules.map(|(_, layers)| layers).find_map(|layers| layers.rewrite.as_ref())?.as_ref()
     }
 
@@ -223,7 +224,7 @@ pub(crate) fn hsts(site: &SiteConfig) -> Option<FieldChange> {
 }
 
 /// What the rules of a site decide before its cache is asked. Limits go on counting as `before` a change.
-pub(crate) fn gate(site: &SiteConfig, before: Option<&Site>) -> Box<[Layers]> {
+pub(crate) fn build_access_rules(site: &SiteConfig, before: Option<&Site>) -> Box<[Layers]> {
     let layers = site.rule.iter().map(|rule| {
         let mut rule = rule.clone();
         for path in &mut rule.when.path {
@@ -236,7 +237,7 @@ pub(crate) fn gate(site: &SiteConfig, before: Option<&Site>) -> Box<[Layers]> {
     for (rule, layers) in site.rule.iter().zip(&mut layers) {
         let same = before.and_then(|before| {
             let place = before.config.rule.iter().position(|old| old.name == rule.name)?;
-            before.gate.get(place)
+            before.access_rules.get(place)
         });
         same.into_iter().for_each(|same| layers.go_on_after(same));
     }

@@ -41,8 +41,8 @@ use crate::http::request_body_memory::BodyMemory;
 use crate::http::via::{OwnLoop, Via};
 use crate::purge::control_lag::ControlLag;
 use crate::purge::cursors::Cursors;
+use crate::purge::disk_validity::DiskValidity;
 use crate::purge::epochs::Epochs;
-use crate::purge::gate::Gate;
 use crate::purge::journal::{Moment, PurgeJournal};
 use crate::purge::staleness::Staleness;
 use crate::site::counters::{Lagging, SiteCounters};
@@ -94,7 +94,7 @@ pub(crate) struct Edge {
     /// What the next start has to know of purges.
     pub(crate) journal: PurgeJournal,
     /// Whether responses from before the start may be used.
-    pub(crate) gate: Arc<Gate>,
+    pub(crate) disk_validity: Arc<DiskValidity>,
     pub(crate) purges: Purges,
     /// Certificates and proofs of the control plane.
     pub(crate) secrets: SharedSecrets,

@@ -15,9 +15,9 @@ use tokio::task::JoinSet;
 use tokio::time::sleep;
 use tokio_util::sync::CancellationToken;
 
+use crate::access_rules::error_pages;
 use crate::error::RunError;
 use crate::functions::watch::watch;
-use crate::gate::error_pages;
 use crate::state::Edge;
 use crate::tls::since_1970;
 use crate::upkeep::origin_checks::OriginChecks;
@@ -57,7 +57,7 @@ pub(crate) async fn upkeep(edge: Arc<Edge>, stop: CancellationToken) -> Result<(
             site.limits().for_each(|limit| limit.counts().counters.sweep());
         }
         if let Some(disk) = &edge.disk {
-            edge.gate.set_loading(disk.is_loading());
+            edge.disk_validity.set_loading(disk.is_loading());
             disk.let_go();
         }
         let settings = edge.settings();

@@ -11,7 +11,7 @@
 //! | [`redirect`], [`rewrite`] | where a request goes instead, by its [`target`] |
 //! | [`readings`], [`aliases`] | what origins may make of a path, for all that protects one |
 //!
-//! The modules of `edge/src/gate.rs` apply them, in this order.
+//! The modules of `edge/src/access_rules.rs` apply them, in this order.
 //!
 //! Absent on purpose: sockets, tasks, clocks.
 

@@ -12,7 +12,7 @@ use prometheus_client::metrics::gauge::ConstGauge;
 use prometheus_client::registry::Unit;
 
 use crate::disk::Disk;
-use crate::purge::gate::GateState;
+use crate::purge::disk_validity::ValidityState;
 
 /// For `/v1/status`.
 pub(crate) fn status(disk: &Disk) -> DiskStatus {
@@ -37,10 +37,10 @@ pub(crate) fn status(disk: &Disk) -> DiskStatus {
     }
 }
 
-/// `gate` says whether responses from before the start are used.
+/// `validity` says whether responses from before the start are used.
 pub(crate) fn encode(
     disk: &Disk,
-    gate: GateState,
+    validity: ValidityState,
     encoder: &mut DescriptorEncoder<'_>,
 ) -> fmt::Result {
     let mut metric = encoder.encode_descriptor(
@@ -53,9 +53,9 @@ pub(crate) fn encode(
         None,
         MetricType::Gauge,
     )?;
-    for state in GateState::ALL {
+    for state in ValidityState::ALL {
         let labels = [("state", state.token())];
-        ConstGauge::new(u64::from(state == gate)).encode(metric.encode_family(&labels)?)?;
+        ConstGauge::new(u64::from(state == validity)).encode(metric.encode_family(&labels)?)?;
     }
     let totals = disk.totals();
     gauges(disk, totals.as_ref(), encoder)?;

@@ -22,10 +22,10 @@ use meridian_edge_rules::target::write_target;
 use meridian_edge_rules::time::{Now, Span};
 use serde_json::json;
 
+use crate::access_rules::in_words::in_words;
+use crate::access_rules::{self, limits};
 use crate::disk::{Back, Disk};
 use crate::functions::last_fetches::Fetched;
-use crate::gate::in_words::in_words;
-use crate::gate::{self, limits};
 use crate::http::host;
 use crate::http::signed::is_signed;
 use crate::purge::epochs::PurgeState;
@@ -170,7 +170,7 @@ fn redirected(site: &Site, matched: Matched, scheme: &str, question: &Question) 
     let Question { target, headers, .. } = question;
     let path = spelled(target.path());
     let asked = evaluate::asked(scheme, target, &path, headers);
-    let location = gate::redirect_for(site, matched)?.location(&asked)?;
+    let location = access_rules::redirect_for(site, matched)?.location(&asked)?;
     location.to_str().ok().map(str::to_owned)
 }
 
@@ -227,7 +227,7 @@ fn function(
 async fn on_disk(edge: &Edge, site: &Site, key: &str) -> Option<Back> {
     let disk = edge.disk.as_ref().filter(|disk| may_have(disk, site, key))?;
     let (key, reading) = (CacheKey::from(key), site.policy.language);
-    disk.read(&key, reading, &edge.gate).await
+    disk.read(&key, reading, &edge.disk_validity).await
 }
 
 fn may_have(disk: &Disk, site: &Site, key: &str) -> bool {

@@ -65,7 +65,7 @@ impl Collector for Reader {
         }
         self.store(&mut encoder)?;
         if let Some(disk) = &self.0.disk {
-            let state = self.0.gate.state(self.0.clock.mono());
+            let state = self.0.disk_validity.state(self.0.clock.mono());
             disk_metrics::encode(disk, state, &mut encoder)?;
         }
         self.estimate(&mut encoder)?;

@@ -410,7 +410,7 @@ impl Stream {
     fn look_at_gate(&self) {
         let edge = &self.edge;
         let Some(complete) = edge.staleness().complete() else { return };
-        if edge.gate.caught_up() {
+        if edge.disk_validity.caught_up() {
             self.has_caught_up();
         }
         edge.journal.complete(complete, || edge.moment());

@@ -228,7 +228,7 @@ impl Registrar {
     /// Resets the failure state after a successful answer.
     fn has_answered(&self, replica: &Replica, beats: &mut Beats) {
         self.edge.counters.control_reachable.store(1, Ordering::Relaxed);
-        self.edge.gate.answered(self.edge.clock.mono());
+        self.edge.disk_validity.answered(self.edge.clock.mono());
         beats.ring.answered();
         beats.has_answered = true;
         if std::mem::take(&mut beats.lost) {

@@ -67,7 +67,7 @@ pub(super) fn sites(
             ranges: RangeRules::of(site, config.cache.max_body.get()),
             compression: Plan::of(site),
             rules: SiteRules::new(&site.rule, &origin_names, spelled),
-            gate: site::gate(site, same.map(|known| &**known)),
+            access_rules: site::build_access_rules(site, same.map(|known| &**known)),
             careful: site::careful(site),
             function: site.function.as_ref().map(|function| {
                 let (name, region) = (site.name.as_str(), &config.region);

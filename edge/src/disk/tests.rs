@@ -90,8 +90,8 @@ fn write(disk: &Disk) {
 }
 
 async fn read(disk: &Disk) -> Option<Back> {
-    let gate = Gate::open(disk.clock.mono());
-    disk.read(&CacheKey::from(KEY), Policy::cdn().language, &gate).await
+    let validity = DiskValidity::open(disk.clock.mono());
+    disk.read(&CacheKey::from(KEY), Policy::cdn().language, &validity).await
 }
 
 #[tokio::test]

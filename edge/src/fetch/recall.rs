@@ -16,7 +16,7 @@ use tokio::time::timeout;
 
 use crate::disk::recalls::Recall;
 use crate::disk::{Back, Disk};
-use crate::purge::gate::Old;
+use crate::purge::disk_validity::Old;
 use crate::respond;
 use crate::respond::negotiate;
 use crate::site::Site;
@@ -98,7 +98,7 @@ fn glance(core: &Core, site: &Site, disk: &Disk, key: &str) -> Option<Back> {
     if !core.edge.store.is_full() || disk.glances.is_again(key) {
         return None;
     }
-    disk.read_now(&CacheKey::from(key), site.policy.language, &core.edge.gate)
+    disk.read_now(&CacheKey::from(key), site.policy.language, &core.edge.disk_validity)
 }
 
 /// Whether a response is all that a request needs, so that the store does not have to keep it: an origin need not
@@ -118,7 +118,7 @@ pub(crate) fn begin(core: &Arc<Core>, site: &Arc<Site>, key: &str) -> Recalled {
     }
     let mut reading = Reading { disk: Arc::clone(disk), key, recall, found: None };
     let (edge, language) = (&core.edge, site.policy.language);
-    let back = disk.read_now(&reading.key, language, &edge.gate);
+    let back = disk.read_now(&reading.key, language, &edge.disk_validity);
     if let Some(back) = back {
         reading.restore(core, back);
         let found = reading.found.clone().filter(|_| !reading.recall.is_void());
@@ -151,7 +151,7 @@ pub(crate) async fn wait(
     recall: &Recall,
 ) -> Option<Vec<Stored>> {
     let now = core.mono();
-    let ahead = match core.edge.gate.now(now) {
+    let ahead = match core.edge.disk_validity.now(now) {
         Old::Soon(until) => until.saturating_duration_since(now),
         Old::Yes | Old::Lagging | Old::No => Duration::ZERO,
     };
@@ -228,7 +228,7 @@ struct Reading {
 impl Reading {
     async fn run(mut self, core: Arc<Core>, site: Arc<Site>) {
         let (edge, reading) = (&core.edge, site.policy.language);
-        if let Some(back) = self.disk.read(&self.key, reading, &edge.gate).await {
+        if let Some(back) = self.disk.read(&self.key, reading, &edge.disk_validity).await {
             self.restore(&core, back);
         }
     }

@@ -22,7 +22,7 @@ pub(crate) enum Change {
 
 pub(crate) type FieldChange = (HeaderName, Change);
 
-/// What a layer of the gate does to the response for the client.
+/// What a layer of the access rules does to the response for the client.
 #[derive(Debug, Default)]
 pub(crate) struct Extra {
     changes: Vec<FieldChange>,
@@ -65,7 +65,7 @@ pub(crate) struct ExtraFields<'a> {
 }
 
 impl<'a> ExtraFields<'a> {
-    /// With what the layers of the gate add.
+    /// With what the layers of the access rules add.
     pub(crate) fn and(self, extra: &'a Extra) -> Self {
         Self { own: &extra.changes, ..self }
     }

@@ -1,7 +1,7 @@
 //! What the edge knows of purges, kept on disk for its next start.
 //!
 //! An edge that starts with a journal knows all purges up to its end, and follows the stream from there. What the
-//! journal may have lost, the stream tells again. [`crate::purge::gate`] hides old responses until then.
+//! journal may have lost, the stream tells again. [`crate::purge::disk_validity`] hides old responses until then.
 //!
 //! # Invariants
 //! - A record is added before what it says can be relied on, and after all that it relies on: a purge before its
@@ -27,8 +27,8 @@ use tokio::sync::oneshot;
 use tokio::time::timeout;
 use tracing::{info, warn};
 
+use crate::purge::disk_validity::DiskValidity;
 use crate::purge::epochs::{Epochs, KeptEpochs, Limits, PurgeLog};
-use crate::purge::gate::Gate;
 use crate::purge::journal_records::{Facts, KeptMoment, Memory, Record};
 use crate::purge::selector_table::Newest;
 
@@ -60,7 +60,7 @@ pub(crate) struct Resumed {
 /// See the module.
 pub(crate) struct PurgeJournal {
     pub(crate) epochs: Arc<Epochs>,
-    pub(crate) gate: Arc<Gate>,
+    pub(crate) validity: Arc<DiskValidity>,
     /// Unset: nothing outlives this process, so far.
     log: OnceLock<Arc<Log>>,
     facts: Arc<Mutex<Facts>>,
@@ -112,7 +112,7 @@ struct Everything {
     /// Not counted: otherwise neither would ever be dropped.
     epochs: Weak<Epochs>,
     facts: Arc<Mutex<Facts>>,
-    gate: Arc<Gate>,
+    validity: Arc<DiskValidity>,
 }
 
 impl Source for Everything {
@@ -124,7 +124,7 @@ impl Source for Everything {
     }
 
     fn changed(&self, works: bool) {
-        self.gate.set_off(!works);
+        self.validity.set_off(!works);
     }
 }
 
@@ -166,10 +166,11 @@ fn instant(moment: KeptMoment, start: &Moment, is_same_boot: bool) -> Option<Ins
 impl PurgeJournal {
     /// For an edge without a disk.
     pub(crate) fn none(limits: Limits, began: Instant) -> Self {
-        let (epochs, gate) = (Epochs::new(limits, rand::random()), Arc::new(Gate::open(began)));
+        let (epochs, validity) =
+            (Epochs::new(limits, rand::random()), Arc::new(DiskValidity::open(began)));
         Self {
             epochs,
-            gate,
+            validity,
             log: OnceLock::new(),
             facts: Arc::default(),
             changing: Mutex::default(),
@@ -211,13 +212,14 @@ impl PurgeJournal {
     fn after(before: Before, patience: Option<Duration>, start: &Moment) -> Self {
         let Before { epochs, facts, has_old, is_same_boot } = before;
         let began = start.now.mono;
-        let gate = patience.map_or_else(|| Gate::open(began), |most| Gate::behind(began, most));
+        let validity = patience
+            .map_or_else(|| DiskValidity::open(began), |most| DiskValidity::behind(began, most));
         let resumed = patience.and_then(|_| resumed(&facts, start, is_same_boot));
         let keys_before = facts.keys.clone();
         let facts = Facts { starts: facts.starts.saturating_add(1), ..facts };
         Self {
             epochs,
-            gate: Arc::new(gate),
+            validity: Arc::new(validity),
             log: OnceLock::new(),
             facts: Arc::new(Mutex::new(facts)),
             changing: Mutex::default(),
@@ -299,8 +301,8 @@ impl PurgeJournal {
 
     fn begin(&self, folder: &Folder) {
         let own_settled = Arc::new(AtomicU64::new(self.facts.lock().own_purges));
-        let (epochs, gate) = (Arc::downgrade(&self.epochs), Arc::clone(&self.gate));
-        let everything = Everything { epochs, facts: Arc::clone(&self.facts), gate };
+        let (epochs, validity) = (Arc::downgrade(&self.epochs), Arc::clone(&self.validity));
+        let everything = Everything { epochs, facts: Arc::clone(&self.facts), validity };
         let last = Journal::last(folder); // before the locks, for which threads that serve may wait
         let changing = self.changing.lock();
         let start = |last| Journal::start(folder, last, everything);
@@ -317,7 +319,7 @@ impl PurgeJournal {
             }
             Err(error) => {
                 warn!(%error, "the disk cache will be discarded at the next start");
-                self.gate.set_off(true);
+                self.validity.set_off(true);
                 None
             }
         });

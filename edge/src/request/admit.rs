@@ -4,7 +4,7 @@
 //! Both ways to answer start with [`admit`]: [`crate::request::fast_path`], which writes hits
 //! itself, and [`crate::request::serve`](mod@crate::request::serve). A step that may refuse or
 //! change a request belongs here, so that neither can skip it; what sites decide is in
-//! [`crate::gate`].
+//! [`crate::access_rules`].
 //!
 //! # Invariants
 //! - Key, `Vary` and the upstream request come from one effective request: the one in [`at_cache`], after the
@@ -25,16 +25,16 @@ use meridian_edge_access::limit::in_flight::Places;
 use meridian_edge_rules::decide::{Decision, Fwd};
 use meridian_edge_rules::exchange::RequestView;
 
+use crate::access_rules::error_pages::ErrorPages;
+use crate::access_rules::function;
+use crate::access_rules::function::subrequest::Answering;
+use crate::access_rules::passage::{Passage, Waiting};
+use crate::access_rules::progress::{Clearance, Progress};
+use crate::access_rules::{self, Halt};
 use crate::downstream::body::Body;
 use crate::downstream::client_request::Peer;
 use crate::downstream::tunnel::wanted;
 use crate::fetch::recall::{self, Recalled};
-use crate::gate::error_pages::ErrorPages;
-use crate::gate::function;
-use crate::gate::function::subrequest::Answering;
-use crate::gate::passage::{Passage, Waiting};
-use crate::gate::progress::{Clearance, Progress};
-use crate::gate::{self, Halt};
 use crate::http::extra_fields::{ExtraFields, FieldChange};
 use crate::http::host;
 use crate::http::request_body::ClientBody;
@@ -141,7 +141,7 @@ fn at_site<R: Answered>(
     site.languages.negotiate(request.headers_mut());
     let matched = evaluate::matched(site, request.method(), request.uri(), request.headers());
     let peer = Peer { matched, limited_by: Matched::NONE, ..peer };
-    let is_checked = site.gate.is_empty() || peer.child.is_some();
+    let is_checked = site.access_rules.is_empty() || peer.child.is_some();
     if is_checked || purge_method::is_order(&core.edge, request) {
         let extra = ExtraFields { of_site, ..ExtraFields::default() };
         return behind_gate(core, site, request, peer, extra, None, answer).with(extra);
@@ -159,7 +159,7 @@ fn at_gate<R: Answered>(
     mut progress: Progress,
     answer: impl FnOnce(Admitted<'_>) -> R,
 ) -> R {
-    let halted = gate::pass(core, site, request, peer, &mut progress);
+    let halted = access_rules::pass(core, site, request, peer, &mut progress);
     let is_waiting = matches!(halted, Some(Halt::Later(_)));
     let places = if is_waiting { Places::NONE } else { progress.extra.take_places() };
     let of_rule = site.careful(progress.client_matched);
@@ -223,7 +223,7 @@ fn waited(
     })
 }
 
-/// The steps of a request that its site lets in. `clearance`: from the gate, if the site has one.
+/// The steps of a request that its site lets in. `clearance`: from the access rules, if the site has any.
 fn behind_gate<R: Answered>(
     core: &Arc<Core>,
     site: &Arc<Site>,
@@ -294,7 +294,7 @@ fn at_cache<R: Answered>(
     })
 }
 
-/// The steps of a request that a function makes ([`crate::gate::function::subrequest::SubrequestHandler`]).
+/// The steps of a request that a function makes ([`crate::access_rules::function::subrequest::SubrequestHandler`]).
 fn handle_subrequest(
     core: &Arc<Core>,
     site: &Arc<Site>,

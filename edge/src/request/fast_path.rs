@@ -24,13 +24,13 @@ use meridian_edge_access::limit::in_flight::Places;
 use meridian_edge_rules::cache_status::CacheStatus;
 use meridian_edge_rules::decide::Decision;
 
+use crate::access_rules::error_pages::ErrorPages;
 use crate::downstream::access_log::line::Line;
 use crate::downstream::body::Body;
 use crate::downstream::client_request::Peer;
 use crate::downstream::connection::Connection;
 use crate::downstream::from_disk::DiskRest;
 use crate::downstream::socket::{Rest, Written};
-use crate::gate::error_pages::ErrorPages;
 use crate::http::extra_fields::ExtraFields;
 use crate::http::message_writer::{SMALL, write_field};
 use crate::http::request_body::ClientBody;

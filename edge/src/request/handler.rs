@@ -7,6 +7,7 @@ use http::{Request, Response};
 use meridian_control_node::traces::span::Span;
 use meridian_control_tls::node_role::NodeRole;
 
+use crate::access_rules::passage::client;
 use crate::downstream::access_log::line::{Line, Sender};
 use crate::downstream::body::Body;
 use crate::downstream::client_request::Peer;
@@ -15,7 +16,6 @@ use crate::downstream::conversation::Handler;
 use crate::downstream::record::Record;
 use crate::downstream::socket::Reply;
 use crate::downstream::tunnel::Tunnel;
-use crate::gate::passage::client;
 use crate::http::event_stream::is_event_stream;
 use crate::http::request_body::ClientBody;
 use crate::request::admit::admit;

@@ -18,6 +18,8 @@ use meridian_edge_rules::exchange::RequestView;
 use meridian_edge_rules::invalidate::invalidates;
 use meridian_edge_rules::time::Now;
 
+use crate::access_rules::error_pages::ErrorPages;
+use crate::access_rules::limits;
 use crate::collapse::flight::Seat;
 use crate::collapse::shared_fetch::{Found, SharedFetch, join_or_lead};
 use crate::collapse::{Lead, Role};
@@ -31,8 +33,6 @@ use crate::fetch::recall::{self, Recalled, Unread};
 use crate::fetch::request_head::Purpose;
 use crate::fetch::task::FetchTask;
 use crate::fetch::waiting_request::Waiter;
-use crate::gate::error_pages::ErrorPages;
-use crate::gate::limits;
 use crate::http::extra_fields::{self, Extra, ExtraFields};
 use crate::http::request_body::{ClientBody, RequestBody};
 use crate::http::withheld::Withheld;

@@ -25,16 +25,16 @@ impl AccessRules {
         target: &Uri,
         headers: &HeaderMap,
     ) -> Self {
-        let gate = &*site.gate;
-        if gate.is_empty() {
+        let access_rules = &*site.access_rules;
+        if access_rules.is_empty() {
             return Self::default();
         }
         let guards = &evaluate::guards(site, matched, method, target, headers);
         Self {
-            networks: select_last(gate, guards, |layers| layers.networks.as_ref()),
-            limits: select_limits(gate, guards),
-            signed: select_last(gate, guards, |layers| layers.signed.as_ref()),
-            passwords: select_last(gate, guards, |layers| layers.passwords.as_ref()),
+            networks: select_last(access_rules, guards, |layers| layers.networks.as_ref()),
+            limits: select_limits(access_rules, guards),
+            signed: select_last(access_rules, guards, |layers| layers.signed.as_ref()),
+            passwords: select_last(access_rules, guards, |layers| layers.passwords.as_ref()),
         }
     }
 
@@ -61,32 +61,33 @@ impl AccessRules {
 
 /// The rules of `among` that have a setting, the last one first, and whether it restricts (`false`: it is `{}`).
 fn settings<'g, T: 'g>(
-    gate: &'g [Layers],
+    access_rules: &'g [Layers],
     among: Matched,
     setting: impl Fn(&'g Layers) -> Option<&'g Option<T>>,
 ) -> impl Iterator<Item = (usize, bool)> {
-    let rules = gate.iter().enumerate().rev().filter(move |(place, _)| among.has(*place));
+    let rules = access_rules.iter().enumerate().rev().filter(move |(place, _)| among.has(*place));
     rules.filter_map(move |(place, layers)| Some((place, setting(layers)?.is_some())))
 }
 
 /// For each reading, the last rule with the setting; and each rule for an alias that no later one overrides.
 fn select_last<'g, T: 'g>(
-    gate: &'g [Layers],
+    access_rules: &'g [Layers],
     guards: &Guards,
     setting: impl Fn(&'g Layers) -> Option<&'g Option<T>> + Copy,
 ) -> Matched {
     let applies = |(place, restricts): &(usize, bool)| *restricts || guards.cancelling.has(*place);
-    let last =
-        guards.readings().filter_map(|reading| settings(gate, reading, setting).find(applies));
-    let aliases = settings(gate, guards.aliases.and(guards.exact), setting);
+    let last = guards
+        .readings()
+        .filter_map(|reading| settings(access_rules, reading, setting).find(applies));
+    let aliases = settings(access_rules, guards.aliases.and(guards.exact), setting);
     let aliases = aliases.take_while(|(place, _)| !guards.exact.has(*place));
     collect_restricting(last.chain(aliases))
 }
 
 /// Limits add up: all rules apply, back to the last one that cancels those before it.
-fn select_limits(gate: &[Layers], guards: &Guards) -> Matched {
+fn select_limits(access_rules: &[Layers], guards: &Guards) -> Matched {
     let back_to_cancel = |among: Matched, cancelling: Matched| {
-        let rules = settings(gate, among, |layers| layers.limits.as_ref());
+        let rules = settings(access_rules, among, |layers| layers.limits.as_ref());
         rules.take_while(move |(place, restricts)| *restricts || !cancelling.has(*place))
     };
     let direct = guards.readings().flat_map(|reading| back_to_cancel(reading, guards.cancelling));

@@ -219,7 +219,7 @@ mod tests {
             ranges: RangeRules::of(&config, u64::MAX),
             compression: None,
             rules: SiteRules::new(&config.rule, &config.origins, str::to_owned),
-            gate: Box::default(),
+            access_rules: Box::default(),
             careful: Box::default(),
             function: None,
             control: None,

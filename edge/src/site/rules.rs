@@ -126,7 +126,7 @@ struct Rule {
     affects_key: bool,
     /// Whether the key contains its name.
     in_key: bool,
-    /// All that it does comes before the cache ([`crate::gate`]): what is stored does not depend on it.
+    /// All that it does comes before the cache ([`crate::access_rules`]): what is stored does not depend on it.
     is_before_cache: bool,
     ruled: Ruled,
     browser_lifetime: Option<Duration>,

@@ -10,14 +10,14 @@ use crate::site::{Site, evaluate};
 
 /// The signatures that the site demands for `target`, or for the URL that it is rewritten to.
 pub(crate) fn demanded<'s>(site: &'s Site, target: &Uri) -> Option<&'s Signed> {
-    if site.gate.is_empty() {
+    if site.access_rules.is_empty() {
         return None;
     }
     let headers = &HeaderMap::new();
     let find_rule = |target: &Uri| {
         let matched = evaluate::matched_by_url(site, target);
         let rules = AccessRules::select(site, matched, &Method::GET, target, headers).signed;
-        site.gate.get(rules.places().last()?)?.signed.as_ref()?.as_ref()
+        site.access_rules.get(rules.places().last()?)?.signed.as_ref()?.as_ref()
     };
     find_rule(target).or_else(|| {
         let matched = evaluate::matched_by_url(site, target);

@@ -10,7 +10,7 @@ use serde_json::json;
 use super::*;
 use crate::control_plane::resume::resume;
 use crate::purge::control_lag::ControlLag;
-use crate::purge::gate::Old;
+use crate::purge::disk_validity::Old;
 use crate::purge::selector::{Resource, Selector};
 use crate::run::build;
 use crate::sys::clock::{SharedClock, SystemClock};
@@ -58,7 +58,7 @@ impl Stream {
     }
 
     fn old(&self) -> Old {
-        self.edge.gate.now(self.edge.clock.mono())
+        self.edge.disk_validity.now(self.edge.clock.mono())
     }
 
     fn dropped_all(&self) -> u64 {

@@ -18,8 +18,8 @@ use tempfile::TempDir;
 use tokio::runtime::Runtime;
 
 use super::*;
+use crate::purge::disk_validity::Old;
 use crate::purge::epochs::{Mark, PurgeState, Tags};
-use crate::purge::gate::Old;
 use crate::purge::selector::{Resource, Selector, Strength};
 
 const LIMITS: Limits = Limits { selectors: 1_000, shards: 2 };
@@ -371,7 +371,7 @@ fn the_next_process_knows_what_the_control_plane_has_told() {
         assert_eq!((at, told.len(), &told["site/a"]), (&cursor(7), 3, &site));
         let age = now.now.mono - complete.unwrap();
         assert_eq!(age.as_millis() / 10, u128::from(seconds) * 100, "{age:?}");
-        assert!(journal.has_old() && matches!(journal.gate.now(now.now.mono), Old::Soon(_)));
+        assert!(journal.has_old() && matches!(journal.validity.now(now.now.mono), Old::Soon(_)));
     }
     // The clock was set back while the system was off.
     let journal = start(&folder, 2, &Moment { now: Now { wall: UNIX_EPOCH, ..zero.now }, ..zero });

@@ -19,12 +19,12 @@ use tracing::field::{Field, Visit};
 use tracing::span::{Attributes, Id, Record};
 use tracing::{Event, Metadata, Subscriber};
 
+use crate::access_rules::passage::LOOKS;
 use crate::control_plane::site_updates::SiteBook;
 use crate::downstream::body::Body;
 use crate::downstream::connection::Connection;
 use crate::downstream::conversation::Handler as _;
 use crate::downstream::socket::Reply;
-use crate::gate::passage::LOOKS;
 use crate::purge::control_lag::{ControlLag, Fresh};
 use crate::request::fast_path;
 use crate::request::handler::Clients;

@@ -1,10 +1,10 @@
-//! How far a request has come through the gate, on its way from the client's URL to the effective one.
+//! How far a request has come through the access rules, on its way from the client's URL to the effective one.
 
 use std::sync::Arc;
 
 use http::Uri;
 
-use crate::gate::credentials::Credentials;
+use crate::access_rules::credentials::Credentials;
 use crate::http::extra_fields::Extra;
 use crate::purge::seen_as::SeenAs;
 use crate::site::access_rules::AccessRules;

@@ -17,10 +17,10 @@ use meridian_edge_access::passwords::remembered::Mark;
 use meridian_edge_access::passwords::{Credentials as BasicCredentials, Passwords, hash};
 use tokio::sync::OwnedSemaphorePermit;
 
+use crate::access_rules::credentials::Credentials;
+use crate::access_rules::passage::{Passage, client};
 use crate::downstream::body::Body;
 use crate::downstream::client_request::Peer;
-use crate::gate::credentials::Credentials;
-use crate::gate::passage::{Passage, client};
 use crate::http::extra_fields::Extra;
 use crate::http::request_body::ClientBody;
 use crate::respond;

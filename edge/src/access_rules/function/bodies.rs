@@ -14,9 +14,9 @@ use http_body_util::{BodyExt, Full};
 use meridian_edge_function::call::CallBody;
 use parking_lot::{Mutex, MutexGuard};
 
+use crate::access_rules::function::decoded::decoded;
 use crate::downstream::body::Body;
 use crate::error::BodyError;
-use crate::gate::function::decoded::decoded;
 use crate::http::request_body::ClientBody;
 
 /// The number of a body.

@@ -10,6 +10,11 @@ use meridian_config::site_function::KeyUrl;
 use meridian_edge_function::call::{Call, CallBody, Failure, Host, Later, Level, Reply};
 use parking_lot::{Mutex, MutexGuard};
 
+use crate::access_rules::function::bodies::{Bodies, Taken, collected, in_memory};
+use crate::access_rules::function::fields::Fields;
+use crate::access_rules::function::originals::Originals;
+use crate::access_rules::function::subrequest::SubrequestHandler;
+use crate::access_rules::progress::{AccessCheck, Clearance};
 use crate::downstream::body::Body;
 use crate::downstream::client_request::{KeptPeer, Peer};
 use crate::downstream::inner::Inner;
@@ -17,11 +22,6 @@ use crate::functions::last_fetches::Fetched;
 use crate::functions::record::masked;
 use crate::functions::runtime::MAX_FETCHES;
 use crate::functions::version::Version;
-use crate::gate::function::bodies::{Bodies, Taken, collected, in_memory};
-use crate::gate::function::fields::Fields;
-use crate::gate::function::originals::Originals;
-use crate::gate::function::subrequest::SubrequestHandler;
-use crate::gate::progress::{AccessCheck, Clearance};
 use crate::http::host::{folded, without_port};
 use crate::http::request_body::ClientBody;
 use crate::purge::seen_as::SeenAs;
@@ -185,7 +185,7 @@ impl Visit {
         }
     }
 
-    /// What a subrequest to `authority` starts with at the gate.
+    /// What a subrequest to `authority` starts with at the access rules.
     fn clear_subrequest(
         &self,
         request: &Request<ClientBody>,

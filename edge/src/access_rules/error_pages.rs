@@ -21,9 +21,9 @@ use tokio::time::sleep;
 use tokio_util::task::TaskTracker;
 use tracing::{info, warn};
 
+use crate::access_rules::progress::Progress;
 use crate::downstream::body::Body;
 use crate::fetch::recall::{self, Recalled};
-use crate::gate::progress::Progress;
 use crate::respond;
 use crate::seeding::pull::{Puller, aimed};
 use crate::site::access_rules::AccessRules;

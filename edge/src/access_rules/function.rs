@@ -26,17 +26,17 @@ use http::{HeaderMap, Method, Request, Response, StatusCode, Uri};
 use meridian_edge_function::call::{Call, CallBody, Failure, FetchOptions, Outcome as Ended};
 use parking_lot::Mutex;
 
+use crate::access_rules::function::bodies::Bodies;
+use crate::access_rules::function::fields::Fields;
+use crate::access_rules::function::subrequest::{Answering, SubrequestHandler};
+use crate::access_rules::function::visit::Visit;
+use crate::access_rules::passage::client;
+use crate::access_rules::progress::{AccessCheck, Clearance};
 use crate::downstream::body::Body;
 use crate::downstream::client_request::Peer;
 use crate::downstream::inner::{Fetches, Inner};
 use crate::functions::record::Ending;
 use crate::functions::version::Version;
-use crate::gate::function::bodies::Bodies;
-use crate::gate::function::fields::Fields;
-use crate::gate::function::subrequest::{Answering, SubrequestHandler};
-use crate::gate::function::visit::Visit;
-use crate::gate::passage::client;
-use crate::gate::progress::{AccessCheck, Clearance};
 use crate::http::host;
 use crate::http::request_body::ClientBody;
 use crate::respond;
@@ -54,14 +54,14 @@ pub(super) fn select_function<'s>(
 ) -> Option<&'s SiteFunction> {
     let function = site.function.as_deref()?;
     #[cfg(test)]
-    crate::gate::passage::LOOKS.set(crate::gate::passage::LOOKS.get() + 1);
+    crate::access_rules::passage::LOOKS.set(crate::access_rules::passage::LOOKS.get() + 1);
     let has_begun = peer.inner.is_some_and(|inner| inner.begun.contains(&site.name));
     let has_url = target.path().starts_with('/'); // unlike OPTIONS *
     let may_run = peer.child.is_none() && !has_begun && has_url;
     (may_run && function.is_for(method, target, headers)).then_some(function)
 }
 
-/// Lets the function of `site` handle the request, if it has to. `clearance`: from the gate, if the site has one.
+/// Lets the function of `site` handle the request, if it has to. `clearance`: from the access rules, if the site has any.
 pub(crate) fn handle(
     core: &Arc<Core>,
     site: &Arc<Site>,

@@ -1,7 +1,7 @@
 //! What a site decides before its cache is asked: the layers of its rules, in their order.
 //!
 //! A request of a client ([`crate::request`]) passes [`pass`], whatever way its answer takes. A site
-//! without a layer has no gate ([`Site::gate`]) and pays one branch. Requests of other edges of this CDN were
+//! without a layer has no access rules ([`Site::access_rules`]) and pays one branch. Requests of other edges of this CDN were
 //! checked where their client came in, and are not checked again.
 //!
 //! Each layer is a function in a file of its own: it lets a request go on, answers it, or needs time. What it
@@ -33,10 +33,10 @@ use http::{Request, Response};
 use meridian_edge_access::layers::Layers;
 use meridian_edge_access::redirect::Redirect;
 
+use crate::access_rules::passage::{Passage, Waiting};
+use crate::access_rules::progress::{Progress, Stage};
 use crate::downstream::body::Body;
 use crate::downstream::client_request::Peer;
-use crate::gate::passage::{Passage, Waiting};
-use crate::gate::progress::{Progress, Stage};
 use crate::http::extra_fields::Extra;
 use crate::http::request_body::ClientBody;
 use crate::site::Site;
@@ -78,39 +78,39 @@ impl Step<'_> {
 
 /// The layers for one URL, in their order. `of_client`: the rules that match it, if it is the client's.
 fn steps(
-    gate: &[Layers],
+    access_rules: &[Layers],
     of_client: Matched,
     required: AccessRules,
 ) -> impl Iterator<Item = Step<'_>> {
     let networks = required.networks.places().filter_map(|place| {
-        Some(Step::Networks(place, gate.get(place)?.networks.as_ref()?.as_ref()?))
+        Some(Step::Networks(place, access_rules.get(place)?.networks.as_ref()?.as_ref()?))
     });
-    let cors = last(gate, of_client, |layers| layers.cors.as_ref()).map(Step::Cors);
+    let cors = last(access_rules, of_client, |layers| layers.cors.as_ref()).map(Step::Cors);
     let limits = (required.limits != Matched::NONE).then_some(Step::Limits(required.limits));
-    let signed = required
-        .signed
-        .places()
-        .filter_map(|place| Some(Step::Signed(place, gate.get(place)?.signed.as_ref()?.as_ref()?)));
-    let passwords = required.passwords.places().filter_map(|place| {
-        Some(Step::Passwords(place, gate.get(place)?.passwords.as_ref()?.as_ref()?))
+    let signed = required.signed.places().filter_map(|place| {
+        Some(Step::Signed(place, access_rules.get(place)?.signed.as_ref()?.as_ref()?))
     });
-    let redirect = last(gate, of_client, |layers| layers.redirect.as_ref()).map(Step::Redirect);
+    let passwords = required.passwords.places().filter_map(|place| {
+        Some(Step::Passwords(place, access_rules.get(place)?.passwords.as_ref()?.as_ref()?))
+    });
+    let redirect =
+        last(access_rules, of_client, |layers| layers.redirect.as_ref()).map(Step::Redirect);
     networks.chain(cors).chain(limits).chain(signed).chain(passwords).chain(redirect)
 }
 
 /// The setting of the last rule that matches and has one.
 fn last<'s, T>(
-    gate: &'s [Layers],
+    access_rules: &'s [Layers],
     matched: Matched,
     setting: impl Fn(&'s Layers) -> Option<&'s Option<T>>,
 ) -> Option<&'s T> {
-    let rules = gate.iter().enumerate().rev().filter(|(place, _)| matched.has(*place));
+    let rules = access_rules.iter().enumerate().rev().filter(|(place, _)| matched.has(*place));
     rules.map(|(_, layers)| layers).find_map(setting).and_then(Option::as_ref)
 }
 
 /// Where a rule sends clients, for `explain`.
 pub(crate) fn redirect_for(site: &Site, matched: Matched) -> Option<&Redirect> {
-    last(&site.gate, matched, |layers| layers.redirect.as_ref())
+    last(&site.access_rules, matched, |layers| layers.redirect.as_ref())
 }
 
 /// Takes a request through the layers that it has not passed yet. `None`: it has passed all.
@@ -146,7 +146,7 @@ fn check_url(
         all.without(AccessRules { signed: Matched::NONE, ..passed })
     });
     let of_client = if progress.stage == Stage::Client { matched } else { Matched::NONE };
-    for step in steps(&site.gate, of_client, required).skip(progress.done) {
+    for step in steps(&site.access_rules, of_client, required).skip(progress.done) {
         progress.pending = step.access_rules();
         let credentials = &mut progress.clearance.credentials;
         let passage = match step {

@@ -39,7 +39,7 @@ pub(crate) enum Old {
 
 /// See the module.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum GateState {
+pub(crate) enum ValidityState {
     Loading,
     Behind,
     Current,
@@ -47,7 +47,7 @@ pub(crate) enum GateState {
     Off,
 }
 
-impl GateState {
+impl ValidityState {
     /// All of them.
     pub(crate) const ALL: [Self; 5] =
         [Self::Loading, Self::Behind, Self::Current, Self::Alone, Self::Off];
@@ -74,7 +74,7 @@ struct Knowledge {
 
 /// See the module.
 #[derive(Debug)]
-pub(crate) struct Gate {
+pub(crate) struct DiskValidity {
     knowledge: watch::Sender<Knowledge>,
     is_loading: AtomicBool,
     began: Instant,
@@ -86,12 +86,12 @@ pub(crate) struct Gate {
     answered: AtomicU64,
 }
 
-impl Gate {
+impl DiskValidity {
     /// For an edge without a control plane, or without a disk: it knows all purges.
     pub(crate) fn open(began: Instant) -> Self {
-        let gate = Self::behind(began, Duration::ZERO);
-        gate.caught_up();
-        gate
+        let validity = Self::behind(began, Duration::ZERO);
+        validity.caught_up();
+        validity
     }
 
     /// For an edge that has to hear what it has missed before `began`.
@@ -134,16 +134,16 @@ impl Gate {
     }
 
     /// Its state, for people.
-    pub(crate) fn state(&self, now: Instant) -> GateState {
+    pub(crate) fn state(&self, now: Instant) -> ValidityState {
         if self.knowledge.borrow().is_off {
-            GateState::Off
+            ValidityState::Off
         } else if self.is_loading.load(Ordering::Relaxed) {
-            GateState::Loading
+            ValidityState::Loading
         } else {
             match self.now(now) {
-                Old::Yes => GateState::Current,
-                Old::Lagging => GateState::Alone,
-                Old::Soon(_) | Old::No => GateState::Behind,
+                Old::Yes => ValidityState::Current,
+                Old::Lagging => ValidityState::Alone,
+                Old::Soon(_) | Old::No => ValidityState::Behind,
             }
         }
     }
@@ -193,44 +193,47 @@ mod tests {
     #[test]
     fn old_responses_wait_for_missed_purges() {
         let (zero, second) = (start(), Duration::from_secs(1));
-        let gate = Gate::behind(zero, second);
+        let validity = DiskValidity::behind(zero, second);
         let at = |seconds| zero + second * seconds;
-        assert_eq!(gate.now(zero), Old::Soon(at(1)));
-        assert_eq!((gate.now(at(1)), gate.state(at(1))), (Old::Lagging, GateState::Alone));
-        gate.answered(at(2)); // its purges are on their way
-        assert_eq!((gate.now(at(3)), gate.state(at(3))), (Old::No, GateState::Behind));
-        assert_eq!(gate.now(at(13)), Old::Lagging, "the replica is lost");
-        gate.set_loading(true);
-        assert_eq!(gate.state(at(3)), GateState::Loading);
-        gate.set_loading(false);
-        assert!(gate.caught_up() && !gate.caught_up());
-        assert_eq!((gate.now(zero), gate.state(zero)), (Old::Yes, GateState::Current));
-        gate.set_off(true);
-        assert_eq!((gate.now(at(3)), gate.state(at(3))), (Old::No, GateState::Off));
-        gate.set_off(false);
-        assert_eq!(gate.now(at(3)), Old::Yes);
-        assert_eq!(Gate::open(zero).now(zero), Old::Yes);
+        assert_eq!(validity.now(zero), Old::Soon(at(1)));
+        assert_eq!(
+            (validity.now(at(1)), validity.state(at(1))),
+            (Old::Lagging, ValidityState::Alone)
+        );
+        validity.answered(at(2)); // its purges are on their way
+        assert_eq!((validity.now(at(3)), validity.state(at(3))), (Old::No, ValidityState::Behind));
+        assert_eq!(validity.now(at(13)), Old::Lagging, "the replica is lost");
+        validity.set_loading(true);
+        assert_eq!(validity.state(at(3)), ValidityState::Loading);
+        validity.set_loading(false);
+        assert!(validity.caught_up() && !validity.caught_up());
+        assert_eq!((validity.now(zero), validity.state(zero)), (Old::Yes, ValidityState::Current));
+        validity.set_off(true);
+        assert_eq!((validity.now(at(3)), validity.state(at(3))), (Old::No, ValidityState::Off));
+        validity.set_off(false);
+        assert_eq!(validity.now(at(3)), Old::Yes);
+        assert_eq!(DiskValidity::open(zero).now(zero), Old::Yes);
     }
 
     #[test]
     fn an_edge_is_not_alone_while_replicas_may_be_starting() {
         let (zero, second) = (start(), Duration::from_secs(1));
-        let gate = Gate::behind(zero, second);
-        gate.expect_replicas(second * 30);
-        let at = |seconds| gate.now(zero + second * seconds);
+        let validity = DiskValidity::behind(zero, second);
+        validity.expect_replicas(second * 30);
+        let at = |seconds| validity.now(zero + second * seconds);
         assert_eq!((at(0), at(1)), (Old::Soon(zero + second), Old::No), "no request waits longer");
         assert_eq!((at(29), at(30)), (Old::No, Old::Lagging));
-        gate.caught_up();
-        assert_eq!(gate.now(zero), Old::Yes);
+        validity.caught_up();
+        assert_eq!(validity.now(zero), Old::Yes);
     }
 
     #[tokio::test]
     async fn waiting_requests_go_on_as_soon_as_purges_are_known() {
         let (zero, long) = (start(), Duration::from_secs(60));
-        let gate = Gate::behind(zero, long);
-        let (found, _) = tokio::join!(gate.opened(zero + long), async { gate.caught_up() });
+        let validity = DiskValidity::behind(zero, long);
+        let (found, _) = tokio::join!(validity.opened(zero + long), async { validity.caught_up() });
         assert_eq!(found, Old::Yes);
-        let gate = Gate::behind(zero, Duration::ZERO);
-        assert_eq!(gate.opened(zero).await, Old::Lagging);
+        let validity = DiskValidity::behind(zero, Duration::ZERO);
+        assert_eq!(validity.opened(zero).await, Old::Lagging);
     }
 }

@@ -5,8 +5,8 @@ use std::sync::Arc;
 use http::{Request, StatusCode, header};
 use meridian_edge_access::redirect::Redirect;
 
+use crate::access_rules::passage::Passage;
 use crate::downstream::client_request::Peer;
-use crate::gate::passage::Passage;
 use crate::http::request_body::ClientBody;
 use crate::respond;
 use crate::site::outcome::Outcome;

@@ -5,9 +5,9 @@ use std::sync::Arc;
 
 use http::{Request, Response};
 
+use crate::access_rules::progress::Clearance;
 use crate::downstream::body::Body;
 use crate::downstream::client_request::Peer;
-use crate::gate::progress::Clearance;
 use crate::http::request_body::ClientBody;
 use crate::site::Site;
 use crate::state::Core;

@@ -4,9 +4,9 @@ use std::mem;
 
 use http::Request;
 
+use crate::access_rules::function::select_function;
+use crate::access_rules::progress::{Progress, Stage};
 use crate::downstream::client_request::Peer;
-use crate::gate::function::select_function;
-use crate::gate::progress::{Progress, Stage};
 use crate::http::request_body::ClientBody;
 use crate::site::{Site, evaluate};
 

@@ -16,9 +16,9 @@ use meridian_edge_rules::validate::{
     Precondition, Validators, not_modified_fields, precondition_at_cache,
 };
 
+use crate::access_rules::function::bodies::Taken;
+use crate::access_rules::function::visit::Visit;
 use crate::downstream::body::Body;
-use crate::gate::function::bodies::Taken;
-use crate::gate::function::visit::Visit;
 use crate::http::message_writer::say_length;
 use crate::respond;
 use crate::upstream::peer_edges::remove_internal;

@@ -3,7 +3,7 @@
 use meridian_config::network::Network;
 use meridian_config::site_rule::SiteRule;
 
-use crate::gate::{passwords, signed};
+use crate::access_rules::{passwords, signed};
 
 /// In the order in which they come.
 pub(crate) fn in_words(rule: &SiteRule) -> Vec<String> {

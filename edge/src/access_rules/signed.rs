@@ -11,10 +11,10 @@ use meridian_edge_access::signature::{
     Asked, Refusal, Signed, taken_from_cookies, taken_from_query,
 };
 
+use crate::access_rules::credentials::Credentials;
+use crate::access_rules::passage::{Passage, client};
+use crate::access_rules::progress::Progress;
 use crate::downstream::client_request::Peer;
-use crate::gate::credentials::Credentials;
-use crate::gate::passage::{Passage, client};
-use crate::gate::progress::Progress;
 use crate::http::request_body::ClientBody;
 use crate::http::unkeyed_input::Replaced;
 use crate::respond;

@@ -9,9 +9,9 @@ use http::{HeaderValue, Request, Response, StatusCode, header};
 use meridian_edge_access::limit::decide::{Limit, Limits, Reason, Refusal, Seen, admit};
 use meridian_edge_access::limit::fields::{of_passed, of_refused, retry_after};
 
+use crate::access_rules::passage::client;
 use crate::downstream::body::Body;
 use crate::downstream::client_request::Peer;
-use crate::gate::passage::client;
 use crate::http::extra_fields::{Change, Extra};
 use crate::http::request_body::ClientBody;
 use crate::http::unkeyed_input::is_ambiguous;
@@ -48,7 +48,7 @@ pub(crate) fn upstream(
 
 /// The limits of these rules.
 fn of(site: &Site, rules: Matched) -> impl Iterator<Item = &Limit> {
-    let rules = site.gate.iter().enumerate().filter(move |(place, _)| rules.has(*place));
+    let rules = site.access_rules.iter().enumerate().filter(move |(place, _)| rules.has(*place));
     rules.filter_map(|(_, layers)| layers.limits.as_ref()?.as_ref()).flat_map(Limits::iter)
 }
 
@@ -89,7 +89,7 @@ fn counted(
 /// What the limits of a rule say, for `explain`.
 pub(crate) fn words(site: &Site, rule: &str) -> Vec<String> {
     let place = site.config.rule.iter().position(|one| one.name.as_str() == rule);
-    match place.and_then(|place| site.gate.get(place)?.limits.as_ref()) {
+    match place.and_then(|place| site.access_rules.get(place)?.limits.as_ref()) {
         None => Vec::new(),
         Some(None) => vec!["no rate limits of earlier rules".to_owned()],
         Some(Some(limits)) => limits.iter().map(in_words).collect(),

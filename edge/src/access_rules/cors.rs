@@ -5,8 +5,8 @@ use std::sync::Arc;
 use http::{Method, Request, Response, StatusCode, header};
 use meridian_edge_access::cors::{Cors, Fields};
 
+use crate::access_rules::passage::Passage;
 use crate::downstream::body::Body;
-use crate::gate::passage::Passage;
 use crate::http::extra_fields::{Change, Extra};
 use crate::http::request_body::ClientBody;
 use crate::respond;
