@@ -1,7 +1,7 @@
 //! Certificates for sites, ordered from a CA (`[acme]`), and the secrets of session tickets.
 //!
 //! - [`plan`] the next step for a site · [`records`] the registers that it is decided from
-//! - [`tender`] takes the steps, at the leader · [`ticket_secrets`] the same for tickets
+//! - [`renewal`] takes the steps, at the leader · [`ticket_secrets`] the same for tickets
 //! - [`ca`] questions and answers of the CA · [`transport`] connections to it
 //! - [`board`] what all of this needs of a replica · [`views`] what operators see
 //!
@@ -14,7 +14,7 @@ mod ca;
 mod mock_ca;
 mod plan;
 pub(crate) mod records;
-mod tender;
+mod renewal;
 #[cfg(test)]
 mod tests;
 mod ticket_secrets;
@@ -31,7 +31,7 @@ use parking_lot::Mutex;
 use tokio_util::sync::CancellationToken;
 
 use crate::certificates::ca::Ca;
-use crate::certificates::tender::Tender;
+use crate::certificates::renewal::Renewer;
 use crate::certificates::transport::Transport;
 use crate::context::Context;
 use crate::error::RunError;
@@ -58,7 +58,7 @@ pub(crate) fn tend(
         },
         connect: Arc::new(move || -> Box<dyn HttpClient> { Box::new(transport.clone()) }),
     };
-    let tender = Arc::new(Tender {
+    let renewer = Arc::new(Renewer {
         board: Arc::clone(context),
         seals: Arc::clone(seals),
         directory: ArcSwap::from_pointee(acme.directory.clone()),
@@ -69,7 +69,7 @@ pub(crate) fn tend(
     Ok(async move {
         // Cancel safe: registers say how far each order is.
         tokio::select! {
-            () = tender.run() => {}
+            () = renewer.run() => {}
             () = stop.cancelled() => {}
         }
     })

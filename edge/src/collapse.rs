@@ -26,7 +26,7 @@ use foldhash::fast::RandomState;
 use http::HeaderMap;
 use parking_lot::{Mutex, MutexGuard};
 
-use crate::collapse::flight::{Flight, Landing, Partial, Seat, lost};
+use crate::collapse::flight::{FetchResult, Flight, Partial, WaiterGuard, lost};
 use crate::purge::epochs::{Demand, Epochs};
 use crate::store::key::CacheKey;
 
@@ -59,15 +59,15 @@ impl Lead {
         &self.key
     }
 
-    /// A seat for the leader's own client.
-    pub(crate) fn seat(&self) -> Seat {
-        Seat::on(&self.flight)
+    /// Registers the leader's own client as a waiter.
+    pub(crate) fn add_waiter(&self) -> WaiterGuard {
+        WaiterGuard::on(&self.flight)
     }
 }
 
 impl Drop for Lead {
     fn drop(&mut self) {
-        if self.flight.landing().is_none() {
+        if self.flight.result().is_none() {
             self.flight.land(lost());
         }
         self.collapse.remove(&self.key, &self.flight);
@@ -79,7 +79,7 @@ pub(crate) enum Role {
     /// It fetches.
     Leader(Lead),
     /// It waits for a running fetch.
-    Follower(Seat),
+    Follower(WaiterGuard),
     /// It fetches for itself, because earlier answers could not be shared.
     Apart(Lead),
 }
@@ -171,7 +171,7 @@ impl Collapse {
         if let Some(flight) =
             flights.iter().filter(may_do).find(|flight| flight.suits(request, now))
         {
-            return Role::Follower(Seat::on(flight));
+            return Role::Follower(WaiterGuard::on(flight));
         }
         let flight = self.flight(now);
         flights.push(Arc::clone(&flight));
@@ -213,18 +213,18 @@ impl Collapse {
     /// A response for `key` that is still arriving and that `request` may read.
     pub(crate) fn arriving(&self, key: &CacheKey, request: &HeaderMap) -> Option<Arc<Partial>> {
         let shard = self.shard(key);
-        shard.flights.get(key)?.iter().find_map(|flight| match &*flight.landing() {
-            Some(Landing::Shared(partial)) => {
+        shard.flights.get(key)?.iter().find_map(|flight| match &*flight.result() {
+            Some(FetchResult::Shared(partial)) => {
                 partial.head.vary.matches(request).then(|| Arc::clone(partial))
             }
             None
             | Some(
-                Landing::Validated(_)
-                | Landing::Stored
-                | Landing::Changed
-                | Landing::Private
-                | Landing::Refused { .. }
-                | Landing::Failed(_),
+                FetchResult::Validated(_)
+                | FetchResult::Stored
+                | FetchResult::Changed
+                | FetchResult::Private
+                | FetchResult::Refused { .. }
+                | FetchResult::Failed(_),
             ) => None,
         })
     }
@@ -309,9 +309,9 @@ mod tests {
         }
     }
 
-    fn seat(role: Role) -> Seat {
+    fn expect_follower(role: Role) -> WaiterGuard {
         match role {
-            Role::Follower(seat) => seat,
+            Role::Follower(guard) => guard,
             Role::Leader(_) | Role::Apart(_) => panic!("it should follow"),
         }
     }
@@ -320,9 +320,9 @@ mod tests {
     async fn dropped_leads_land_and_leave_the_table() {
         let collapse = collapse();
         let first = lead(join(&collapse, &[]));
-        let follower = seat(join(&collapse, &[]));
+        let follower = expect_follower(join(&collapse, &[]));
         drop(first);
-        assert!(matches!(follower.landed().await, Landing::Failed(_)));
+        assert!(matches!(follower.landed().await, FetchResult::Failed(_)));
         assert_eq!(collapse.flights(), 0);
         lead(join(&collapse, &[]));
     }
@@ -331,10 +331,10 @@ mod tests {
     async fn followers_look_into_the_store() {
         let collapse = collapse();
         let first = lead(join(&collapse, &[]));
-        let follower = seat(join(&collapse, &[]));
-        first.flight.land(Landing::Stored);
+        let follower = expect_follower(join(&collapse, &[]));
+        first.flight.land(FetchResult::Stored);
         drop(first);
-        assert!(matches!(follower.landed().await, Landing::Stored));
+        assert!(matches!(follower.landed().await, FetchResult::Stored));
     }
 
     #[tokio::test]
@@ -345,18 +345,19 @@ mod tests {
         let began = now();
         let at = |millis| began + Duration::from_millis(millis);
         let ask = |now| collapse.join(&key, &HeaderMap::new(), &[], demand, now);
-        let refused = || Landing::Refused { upstream: "o".into(), status: StatusCode::BAD_GATEWAY };
+        let refused =
+            || FetchResult::Refused { upstream: "o".into(), status: StatusCode::BAD_GATEWAY };
         let first = lead(ask(began));
         first.flight.fail_until(at(1_000));
         first.flight.land(refused());
         drop(first);
         for late in [0, 999] {
-            let landing = seat(ask(at(late))).landed().await;
-            assert!(matches!(landing, Landing::Refused { .. }), "{late}");
+            let result = expect_follower(ask(at(late))).landed().await;
+            assert!(matches!(result, FetchResult::Refused { .. }), "{late}");
         }
         let second = lead(ask(at(1_000)));
         second.flight.fail_until(at(2_000));
-        second.flight.land(Landing::Private); // not a failure
+        second.flight.land(FetchResult::Private); // not a failure
         drop(second);
         let third = lead(ask(at(1_001)));
         third.flight.land(refused()); // not remembered
@@ -367,11 +368,11 @@ mod tests {
     }
 
     #[test]
-    fn flights_are_awaited_until_the_last_seat_is_left() {
+    fn flights_are_awaited_until_the_last_waiter_leaves() {
         let collapse = collapse();
         let first = lead(join(&collapse, &[]));
         assert!(!first.flight.is_awaited());
-        let (own, follower) = (first.seat(), seat(join(&collapse, &[])));
+        let (own, follower) = (first.add_waiter(), expect_follower(join(&collapse, &[])));
         drop(own);
         assert!(first.flight.is_awaited());
         let number = follower.number();
@@ -384,12 +385,12 @@ mod tests {
     fn requests_after_a_purge_do_not_join_older_fetches() {
         let collapse = collapse();
         let before = lead(join(&collapse, &[]));
-        seat(join(&collapse, &[]));
+        expect_follower(join(&collapse, &[]));
         collapse.epochs.apply([Selector::Prefix { site: None, path: "/other" }], Strength::Hard);
-        seat(join(&collapse, &[])); // the purge does not matter here
+        expect_follower(join(&collapse, &[])); // the purge does not matter here
         collapse.epochs.apply([Selector::Prefix { site: Some("s"), path: "/k" }], Strength::Soft);
         let after = lead(join(&collapse, &[]));
         assert_eq!((before.flight.stamp(), after.flight.stamp()), (0, 2));
-        assert_eq!(seat(join(&collapse, &[])).number(), after.flight.number());
+        assert_eq!(expect_follower(join(&collapse, &[])).number(), after.flight.number());
     }
 }

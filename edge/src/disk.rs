@@ -2,7 +2,7 @@
 //!
 //! - [`place`] its folder · [`missed`] what happened before this process had it
 //! - [`record`] what is written of a URL · [`keeper`] from the store to the disk
-//! - [`recalls`] from the disk to the store, once for all who wait · [`glances`] to a client alone
+//! - [`recalls`] from the disk to the store, once for all who wait · [`recent_keys`] to a client alone
 //!
 //! The package `meridian_edge_disk` has the files, and [`crate::purge`] knows which of them may be used.
 //!
@@ -12,11 +12,11 @@
 //! - While another process has the folder, or the disk does not answer, the edge works without it, and takes it
 //!   over later.
 
-pub(crate) mod glances;
 mod keeper;
 mod missed;
 pub(crate) mod place;
 pub(crate) mod recalls;
+pub(crate) mod recent_keys;
 mod record;
 #[cfg(test)]
 mod tests;
@@ -41,11 +41,11 @@ use tokio::time::sleep;
 use tokio_util::sync::CancellationToken;
 use tracing::{info, warn};
 
-use crate::disk::glances::Glances;
 use crate::disk::keeper::{Keeper, Offer, Write};
 use crate::disk::missed::Missed;
 use crate::disk::place::{Place, Taken, UNUSABLE};
 use crate::disk::recalls::{Recall, Recalls};
+use crate::disk::recent_keys::RecentKeys;
 use crate::disk::record::Moment;
 use crate::purge::disk_validity::{DiskValidity, Old};
 use crate::purge::epochs::{Epochs, Limits, PurgeState, Stamp};
@@ -90,7 +90,7 @@ pub(crate) struct Disk {
     went_back: AtomicBool,
     keeper: Keeper,
     recalls: Recalls,
-    pub(crate) glances: Glances,
+    pub(crate) recent_keys: RecentKeys,
     /// Held while the content comes.
     missed: Mutex<Missed>,
     /// Bodies that the store has, and that are still here.
@@ -218,7 +218,7 @@ impl Disk {
             went_back: AtomicBool::new(false),
             keeper: Keeper::default(),
             recalls: Recalls::default(),
-            glances: Glances::new(),
+            recent_keys: RecentKeys::new(),
             large: Mutex::default(),
             opening,
             counters: Counters::default(),

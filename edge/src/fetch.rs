@@ -30,7 +30,7 @@ use tokio::time::timeout;
 use tracing::debug;
 
 use crate::collapse::arriving_body::{Flow, Pushed};
-use crate::collapse::flight::{Landing, Partial, Seat};
+use crate::collapse::flight::{FetchResult, Partial, WaiterGuard};
 use crate::collapse::{Lead, Wanted};
 use crate::error::{BodyError, FetchError};
 use crate::fetch::attempts::Answered;
@@ -95,7 +95,7 @@ pub(crate) async fn receive(task: &FetchTask, received: Received<'_>) {
         let Some(stored) = validated else {
             let (upstream, reason) = (upstream.name.clone(), "304 to a request without conditions");
             let error = FetchError::HttpProtocolError { upstream, reason };
-            return lead.flight.land(Landing::Failed(Arc::new(error)));
+            return lead.flight.land(FetchResult::Failed(Arc::new(error)));
         };
         let update = Update {
             request: &client.headers,
@@ -106,7 +106,7 @@ pub(crate) async fn receive(task: &FetchTask, received: Received<'_>) {
             fill,
         };
         let stored = confirmed(core, site, key, stored, &update);
-        return lead.flight.land(Landing::Validated(stored));
+        return lead.flight.land(FetchResult::Validated(stored));
     }
     let refuse = head.status.is_server_error() && forward.stale.is_some();
     let request = context.view();
@@ -133,7 +133,7 @@ pub(crate) async fn receive(task: &FetchTask, received: Received<'_>) {
     }
     let request = &client.headers;
     let goal = Goal { lead, key, request, forward: Some(forward), upstream: &upstream };
-    let stored = bring_in(core, site, goal, storable, body, times).await;
+    let stored = receive_and_store(core, site, goal, storable, body, times).await;
     negotiate::prepare(core, site, &client.headers, stored.as_ref());
 }
 
@@ -252,18 +252,23 @@ pub(crate) struct Keep {
 }
 
 impl Keep {
-    /// Starts to store it. The client reads the response from the seat.
-    pub(crate) fn begin(self, core: &Arc<Core>, site: &Arc<Site>, answered: Answered) -> Seat {
-        let seat = self.lead.seat();
+    /// Starts to store it. The client reads the response through the guard.
+    pub(crate) fn begin(
+        self,
+        core: &Arc<Core>,
+        site: &Arc<Site>,
+        answered: Answered,
+    ) -> WaiterGuard {
+        let guard = self.lead.add_waiter();
         let (core_, site_) = (Arc::clone(core), Arc::clone(site));
         drop(core.tasks.spawn(async move {
             let Self { lead, request, head, times } = self;
             let Answered { response, upstream } = answered;
             let (lead, request, upstream) = (&lead, &request, &upstream);
             let goal = Goal { lead, key: lead.key(), request, forward: None, upstream };
-            bring_in(&core_, &site_, goal, head, response.into_body(), &times).await;
+            receive_and_store(&core_, &site_, goal, head, response.into_body(), &times).await;
         }));
-        seat
+        guard
     }
 }
 
@@ -371,13 +376,13 @@ impl Goal<'_> {
             let upstream = self.upstream.name.clone();
             let error = FetchError::HttpResponseIncomplete { upstream, source };
             self.lead.flight.fail_until(core.mono() + lifetime);
-            self.lead.flight.land(Landing::Failed(Arc::new(error)));
+            self.lead.flight.land(FetchResult::Failed(Arc::new(error)));
         }
     }
 }
 
 /// Receives the body while clients read it, and stores it when it is complete.
-pub(crate) async fn bring_in(
+pub(crate) async fn receive_and_store(
     core: &Core,
     site: &Site,
     goal: Goal<'_>,
@@ -401,7 +406,7 @@ pub(crate) async fn bring_in(
         Partial { head, tags, surrogate, flow: flow_, length, part: None, has_forms, lines };
     let partial = Arc::new(partial);
     edge.collapse.bring_together(key);
-    lead.flight.land(Landing::Shared(Arc::clone(&partial)));
+    lead.flight.land(FetchResult::Shared(Arc::clone(&partial)));
 
     let ended = pump(core, lead, body, &flow, length, leftover).await;
     let mut stored = None;
@@ -533,7 +538,7 @@ async fn next_frame(
 async fn room(lead: &Lead, flow: &Flow) -> bool {
     while !flow.room().await {
         if lead.flight.is_awaited() {
-            lead.flight.seat_left().await;
+            lead.flight.wait_for_departure().await;
         } else if flow.abandon() {
             return false;
         }

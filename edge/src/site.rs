@@ -72,8 +72,8 @@ pub(crate) struct Site {
     pub(crate) rules: SiteRules,
     /// What each of them decides before the cache is asked ([`crate::access_rules`]); empty if none does.
     pub(crate) access_rules: Box<[Layers]>,
-    /// The fields of the rules that tell browsers to be careful; empty if none has any.
-    pub(crate) careful: Box<[Option<Box<[FieldChange]>>]>,
+    /// The security headers of each rule; empty if no rule has any.
+    pub(crate) security_headers: Box<[Option<Box<[FieldChange]>>]>,
     /// Code that handles its requests.
     pub(crate) function: Option<Box<SiteFunction>>,
     /// Behaviour while purges may be missing; `None`: there is no control plane.
@@ -167,9 +167,10 @@ impl Site {
         rules.map(|(_, layers)| layers).find_map(|layers| layers.rewrite.as_ref())?.as_ref()
     }
 
-    /// What the response to a request that matches these rules says to make browsers careful.
-    pub(crate) fn careful(&self, matched: Matched) -> &[FieldChange] {
-        let rules = self.careful.iter().enumerate().rev().filter(|(place, _)| matched.has(*place));
+    /// The security headers for a request that matches these rules.
+    pub(crate) fn security_headers(&self, matched: Matched) -> &[FieldChange] {
+        let rules =
+            self.security_headers.iter().enumerate().rev().filter(|(place, _)| matched.has(*place));
         rules.map(|(_, fields)| fields).find_map(Option::as_deref).unwrap_or_default()
     }
 
@@ -249,8 +250,8 @@ pub(crate) fn build_access_rules(site: &SiteConfig, before: Option<&Site>) -> Bo
     if is_open { Box::default() } else { layers.into() }
 }
 
-/// The response fields of each rule that tell browsers to be careful. Those of the origin count more.
-pub(crate) fn careful(site: &SiteConfig) -> Box<[Option<Box<[FieldChange]>>]> {
+/// The security headers of each rule. Headers from the origin take precedence.
+pub(crate) fn build_security_headers(site: &SiteConfig) -> Box<[Option<Box<[FieldChange]>>]> {
     if site.rule.iter().all(|rule| rule.security_fields.is_none()) {
         return Box::default();
     }

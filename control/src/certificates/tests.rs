@@ -22,7 +22,7 @@ use crate::certificates::board::{Answer, Board, Pause};
 use crate::certificates::ca::Ca;
 use crate::certificates::mock_ca::{DIRECTORY, Fuse, Line, MockCa};
 use crate::certificates::records::{Open, Order, Registers, Seconds, opened, sealed};
-use crate::certificates::tender::Tender;
+use crate::certificates::renewal::Renewer;
 use crate::replication::command::{Change, Condition, Refused, Revision};
 use crate::replication::store::{Denied, Promise};
 
@@ -197,12 +197,12 @@ impl World {
     }
 
     /// A new leader.
-    fn leader(&self, seals: &Arc<Seals>) -> Arc<Tender<Arc<Memory>>> {
+    fn leader(&self, seals: &Arc<Seals>) -> Arc<Renewer<Arc<Memory>>> {
         self.leader_with(seals, DIRECTORY)
     }
 
     /// One with this CA in its file.
-    fn leader_with(&self, seals: &Arc<Seals>, directory: &str) -> Arc<Tender<Arc<Memory>>> {
+    fn leader_with(&self, seals: &Arc<Seals>, directory: &str) -> Arc<Renewer<Arc<Memory>>> {
         let ca = Arc::clone(&self.ca);
         let ca = Ca {
             directory: directory.to_owned(),
@@ -211,7 +211,7 @@ impl World {
             challenge: ChallengeType::Http01,
             connect: Arc::new(move || -> Box<dyn HttpClient> { Box::new(Line(Arc::clone(&ca))) }),
         };
-        Arc::new(Tender {
+        Arc::new(Renewer {
             board: Arc::clone(&self.board),
             seals: Arc::clone(seals),
             ca,
@@ -222,7 +222,7 @@ impl World {
     }
 
     /// A leader works for so many seconds, or until the fuse has blown. Returns whether it has.
-    async fn work(&self, leader: Arc<Tender<Arc<Memory>>>, seconds: Seconds) -> bool {
+    async fn work(&self, leader: Arc<Renewer<Arc<Memory>>>, seconds: Seconds) -> bool {
         let until = self.board.clock.load(Ordering::Relaxed) + 1_000 * seconds;
         self.board.until.store(until, Ordering::Relaxed);
         tokio::select! {

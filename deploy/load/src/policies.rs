@@ -37,7 +37,7 @@ use serde::{Deserialize, Serialize};
 use crate::policies::cache::Cache;
 use crate::policies::lru::Lru;
 use crate::policies::meridian::Meridian;
-use crate::policies::ranked::{Ranked, Worth};
+use crate::policies::ranked::{EvictionScore, Ranked};
 use crate::policies::s3fifo::S3Fifo;
 use crate::policies::sieve::Sieve;
 use crate::policies::tinylfu::{Shape, TinyLfu};
@@ -102,8 +102,8 @@ impl Policy {
             Self::S3Fifo => Box::new(S3Fifo::new(capacity, sizes)),
             Self::TinyLfu => Box::new(TinyLfu::new(capacity, sizes, Shape::PLAIN)),
             Self::WTinyLfu => Box::new(TinyLfu::new(capacity, sizes, Shape::WINDOW)),
-            Self::Lfu => Box::new(Ranked::new(capacity, sizes, Worth::Frequency)),
-            Self::Gdsf => Box::new(Ranked::new(capacity, sizes, Worth::FrequencyOverSize)),
+            Self::Lfu => Box::new(Ranked::new(capacity, sizes, EvictionScore::Frequency)),
+            Self::Gdsf => Box::new(Ranked::new(capacity, sizes, EvictionScore::FrequencyOverSize)),
             Self::Meridian => Box::new(Meridian::new(capacity, sizes)),
         }
     }

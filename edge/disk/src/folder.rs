@@ -41,7 +41,7 @@ pub struct Options {
     pub capacity: u64,
     /// Bytes that stay free on the file system for others.
     pub keep_free: u64,
-    /// Bytes written in a second, on average over an hour. 0: any.
+    /// Bytes written in a second, on average over an hour. 0 means unlimited.
     pub write_rate: u64,
     /// Threads that read.
     pub readers: usize,

@@ -79,7 +79,7 @@ pub(crate) struct Listed {
     pub(crate) synced: usize,
     /// Bytes of the file before the first damage.
     pub(crate) whole: usize,
-    /// There are batches behind the damage.
+    /// Valid batches follow the corrupt one.
     pub(crate) goes_on: bool,
 }
 

@@ -2,7 +2,7 @@
 //!
 //! # Invariants
 //! - Every waiting request gets the result, even if other requests leave.
-//! - A waiting request holds a [`Seat`] until it reads the body or its client leaves. So a body is
+//! - A waiting request holds a [`WaiterGuard`] until it reads the body or its client leaves. So a body is
 //!   never abandoned just before a request reads it.
 
 use std::ops::Deref;
@@ -44,7 +44,7 @@ pub(crate) struct Partial {
 
 /// The result of a fetch.
 #[derive(Debug, Clone)]
-pub(crate) enum Landing {
+pub(crate) enum FetchResult {
     /// A response that may be shared; its body may still be arriving.
     Shared(Arc<Partial>),
     /// The stored response, validated (304).
@@ -71,13 +71,13 @@ pub(crate) struct Flight {
     began: Instant,
     /// Taken before the request leaves, and held while the result may be used.
     stamp: Stamp,
-    landing: Mutex<Option<Landing>>,
+    result: Mutex<Option<FetchResult>>,
     landed: Notify,
     /// The answer for the leader alone.
     private: Mutex<Option<Response<UpstreamBody>>>,
-    /// Number of seats.
+    /// Number of waiters.
     waiting: AtomicUsize,
-    /// Notified when a seat is left.
+    /// Notified when a waiter leaves.
     left: Notify,
     /// If the fetch fails, all requests until this time share the failure.
     fails_until: OnceLock<Instant>,
@@ -93,7 +93,7 @@ impl Flight {
             number,
             began,
             stamp,
-            landing: Mutex::new(None),
+            result: Mutex::new(None),
             landed: Notify::new(),
             private: Mutex::new(None),
             waiting: AtomicUsize::new(0),
@@ -154,13 +154,13 @@ impl Flight {
             && (!vary.is_empty() || known.is_none() || known == self.selecting.get())
     }
 
-    pub(crate) fn landing(&self) -> MutexGuard<'_, Option<Landing>> {
-        self.landing.lock()
+    pub(crate) fn result(&self) -> MutexGuard<'_, Option<FetchResult>> {
+        self.result.lock()
     }
 
     /// Sets the result, and wakes the first waiting request.
-    pub(crate) fn land(&self, landing: Landing) {
-        let _before = self.landing().replace(landing); // dropped after the lock is released
+    pub(crate) fn land(&self, result: FetchResult) {
+        let _before = self.result().replace(result); // dropped after the lock is released
         self.landed.notify_one();
     }
 
@@ -181,10 +181,10 @@ impl Flight {
     /// kept, and a request that leaves passes its own on.
     ///
     /// Cancel safe.
-    pub(crate) async fn landed(&self) -> Landing {
+    pub(crate) async fn landed(&self) -> FetchResult {
         loop {
-            if let Some(landing) = self.landing().clone() {
-                return landing;
+            if let Some(result) = self.result().clone() {
+                return result;
             }
             self.landed.notified().await;
             self.landed.notify_one();
@@ -200,14 +200,16 @@ impl Flight {
 
     /// Until when the failure is shared, if the fetch failed.
     pub(crate) fn failure(&self) -> Option<Instant> {
-        match &*self.landing() {
-            Some(Landing::Refused { .. } | Landing::Failed(_)) => self.fails_until.get().copied(),
+        match &*self.result() {
+            Some(FetchResult::Refused { .. } | FetchResult::Failed(_)) => {
+                self.fails_until.get().copied()
+            }
             Some(
-                Landing::Shared(_)
-                | Landing::Validated(_)
-                | Landing::Stored
-                | Landing::Changed
-                | Landing::Private,
+                FetchResult::Shared(_)
+                | FetchResult::Validated(_)
+                | FetchResult::Stored
+                | FetchResult::Changed
+                | FetchResult::Private,
             )
             | None => None,
         }
@@ -215,37 +217,40 @@ impl Flight {
 
     /// Whether a follower with these fields may still use the result.
     pub(crate) fn suits(&self, request: &HeaderMap, now: Instant) -> bool {
-        match &*self.landing() {
+        match &*self.result() {
             None => true,
-            Some(Landing::Shared(partial)) => partial.head.vary.matches(request),
-            Some(Landing::Refused { .. } | Landing::Failed(_)) => {
+            Some(FetchResult::Shared(partial)) => partial.head.vary.matches(request),
+            Some(FetchResult::Refused { .. } | FetchResult::Failed(_)) => {
                 self.fails_until.get().is_some_and(|until| now < *until)
             }
-            Some(Landing::Validated(_) | Landing::Stored | Landing::Changed | Landing::Private) => {
-                false
-            }
+            Some(
+                FetchResult::Validated(_)
+                | FetchResult::Stored
+                | FetchResult::Changed
+                | FetchResult::Private,
+            ) => false,
         }
     }
 
-    /// Whether any seat is taken. Check it before the readers: a request that leaves its seat is
+    /// Whether any request waits. Check it before the readers: a request that drops its guard is
     /// already reading, or never will.
     pub(crate) fn is_awaited(&self) -> bool {
         self.waiting.load(Ordering::SeqCst) > 0
     }
 
-    /// Waits until all seats are left.
+    /// Waits until all waiters have left.
     ///
     /// Cancel safe.
     pub(crate) async fn forsaken(&self) {
         while self.is_awaited() {
-            self.seat_left().await;
+            self.wait_for_departure().await;
         }
     }
 
-    /// Waits until a seat is left, counting from the last call.
+    /// Waits until a waiter leaves, counting from the last call.
     ///
     /// Cancel safe.
-    pub(crate) async fn seat_left(&self) {
+    pub(crate) async fn wait_for_departure(&self) {
         self.left.notified().await;
     }
 }
@@ -256,22 +261,22 @@ fn selecting(forward: &Forward<Stored>) -> Option<&Vary> {
     Some(&stored.head().vary).filter(|vary| !vary.is_empty())
 }
 
-pub(crate) fn lost() -> Landing {
-    Landing::Failed(Arc::new(FetchError::ProxyInternalError))
+pub(crate) fn lost() -> FetchResult {
+    FetchResult::Failed(Arc::new(FetchError::ProxyInternalError))
 }
 
 /// Held by a request that waits for a flight, including the leader's, until it has its answer.
 #[derive(Debug)]
-pub(crate) struct Seat(Arc<Flight>);
+pub(crate) struct WaiterGuard(Arc<Flight>);
 
-impl Seat {
+impl WaiterGuard {
     pub(crate) fn on(flight: &Arc<Flight>) -> Self {
         flight.waiting.fetch_add(1, Ordering::SeqCst);
         Self(Arc::clone(flight))
     }
 }
 
-impl Deref for Seat {
+impl Deref for WaiterGuard {
     type Target = Flight;
 
     fn deref(&self) -> &Flight {
@@ -279,7 +284,7 @@ impl Deref for Seat {
     }
 }
 
-impl Drop for Seat {
+impl Drop for WaiterGuard {
     fn drop(&mut self) {
         self.0.waiting.fetch_sub(1, Ordering::SeqCst);
         self.0.left.notify_one(); // kept if no task waits for it now
@@ -314,7 +319,7 @@ mod tests {
         let mut context = std::task::Context::from_waker(&waker);
         let mut waiting: VecDeque<_> = (0..1_000).map(|_| Box::pin(flight.landed())).collect();
         assert!(waiting.iter_mut().all(|waiter| waiter.as_mut().poll(&mut context).is_pending()));
-        flight.land(Landing::Stored);
+        flight.land(FetchResult::Stored);
         assert_eq!(woken.0.load(Relaxed), 1);
         drop(waiting.pop_front()); // it was woken, and passes that on when it leaves
         assert_eq!(woken.0.load(Relaxed), 2);

@@ -3,7 +3,7 @@
 
 use std::future::ready;
 
-use crate::collapse::flight::{Landing, Seat};
+use crate::collapse::flight::{FetchResult, WaiterGuard};
 use crate::collapse::{Lead, Role};
 
 /// What the store holds for a request.
@@ -49,7 +49,7 @@ pub(crate) trait SharedFetch {
     /// Waits for the fetch. `None` if its answer does not match this request.
     fn take(
         &mut self,
-        seat: Seat,
+        guard: WaiterGuard,
         leads: bool,
     ) -> impl Future<Output = Option<Self::Answer>> + Send;
 }
@@ -64,26 +64,26 @@ pub(crate) async fn join_or_lead<F: SharedFetch>(request: &mut F) -> Option<F::A
             Found::Outdated => continue,
             Found::Nothing => {}
         }
-        let (seat, leads) = match request.join(&tried)? {
-            Role::Follower(seat) => (seat, false),
+        let (guard, leads) = match request.join(&tried)? {
+            Role::Follower(guard) => (guard, false),
             Role::Leader(lead) | Role::Apart(lead) => {
                 // Another fetch may have ended since the last look.
                 let found = request.look_again();
                 if !matches!(found, Found::Nothing) {
-                    lead.flight.land(Landing::Stored);
+                    lead.flight.land(FetchResult::Stored);
                 }
                 match found {
                     Found::Answer(answer) => return Some(answer),
                     Found::Outdated => continue,
                     Found::Nothing => {}
                 }
-                let seat = lead.seat();
+                let guard = lead.add_waiter();
                 request.start(lead);
-                (seat, true)
+                (guard, true)
             }
         };
-        let number = seat.number();
-        if let Some(answer) = request.take(seat, leads).await {
+        let number = guard.number();
+        if let Some(answer) = request.take(guard, leads).await {
             return Some(answer);
         }
         tried.push(number);
@@ -136,8 +136,8 @@ mod tests {
             drop(lead);
         }
 
-        async fn take(&mut self, seat: Seat, _leads: bool) -> Option<()> {
-            self.waited_for.push(seat.number());
+        async fn take(&mut self, guard: WaiterGuard, _leads: bool) -> Option<()> {
+            self.waited_for.push(guard.number());
             None
         }
     }

@@ -1,4 +1,4 @@
-//! Opens the secrets of sites that the control plane tells, and remembers those that it cannot open.
+//! Decrypts site secrets received from the control plane, and remembers those that it cannot decrypt.
 //!
 //! They are tried again when the seal file changes: the control plane tells each value once.
 

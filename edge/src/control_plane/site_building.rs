@@ -68,7 +68,7 @@ pub(super) fn sites(
             compression: Plan::of(site),
             rules: SiteRules::new(&site.rule, &origin_names, spelled),
             access_rules: site::build_access_rules(site, same.map(|known| &**known)),
-            careful: site::careful(site),
+            security_headers: site::build_security_headers(site),
             function: site.function.as_ref().map(|function| {
                 let (name, region) = (site.name.as_str(), &config.region);
                 Box::new(SiteFunction::new(name, function, region, shelf, spelled))

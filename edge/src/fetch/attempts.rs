@@ -74,7 +74,7 @@ impl Answered {
 }
 
 /// A request and the origins that may answer it.
-struct Asking<'a> {
+struct Attempts<'a> {
     core: &'a Core,
     site: &'a Site,
     client: &'a ClientRequest,
@@ -96,7 +96,7 @@ struct Turn {
 }
 
 /// Asks the site's origins until one gives a usable response, or no attempt is left.
-pub(crate) async fn ask_for(
+pub(crate) async fn send_upstream(
     context: &RequestContext,
     body: RequestBody,
     purpose: Purpose<'_>,
@@ -104,12 +104,13 @@ pub(crate) async fn ask_for(
 ) -> Result<Answered, FetchError> {
     let RequestContext { core, site, client, withheld } = context;
     let had_body = body.is_of_client();
-    let mut body = gathered(core, site, body).await?;
+    let mut body = buffer_body(core, site, body).await?;
     let (is_timed, settings) = (!body.is_of_client(), core.edge.settings.load_full());
     let order = ordered(core, &settings.shields, site, client, purpose);
-    let mut asking = Asking { core, site, client, withheld, purpose, priority, is_timed, order };
-    asking.skip_disagreeing_shields();
-    let Some(first) = asking.order.first() else {
+    let mut attempts =
+        Attempts { core, site, client, withheld, purpose, priority, is_timed, order };
+    attempts.skip_disagreeing_shields();
+    let Some(first) = attempts.order.first() else {
         return Err(FetchError::HttpRequestError { reason: "the site has no origin" });
     };
     // The time that a client needs to send its body does not count against the origin.
@@ -120,14 +121,14 @@ pub(crate) async fn ask_for(
     if deadline.left(now).is_zero() {
         return Err(FetchError::HttpResponseTimeout { upstream: first.name.clone(), limit });
     }
-    let mut turn = asking.turn(0, asking.order.len(), now)?;
-    asking.of(&turn)?.guard.first(core.is_counted(), now);
+    let mut turn = attempts.turn(0, attempts.order.len(), now)?;
+    attempts.of(&turn)?.guard.first(core.is_counted(), now);
     let (mut retries, mut earlier) = (0, 0);
     loop {
-        let upstream = Arc::clone(asking.of(&turn)?);
+        let upstream = Arc::clone(attempts.of(&turn)?);
         let at = turn.at;
         let spare = body.again();
-        let outcome = asking.attempt(&upstream, turn, body, deadline, earlier).await;
+        let outcome = attempts.attempt(&upstream, turn, body, deadline, earlier).await;
         earlier += 1;
         let (outcome, unsent) = match outcome {
             Ok(response) => (Ok(response), None),
@@ -140,16 +141,16 @@ pub(crate) async fn ask_for(
         let answered = |outcome: Result<_, _>| {
             outcome.map(|response| Answered { response, upstream: Arc::clone(&upstream) })
         };
-        let next = what_next(&upstream, &asking.tries(&upstream, at, retries), ended);
+        let next = what_next(&upstream, &attempts.tries(&upstream, at, retries), ended);
         let Some(again) = spare.or(unsent).filter(|_| next != Next::Stop) else {
             return answered(outcome);
         };
-        let left = asking.order.len() - 1 - at.min(asking.order.len() - 1);
-        let count = if next == Next::Elsewhere { left } else { asking.order.len() };
-        let following = asking.turn(at + 1, count, core.mono());
+        let left = attempts.order.len() - 1 - at.min(attempts.order.len() - 1);
+        let count = if next == Next::Elsewhere { left } else { attempts.order.len() };
+        let following = attempts.turn(at + 1, count, core.mono());
         let Ok(mut following) = following else { return answered(outcome) };
         if next == Next::Again {
-            let Some(pause) = asking.pause(&upstream, &following, &outcome, retries, deadline)
+            let Some(pause) = attempts.pause(&upstream, &following, &outcome, retries, deadline)
             else {
                 return answered(outcome);
             };
@@ -163,7 +164,11 @@ pub(crate) async fn ask_for(
 }
 
 /// Buffers the body if allowed, so that no breaker or permit waits for a slow client.
-async fn gathered(core: &Core, site: &Site, body: RequestBody) -> Result<RequestBody, FetchError> {
+async fn buffer_body(
+    core: &Core,
+    site: &Site,
+    body: RequestBody,
+) -> Result<RequestBody, FetchError> {
     let most = site.origins.iter().map(|upstream| upstream.retry_buffer).max().unwrap_or(0);
     body.gathered(most, &core.edge.body_memory).await.map_err(|error| match error {
         BodyError::TooLarge(limit) => FetchError::RequestTooLarge { limit },
@@ -245,7 +250,7 @@ fn origins<'a>(core: &Core, site: &'a Site, client: &ClientRequest) -> Vec<&'a A
     order.into_iter().filter_map(|index| all.get(index)).collect()
 }
 
-impl Asking<'_> {
+impl Attempts<'_> {
     /// A shield matches the rules again, on a request that lacks dropped parameters, checked credentials and more. If
     /// it would treat the request differently, its response does not belong under this edge's key.
     fn skip_disagreeing_shields(&mut self) {

@@ -6,7 +6,7 @@ use http::Response;
 use meridian_edge_rules::storable::NotStorable;
 use meridian_edge_rules::time::Now;
 
-use crate::collapse::flight::Landing;
+use crate::collapse::flight::FetchResult;
 use crate::fetch::task::FetchTask;
 use crate::store::not_stored::Reason;
 use crate::upstream::Upstream;
@@ -30,7 +30,7 @@ pub(crate) fn leave_unknown(task: &FetchTask, mut response: Response<UpstreamBod
     context.core.edge.not_stored.note(key, Reason::UNKNOWN_AGE, received.mono);
     response.extensions_mut().insert(Reason::UNKNOWN_AGE);
     lead.flight.leave(response);
-    lead.flight.land(Landing::Private);
+    lead.flight.land(FetchResult::Private);
 }
 
 /// Gives a response that is not stored for this reason to the leader only.
@@ -49,9 +49,9 @@ pub(crate) fn leave(
     lead.flight.leave(response);
     if status.is_server_error() {
         let upstream = Arc::from(upstream.name.as_str());
-        lead.flight.land(Landing::Refused { upstream, status });
+        lead.flight.land(FetchResult::Refused { upstream, status });
     } else {
         edge.collapse.keep_apart(key, received.mono);
-        lead.flight.land(Landing::Private);
+        lead.flight.land(FetchResult::Private);
     }
 }

@@ -95,7 +95,7 @@ pub(crate) fn for_request(
 /// A small response that the system has in memory, if a full store had better stay as it is: most URLs are not
 /// requested again before they would be evicted, and evicting costs more than reading.
 fn glance(core: &Core, site: &Site, disk: &Disk, key: &str) -> Option<Back> {
-    if !core.edge.store.is_full() || disk.glances.is_again(key) {
+    if !core.edge.store.is_full() || disk.recent_keys.seen_before(key) {
         return None;
     }
     disk.read_now(&CacheKey::from(key), site.policy.language, &core.edge.disk_validity)

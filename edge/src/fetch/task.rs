@@ -8,9 +8,9 @@ use meridian_edge_rules::decide::Forward;
 use meridian_edge_rules::exchange::Exchange;
 
 use crate::collapse::Lead;
-use crate::collapse::flight::Landing;
+use crate::collapse::flight::FetchResult;
 use crate::error::FetchError;
-use crate::fetch::attempts::{Answered, ask_for};
+use crate::fetch::attempts::{Answered, send_upstream};
 use crate::fetch::priority::Priority;
 use crate::fetch::request_head::Purpose;
 use crate::http::request_body::RequestBody;
@@ -56,7 +56,7 @@ impl FetchTask {
             takes_conditions && standing != PurgeState::Purged
         });
         let priority = Priority::of_flight(core, site, &self.lead, &self.forward);
-        let ask = |purpose| ask_for(&self.context, RequestBody::Empty, purpose, priority);
+        let ask = |purpose| send_upstream(&self.context, RequestBody::Empty, purpose, priority);
         let mut answered = ask(purpose(validated)).await;
         if let (Ok(Answered { response, .. }), Some(stored)) = (&answered, validated)
             && response.status() == StatusCode::NOT_MODIFIED
@@ -82,12 +82,12 @@ impl FetchTask {
         let flight = &self.lead.flight;
         if let FetchError::ProxyInternalError = error {
             // Cancelled because no client was waiting. New requests start a new flight.
-            return flight.land(Landing::Stored);
+            return flight.land(FetchResult::Stored);
         }
         // How long requests get this error, from the response itself or from the site's lifetimes.
         if error.is_lasting() && !site.resilience.failure_lifetime.is_zero() {
             flight.fail_until(core.mono() + site.resilience.failure_lifetime);
         }
-        flight.land(Landing::Failed(error.into()));
+        flight.land(FetchResult::Failed(error.into()));
     }
 }

@@ -14,13 +14,13 @@ use meridian_edge_rules::reusable::{
 use meridian_edge_rules::time::Now;
 use tokio::time::timeout;
 
-use crate::collapse::flight::{Flight, Landing, Seat};
+use crate::collapse::flight::{FetchResult, Flight, WaiterGuard};
 use crate::downstream::body::Body;
 use crate::error::FetchError;
 use crate::fetch;
 use crate::purge::epochs::{Demand, PurgeState, Tags};
 use crate::respond;
-use crate::respond::control_lag_policy::Doubt;
+use crate::respond::control_lag_policy::ControlLagPolicy;
 use crate::respond::from_store::stored_meanwhile;
 use crate::respond::shield_headers;
 use crate::site::outcome::Outcome;
@@ -55,13 +55,13 @@ enum Failure {
     Disconnected,
 }
 
-/// The landing of `flight`, after enough of the body has arrived; `None`: the body failed before
+/// The result of `flight`, after enough of the body has arrived; `None`: the body failed before
 /// that.
-async fn believable(flight: &Flight) -> Option<Landing> {
-    let landing = flight.landed().await;
-    match &landing {
-        Landing::Shared(partial) if !partial.flow.grown(ENOUGH).await => None,
-        _ => Some(landing),
+async fn wait_for_first_bytes(flight: &Flight) -> Option<FetchResult> {
+    let result = flight.landed().await;
+    match &result {
+        FetchResult::Shared(partial) if !partial.flow.grown(ENOUGH).await => None,
+        _ => Some(result),
     }
 }
 
@@ -73,33 +73,34 @@ pub(crate) struct Waiter<'a> {
     pub(crate) demand: Demand,
     pub(crate) leads: bool,
     /// The restrictions while purges may be missing.
-    pub(crate) doubt: &'a Doubt,
+    pub(crate) lag_policy: &'a ControlLagPolicy,
 }
 
 impl Waiter<'_> {
     /// Waits for the fetch and takes its response. `None`: the response is not for this request.
-    pub(crate) async fn take(&self, seat: &Seat) -> Option<Response<Body>> {
-        let landing = match self.landed(seat).await {
-            Ok(landing) => landing,
+    pub(crate) async fn take(&self, guard: &WaiterGuard) -> Option<Response<Body>> {
+        let result = match self.landed(guard).await {
+            Ok(result) => result,
             Err(response) => return Some(response),
         };
-        if matches!(landing, Landing::Stored)
+        if matches!(result, FetchResult::Stored)
             && let Ok(response) = stored_meanwhile(self.context, self.key)
         {
             return Some(response);
         }
-        self.land(seat, landing)
+        self.land(guard, result)
     }
 
-    /// The landing of `flight`. If the client's patience ends first, returns a stale response
+    /// The result of `flight`. If the client's patience ends first, returns a stale response
     /// instead of a slow one, or a timeout. The fetch continues.
-    pub(crate) async fn landed(&self, flight: &Flight) -> Result<Landing, Response<Body>> {
+    pub(crate) async fn landed(&self, flight: &Flight) -> Result<FetchResult, Response<Body>> {
         let has_stale = || self.stale_for(Failure::ServerError, self.context.core.now()).is_some();
         if let Some(patience) = self.context.site.resilience.stale_patience.filter(|_| has_stale())
         {
-            let landing = self.patiently(patience, flight.began(), believable(flight)).await;
-            let why = match landing {
-                Some(Some(landing)) => return Ok(landing),
+            let result =
+                self.patiently(patience, flight.began(), wait_for_first_bytes(flight)).await;
+            let why = match result {
+                Some(Some(result)) => return Ok(result),
                 Some(None) => BROKE_OFF,
                 None => SLOW,
             };
@@ -179,10 +180,10 @@ impl Waiter<'_> {
         is_error.then(|| self.stale(Failure::ServerError, Some(status), None))?
     }
 
-    /// The response for this request; `None` if the landing is not for it.
-    pub(crate) fn land(&self, flight: &Flight, landing: Landing) -> Option<Response<Body>> {
-        match landing {
-            Landing::Shared(partial) => {
+    /// The response for this request; `None` if the result is not for it.
+    pub(crate) fn land(&self, flight: &Flight, result: FetchResult) -> Option<Response<Body>> {
+        match result {
+            FetchResult::Shared(partial) => {
                 if !flight.answers(&partial.head.vary, &self.context.client.headers, self.forward)
                     || !self.may_share(flight, &partial.tags)
                 {
@@ -212,7 +213,7 @@ impl Waiter<'_> {
                 shield_headers::of_partial(child, &partial, &mut response);
                 Some(self.counted(response))
             }
-            Landing::Validated(stored) => {
+            FetchResult::Validated(stored) => {
                 if !flight.answers(&stored.head().vary, &self.context.client.headers, self.forward)
                     || !respond::suffices(&self.context.view(), &stored)
                     || !self.may_share(flight, stored.mark().tags())
@@ -228,9 +229,9 @@ impl Waiter<'_> {
                 };
                 Some(self.counted(self.reused(&stored, now, &status)))
             }
-            Landing::Stored | Landing::Changed => None,
-            Landing::Private => self.own(flight),
-            Landing::Refused { upstream, status } => {
+            FetchResult::Stored | FetchResult::Changed => None,
+            FetchResult::Private => self.own(flight),
+            FetchResult::Refused { upstream, status } => {
                 if let Some(stale) = self.stale(Failure::ServerError, Some(status), None) {
                     return Some(stale);
                 }
@@ -239,7 +240,9 @@ impl Waiter<'_> {
                     Some(self.failed(&FetchError::SharedFailure { upstream, status }))
                 })
             }
-            Landing::Failed(error) => self.instead_of(&error).or_else(|| Some(self.failed(&error))),
+            FetchResult::Failed(error) => {
+                self.instead_of(&error).or_else(|| Some(self.failed(&error)))
+            }
         }
     }
 
@@ -258,7 +261,7 @@ impl Waiter<'_> {
         CacheStatus {
             fwd: Some(self.forward.why),
             collapsed: !self.leads,
-            detail: self.doubt.detail(),
+            detail: self.lag_policy.detail(),
             ..self.context.site.cache_status(&self.context.core.edge.name, Some(self.key.as_str()))
         }
     }
@@ -285,7 +288,7 @@ impl Waiter<'_> {
         }
         let why = response.extensions().get::<Reason>().map(|why| why.0);
         let code = Some(response.status());
-        let detail = why.or(self.doubt.detail());
+        let detail = why.or(self.lag_policy.detail());
         let status = CacheStatus { fwd_status: code, detail, ..self.status() };
         let child = self.context.client.child.as_deref();
         let response =
@@ -313,7 +316,7 @@ impl Waiter<'_> {
             Failure::ServerError => has_grant_on_error(stored.head(), policy),
             Failure::Disconnected => has_grant_when_disconnected(stored.head(), policy),
         };
-        (may && (self.doubt.detail().is_none() || is_granted())).then_some(stored)
+        (may && (self.lag_policy.detail().is_none() || is_granted())).then_some(stored)
     }
 
     /// An answer with that response, if there is one.
@@ -335,7 +338,7 @@ impl Waiter<'_> {
             self.context.lead_back(&mut response);
             return Some(core.counted(site, Outcome::HitStale, response));
         }
-        let detail = self.doubt.detail().or(detail);
+        let detail = self.lag_policy.detail().or(detail);
         let status = CacheStatus { fwd_status: code, ttl, detail, ..self.status() };
         core.count_stale(site);
         Some(self.counted(self.reused(stored, now, &status)))

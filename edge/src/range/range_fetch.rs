@@ -21,7 +21,7 @@ use meridian_edge_rules::stored::StoredHead;
 use tracing::debug;
 
 use crate::collapse::arriving_body::Flow;
-use crate::collapse::flight::{Landing, Partial, Seat};
+use crate::collapse::flight::{FetchResult, Partial, WaiterGuard};
 use crate::collapse::shared_fetch::{Found, SharedFetch, join_or_lead};
 use crate::collapse::{Lead, Role};
 use crate::fetch::attempts::Answered;
@@ -31,7 +31,7 @@ use crate::fetch::waiting_request::Waiter;
 use crate::fetch::{self, Ending, Goal, Leftover, Update};
 use crate::purge::epochs::{Demand, Mark};
 use crate::purge::tags::{self, labels};
-use crate::respond::control_lag_policy::NO_DOUBT;
+use crate::respond::control_lag_policy::UNRESTRICTED;
 use crate::respond::from_store::find_again;
 use crate::respond::negotiate::{first_forms, will_have_forms};
 use crate::respond::range_outcome::RangeOutcome;
@@ -98,10 +98,10 @@ impl SharedFetch for RangeRequest<'_> {
         drop(self.context.core.tasks.spawn(RangeFetch(task).run(self.spec)));
     }
 
-    async fn take(&mut self, seat: Seat, leads: bool) -> Option<RangeOutcome> {
+    async fn take(&mut self, guard: WaiterGuard, leads: bool) -> Option<RangeOutcome> {
         let Self { context, key, ref forward, demand, .. } = *self;
-        let waiter = Waiter { context, key, forward, demand, leads, doubt: &NO_DOUBT };
-        waiter.take(&seat).await.map(RangeOutcome::done)
+        let waiter = Waiter { context, key, forward, demand, leads, lag_policy: &UNRESTRICTED };
+        waiter.take(&guard).await.map(RangeOutcome::done)
     }
 }
 
@@ -119,7 +119,7 @@ impl RangeFetch {
         let Some(received) = received.await else { return };
         match received.answered.response.status() {
             StatusCode::PARTIAL_CONTENT => {
-                self.bring_in(received.answered, &received.times).await;
+                self.receive_and_store(received.answered, &received.times).await;
             }
             // Applies only to this range, so it is not stored.
             StatusCode::RANGE_NOT_SATISFIABLE => self.leave(received.answered.response),
@@ -130,10 +130,10 @@ impl RangeFetch {
     /// Gives the response to the leader alone.
     fn leave(&self, response: Response<UpstreamBody>) {
         self.0.lead.flight.leave(response);
-        self.0.lead.flight.land(Landing::Private);
+        self.0.lead.flight.land(FetchResult::Private);
     }
 
-    async fn bring_in(&self, answered: Answered, times: &Exchange) {
+    async fn receive_and_store(&self, answered: Answered, times: &Exchange) {
         let FetchTask { context, key, forward, lead } = &self.0;
         let RequestContext { core, site, client, .. } = context;
         let Answered { response, upstream } = answered;
@@ -168,7 +168,7 @@ impl RangeFetch {
         if of.is_whole() && body.size_hint().exact() == Some(of.complete_length) {
             let (request, forward) = (&client.headers, Some(forward));
             let goal = Goal { lead, key, request, forward, upstream: &upstream };
-            fetch::bring_in(core, site, goal, head, body, times).await;
+            fetch::receive_and_store(core, site, goal, head, body, times).await;
             return;
         }
         let leftover = Leftover::of(core, &upstream);
@@ -207,7 +207,7 @@ impl RangeFetch {
             lines: None,
         };
         let partial = Arc::new(partial);
-        lead.flight.land(Landing::Shared(Arc::clone(&partial)));
+        lead.flight.land(FetchResult::Shared(Arc::clone(&partial)));
 
         let ended = fetch::pump(core, lead, body, &flow, length, leftover).await;
         match (ended, flow.whole(), self.arrived(of, flow.received())) {

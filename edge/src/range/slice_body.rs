@@ -19,7 +19,7 @@ use meridian_edge_rules::ranges::{ByteRange, Piece};
 use tokio::time::{Sleep, sleep};
 
 use crate::collapse::arriving_body::Reader;
-use crate::collapse::flight::{Landing, Seat};
+use crate::collapse::flight::{FetchResult, WaiterGuard};
 use crate::collapse::shared_fetch::{Found, SharedFetch, join_or_lead};
 use crate::collapse::{Lead, Role};
 use crate::downstream::body::{Segment, Segments};
@@ -169,25 +169,25 @@ impl SharedFetch for SliceRequest<'_> {
         drop(tasks.spawn(SliceFetch(task).run(self.slicing.clone())));
     }
 
-    async fn take(&mut self, seat: Seat, _leads: bool) -> Option<Self::Answer> {
+    async fn take(&mut self, guard: WaiterGuard, _leads: bool) -> Option<Self::Answer> {
         let Object { context, key, stored, demand, .. } = self.object;
-        match seat.landed().await {
-            Landing::Shared(partial) => {
+        match guard.landed().await {
+            FetchResult::Shared(partial) => {
                 let epochs = &context.core.edge.epochs;
                 let is_ours = partial.part.is_some()
                     && may_combine(&partial.head.validators, &stored.head().validators)
-                    && epochs.may_share(*demand, seat.stamp(), &key.resource(), &partial.tags);
+                    && epochs.may_share(*demand, guard.stamp(), &key.resource(), &partial.tags);
                 let reader = partial.flow.read().filter(|_| is_ours);
                 reader.map(|reader| Ok(Slice::Arriving(reader)))
             }
-            Landing::Changed => Some(Err(Broken::Changed)),
-            Landing::Failed(error) => Some(Err(Broken::Failed(error))),
-            Landing::Refused { upstream, status } => {
+            FetchResult::Changed => Some(Err(Broken::Changed)),
+            FetchResult::Failed(error) => Some(Err(Broken::Failed(error))),
+            FetchResult::Refused { upstream, status } => {
                 let upstream = upstream.to_string();
                 let error = FetchError::SharedFailure { upstream, status };
                 Some(Err(Broken::Failed(Arc::new(error))))
             }
-            Landing::Validated(_) | Landing::Stored | Landing::Private => None,
+            FetchResult::Validated(_) | FetchResult::Stored | FetchResult::Private => None,
         }
     }
 }

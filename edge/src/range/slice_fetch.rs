@@ -10,7 +10,7 @@ use meridian_edge_rules::stored::StoredHead;
 use tracing::debug;
 
 use crate::collapse::arriving_body::Flow;
-use crate::collapse::flight::{Landing, Partial};
+use crate::collapse::flight::{FetchResult, Partial};
 use crate::fetch::attempts::Answered;
 use crate::fetch::request_head::{Condition, Purpose, varies_by_edge};
 use crate::fetch::task::FetchTask;
@@ -73,15 +73,15 @@ impl SliceFetch {
         let flight = &self.0.lead.flight;
         match (&slicing.of, received.answered.response.status()) {
             (_, StatusCode::PARTIAL_CONTENT) => {
-                self.bring_in(&slicing, received.answered, &received.times).await;
+                self.receive_and_store(&slicing, received.answered, &received.times).await;
             }
             (Some(_), status) if status.is_server_error() => {
                 let upstream = Arc::from(received.answered.upstream.name.as_str());
-                flight.land(Landing::Refused { upstream, status });
+                flight.land(FetchResult::Refused { upstream, status });
             }
             (Some(of), _) => self.changed(of),
             // The requested range begins beyond the end, or the object is empty.
-            (None, StatusCode::RANGE_NOT_SATISFIABLE) => flight.land(Landing::Private),
+            (None, StatusCode::RANGE_NOT_SATISFIABLE) => flight.land(FetchResult::Private),
             (None, _) => fetch::receive(&self.0, received).await,
         }
     }
@@ -90,10 +90,10 @@ impl SliceFetch {
     fn changed(&self, of: &Stored) {
         let FetchTask { context, key, lead, .. } = &self.0;
         context.core.edge.store.forget_parts(key, of);
-        lead.flight.land(Landing::Changed);
+        lead.flight.land(FetchResult::Changed);
     }
 
-    async fn bring_in(&self, slicing: &Slicing, answered: Answered, times: &Exchange) {
+    async fn receive_and_store(&self, slicing: &Slicing, answered: Answered, times: &Exchange) {
         let FetchTask { context, key, forward, lead } = &self.0;
         let RequestContext { core, site, client, .. } = context;
         let Answered { response, upstream } = answered;
@@ -119,13 +119,13 @@ impl SliceFetch {
             None if of.is_whole() => {
                 let (request, forward) = (&client.headers, Some(forward));
                 let goal = Goal { lead, key, request, forward, upstream: &upstream };
-                fetch::bring_in(core, site, goal, head, body, times).await;
+                fetch::receive_and_store(core, site, goal, head, body, times).await;
                 return;
             }
             None if if_range(&head.validators).is_none() || varies_by_edge(&fields) => {
                 // Without a strong validator the next slice could belong to another representation.
                 core.edge.collapse.keep_apart(key, times.received.mono);
-                return lead.flight.land(Landing::Private);
+                return lead.flight.land(FetchResult::Private);
             }
             None => {}
         }
@@ -164,7 +164,7 @@ impl SliceFetch {
             None => {
                 let FetchTask { context: RequestContext { core, .. }, key, lead, .. } = &self.0;
                 core.edge.collapse.keep_apart(key, core.mono());
-                lead.flight.land(Landing::Private);
+                lead.flight.land(FetchResult::Private);
             }
         }
     }
@@ -206,7 +206,7 @@ impl SliceFetch {
             let object = Stored::new(key, &head, &surrogate, object, mark());
             edge.store.insert(&object, &client.headers);
         }
-        lead.flight.land(Landing::Shared(Arc::new(partial)));
+        lead.flight.land(FetchResult::Shared(Arc::new(partial)));
 
         let ended = fetch::pump(core, lead, body, &flow, length, leftover).await;
         let ended = ended.and_then(|()| flow.is_of(of.range.length()));

@@ -24,7 +24,7 @@ use meridian_edge_rules::stored::StoredHead;
 use meridian_edge_rules::time::Now;
 use meridian_edge_rules::validate::Precondition;
 
-use crate::collapse::flight::{Landing, Seat};
+use crate::collapse::flight::{FetchResult, WaiterGuard};
 use crate::collapse::shared_fetch::{Found, SharedFetch, join_or_lead};
 use crate::collapse::{Lead, Role};
 use crate::downstream::body::Body;
@@ -36,7 +36,7 @@ use crate::purge::epochs::{Demand, Mark, PurgeState};
 use crate::range::slice_body::{Assembly, Broken, Object};
 use crate::range::slice_fetch::{SliceFetch, Slicing};
 use crate::respond;
-use crate::respond::control_lag_policy::NO_DOUBT;
+use crate::respond::control_lag_policy::UNRESTRICTED;
 use crate::respond::from_store::{StoredAnswer, hit, missing, outcome};
 use crate::respond::range_outcome::RangeOutcome;
 use crate::respond::shield_headers;
@@ -117,7 +117,7 @@ struct FirstSlice<'a> {
 
 /// The result of waiting for a fetch.
 enum Waited {
-    Landed(Landing),
+    Landed(FetchResult),
     /// The head of a stale object, because upstream takes too long.
     Stale(Stored),
     Answer(Response<Body>),
@@ -172,60 +172,62 @@ impl SharedFetch for FirstSlice<'_> {
         drop(tasks.spawn(SliceFetch(task).run(self.slicing.clone())));
     }
 
-    async fn take(&mut self, seat: Seat, leads: bool) -> Option<RangeOutcome> {
+    async fn take(&mut self, guard: WaiterGuard, leads: bool) -> Option<RangeOutcome> {
         let SlicedRequest { context, key, demand } = self.request;
         let (core, forward) = (&context.core, &self.forward);
-        let waiter = Waiter { context, key, forward, demand, leads, doubt: &NO_DOUBT };
-        let object = match self.request.landed(&waiter, &seat).await {
+        let waiter = Waiter { context, key, forward, demand, leads, lag_policy: &UNRESTRICTED };
+        let object = match self.request.landed(&waiter, &guard).await {
             Waited::Answer(response) => return Some(RangeOutcome::done(response)),
             Waited::Stale(object) => object,
-            Waited::Landed(landing) => {
-                let stale = stale_check(&landing).and_then(|may| self.request.stale(forward, may));
-                match (stale, self.object(&seat, &landing)) {
+            Waited::Landed(result) => {
+                let stale = stale_check(&result).and_then(|may| self.request.stale(forward, may));
+                match (stale, self.object(&guard, &result)) {
                     (Some(object), _) => object,
-                    (None, Some(object)) if self.is_for_request(&seat, &object) => object,
+                    (None, Some(object)) if self.is_for_request(&guard, &object) => object,
                     (None, Some(_)) => return None,
                     (None, None) => {
-                        let is_private = matches!(landing, Landing::Private);
-                        let response = waiter.land(&seat, landing).map(RangeOutcome::done);
+                        let is_private = matches!(result, FetchResult::Private);
+                        let response = waiter.land(&guard, result).map(RangeOutcome::done);
                         let passes = is_private && !core.edge.collapse.is_apart(key, core.mono());
                         return response.or(passes.then_some(RangeOutcome::Pass));
                     }
                 }
             }
         };
-        // The seat is held until the awaited slice is being read.
+        // The guard is held until the awaited slice is being read.
         self.request.respond(&object, Some(forward.why)).await.map(RangeOutcome::done)
     }
 }
 
 impl FirstSlice<'_> {
     /// The head of the object, if the result of the fetch is an object in slices.
-    fn object(&self, seat: &Seat, landing: &Landing) -> Option<Stored> {
-        match landing {
-            Landing::Shared(partial) => {
+    fn object(&self, guard: &WaiterGuard, result: &FetchResult) -> Option<Stored> {
+        match result {
+            FetchResult::Shared(partial) => {
                 let len = partial.part?.complete_length;
                 let body = StoredBody::Sliced { len, size: self.slicing.size };
-                let mark = Mark::new(seat.filled(), partial.tags.clone());
+                let mark = Mark::new(guard.filled(), partial.tags.clone());
                 let (head, surrogate) = (&partial.head, &partial.surrogate);
                 Some(Stored::new(self.request.key, head, surrogate, body, mark))
             }
-            Landing::Validated(stored) => Some(stored.clone()).filter(|one| !one.body().is_whole()),
-            Landing::Stored
-            | Landing::Changed
-            | Landing::Private
-            | Landing::Refused { .. }
-            | Landing::Failed(_) => None,
+            FetchResult::Validated(stored) => {
+                Some(stored.clone()).filter(|one| !one.body().is_whole())
+            }
+            FetchResult::Stored
+            | FetchResult::Changed
+            | FetchResult::Private
+            | FetchResult::Refused { .. }
+            | FetchResult::Failed(_) => None,
         }
     }
 
     /// Whether this request may use the result of the fetch.
-    fn is_for_request(&self, seat: &Seat, object: &Stored) -> bool {
+    fn is_for_request(&self, guard: &WaiterGuard, object: &Stored) -> bool {
         let SlicedRequest { context: RequestContext { core, client, .. }, key, demand } =
             self.request;
         let tags = object.mark().tags();
-        seat.answers(&object.head().vary, &client.headers, &self.forward)
-            && core.edge.epochs.may_share(demand, seat.stamp(), &key.resource(), tags)
+        guard.answers(&object.head().vary, &client.headers, &self.forward)
+            && core.edge.epochs.may_share(demand, guard.stamp(), &key.resource(), tags)
     }
 }
 
@@ -256,18 +258,18 @@ impl<'a> SlicedRequest<'a> {
     }
 
     /// Waits for the fetch of a first slice, like [`Waiter::landed`] for other fetches.
-    async fn landed(&self, waiter: &Waiter<'_>, seat: &Seat) -> Waited {
+    async fn landed(&self, waiter: &Waiter<'_>, guard: &WaiterGuard) -> Waited {
         if !waiter.forward.stale.as_ref().is_some_and(is_sliced) {
-            return waiter.landed(seat).await.map_or_else(Waited::Answer, Waited::Landed);
+            return waiter.landed(guard).await.map_or_else(Waited::Answer, Waited::Landed);
         }
         let patience = self.context.site.resilience.stale_patience;
         let stale = self.stale(waiter.forward, may_serve_stale_on_error);
         if let (Some(patience), Some(stale)) = (patience, stale) {
-            let landing = waiter.patiently(patience, seat.began(), seat.landed()).await;
-            return landing.map_or(Waited::Stale(stale), Waited::Landed);
+            let result = waiter.patiently(patience, guard.began(), guard.landed()).await;
+            return result.map_or(Waited::Stale(stale), Waited::Landed);
         }
-        let landed = waiter.in_time(seat.landed()).await;
-        Waited::Landed(landed.unwrap_or_else(|error| Landing::Failed(Arc::new(error))))
+        let landed = waiter.in_time(guard.landed()).await;
+        Waited::Landed(landed.unwrap_or_else(|error| FetchResult::Failed(Arc::new(error))))
     }
 
     /// The head of a stale object that may replace an error (RFC 5861 §4).
@@ -362,15 +364,15 @@ impl<'a> SlicedRequest<'a> {
 type MayServe = fn(&StoredHead<HeaderLines>, &Policy, Now) -> bool;
 
 /// Which stale responses may replace this result, if it is a failure.
-fn stale_check(landing: &Landing) -> Option<MayServe> {
-    match landing {
-        Landing::Refused { .. } => Some(may_serve_stale_on_error),
-        Landing::Failed(_) => Some(may_serve_when_disconnected),
-        Landing::Shared(_)
-        | Landing::Validated(_)
-        | Landing::Stored
-        | Landing::Changed
-        | Landing::Private => None,
+fn stale_check(result: &FetchResult) -> Option<MayServe> {
+    match result {
+        FetchResult::Refused { .. } => Some(may_serve_stale_on_error),
+        FetchResult::Failed(_) => Some(may_serve_when_disconnected),
+        FetchResult::Shared(_)
+        | FetchResult::Validated(_)
+        | FetchResult::Stored
+        | FetchResult::Changed
+        | FetchResult::Private => None,
     }
 }
 

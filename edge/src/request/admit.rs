@@ -162,7 +162,7 @@ fn at_gate<R: Answered>(
     let halted = access_rules::pass(core, site, request, peer, &mut progress);
     let is_waiting = matches!(halted, Some(Halt::Later(_)));
     let places = if is_waiting { Places::NONE } else { progress.extra.take_places() };
-    let of_rule = site.careful(progress.client_matched);
+    let of_rule = site.security_headers(progress.client_matched);
     let extra = ExtraFields { of_site, of_rule, ..ExtraFields::default() }.and(&progress.extra);
     let pages = ErrorPages::of(core, site, &progress, request.method());
     match halted {
@@ -210,7 +210,7 @@ fn waited(
             }
         };
         let answer = if let Some(response) = refusal {
-            let of_rule = site.careful(progress.client_matched);
+            let of_rule = site.security_headers(progress.client_matched);
             let extra = ExtraFields { of_site: &of_site, of_rule, ..ExtraFields::default() };
             let pages = ErrorPages::of(&core, &site, &progress, request.method());
             Answer::ready(response).with_pages(pages).with(extra.and(&progress.extra))

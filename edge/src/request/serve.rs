@@ -20,14 +20,14 @@ use meridian_edge_rules::time::Now;
 
 use crate::access_rules::error_pages::ErrorPages;
 use crate::access_rules::limits;
-use crate::collapse::flight::Seat;
+use crate::collapse::flight::WaiterGuard;
 use crate::collapse::shared_fetch::{Found, SharedFetch, join_or_lead};
 use crate::collapse::{Lead, Role};
 use crate::downstream::body::Body;
 use crate::downstream::client_request::{ClientRequest, Peer};
 use crate::error::FetchError;
 use crate::fetch;
-use crate::fetch::attempts::ask_for;
+use crate::fetch::attempts::send_upstream;
 use crate::fetch::priority::{Priority, is_covered};
 use crate::fetch::recall::{self, Recalled, Unread};
 use crate::fetch::request_head::Purpose;
@@ -45,7 +45,7 @@ use crate::request::side_effects::{self, Before};
 use crate::request::unchanged_request::{goes_alone, learn};
 use crate::request::{purge_method, reject};
 use crate::respond;
-use crate::respond::control_lag_policy::{Closed, Doubt};
+use crate::respond::control_lag_policy::{Closed, ControlLagPolicy};
 use crate::respond::from_store::{StoredAnswer, find_again, hit, missing, unsatisfiable};
 use crate::respond::range_outcome::RangeOutcome;
 use crate::site::outcome::Outcome;
@@ -419,17 +419,17 @@ pub(super) async fn forward_to(
     let by_rule = why == Fwd::Bypass && site.rules.bypasses(client.matched);
     let is_behind = client.child.as_ref().is_some_and(|child| child.passes);
     let closed = Closed::of(core, site, client, why);
-    let doubt = stale.and_then(|waiter| waiter.doubt.detail());
+    let lag = stale.and_then(|waiter| waiter.lag_policy.detail());
     let behind = is_behind.then_some("purges-behind");
-    let detail = by_rule.then_some("rule").or(behind).or(closed.detail()).or(doubt);
+    let detail = by_rule.then_some("rule").or(behind).or(closed.detail()).or(lag);
     let status = site.cache_status(&core.edge.name, None);
     let mut status = CacheStatus { fwd: Some(why), detail, ..status };
     let before = Before::of(core, site, client);
     let priority = Priority::of_client(client, stale.is_some());
-    let asking = ask_for(context, body, purpose, priority);
+    let sending = send_upstream(context, body, purpose, priority);
     let answered = match stale {
-        None => asking.await,
-        Some(waiter) => match waiter.patient(asking).await {
+        None => sending.await,
+        Some(waiter) => match waiter.patient(sending).await {
             Ok(answered) => answered,
             Err(response) => return response,
         },
@@ -521,20 +521,20 @@ struct WholeFetch<'a> {
     forward: Forward<Stored>,
     /// The purges that the response must take into account.
     demand: Demand,
-    doubt: Doubt,
+    lag_policy: ControlLagPolicy,
 }
 
 impl<'a> WholeFetch<'a> {
     fn new(context: &'a RequestContext, key: &'a CacheKey, forward: Forward<Stored>) -> Self {
         let RequestContext { core, site, client, .. } = context;
         let demand = core.edge.epochs.demand(&key.resource());
-        let doubt = Doubt::of(core, site, client, &forward, core.mono());
-        Self { context, key, forward, demand, doubt }
+        let lag_policy = ControlLagPolicy::of(core, site, client, &forward, core.mono());
+        Self { context, key, forward, demand, lag_policy }
     }
 
     fn waiter(&self, leads: bool) -> Waiter<'_> {
-        let Self { context, key, forward, demand, doubt } = self;
-        Waiter { context, key, forward, demand: *demand, leads, doubt }
+        let Self { context, key, forward, demand, lag_policy } = self;
+        Waiter { context, key, forward, demand: *demand, leads, lag_policy }
     }
 
     /// Asks upstream for this client alone. Boxed, because thousands of requests wait at a time,
@@ -569,8 +569,8 @@ impl SharedFetch for WholeFetch<'_> {
         drop(self.context.core.tasks.spawn(Box::pin(fetch::run(task)))); // boxed, as it is large and moved several times
     }
 
-    async fn take(&mut self, seat: Seat, leads: bool) -> Option<Response<Body>> {
-        let may_share = leads || self.doubt.allows(seat.began(), self.context.core.mono());
-        if may_share { self.waiter(leads).take(&seat).await } else { None }
+    async fn take(&mut self, guard: WaiterGuard, leads: bool) -> Option<Response<Body>> {
+        let may_share = leads || self.lag_policy.allows(guard.began(), self.context.core.mono());
+        if may_share { self.waiter(leads).take(&guard).await } else { None }
     }
 }

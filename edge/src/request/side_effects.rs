@@ -16,7 +16,7 @@ use meridian_edge_rules::invalidate::{invalidated, invalidates, stands_for_get};
 use meridian_edge_rules::stored::StoredHead;
 use meridian_edge_rules::time::Now;
 
-use crate::collapse::flight::{Landing, Seat};
+use crate::collapse::flight::{FetchResult, WaiterGuard};
 use crate::downstream::body::Body;
 use crate::downstream::client_request::ClientRequest;
 use crate::error::FetchError;
@@ -209,10 +209,10 @@ fn posted(
 pub(crate) async fn kept(
     core: &Core,
     client: &ClientRequest,
-    seat: &Seat,
+    guard: &WaiterGuard,
     status: CacheStatus<'_>,
 ) -> Response<Body> {
-    let Landing::Shared(partial) = seat.landed().await else {
+    let FetchResult::Shared(partial) = guard.landed().await else {
         let error = FetchError::ProxyInternalError;
         return respond::upstream_error(&core.edge.name, client, &error, &status);
     };

@@ -24,7 +24,7 @@ use crate::store::Stored;
 
 /// The restrictions for one request of a route with `revalidate`.
 #[derive(Debug, Default)]
-pub(crate) struct Doubt {
+pub(crate) struct ControlLagPolicy {
     /// The lag as text; `None`: no restrictions.
     words: Option<String>,
     /// The greatest age of a fetch that may be shared.
@@ -32,9 +32,10 @@ pub(crate) struct Doubt {
 }
 
 /// No restrictions.
-pub(crate) static NO_DOUBT: Doubt = Doubt { words: None, share: Duration::MAX };
+pub(crate) static UNRESTRICTED: ControlLagPolicy =
+    ControlLagPolicy { words: None, share: Duration::MAX };
 
-impl Doubt {
+impl ControlLagPolicy {
     pub(crate) fn of(
         core: &Core,
         site: &Site,

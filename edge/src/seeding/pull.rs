@@ -21,7 +21,7 @@ use meridian_edge_rules::exchange::RequestView;
 use sha2::Digest as _;
 use tokio::time::sleep;
 
-use crate::collapse::flight::Landing;
+use crate::collapse::flight::FetchResult;
 use crate::collapse::{Role, Wanted};
 use crate::downstream::client_request::{ClientRequest, Peer};
 use crate::downstream::connection::Connection;
@@ -275,31 +275,33 @@ impl Puller<'_> {
         let role = core.edge.collapse.join(key, &client.headers, &[], demand, now);
         let mut lead = match role {
             Role::Leader(lead) | Role::Apart(lead) => lead,
-            Role::Follower(seat) => {
-                drop(seat.landed().await);
+            Role::Follower(guard) => {
+                drop(guard.landed().await);
                 sleep(PAUSE).await; // its body may still be arriving
                 return Ok(false);
             }
         };
         if !self.anew && self.is_here(key, client) {
-            lead.flight.land(Landing::Stored); // stored since the lookup
+            lead.flight.land(FetchResult::Stored); // stored since the lookup
             return Ok(false);
         }
         lead.wanted = Wanted::ByStore;
-        let seat = lead.seat();
+        let guard = lead.add_waiter();
         let (core_, site_, client) = (Arc::clone(core), Arc::clone(site), Arc::clone(client));
         let context =
             RequestContext { core: core_, site: site_, client, withheld: Withheld::default() };
         fetch::run(FetchTask { context, key: key.clone(), forward, lead }).await;
-        match seat.landed().await {
-            Landing::Shared(_) | Landing::Validated(_) => match self.unstored(key, now) {
+        match guard.landed().await {
+            FetchResult::Shared(_) | FetchResult::Validated(_) => match self.unstored(key, now) {
                 None => Ok(true),
                 Some(why) => Err(why),
             },
-            Landing::Stored | Landing::Changed => Ok(false),
-            Landing::Refused { status, .. } => Err(later(format!("the origin answered {status}"))),
-            Landing::Failed(error) => Err(later(error.to_string())),
-            Landing::Private => {
+            FetchResult::Stored | FetchResult::Changed => Ok(false),
+            FetchResult::Refused { status, .. } => {
+                Err(later(format!("the origin answered {status}")))
+            }
+            FetchResult::Failed(error) => Err(later(error.to_string())),
+            FetchResult::Private => {
                 let unknown = || never("the response may not be cached");
                 Err(self.unstored(key, now).unwrap_or_else(unknown))
             }

@@ -220,7 +220,7 @@ mod tests {
             compression: None,
             rules: SiteRules::new(&config.rule, &config.origins, str::to_owned),
             access_rules: Box::default(),
-            careful: Box::default(),
+            security_headers: Box::default(),
             function: None,
             control: None,
             shows_cache_status: true,

@@ -11,7 +11,7 @@
 use std::collections::BTreeSet;
 use std::sync::atomic::{AtomicU64, Ordering};
 
-use crate::store::eviction_score::{Memory, Worth};
+use crate::store::eviction_score::{EvictionScore, Memory};
 
 /// What is known of an entry.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -129,7 +129,7 @@ impl Balance {
 
     /// Records the score of an entry that is being evicted. Popular entries only age with it if it
     /// lost against them, not if its own kind had too much.
-    pub(crate) fn evicting(&self, kind: Kind, score: Worth) {
+    pub(crate) fn evicting(&self, kind: Kind, score: EvictionScore) {
         let only_it = self.is_above_limit(kind);
         for other in Kind::ALL {
             if other == kind || !only_it {
@@ -143,13 +143,13 @@ impl Balance {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Turn {
     pub(crate) kind: Kind,
-    pub(crate) score: Worth,
+    pub(crate) score: EvictionScore,
 }
 
 /// The turns of all entries.
 #[derive(Debug)]
 pub(crate) struct Queue {
-    turns: Each<BTreeSet<(Worth, u64)>>,
+    turns: Each<BTreeSet<(EvictionScore, u64)>>,
     last: u64,
     pub(crate) memory: Memory,
 }
@@ -160,7 +160,7 @@ impl Queue {
     }
 
     /// Makes the turn unique, even if two keys have the same hash.
-    pub(crate) fn line_up(&mut self, kind: Kind, score: Worth, hash: u64) -> Turn {
+    pub(crate) fn line_up(&mut self, kind: Kind, score: EvictionScore, hash: u64) -> Turn {
         loop {
             self.last += 1;
             let score = score.in_line(self.last);
@@ -199,8 +199,8 @@ mod tests {
         let (balance, mut queue) = (Balance::new(3_200), Queue::new());
         for ((kind, weight), score) in Kind::ALL.into_iter().zip(weights).zip(scores) {
             balance.add(kind, weight);
-            let floor = Worth::from_bits(f64::from(score).to_bits());
-            queue.line_up(kind, Worth::new(1, 1_000, u64::MAX, floor), 7);
+            let floor = EvictionScore::from_bits(f64::from(score).to_bits());
+            queue.line_up(kind, EvictionScore::new(1, 1_000, u64::MAX, floor), 7);
         }
         let (turn, _) = queue.next(&balance).unwrap();
         balance.evicting(turn.kind, turn.score);

@@ -17,9 +17,9 @@ const ORDER: u64 = (1 << 20) - 1;
 
 /// A score. Entries used now start from the score of the last evicted one.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) struct Worth(u64); // non-negative floats are ordered like their bits
+pub(crate) struct EvictionScore(u64); // non-negative floats are ordered like their bits
 
-impl Worth {
+impl EvictionScore {
     /// The score after `uses` of an entry that takes `weight` of a store of `capacity`.
     pub(crate) fn new(uses: u8, weight: u32, capacity: u64, floor: Self) -> Self {
         let weight = f64::from(weight.max(1));
@@ -100,24 +100,26 @@ mod tests {
 
     #[test]
     fn small_popular_and_recent_entries_score_higher() {
-        let worth = |uses, weight| Worth::new(uses, weight, u64::MAX, Worth::default());
-        assert!(worth(2, 1_000) > worth(1, 1_000));
-        assert!(worth(1, 1_000) > worth(1, 2_000));
-        assert!(worth(6, 60_000) > worth(1, 1_000), "six uses for sixty times the place");
-        assert!(worth(5, 60_000) < worth(1, 1_000));
-        let floor = worth(MAX_USES, 1_000);
-        let late = Worth::new(1, u32::MAX, u64::MAX, floor);
+        let score =
+            |uses, weight| EvictionScore::new(uses, weight, u64::MAX, EvictionScore::default());
+        assert!(score(2, 1_000) > score(1, 1_000));
+        assert!(score(1, 1_000) > score(1, 2_000));
+        assert!(score(6, 60_000) > score(1, 1_000), "six uses for sixty times the place");
+        assert!(score(5, 60_000) < score(1, 1_000));
+        let floor = score(MAX_USES, 1_000);
+        let late = EvictionScore::new(1, u32::MAX, u64::MAX, floor);
         assert!(late > floor, "who comes now is above who went");
-        assert_eq!(worth(1, 0), worth(1, 1));
+        assert_eq!(score(1, 0), score(1, 1));
     }
 
     #[test]
     fn large_entries_need_more_uses() {
-        let worth = |uses, capacity| Worth::new(uses, 1_000, capacity, Worth::default());
-        assert_eq!(worth(1, 3_000), worth(1, u64::MAX), "a third is much");
-        assert!(worth(1, 2_999) < worth(1, 3_000));
-        assert!(worth(3, 1_000) < worth(1, 3_000), "nine times less for all of it");
-        assert!(worth(4, 1_000) > worth(1, 3_000));
+        let score =
+            |uses, capacity| EvictionScore::new(uses, 1_000, capacity, EvictionScore::default());
+        assert_eq!(score(1, 3_000), score(1, u64::MAX), "a third is much");
+        assert!(score(1, 2_999) < score(1, 3_000));
+        assert!(score(3, 1_000) < score(1, 3_000), "nine times less for all of it");
+        assert!(score(4, 1_000) > score(1, 3_000));
     }
 
     #[test]

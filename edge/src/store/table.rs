@@ -18,7 +18,7 @@ use hashbrown::HashTable;
 use parking_lot::{Mutex, MutexGuard, RwLock, RwLockWriteGuard};
 
 use crate::store::eviction_queue::{Balance, Kind, Queue, Turn};
-use crate::store::eviction_score::{MAX_USES, Worth};
+use crate::store::eviction_score::{EvictionScore, MAX_USES};
 
 /// Number of shards, high enough that cores rarely wait for each other.
 const SHARDS: usize = 256;
@@ -59,7 +59,7 @@ pub(crate) enum Event {
 struct Entry<V> {
     value: V,
     /// Of its [`Turn`].
-    score: Worth,
+    score: EvictionScore,
     /// The score of the last evicted entry at the time of the last use.
     floor: AtomicU64,
     weight: u32,
@@ -88,10 +88,10 @@ impl<V: TableValue> Entry<V> {
     }
 
     /// Its kind and score now.
-    fn standing(&self, capacity: u64) -> (Kind, Worth) {
+    fn standing(&self, capacity: u64) -> (Kind, EvictionScore) {
         let uses = self.uses.load(Ordering::Relaxed);
-        let floor = Worth::from_bits(self.floor.load(Ordering::Relaxed));
-        let score = Worth::new(uses, self.weight, capacity, floor);
+        let floor = EvictionScore::from_bits(self.floor.load(Ordering::Relaxed));
+        let score = EvictionScore::new(uses, self.weight, capacity, floor);
         (Kind::of(uses, self.value.is_error()), score)
     }
 }
@@ -248,7 +248,12 @@ impl<V: TableValue> Table<V> {
         let uses = queue.memory.comes(hash, others);
         let kind = Kind::of(uses, value.is_error());
         let floor = self.balance.floor(kind);
-        let score = Worth::new(uses, weight, self.balance.capacity(), Worth::from_bits(floor));
+        let score = EvictionScore::new(
+            uses,
+            weight,
+            self.balance.capacity(),
+            EvictionScore::from_bits(floor),
+        );
         let turn = queue.line_up(kind, score, hash);
         self.balance.add(kind, weight);
         let (uses, floor) = (AtomicU8::new(uses), AtomicU64::new(floor));

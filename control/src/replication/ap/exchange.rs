@@ -214,7 +214,7 @@ impl Exchange {
                     // Changes missed here are noticed the next time.
                     tokio::select! {
                         _ = urgent.changed() => {}
-                        () = gathered(&mut news) => {}
+                        () = wait_for_batch(&mut news) => {}
                         () = tokio::time::sleep(pause) => {}
                     }
                 }
@@ -405,7 +405,7 @@ impl Exchange {
 }
 
 /// Waits for new operations, and for more within the gathering time.
-async fn gathered(news: &mut watch::Receiver<u64>) {
+async fn wait_for_batch(news: &mut watch::Receiver<u64>) {
     if news.changed().await.is_ok() {
         tokio::time::sleep(GATHER).await;
     }

@@ -297,7 +297,7 @@ impl Log {
         self.state_of().arrivals.head()
     }
 
-    /// The knowledge at the entry `seq`.
+    /// The version vector at `seq`.
     pub(crate) fn vector_at(&self, seq: u64) -> Vector {
         self.state_of().arrivals.at(seq)
     }

@@ -296,7 +296,7 @@ type Append = AppendEntriesRequest<TypeConfig>;
 type Appended<'s> = BoxStream<'s, Result<StreamAppendResult<TypeConfig>, Failed>>;
 
 /// Drops messages without entries if a later one within [`NEWS_PAUSE`] includes their content.
-fn gathered(input: impl Stream<Item = Append> + Unpin) -> impl Stream<Item = Append> {
+fn coalesce_appends(input: impl Stream<Item = Append> + Unpin) -> impl Stream<Item = Append> {
     stream::unfold(input.fuse(), async |mut input| {
         let mut message = input.next().await?;
         if message.entries.is_empty() {
@@ -323,7 +323,7 @@ impl RaftNetworkV2<TypeConfig> for Link {
     where
         S: Stream<Item = Append> + OptionalSend + Unpin + 'static,
     {
-        stream_append_sequential(self, Box::pin(gathered(input)), option)
+        stream_append_sequential(self, Box::pin(coalesce_appends(input)), option)
     }
 
     async fn append_entries(
@@ -410,7 +410,7 @@ mod tests {
     use openraft::EntryPayload;
     use openraft::entry::RaftEntry;
 
-    use super::{Append, gathered};
+    use super::{Append, coalesce_appends};
     use crate::replication::raft::types::TypeConfig;
 
     /// A message with the committed index `agreed`, with or without an entry.
@@ -439,7 +439,7 @@ mod tests {
             (vec![(5, true)], (5, true)),
         ];
         let (arrive, mut arrived) = tokio::sync::mpsc::channel(2);
-        let mut sent = pin!(gathered(stream::poll_fn(|task| arrived.poll_recv(task))));
+        let mut sent = pin!(coalesce_appends(stream::poll_fn(|task| arrived.poll_recv(task))));
         for (arriving, want) in rounds {
             for (agreed, has_entry) in arriving {
                 arrive.try_send(message(agreed, has_entry)).unwrap();

@@ -41,7 +41,7 @@ pub(super) struct Meridian<'a> {
 
 /// Score of an object after `uses` requests, without the floor: uses^1.75 / size^0.75, and less for
 /// objects above a third of the store.
-pub(super) fn own_worth(uses: u32, size: u64, capacity: u64) -> f64 {
+pub(super) fn compute_score(uses: u32, size: u64, capacity: u64) -> f64 {
     let size = size.max(1) as f64;
     let own = (f64::from(uses).powi(7) / size.powi(3)).sqrt().sqrt();
     let thirds = (3.0 * size / capacity as f64).max(1.0);
@@ -75,7 +75,7 @@ impl<'a> Meridian<'a> {
         let at = object as usize;
         self.uses[at] = (self.uses[at] + 1).min(MAX_USES);
         let queue = queue(self.uses[at]);
-        let own = own_worth(self.uses[at], self.sizes[at], self.capacity);
+        let own = compute_score(self.uses[at], self.sizes[at], self.capacity);
         // Non-negative floats are ordered like their bits.
         self.ranks[at] = ((self.floors[queue] + own).to_bits(), self.now);
         queue
@@ -147,12 +147,12 @@ impl Cache for Meridian<'_> {
 
 #[cfg(test)]
 mod tests {
-    use super::own_worth;
+    use super::compute_score;
 
     #[test]
     fn score_grows_with_uses_and_falls_with_size() {
         let is = |uses, size, capacity, worth: f64| {
-            let found = own_worth(uses, size, capacity);
+            let found = compute_score(uses, size, capacity);
             assert!((found / worth - 1.0).abs() < 1e-12, "{uses} uses, size {size}: {found}");
         };
         is(1, 1, 100, 1.0);

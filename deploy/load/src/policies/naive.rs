@@ -3,7 +3,7 @@
 
 use crate::policies::Policy;
 use crate::policies::cache::Cache;
-use crate::policies::meridian::{NEW, PARTS, POPULAR, own_worth};
+use crate::policies::meridian::{NEW, PARTS, POPULAR, compute_score};
 
 /// A simple cache: `lists` hold objects from the oldest to the newest.
 struct Naive<'a> {
@@ -217,7 +217,7 @@ impl Naive<'_> {
         let uses = (self.asked[object as usize] + 1).min(63);
         self.asked[object as usize] = uses;
         // Exactly the same arithmetic, so that both versions agree on equal scores.
-        let own = own_worth(uses as u32, self.sizes[object as usize], self.capacity);
+        let own = compute_score(uses as u32, self.sizes[object as usize], self.capacity);
         let floor = if uses > 1 { self.inflation } else { self.inflation_of_new };
         self.last[object as usize] = (floor + own, self.now);
         if !hit {

@@ -5,7 +5,7 @@ use crate::policies::ranks::Ranks;
 
 /// The score of an object.
 #[derive(Clone, Copy)]
-pub(super) enum Worth {
+pub(super) enum EvictionScore {
     /// Requests since it was stored.
     Frequency,
     /// The same divided by its size, plus the score of the last evicted object, so that unused
@@ -17,7 +17,7 @@ pub(super) struct Ranked<'a> {
     sizes: &'a [u64],
     capacity: u64,
     used: u64,
-    worth: Worth,
+    worth: EvictionScore,
     /// Requests since it was stored; 0 if it is not.
     asked: Vec<u32>,
     ranks: Ranks,
@@ -27,7 +27,7 @@ pub(super) struct Ranked<'a> {
 }
 
 impl<'a> Ranked<'a> {
-    pub(super) fn new(capacity: u64, sizes: &'a [u64], worth: Worth) -> Self {
+    pub(super) fn new(capacity: u64, sizes: &'a [u64], worth: EvictionScore) -> Self {
         let (asked, ranks) = (vec![0; sizes.len()], Ranks::new(sizes.len()));
         Self { sizes, capacity, used: 0, worth, asked, ranks, evicted: 0.0, now: 0 }
     }
@@ -35,9 +35,9 @@ impl<'a> Ranked<'a> {
     fn worth(&self, object: u32) -> u64 {
         let asked = self.asked[object as usize];
         match self.worth {
-            Worth::Frequency => u64::from(asked),
+            EvictionScore::Frequency => u64::from(asked),
             // Non-negative floats are ordered like their bits.
-            Worth::FrequencyOverSize => {
+            EvictionScore::FrequencyOverSize => {
                 let size = self.sizes[object as usize].max(1) as f64;
                 (self.evicted + f64::from(asked) / size).to_bits()
             }
@@ -49,7 +49,7 @@ impl<'a> Ranked<'a> {
             let Some((least, (worth, _))) = self.ranks.pop() else { break };
             self.asked[least as usize] = 0;
             self.used -= self.sizes[least as usize];
-            if matches!(self.worth, Worth::FrequencyOverSize) {
+            if matches!(self.worth, EvictionScore::FrequencyOverSize) {
                 self.evicted = f64::from_bits(worth);
             }
         }
@@ -68,7 +68,7 @@ impl Cache for Ranked<'_> {
         if size > self.capacity {
             return false;
         }
-        if matches!(self.worth, Worth::Frequency) {
+        if matches!(self.worth, EvictionScore::Frequency) {
             self.evict_above(self.capacity - size);
         }
         self.asked[at] = 1;

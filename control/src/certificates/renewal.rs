@@ -70,7 +70,7 @@ const FOLLOWER: Duration = Duration::from_secs(1);
 const GATHER: Duration = Duration::from_millis(200);
 
 /// Tends all certificates.
-pub(crate) struct Tender<B> {
+pub(crate) struct Renewer<B> {
     pub(crate) board: B,
     pub(crate) seals: Arc<Seals>,
     pub(crate) ca: Ca,
@@ -110,7 +110,7 @@ impl Halt {
     }
 }
 
-impl<B: Board> Tender<B> {
+impl<B: Board> Renewer<B> {
     /// Tends while this replica leads, forever.
     ///
     /// Cancel safe: registers say how far each order is.
