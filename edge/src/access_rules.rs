@@ -1,8 +1,8 @@
 //! What a site decides before its cache is asked: the layers of its rules, in their order.
 //!
 //! A request of a client ([`crate::request`]) passes [`pass`], whatever way its answer takes. A site
-//! without a layer has no access rules ([`Site::access_rules`]) and pays one branch. Requests of other edges of this CDN were
-//! checked where their client came in, and are not checked again.
+//! without a layer has no access rules ([`Site::access_rules`]) and pays one branch. Requests of other edges of
+//! this CDN were checked where their client came in, and are not checked again.
 //!
 //! Each layer is a function in a file of its own: it lets a request go on, answers it, or needs time. What it
 //! decides is a pure function in `meridian_edge_access`. The code of a site ([`function`]) comes after all of them.

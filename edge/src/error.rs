@@ -215,7 +215,7 @@ impl FetchError {
                 Some(format!("no response within {limit:?}"))
             }
             Self::HttpResponseHeaderSectionSize { fields, bytes, .. } => {
-                Some(format!("the limit is {fields} headers and {bytes} bytes"))
+                Some(format!("a head has at most {fields} fields and {bytes} bytes"))
             }
             Self::ConnectionLimitReached { limit, .. } => {
                 Some(format!("{limit} requests are in flight and the queue is full"))
@@ -223,13 +223,13 @@ impl FetchError {
             Self::HttpProtocolError { reason, .. } | Self::HttpRequestError { reason } => {
                 Some((*reason).to_owned())
             }
-            Self::RequestTooLarge { limit } => Some(format!("the body limit is {limit} bytes")),
+            Self::RequestTooLarge { limit } => Some(format!("a body is at most {limit} bytes")),
             Self::DestinationUnavailable { .. } => Some("its breaker is open".to_owned()),
             Self::SharedFailure { .. } => {
                 Some("the request that this one waited for failed".to_owned())
             }
             Self::ProxyInternalError => {
-                Some("the edge is stopping, or an internal task ended early".to_owned())
+                Some("the edge is stopping, or a task of its own ended early".to_owned())
             }
             Self::ConnectionRefused { .. }
             | Self::DnsError { .. }

@@ -139,11 +139,6 @@ async fn a_full_disk_harms_no_request() {
     edge.process().signal(Signal::TERM);
     let ended = edge.process().end().await;
     assert_eq!(ended.status.code(), Some(0), "{}", ended.stderr);
-    assert_eq!(
-        ended.stderr.matches("access log lines are being dropped").count(),
-        1,
-        "{}",
-        ended.stderr
-    );
+    assert_eq!(ended.stderr.matches("log lines are being dropped").count(), 1, "{}", ended.stderr);
     assert!(ended.stderr.contains("No space left on device"), "{}", ended.stderr);
 }

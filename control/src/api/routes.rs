@@ -241,15 +241,10 @@ pub(super) static ROUTES: &[Route] = &[
         handler: |call| Box::pin(registers::read(call)),
     },
     Route {
-        endpoint: Endpoint::change(
-            "PUT",
-            "/v1/config/{key}",
-            CONFIG,
-            "Writes a configuration value",
-        )
-        .parameters(&[IF_MATCH, IF_NONE_MATCH, CONSISTENCY])
-        .takes::<NewValue>()
-        .returns::<Register>(),
+        endpoint: Endpoint::change("PUT", "/v1/config/{key}", CONFIG, "Sets a value")
+            .parameters(&[IF_MATCH, IF_NONE_MATCH, CONSISTENCY])
+            .takes::<NewValue>()
+            .returns::<Register>(),
         resource: "config",
         data: Data::Config,
         answered_by: AnsweredBy::Leader,
@@ -257,14 +252,9 @@ pub(super) static ROUTES: &[Route] = &[
         handler: |call| Box::pin(registers::put(call)),
     },
     Route {
-        endpoint: Endpoint::change(
-            "DELETE",
-            "/v1/config/{key}",
-            CONFIG,
-            "Removes a configuration value",
-        )
-        .parameters(&[IF_MATCH, CONSISTENCY])
-        .statuses(&[204]),
+        endpoint: Endpoint::change("DELETE", "/v1/config/{key}", CONFIG, "Removes a value")
+            .parameters(&[IF_MATCH, CONSISTENCY])
+            .statuses(&[204]),
         resource: "config",
         data: Data::Config,
         answered_by: AnsweredBy::Leader,
@@ -306,16 +296,11 @@ pub(super) static ROUTES: &[Route] = &[
         handler: |call| Box::pin(ready(Ok(seeds::list(call.context)))),
     },
     Route {
-        endpoint: Endpoint::change(
-            "POST",
-            "/v1/seeds",
-            PUBLISH,
-            "Prefetches URLs into the caches of edges",
-        )
-        .parameters(&[ONCE, seeds::TOTAL])
-        .takes::<SeedOrder>()
-        .statuses(&[202])
-        .returns::<SeedView>(),
+        endpoint: Endpoint::change("POST", "/v1/seeds", PUBLISH, "Prefetches URLs at edges")
+            .parameters(&[ONCE, seeds::TOTAL])
+            .takes::<SeedOrder>()
+            .statuses(&[202])
+            .returns::<SeedView>(),
         resource: "seeds",
         data: Data::Config,
         answered_by: AnsweredBy::Leader,

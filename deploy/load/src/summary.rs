@@ -243,8 +243,7 @@ fn notes(
         (
             is_long && tool.busy > BUSY,
             format!(
-                "the load generator was at its limit: {} threads, {:.0} % busy; the server may be \
-             faster than measured",
+                "the load generator was at its limit: {} threads, {:.0} % busy; the server may be even faster",
                 tool.threads,
                 tool.busy * 100.0
             ),
@@ -293,15 +292,13 @@ fn notes(
         ),
         (
             measured.was_filled,
-            "the caches were not empty at the start: the prediction assumes that they were, so \
-             expect more hits"
+            "the caches were not empty at the start, as the prediction assumes: expect more hits"
                 .to_owned(),
         ),
         (
             unanswered > 0,
             format!(
-                "{unanswered} requests got no response: what they cost the origin lowers the measured \
-             ratios"
+                "{unanswered} requests got no response: what they cost the origin lowers the measured ratios"
             ),
         ),
     ];

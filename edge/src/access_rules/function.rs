@@ -61,7 +61,7 @@ pub(super) fn select_function<'s>(
     (may_run && function.is_for(method, target, headers)).then_some(function)
 }
 
-/// Lets the function of `site` handle the request, if it has to. `clearance`: from the access rules, if the site has any.
+/// Lets the function of `site` handle the request, if it has to. `clearance`: from its access rules, if any.
 pub(crate) fn handle(
     core: &Arc<Core>,
     site: &Arc<Site>,

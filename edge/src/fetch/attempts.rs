@@ -451,7 +451,7 @@ impl Attempts<'_> {
                 }
                 _ => {
                     let (upstream, reason) =
-                        (upstream.name.clone(), "it switched protocols without an Upgrade request");
+                        (upstream.name.clone(), "it switched protocols unasked");
                     Err(FetchError::HttpProtocolError { upstream, reason })
                 }
             };

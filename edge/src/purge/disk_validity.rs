@@ -8,7 +8,7 @@
 //! | loading | the process starts; the lists of the disk are read | used as the next row says, once it is found |
 //! | behind | purges that were missed are not known yet | hidden |
 //! | current | a replica has answered, and the stream has reached the position that it named | used |
-//! | alone | `disk.purge_sync_timeout` has passed, and no replica answers or may be starting | used as `control_loss` of its route says |
+//! | alone | `disk.purge_sync_timeout` is over, no replica answers or may be starting | used as `control_loss` says |
 //! | off | there is no journal of purges | gone |
 //!
 //! # Invariants

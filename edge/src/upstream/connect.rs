@@ -133,8 +133,7 @@ pub(crate) async fn connect_http1(
     match connect(upstream, Offer::Http1, deadline).await? {
         Connected::Http1(wire) => Ok(wire),
         Connected::Http2(_) => {
-            let (upstream, reason) =
-                (upstream.name.clone(), "it chose HTTP/2, which was not offered");
+            let (upstream, reason) = (upstream.name.clone(), "it chose HTTP/2 unasked");
             Err(FetchError::HttpProtocolError { upstream, reason })
         }
     }

@@ -82,7 +82,7 @@ impl OriginTls {
             Err(problem) => problem.to_string(),
         };
         if seen.reported.as_ref() != Some(&problem) {
-            error!(target: "event", origin = self.origin, problem, "files of [origin.tls] not reloaded; keeping the old ones");
+            error!(target: "event", origin = self.origin, problem, "[origin.tls] not reloaded; keeping the old files");
             seen.reported = Some(problem);
         }
         false

@@ -45,7 +45,7 @@ pub(crate) fn take_head(
         Ok(Status::Complete(length)) if length <= limits.bytes => length,
         Ok(Status::Partial) if came.len() < limits.bytes => return Ok(None),
         Ok(_) | Err(Error::TooManyHeaders) => return Err(Unreadable::TooLarge),
-        Err(_) => return Err(Unreadable::Malformed("its headers are malformed")),
+        Err(_) => return Err(Unreadable::Malformed("its head is malformed")),
     };
     let mut response = Response::new(());
     let status = StatusCode::from_u16(parsed.code.unwrap_or_default());
@@ -164,10 +164,8 @@ pub(crate) fn stated_length(headers: &HeaderMap) -> Result<Option<u64>, &'static
         let number = std::str::from_utf8(member).ok().filter(|_| digits);
         let number: Option<u64> = number.and_then(|number| number.parse().ok());
         match (number, said) {
-            (None, _) => return Err("its Content-Length is not a number"),
-            (Some(number), Some(before)) if number != before => {
-                return Err("its Content-Length values differ");
-            }
+            (None, _) => return Err("its length is not a number"),
+            (Some(number), Some(before)) if number != before => return Err("its lengths differ"),
             (Some(number), _) => said = Some(number),
         }
     }

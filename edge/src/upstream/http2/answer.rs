@@ -181,7 +181,7 @@ fn why(error: &hyper::Error, connection: &Connection, progress: Option<&Progress
         // Which response made this edge end the connection is unknown.
         _ if cause.is_remote() || cause.is_go_away() => Unanswered::GivenUp(ended(error)),
         _ if cause.is_library() => {
-            let rule = "it violated the HTTP/2 protocol, or its headers are far too large";
+            let rule = "it broke the rules of HTTP/2, or its head is far too large";
             Unanswered::Broken(Unreadable::Malformed(rule).into())
         }
         _ => Unanswered::Broken(Broken::Ended(ended(error))),
