@@ -227,42 +227,9 @@ fn notes(
     let (lost, tally) = (counted.readings.is_some() && total.origin.is_none(), &total.tally);
     let unanswered = tally.requests.saturating_sub(tally.answered);
     let queued = tally.queued * 100 > tally.requests;
-    let is_late = tool.lag_p99_seconds > LATE && !matches!(options.pace, Pace::Closed { .. });
-    let is_long = measured.duration >= TELLING;
     let figures = total.figures(1.0);
     let beyond = figures.hit_ratio.zip(figures.claimed_hit_ratio).map(|(hit, said)| hit - said);
     let reported = [
-        (
-            tally.failed() > 0,
-            format!(
-                "{} of {} requests failed: hit ratios and latencies are those of the others",
-                tally.failed(),
-                tally.requests
-            ),
-        ),
-        (
-            is_long && tool.busy > BUSY,
-            format!(
-                "the load generator was at its limit: {} threads, {:.0} % busy; the server may be even faster",
-                tool.threads,
-                tool.busy * 100.0
-            ),
-        ),
-        (
-            is_long && tool.waited > STARVED,
-            format!(
-                "the machine is busy: the tool waited for a processor in {:.0} % of its time, so the \
-             real latencies may be lower",
-                tool.waited * 100.0
-            ),
-        ),
-        (
-            is_late,
-            format!(
-                "requests were sent up to {:.1} ms late: latencies are too long by as much",
-                tool.lag_p99_seconds * 1e3
-            ),
-        ),
         (
             options.is_foreign && beyond.is_some_and(|more| more > 0.05),
             "the responses claim fewer hits than were measured: perhaps --origin-stats does not \
@@ -273,7 +240,7 @@ fn notes(
             measured.purges > 0,
             format!(
                 "{} purges were applied during the run: the simulation does not include the additional \
-             fetches",
+                 fetches",
                 measured.purges
             ),
         ),
@@ -281,7 +248,7 @@ fn notes(
             queued,
             format!(
                 "{} requests were due while every connection was busy, which adds to their latency: \
-             try more connections to see whether the server is the cause",
+                 try more connections to see whether the server is the cause",
                 tally.queued
             ),
         ),
@@ -302,8 +269,54 @@ fn notes(
             ),
         ),
     ];
-    let reported = reported.into_iter().filter(|(holds, _)| *holds).map(|(_, text)| text);
+    let all = list_generator_notes(options, total, measured, tool).into_iter().chain(reported);
+    let reported = all.filter(|(holds, _)| *holds).map(|(_, text)| text);
     counted.notes.into_iter().chain(reported).collect()
+}
+
+/// Remarks on failed requests and on the load generator itself, each with whether it applies.
+fn list_generator_notes(
+    options: &Options,
+    total: &Sum,
+    measured: &Measured<'_>,
+    tool: &Tool,
+) -> [(bool, String); 4] {
+    let tally = &total.tally;
+    let is_late = tool.lag_p99_seconds > LATE && !matches!(options.pace, Pace::Closed { .. });
+    let is_long = measured.duration >= TELLING;
+    [
+        (
+            tally.failed() > 0,
+            format!(
+                "{} of {} requests failed: hit ratios and latencies are those of the others",
+                tally.failed(),
+                tally.requests
+            ),
+        ),
+        (
+            is_long && tool.busy > BUSY,
+            format!(
+                "the load generator was at its limit: {} threads, {:.0} % busy; the server may be even faster",
+                tool.threads,
+                tool.busy * 100.0
+            ),
+        ),
+        (
+            is_long && tool.waited > STARVED,
+            format!(
+                "the machine is busy: the tool waited for a processor in {:.0} % of its time, so the \
+                 real latencies may be lower",
+                tool.waited * 100.0
+            ),
+        ),
+        (
+            is_late,
+            format!(
+                "requests were sent up to {:.1} ms late: latencies are too long by as much",
+                tool.lag_p99_seconds * 1e3
+            ),
+        ),
+    ]
 }
 
 fn pace(pace: Pace) -> String {
