@@ -15,9 +15,9 @@ use tokio::task::JoinSet;
 use tokio::time::sleep;
 use tokio_util::sync::CancellationToken;
 
+use crate::access_rules::error_pages;
 use crate::error::RunError;
 use crate::functions::watch::watch;
-use crate::gate::error_pages;
 use crate::state::Edge;
 use crate::tls::since_1970;
 use crate::upkeep::origin_checks::OriginChecks;
@@ -57,7 +57,7 @@ pub(crate) async fn upkeep(edge: Arc<Edge>, stop: CancellationToken) -> Result<(
             site.limits().for_each(|limit| limit.counts().counters.sweep());
         }
         if let Some(disk) = &edge.disk {
-            edge.gate.set_loading(disk.is_loading());
+            edge.disk_validity.set_loading(disk.is_loading());
             disk.let_go();
         }
         let settings = edge.settings();
@@ -100,7 +100,7 @@ async fn take_disk(edge: Arc<Edge>) -> Option<Infallible> {
             }
         };
         if let Err(error) = sys::blocking(take).await {
-            tracing::error!(%error, "cannot look for the folder of the disk");
+            tracing::error!(%error, "cannot check the disk cache folder");
         }
         sleep(PAUSE).await;
     }
@@ -114,7 +114,7 @@ async fn keep_popular(edge: Arc<Edge>) -> Option<Infallible> {
         sleep(POPULAR).await;
         let edge = Arc::clone(&edge);
         if let Err(error) = sys::blocking(move || edge.store.offer_all()).await {
-            tracing::error!(%error, "cannot offer the disk what is popular");
+            tracing::error!(%error, "cannot queue popular responses for the disk");
         }
     }
 }
@@ -126,7 +126,7 @@ async fn renew(edge: Arc<Edge>) -> Option<Infallible> {
         if has_files(&edge) {
             let looking = Arc::clone(&edge);
             if let Err(error) = sys::blocking(move || look(&looking)).await {
-                tracing::error!(%error, "cannot look for renewed certificates");
+                tracing::error!(%error, "cannot check for renewed certificates");
             }
         }
         sleep(LOOK).await;

@@ -30,7 +30,7 @@ use crate::order::LinkChange;
 use crate::table::Table;
 
 /// Limit of connections, enough for people, scripts and a dashboard.
-const MOST_CONNECTIONS: usize = 64;
+const MAX_CONNECTIONS: usize = 64;
 
 /// Time limit for a head, and for a body.
 const PATIENCE: Duration = Duration::from_secs(10);
@@ -58,7 +58,7 @@ pub(crate) struct Api {
 /// Serves `listener` until it is dropped.
 pub(crate) async fn serve(api: Arc<Api>, listener: TcpListener) {
     let limits = Limits {
-        connections: MOST_CONNECTIONS,
+        connections: MAX_CONNECTIONS,
         head_size: LARGEST_HEAD,
         head_fields: HEAD_FIELDS,
         streams: STREAMS,
@@ -108,7 +108,7 @@ impl Api {
         self.tokens.authorize(request.headers(), Scope::Operate)?;
         let body = read(request).await?;
         let order: LinkChange = serde_json::from_slice(&body)
-            .map_err(|error| Problem::new(Code::BadRequest, format!("the order: {error}")))?;
+            .map_err(|error| Problem::new(Code::BadRequest, format!("invalid request: {error}")))?;
         json(&self.table.apply(&order).await?)
     }
 }
@@ -118,14 +118,14 @@ async fn read(request: Request<Incoming>) -> Result<Bytes, Problem> {
     match timeout(PATIENCE, body.collect()).await {
         Ok(Ok(body)) => Ok(body.to_bytes()),
         Ok(Err(error)) if error.is::<LengthLimitError>() => {
-            let detail = format!("the order is larger than {LARGEST_BODY} bytes");
+            let detail = format!("the request is larger than {LARGEST_BODY} bytes");
             Err(Problem::new(Code::TooLarge, detail))
         }
         Ok(Err(error)) => {
-            Err(Problem::new(Code::BadRequest, format!("the order cannot be read: {error}")))
+            Err(Problem::new(Code::BadRequest, format!("the request cannot be read: {error}")))
         }
         Err(_elapsed) => {
-            let detail = format!("the order did not arrive within {PATIENCE:?}");
+            let detail = format!("the request did not arrive within {PATIENCE:?}");
             Err(Problem::new(Code::RequestTimeout, detail))
         }
     }

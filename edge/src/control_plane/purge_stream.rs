@@ -274,7 +274,7 @@ impl Stream {
     async fn take_certificates(&self) {
         let edge = Arc::clone(&self.edge);
         if let Err(error) = sys::blocking(move || edge.take_certificates()).await {
-            error!(%error, "cannot take over certificates");
+            error!(%error, "cannot install certificates");
         }
     }
 
@@ -410,7 +410,7 @@ impl Stream {
     fn look_at_gate(&self) {
         let edge = &self.edge;
         let Some(complete) = edge.staleness().complete() else { return };
-        if edge.gate.caught_up() {
+        if edge.disk_validity.caught_up() {
             self.has_caught_up();
         }
         edge.journal.complete(complete, || edge.moment());

@@ -228,7 +228,7 @@ impl Registrar {
     /// Resets the failure state after a successful answer.
     fn has_answered(&self, replica: &Replica, beats: &mut Beats) {
         self.edge.counters.control_reachable.store(1, Ordering::Relaxed);
-        self.edge.gate.answered(self.edge.clock.mono());
+        self.edge.disk_validity.answered(self.edge.clock.mono());
         beats.ring.answered();
         beats.has_answered = true;
         if std::mem::take(&mut beats.lost) {
@@ -297,7 +297,7 @@ impl Registrar {
         }
         // Later, another process of this name runs without the disk. They may replace each other many times.
         if journal.has_old() && (is_first || !known.is_unused()) {
-            warn!(target: "event", "the disk is in an older state than the control plane remembers; invalidating the whole cache");
+            warn!(target: "event", "the disk is an older copy of the recorded one; invalidating the whole cache");
             self.edge.purges.purge_all();
         }
         journal.go_on_after(known);

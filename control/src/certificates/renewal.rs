@@ -32,7 +32,7 @@ use tokio::task::JoinSet;
 
 use crate::certificates::board::Board;
 use crate::certificates::ca::{Ca, Challenge, Trouble, finish};
-use crate::certificates::plan::{MOST_OF_SITE, Step, WEEK, moment, next, next_question, pause};
+use crate::certificates::plan::{MAX_OF_SITE, Step, WEEK, moment, next, next_question, pause};
 use crate::certificates::records::{
     ACCOUNT, Account, Failure, Issued, ORDER, Open, Order, Seconds, Site, Unreadable, Window,
     directory_in_use, fingerprint, opened, read, sealed,
@@ -48,16 +48,16 @@ const FRONT_DOORS: Duration = Duration::from_secs(1);
 /// Orders at the same time.
 const AT_ONCE: usize = 4;
 /// Steps for one site in a row.
-const MOST_STEPS: usize = 8;
+const MAX_STEPS: usize = 8;
 /// How often a new order is stored again, a second apart, while the replicas take no changes.
-const MOST_STORES: usize = 15;
+const MAX_STORES: usize = 15;
 /// Failures in a row, over some hours, after which an open order is given up: some CAs do not say clearly that they
 /// have forgotten it.
-const MOST_FAILURES: u32 = 5;
+const MAX_FAILURES: u32 = 5;
 /// The longest chain of certificates, in bytes: a register fits into a frame for edges.
-const MOST_CHAIN: usize = 256 << 10;
+const MAX_CHAIN: usize = 256 << 10;
 /// The longest reason for a failure that is kept, in characters.
-const MOST_WHY: usize = 2_000;
+const MAX_WHY: usize = 2_000;
 /// Pause after an error of this replica, and the longest pause of the leader.
 const MINUTE: Seconds = 60;
 /// Pause while the replicas take no changes.
@@ -70,7 +70,7 @@ const FOLLOWER: Duration = Duration::from_secs(1);
 const GATHER: Duration = Duration::from_millis(200);
 
 /// Tends all certificates.
-pub(crate) struct Tender<B> {
+pub(crate) struct Renewer<B> {
     pub(crate) board: B,
     pub(crate) seals: Arc<Seals>,
     pub(crate) ca: Ca,
@@ -89,7 +89,7 @@ pub(crate) enum Halt {
     Unreadable(#[from] Unreadable),
     #[error(transparent)]
     Seal(#[from] SealError),
-    #[error("cannot store a register below tls/: {0}")]
+    #[error("cannot store a value below tls/: {0}")]
     Denied(#[from] Denied),
     #[error(transparent)]
     Key(#[from] TlsError),
@@ -110,7 +110,7 @@ impl Halt {
     }
 }
 
-impl<B: Board> Tender<B> {
+impl<B: Board> Renewer<B> {
     /// Tends while this replica leads, forever.
     ///
     /// Cancel safe: registers say how far each order is.
@@ -169,7 +169,8 @@ impl<B: Board> Tender<B> {
                 tracing::warn!(
                     own,
                     chosen,
-                    "acme.directory differs from that of other replicas: the last one stays in use until most have another"
+                    "acme.directory differs from that of other replicas: the previous one stays in \
+                     use until a majority has the new one"
                 );
             }
         }
@@ -190,7 +191,7 @@ impl<B: Board> Tender<B> {
             let site = match site {
                 Ok(site) => site,
                 Err(error) => {
-                    tracing::error!(site = name, %error, "cannot tend a certificate");
+                    tracing::error!(site = name, %error, "cannot issue or renew a certificate");
                     continue;
                 }
             };
@@ -220,7 +221,7 @@ impl<B: Board> Tender<B> {
 
     /// Takes steps for one site until it has to wait, and returns for how long.
     async fn tend(self: Arc<Self>, name: String, elsewhere: Vec<Seconds>) -> Seconds {
-        for _ in 0..MOST_STEPS {
+        for _ in 0..MAX_STEPS {
             let site = match self.site(&name) {
                 Ok(site) => site,
                 Err(error) => return self.halted(&name, &error.into()),
@@ -241,7 +242,7 @@ impl<B: Board> Tender<B> {
         if halt.is_conflict() {
             return self.board.now() + 1;
         }
-        tracing::warn!(site, %halt, "a step for a certificate was not finished");
+        tracing::warn!(site, %halt, "a step of a certificate order did not finish");
         self.board.now() + if halt.is_short() { SOON } else { MINUTE }
     }
 
@@ -359,7 +360,7 @@ impl<B: Board> Tender<B> {
         let issued = Issued { names: fingerprint(&order.names), at: now };
         let recent = order.issued.iter().filter(|one| one.at + WEEK > now).cloned();
         let mut all: Vec<Issued> = recent.chain([issued]).collect();
-        all.drain(..all.len().saturating_sub(MOST_OF_SITE));
+        all.drain(..all.len().saturating_sub(MAX_OF_SITE));
         all
     }
 
@@ -372,8 +373,8 @@ impl<B: Board> Tender<B> {
         let pause = pause(failures);
         let Trouble { why, is_void } = trouble;
         let why = readable(&why);
-        tracing::warn!(site = name, why, next_in_seconds = pause, "no certificate");
-        let open = order.open.filter(|_| !is_void && failures < MOST_FAILURES);
+        tracing::warn!(site = name, why, next_in_seconds = pause, "certificate order failed");
+        let open = order.open.filter(|_| !is_void && failures < MAX_FAILURES);
         let failure = Some(Failure { at, why });
         let order = Order { open, failures, failure, not_before: at + pause, ..order };
         self.put_order(name, &order, ordered_at).await.map(drop)
@@ -401,7 +402,7 @@ impl<B: Board> Tender<B> {
             }
             Err(Trouble { why, .. }) => {
                 self.lock().take();
-                tracing::warn!(site = name, why, "the CA does not say when to renew");
+                tracing::warn!(site = name, why, "the CA provides no renewal information");
             }
         }
         order.ask_window = next_question(now, again);
@@ -459,7 +460,10 @@ impl<B: Board> Tender<B> {
             } else if !self.seals.is_present(text) {
                 let Ok(value) = opened::<Value>(&self.seals, &key, &revision) else { continue };
                 self.put(&key, Some(&value), at).await?;
-                tracing::info!(key, "sealed with the first secret of acme.seal_file");
+                tracing::info!(
+                    key,
+                    "encrypted again with the first key in acme.encryption_key_file"
+                );
             }
         }
         self.turn_tickets().await
@@ -502,7 +506,7 @@ impl<B: Board> Tender<B> {
 
     /// Stores what the CA has begun, as soon as there is a majority: an order that no register names is lost.
     async fn keep_order(&self, name: &str, order: &Order, seen: Option<u64>) -> Result<u64, Halt> {
-        for _ in 0..MOST_STORES {
+        for _ in 0..MAX_STORES {
             match self.put_order(name, order, seen).await {
                 Err(halt) if halt.is_short() => self.board.pause(FOLLOWER).await,
                 done => return done,
@@ -552,7 +556,7 @@ fn issued_by_names(
 async fn joined(working: &mut JoinSet<Seconds>) -> Option<Seconds> {
     let done = working.join_next().await?;
     Some(done.unwrap_or_else(|error| {
-        tracing::error!(%error, "tending a certificate failed");
+        tracing::error!(%error, "certificate renewal task failed");
         Seconds::MAX
     }))
 }
@@ -560,7 +564,7 @@ async fn joined(working: &mut JoinSet<Seconds>) -> Option<Seconds> {
 /// A reason for logs and terminals. CAs quote what the servers that they asked have sent.
 fn readable(why: &str) -> String {
     let visible = why.chars().map(|one| if one.is_control() { ' ' } else { one });
-    visible.take(MOST_WHY).collect()
+    visible.take(MAX_WHY).collect()
 }
 
 /// The certificate that an order renews, if the CA wants to know. Not after a failure: it may have caused it.
@@ -571,8 +575,8 @@ fn replaced(site: &Site) -> Option<&str> {
 }
 
 fn certificate(chain: String, key: Private, directory: &str) -> Result<SiteCertificate, String> {
-    if chain.len() > MOST_CHAIN {
-        return Err(format!("its chain is longer than {MOST_CHAIN} bytes"));
+    if chain.len() > MAX_CHAIN {
+        return Err(format!("its chain is longer than {MAX_CHAIN} bytes"));
     }
     let read = Certificate::from_pem(chain.as_bytes(), key.0.as_bytes());
     let read = read.map_err(|error| error.to_string())?;

@@ -14,9 +14,9 @@ use http_body_util::{BodyExt, Full};
 use meridian_edge_function::call::CallBody;
 use parking_lot::{Mutex, MutexGuard};
 
+use crate::access_rules::function::decoded::decoded;
 use crate::downstream::body::Body;
 use crate::error::BodyError;
-use crate::gate::function::decoded::decoded;
 use crate::http::request_body::ClientBody;
 
 /// The number of a body.
@@ -107,7 +107,7 @@ impl Bodies {
     pub(super) async fn read(&self, number: Number, most: usize) -> Result<Bytes, String> {
         let kept = self.lock().kept.remove(&number);
         let (bytes, fields) = match kept {
-            None => return Err("this body was passed on, or is being read".to_owned()),
+            None => return Err("this body was already used, or is being read".to_owned()),
             Some(Kept::OfClient(body, fields)) => (collected(body, most).await?, fields),
             Some(Kept::OfResponse(body, fields)) => (collected(body, most).await?, fields),
             Some(Kept::Read(bytes, fields)) => (bytes, fields),

@@ -10,18 +10,18 @@ use meridian_config::site_function::KeyUrl;
 use meridian_edge_function::call::{Call, CallBody, Failure, Host, Later, Level, Reply};
 use parking_lot::{Mutex, MutexGuard};
 
+use crate::access_rules::function::bodies::{Bodies, Taken, collected, in_memory};
+use crate::access_rules::function::fields::Fields;
+use crate::access_rules::function::originals::Originals;
+use crate::access_rules::function::subrequest::SubrequestHandler;
+use crate::access_rules::progress::{AccessCheck, Clearance};
 use crate::downstream::body::Body;
 use crate::downstream::client_request::{KeptPeer, Peer};
 use crate::downstream::inner::Inner;
 use crate::functions::last_fetches::Fetched;
 use crate::functions::record::masked;
-use crate::functions::runtime::MOST_FETCHES;
+use crate::functions::runtime::MAX_FETCHES;
 use crate::functions::version::Version;
-use crate::gate::function::bodies::{Bodies, Taken, collected, in_memory};
-use crate::gate::function::fields::Fields;
-use crate::gate::function::originals::Originals;
-use crate::gate::function::subrequest::SubrequestHandler;
-use crate::gate::progress::{AccessCheck, Clearance};
 use crate::http::host::{folded, without_port};
 use crate::http::request_body::ClientBody;
 use crate::purge::seen_as::SeenAs;
@@ -161,7 +161,7 @@ impl Visit {
         let sites = self.core.edge.sites.load();
         let claimed = sites.claimed(host).cloned();
         claimed.ok_or_else(|| {
-            format!("no site of this CDN has the host {host}: fetch() reaches only those")
+            format!("no site of this CDN has the host {host}: fetch() can only reach its sites")
         })
     }
 
@@ -185,7 +185,7 @@ impl Visit {
         }
     }
 
-    /// What a subrequest to `authority` starts with at the gate.
+    /// What a subrequest to `authority` starts with at the access rules.
     fn clear_subrequest(
         &self,
         request: &Request<ClientBody>,
@@ -217,17 +217,18 @@ impl Visit {
             Some(Taken::OfClient(body)) => Ok(body),
             Some(Taken::Read(bytes)) => Ok(in_memory(bytes)),
             Some(Taken::OfResponse(body)) => collected(body, LONGEST_COPY).await.map(in_memory),
-            None => Err("this body was passed on already".to_owned()),
+            None => Err("this body was already used".to_owned()),
         }
     }
 
     async fn fetched(&self, call: Call) -> Result<Reply, String> {
         self.got().has_asked = true;
         if !self.inner.fetches.one_more() {
-            return Err(format!("a request may fetch at most {MOST_FETCHES} times"));
+            return Err(format!("a request may fetch at most {MAX_FETCHES} times"));
         }
-        let (scheme, url) = parsed(&call.url)
-            .ok_or_else(|| format!("{:?}: fetch() needs a whole URL of http or https", call.url))?;
+        let (scheme, url) = parsed(&call.url).ok_or_else(|| {
+            format!("{:?}: fetch() needs an absolute http or https URL", call.url)
+        })?;
         let site = self.site_of(&url)?;
         let target = url.path_and_query().map_or("/", |target| target.as_str());
         let longest = self.core.edge.settings().accept.target_size.get();

@@ -21,9 +21,9 @@ use tokio::time::sleep;
 use tokio_util::task::TaskTracker;
 use tracing::{info, warn};
 
+use crate::access_rules::progress::Progress;
 use crate::downstream::body::Body;
 use crate::fetch::recall::{self, Recalled};
-use crate::gate::progress::Progress;
 use crate::respond;
 use crate::seeding::pull::{Puller, aimed};
 use crate::site::access_rules::AccessRules;
@@ -205,7 +205,10 @@ fn note(
         Ok(()) if missing.remove(&entry) => info!(site = name, path, "error page fetched again"),
         Ok(()) => {}
         Err(why) if missing.insert(entry) => {
-            warn!(site = name, path, why, "cannot fetch an error page: the last one stays");
+            warn!(
+                site = name,
+                path, why, "cannot fetch an error page: the previous one stays in use"
+            );
         }
         Err(_again) => {}
     }

@@ -5,8 +5,8 @@ use std::sync::Arc;
 use http::{Request, StatusCode, header};
 use meridian_edge_access::redirect::Redirect;
 
+use crate::access_rules::passage::Passage;
 use crate::downstream::client_request::Peer;
-use crate::gate::passage::Passage;
 use crate::http::request_body::ClientBody;
 use crate::respond;
 use crate::site::outcome::Outcome;
@@ -24,7 +24,7 @@ pub(crate) fn redirect(
     let (target, fields) = (request.uri(), request.headers());
     let path = spelled(target.path());
     let location = rule.location(&evaluate::asked(peer.scheme(fields), target, &path, fields))?;
-    let detail = "a rule of this site leads to another URL";
+    let detail = "a rule of this site redirects to another URL";
     let mut response = respond::problem(request.method(), rule.status, "redirected", detail);
     let fields = response.headers_mut();
     fields.insert(header::LOCATION, location);

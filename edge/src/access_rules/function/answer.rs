@@ -16,9 +16,9 @@ use meridian_edge_rules::validate::{
     Precondition, Validators, not_modified_fields, precondition_at_cache,
 };
 
+use crate::access_rules::function::bodies::Taken;
+use crate::access_rules::function::visit::Visit;
 use crate::downstream::body::Body;
-use crate::gate::function::bodies::Taken;
-use crate::gate::function::visit::Visit;
 use crate::http::message_writer::say_length;
 use crate::respond;
 use crate::upstream::peer_edges::remove_internal;
@@ -48,7 +48,9 @@ pub(super) async fn response(
             Some(Taken::OfResponse(body)) => body,
             Some(Taken::Read(bytes)) => Body::whole(bytes),
             Some(Taken::OfClient(body)) => visit.echoed(body).await?,
-            None => return Err(Failure::Lost("the function returned a body that was passed on")),
+            None => {
+                return Err(Failure::Lost("the function returned a body that was already used"));
+            }
         },
     };
     let mut response = Response::new(body);

@@ -5,8 +5,8 @@ use std::sync::Arc;
 use http::{Method, Request, Response, StatusCode, header};
 use meridian_edge_access::cors::{Cors, Fields};
 
+use crate::access_rules::passage::Passage;
 use crate::downstream::body::Body;
-use crate::gate::passage::Passage;
 use crate::http::extra_fields::{Change, Extra};
 use crate::http::request_body::ClientBody;
 use crate::respond;
@@ -28,7 +28,7 @@ pub(crate) fn cors(
         return Some(Passage::Open(said(rule, rule.fields(fields))));
     }
     let Some(more) = rule.preflight(fields) else {
-        let detail = "pages of this origin may not read responses of this site";
+        let detail = "CORS: this origin is not allowed to read responses of this site";
         let (edge, error) = (&core.edge.name, "http_request_denied");
         let status = StatusCode::FORBIDDEN;
         let response = respond::own_error(edge, error, method, status, "wrong_origin", detail);
