@@ -1,5 +1,5 @@
 # One host of several: the edge of its region and a control replica, on its own addresses (network_mode:
-# host). The first one also has the origin and the front doors: --profile home. deploy/README.md has the
+# host). The first one also has the origin and the front doors: --profile home. deploy/manual/start/multi-region.md has the
 # steps. From the environment, or a file that --env-file names:
 #
 #   NUMBER                 which of the three hosts it is: 1, 2 or 3

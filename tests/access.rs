@@ -2,7 +2,7 @@
 //!
 //! - [`around`] ways to a protected page: none gets around its rule
 //! - [`passwords`] Basic authentication · [`signed`] signed URLs and cookies
-//! - [`signers`] the signers of `edge/access/README.md`, in the languages that this machine has
+//! - [`signers`] the signers of `deploy/manual/guides/authentication.md`, in the languages that this machine has
 //! - [`site_rules`], [`fixtures`] how tests write rules and sites
 //! - [`rewrites`], [`subrequests`], [`spellings`] access rules on each URL that a request takes
 //! - [`effective_request`] key, `Vary` and origin see one request · [`cookies`] and `default_lifetime`

@@ -1,5 +1,5 @@
 # What all roles share: the namespace, and which of them may connect to each other. The secrets are made by hand:
-# deploy/README.md.
+# deploy/manual/start/multi-region.md.
 apiVersion: v1
 kind: Namespace
 metadata:

@@ -15,7 +15,7 @@ groups:
           summary: "Site {{ $labels.site }} returns server errors"
           description: "More than 5 % of its responses have a status of 500 or more: {{ $value | humanize }} per second."
           action: "`meridian status` shows which origin fails, and why. Fix it; meanwhile edges serve cached responses."
-          runbook: edge/src/upstream/README.md#failing-origins
+          runbook: deploy/manual/guides/origins.md#when-an-origin-fails
 
       - alert: MeridianSlowOrigin
         expr: |
@@ -26,7 +26,7 @@ groups:
           summary: "Clients of site {{ $labels.site }} wait for its origin"
           description: "One in ten cache misses takes {{ $value | humanizeDuration }} or more."
           action: "Check the load of the origin. With shorter timeouts, clients get stale responses sooner."
-          runbook: edge/src/upstream/README.md#time-limits
+          runbook: deploy/manual/guides/origins.md#timeouts
 
       - alert: MeridianNoEdge
         expr: |
@@ -37,7 +37,7 @@ groups:
           summary: "Front doors find no edge for clients"
           description: "{{ $value | humanize }} requests per second are refused: every edge is down or drained."
           action: "`meridian status` lists the edges. Start them, or undrain a region: `meridian region NAME undrain`."
-          runbook: control/src/front/README.md#which-edges-are-healthy
+          runbook: deploy/manual/operate/front-door.md#health-checks
 
   - name: meridian-nodes
     rules:
@@ -49,7 +49,7 @@ groups:
           summary: "{{ $labels.instance }} does not answer"
           description: "Prometheus has not been able to read its metrics for 2 minutes. Other nodes do its work, if there are any."
           action: "Check its log, and restart it."
-          runbook: deploy/monitoring/README.md#a-node-is-down
+          runbook: deploy/manual/operate/monitoring.md#a-node-is-down
 
       - alert: MeridianOriginUnavailable
         # Between its probes, a breaker is half open.
@@ -60,7 +60,7 @@ groups:
           summary: "Edges have stopped sending requests to {{ $labels.upstream }}"
           description: "It fails or is too slow: the breakers of {{ $value }} edges have not closed for 5 minutes. Uncached requests get a 503."
           action: "Fix the origin. The breakers close automatically, unless an operator has forced them open."
-          runbook: edge/src/upstream/README.md#what-a-breaker-refuses
+          runbook: deploy/manual/guides/origins.md#circuit-breaker
 
       - alert: MeridianDiskOff
         expr: edge_disk_on == 0
@@ -70,7 +70,7 @@ groups:
           summary: "{{ $labels.instance }} works without its disk"
           description: "It caches only in memory, and starts empty after a restart."
           action: "`meridian status` has the reason. Free some space, or replace the disk: the edge resumes using it automatically."
-          runbook: edge/disk/README.md#when-something-fails
+          runbook: deploy/manual/operate/disk.md#when-the-disk-fails
 
       - alert: MeridianAccessLogLoses
         expr: increase(edge_access_log_lost_total[10m]) > 0
@@ -79,7 +79,7 @@ groups:
           summary: "{{ $labels.instance }} loses lines of its access log"
           description: "{{ $value | humanize }} lines in 10 minutes."
           action: "Free space on its disk, or speed up the reader of the log. Sampling reduces the volume."
-          runbook: edge/src/downstream/README.md#lost-lines
+          runbook: deploy/manual/operate/access-log.md#lost-lines
 
       - alert: MeridianTracesLost
         expr: |
@@ -93,7 +93,7 @@ groups:
           summary: "Traces of {{ $labels.instance }} are incomplete"
           description: "The collector did not accept {{ $value | humanize }} spans in 10 minutes. Requests are not affected."
           action: "Check that the collector is running. If it is too slow, lower `telemetry.sample`."
-          runbook: control/node/src/traces/README.md#when-the-collector-fails
+          runbook: deploy/manual/operate/tracing.md#when-the-collector-fails
 
   - name: meridian-control
     rules:
@@ -105,7 +105,7 @@ groups:
           summary: "Purges do not reach {{ $labels.instance }}"
           description: "It has received no updates from the control plane for {{ $value | humanizeDuration }}, and may serve purged responses."
           action: "Check that the replicas are running, then the network between them and the edge."
-          runbook: edge/README.md#without-the-control-plane
+          runbook: deploy/manual/operate/troubleshooting.md#the-control-plane-is-unreachable
 
       - alert: MeridianNoLeader
         # Replicas that do not elect a leader have no role at all.
@@ -116,7 +116,7 @@ groups:
           summary: "The control plane has no leader"
           description: "Purges and changes of the configuration are refused. Edges keep serving."
           action: "Start replicas until a majority runs, and check the network between them."
-          runbook: control/README.md#operate
+          runbook: deploy/manual/operate/control-plane.md#manage-replicas
 
       - alert: MeridianReplicaBehind
         # It lacks what another one had 5 minutes ago.
@@ -127,7 +127,7 @@ groups:
           summary: "{{ $labels.instance }} lacks changes that other replicas have"
           description: "It is at entry {{ $value }}. If another replica fails now, purges may be refused."
           action: "Check the disk of this replica, and the network to it."
-          runbook: control/README.md#damaged-files-older-copies-lost-disks
+          runbook: deploy/manual/operate/control-plane.md#repair-a-replica
 
       - alert: MeridianControlDiskFull
         expr: increase(control_errors_total{code="disk_full"}[5m]) > 0
@@ -136,7 +136,7 @@ groups:
           summary: "The disk of {{ $labels.instance }} is full"
           description: "Purges and changes of the configuration are refused."
           action: "Free some space: the replica recovers automatically. Until then, another replica can lead."
-          runbook: control/README.md#disk
+          runbook: deploy/manual/operate/control-plane.md#full-disk
 
       - alert: MeridianSiteRefused
         expr: increase(edge_site_refusals_total[15m]) > 0
@@ -145,7 +145,7 @@ groups:
           summary: "{{ $labels.instance }} cannot use the new configuration of a site"
           description: "It keeps the last valid one. Its log names the keys."
           action: "Correct the site: `meridian config put site/NAME`."
-          runbook: config/README.md#change-a-site-at-run-time
+          runbook: deploy/manual/guides/rules.md#change-a-site-at-run-time
 
   - name: meridian-certificates
     rules:
@@ -157,7 +157,7 @@ groups:
           summary: "No new certificate for site {{ $labels.site }}"
           description: "The CA has refused several orders."
           action: "`meridian status` shows the host and the error from the CA."
-          runbook: control/src/certificates/README.md#when-an-order-fails
+          runbook: deploy/manual/guides/https.md#when-an-order-fails
 
       - alert: MeridianCertificateExpires
         # The shortest-lived certificates, of 6 days, are renewed before that.
@@ -168,7 +168,7 @@ groups:
           summary: "The certificate for {{ $labels.name }} expires soon"
           description: "Browsers refuse the site in {{ $value | humanizeDuration }}."
           action: "Replace the certificate file, or check why it was not ordered."
-          runbook: edge/src/tls/README.md#certificates
+          runbook: deploy/manual/guides/https.md#certificate-files
 
       - alert: MeridianNodeCertificateExpires
         expr: |
@@ -181,4 +181,4 @@ groups:
           summary: "The mTLS certificate of {{ $labels.instance }} expires soon"
           description: "Other nodes refuse it in {{ $value | humanizeDuration }}."
           action: "`meridian identity renew`, then copy the new files to the node. No restart is needed."
-          runbook: control/node/README.md#renew
+          runbook: deploy/manual/operate/mtls.md#renew-certificates

@@ -84,7 +84,7 @@ async fn harmless_keyed_and_removed_cookies_do_not_prevent_caching() {
 
 #[tokio::test]
 async fn the_wordpress_recipe_keeps_personal_pages_apart() {
-    let page = include_str!("../clients/README.md");
+    let page = include_str!("../../deploy/manual/guides/applications.md");
     let recipe = page.split("```toml").nth(1).unwrap().split("```").next().unwrap();
     let origin = ScriptedOrigin::start().await;
     let edge = EdgeProcess::start(&origin, |edge| {

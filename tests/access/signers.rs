@@ -1,4 +1,4 @@
-//! The signers that `edge/access/README.md` shows for other languages, with its test vectors, in each language that
+//! The signers that `deploy/manual/guides/authentication.md` shows for other languages, with its test vectors, in each language that
 //! this machine has.
 
 use std::path::Path;
@@ -64,9 +64,10 @@ async fn is_installed(program: &str, argument: &str) -> bool {
 
 #[tokio::test]
 async fn signers_of_other_languages_agree() {
-    let folder = Path::new(env!("CARGO_MANIFEST_DIR")).parent().unwrap().join("edge/access");
-    let page = std::fs::read_to_string(folder.join("README.md")).unwrap();
-    let vectors = std::fs::read_to_string(folder.join("vectors.csv")).unwrap();
+    let root = Path::new(env!("CARGO_MANIFEST_DIR")).parent().unwrap();
+    let page =
+        std::fs::read_to_string(root.join("deploy/manual/guides/authentication.md")).unwrap();
+    let vectors = std::fs::read_to_string(root.join("edge/access/vectors.csv")).unwrap();
     let home = tempfile::tempdir().unwrap();
     for Language { name, program, file, line } in LANGUAGES {
         let needs_openssl = name == "sh" && !is_installed("openssl", "version").await;

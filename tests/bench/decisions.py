@@ -28,7 +28,7 @@ class Decision(typing.NamedTuple):
 
 
 def signed():
-    """The URL as in edge/access/README.md."""
+    """The URL as in deploy/manual/guides/authentication.md."""
     mac = hmac.new(KEY.encode(), f"expires={ENDS}~path={OBJECT}".encode(), hashlib.sha256)
     return f"{OBJECT}?signature=expires={ENDS}~mac={mac.hexdigest()}"
 

@@ -29,18 +29,29 @@ mod tests {
     const FRONT_PAGE: &str = "README.md";
 
     /// What people look for first: where it is answered, and a word of the answer.
-    const ANSWERS: [(&str, &str, &str); 11] = [
-        ("install it on a server", "deploy/package/README.md#package", "apt install"),
-        ("put it before a running server", "deploy/single/README.md#set-up", "[[origin]]"),
-        ("serve HTTPS", "edge/src/tls/README.md#set-up", "[[certificate]]"),
-        ("purge", "control/wire/README.md#purge", "--tag"),
-        ("what a restart loses", "edge/README.md#restart", "empty"),
-        ("add a response field", "config/README.md#add-a-response-field", "response_set"),
-        ("run one test", "tests/README.md#run-one-test", "nextest run"),
-        ("the code of a 304", "tests/tidy/README.md#where-is-what", "validate.rs"),
-        ("no control plane", "edge/README.md#without-the-control-plane", "max_control_lag"),
-        ("back up the control plane", "control/README.md#back-up-and-restore", "meridian restore"),
-        ("upgrade", "deploy/single/README.md#upgrade", "systemctl restart"),
+    const ANSWERS: [(&str, &str, &str); 18] = [
+        ("install it on a server", "start/install.md#debian-package", "apt install"),
+        ("put it in front of a server", "start/single-edge.md#set-up", "[[origin]]"),
+        ("add a rate limit", "guides/rate-limits.md#rate-limits", "rate_limits"),
+        ("basic auth for a path", "guides/authentication.md#basic-auth", "basic_auth"),
+        ("ignore utm_*", "guides/caching.md#ignore-utm_-parameters", "drop"),
+        ("route /api", "guides/origins.md#send-api-to-another-server", "/api/*"),
+        ("serve HTTPS", "guides/https.md#https", "[[certificate]]"),
+        ("Let's Encrypt", "guides/https.md#get-a-lets-encrypt-certificate", "[acme]"),
+        ("purge from a script", "guides/purging.md#purge-from-a-deploy-script", "--tag"),
+        ("why a page misses", "operate/troubleshooting.md#why-is-my-page-not-cached", "detail"),
+        ("what a restart keeps", "operate/disk.md#what-a-restart-keeps", "empty"),
+        ("add a header", "guides/headers.md#set-or-remove-a-header", "response_set"),
+        ("add a region", "start/multi-region.md#add-a-region", "region syd add"),
+        ("run one test", "project/testing.md#run-one-test", "nextest run"),
+        ("the code of a 304", "project/contributing.md#where-is-what", "validate.rs"),
+        (
+            "no control plane",
+            "operate/troubleshooting.md#the-control-plane-is-unreachable",
+            "max_control_lag",
+        ),
+        ("back up", "operate/backup.md#back-up-and-restore", "meridian restore"),
+        ("upgrade", "operate/upgrade.md#without-the-package", "systemctl restart"),
     ];
 
     #[test]
@@ -54,6 +65,7 @@ mod tests {
         let pages = Pages::of_workspace();
         for (question, place, word) in ANSWERS {
             let (page, heading) = place.split_once('#').unwrap();
+            let page = &format!("deploy/manual/{page}");
             let section = pages.page(page).section(heading);
             let section = section.unwrap_or_else(|| panic!("{question}: no heading {place}"));
             assert!(section.contains(word), "{question}: {place} does not have {word}");
@@ -68,6 +80,13 @@ mod tests {
         for page in pages.all() {
             let distance = pages.distance(FRONT_PAGE, &page.path);
             assert!(distance.is_some_and(|links| links <= 2), "{}: {distance:?}", page.path);
+        }
+    }
+
+    #[test]
+    fn all_pages_are_in_the_manual() {
+        for page in Pages::of_workspace().all().filter(|page| page.path != FRONT_PAGE) {
+            assert!(page.path.starts_with("deploy/manual/"), "{}", page.path);
         }
     }
 
@@ -114,24 +133,29 @@ mod tests {
 
     played! {
         readme_commands_run: "README.md",
-        demo_commands_run: "deploy/src/demo/README.md",
-        console_commands_run: "deploy/console/README.md",
-        tour_commands_run: "deploy/src/up/README.md",
-        single_edge_commands_run: "deploy/single/README.md",
-        config_commands_run: "config/README.md",
-        access_commands_run: "edge/access/README.md",
-        edge_commands_run: "edge/README.md",
-        function_commands_run: "edge/src/functions/README.md",
-        https_commands_run: "edge/src/tls/README.md",
-        limit_commands_run: "edge/access/src/limit/README.md",
-        gate_commands_run: "edge/src/gate/README.md",
-        control_commands_run: "control/README.md",
-        identity_commands_run: "control/node/README.md",
-        front_commands_run: "control/src/front/README.md",
-        purge_commands_run: "control/wire/README.md",
-        origin_commands_run: "origin/README.md",
-        release_commands_run: "origin/release/README.md",
-        load_commands_run: "deploy/load/README.md",
+        local_cdn_commands_run: "deploy/manual/start/local-cdn.md",
+        single_edge_commands_run: "deploy/manual/start/single-edge.md",
+        load_testing_commands_run: "deploy/manual/guides/load-testing.md",
+        console_commands_run: "deploy/manual/guides/console.md",
+        demos_commands_run: "deploy/manual/guides/demos.md",
+        rules_commands_run: "deploy/manual/guides/rules.md",
+        caching_commands_run: "deploy/manual/guides/caching.md",
+        origins_commands_run: "deploy/manual/guides/origins.md",
+        rate_limits_commands_run: "deploy/manual/guides/rate-limits.md",
+        authentication_commands_run: "deploy/manual/guides/authentication.md",
+        redirects_commands_run: "deploy/manual/guides/redirects.md",
+        headers_commands_run: "deploy/manual/guides/headers.md",
+        functions_commands_run: "deploy/manual/guides/functions.md",
+        seeding_commands_run: "deploy/manual/guides/seeding.md",
+        purging_commands_run: "deploy/manual/guides/purging.md",
+        https_commands_run: "deploy/manual/guides/https.md",
+        releases_commands_run: "deploy/manual/guides/releases.md",
+        origin_server_commands_run: "deploy/manual/guides/origin-server.md",
+        config_files_commands_run: "deploy/manual/operate/config-files.md",
+        control_plane_commands_run: "deploy/manual/operate/control-plane.md",
+        backup_commands_run: "deploy/manual/operate/backup.md",
+        front_door_commands_run: "deploy/manual/operate/front-door.md",
+        mtls_commands_run: "deploy/manual/operate/mtls.md",
     }
 
     #[test]

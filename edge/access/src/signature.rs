@@ -2,7 +2,7 @@
 //!
 //! A signature is `expires=SECONDS[~address=NETWORK][~prefix=PREFIX]~mac=MAC`. `MAC` is HMAC-SHA-256, in
 //! hexadecimal digits, of what precedes `~mac=`; without a prefix, `~path=PATH` with the path of the URL follows
-//! there, so that such a signature fits one path. `edge/access/README.md` tells this to signers.
+//! there, so that such a signature fits one path. `deploy/manual/guides/authentication.md` tells this to signers.
 //!
 //! # Invariants
 //! - Only what the holder of a key has signed is looked at: a refusal tells a forger nothing but that.

@@ -4,7 +4,7 @@
 //! plus the score of the last evicted entry at the last use. So small and popular responses stay,
 //! large ones need more requests, and unused ones are overtaken in time. An entry of more than a
 //! third of the store would evict all others, so its score falls with the square of that.
-//! Measurements: tests/bench/README.md.
+//! Measurements: deploy/manual/internals/benchmarks.md.
 //!
 //! # Invariants
 //! - The score of a stored response never falls while its weight stays the same.

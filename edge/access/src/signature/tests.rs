@@ -186,7 +186,7 @@ fn takes_signatures_out_of_cookies() {
     }
 }
 
-/// The vectors that `edge/access/README.md` gives to signers.
+/// The vectors that `deploy/manual/guides/authentication.md` gives to signers.
 #[test]
 fn signs_as_the_test_vectors_say() {
     for line in include_str!("../../vectors.csv").lines().skip(1) {
