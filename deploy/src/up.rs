@@ -76,13 +76,13 @@ use crate::up::yard::{Pending, Yard};
 const READY_WITHIN: Duration = Duration::from_secs(60);
 
 /// Queued events; beyond that, output of nodes only goes to their logs.
-const MOST_EVENTS: usize = 1_024;
+const MAX_EVENTS: usize = 1_024;
 
 /// Log lines to print when a node fails.
 const TAIL: usize = 12;
 
 /// The requested limit of open files.
-const MOST_OPEN_FILES: u64 = 65_536;
+const MAX_OPEN_FILES: u64 = 65_536;
 
 /// Threads that monitor the nodes and read their output.
 const WORKERS: usize = 2;
@@ -101,7 +101,7 @@ pub(crate) fn up(args: &UpArgs) -> Result<(), CommandError> {
     }
     let mut plan = Plan::new(&options, &dir, &mut ports, front, local_authority())?;
     if let Some(error) = ports.no_datagrams() {
-        report::event("up", &format!("goes on without HTTP/3: {error}"));
+        report::event("up", &format!("continuing without HTTP/3: {error}"));
     }
     dir.begin(options.start)?;
     dir.ensure_secrets()?;
@@ -145,7 +145,7 @@ fn local_authority() -> Option<PathBuf> {
     match folder {
         Ok(folder) => Some(folder.path().to_owned()),
         Err(error) => {
-            report::event("up", &format!("goes on without HTTPS: {error}"));
+            report::event("up", &format!("continuing without HTTPS: {error}"));
             None
         }
     }
@@ -165,7 +165,7 @@ fn take_over(options: &Options, dir: &ClusterDir) -> Result<(), UpError> {
     let (Some(before), now) = (dir.before(), options.remembered()) else { return Ok(()) };
     let differences = before.differences(&now);
     if !differences.is_empty() {
-        report::event("up", &format!("goes on with the data of the last run: {differences}"));
+        report::event("up", &format!("continuing with the data of the last run: {differences}"));
     }
     if before.site == now.site || matches!(options.site, Site::Server(_)) {
         return Ok(());
@@ -182,7 +182,7 @@ fn take_over(options: &Options, dir: &ClusterDir) -> Result<(), UpError> {
 /// refuses more, `up` continues with the current limit.
 pub(crate) fn raise_open_files() {
     let Rlimit { current, maximum } = getrlimit(Resource::Nofile);
-    let wanted = maximum.map_or(MOST_OPEN_FILES, |maximum| maximum.min(MOST_OPEN_FILES));
+    let wanted = maximum.map_or(MAX_OPEN_FILES, |maximum| maximum.min(MAX_OPEN_FILES));
     if current.is_some_and(|current| current < wanted) {
         setrlimit(Resource::Nofile, Rlimit { current: Some(wanted), maximum }).ok();
     }
@@ -262,7 +262,7 @@ struct Stage {
 impl Running {
     /// Starts all nodes at once: a node that needs another one retries until that is ready.
     fn start(nodes: impl Iterator<Item = Node>, cluster: Cluster, dir: &ClusterDir) -> Self {
-        let (sender, events) = mpsc::channel(MOST_EVENTS);
+        let (sender, events) = mpsc::channel(MAX_EVENTS);
         let kill = CancellationToken::new();
         let stage = || Stage { stop: CancellationToken::new(), tasks: JoinSet::new() };
         let stages = Kind::ALL.map(|kind| (kind, stage())).into();
@@ -387,7 +387,7 @@ impl Running {
         for console in consoles.filter(|watched| watched.is_awaited()) {
             console.stop.cancel();
             let log = console.spec.log.display();
-            let text = format!("{what}: the cluster goes on without it, and {log} says why");
+            let text = format!("{what}: the cluster continues without it; see {log}");
             report::event(console.node.name.as_str(), &text);
         }
     }
@@ -480,7 +480,7 @@ impl Running {
                 }
             }
             Err(error) => {
-                report::event("up", &format!("cannot read the register: {}", chain(&error)));
+                report::event("up", &format!("cannot read the edge registry: {}", chain(&error)));
             }
         }
     }

@@ -2,7 +2,7 @@
 //!
 //! - [`place`] its folder · [`missed`] what happened before this process had it
 //! - [`record`] what is written of a URL · [`keeper`] from the store to the disk
-//! - [`recalls`] from the disk to the store, once for all who wait · [`glances`] to a client alone
+//! - [`recalls`] from the disk to the store, once for all who wait · [`recent_keys`] to a client alone
 //!
 //! The package `meridian_edge_disk` has the files, and [`crate::purge`] knows which of them may be used.
 //!
@@ -12,11 +12,11 @@
 //! - While another process has the folder, or the disk does not answer, the edge works without it, and takes it
 //!   over later.
 
-pub(crate) mod glances;
 mod keeper;
 mod missed;
 pub(crate) mod place;
 pub(crate) mod recalls;
+pub(crate) mod recent_keys;
 mod record;
 #[cfg(test)]
 mod tests;
@@ -41,14 +41,14 @@ use tokio::time::sleep;
 use tokio_util::sync::CancellationToken;
 use tracing::{info, warn};
 
-use crate::disk::glances::Glances;
 use crate::disk::keeper::{Keeper, Offer, Write};
 use crate::disk::missed::Missed;
 use crate::disk::place::{Place, Taken, UNUSABLE};
 use crate::disk::recalls::{Recall, Recalls};
+use crate::disk::recent_keys::RecentKeys;
 use crate::disk::record::Moment;
+use crate::purge::disk_validity::{DiskValidity, Old};
 use crate::purge::epochs::{Epochs, Limits, PurgeState, Stamp};
-use crate::purge::gate::{Gate, Old};
 use crate::purge::journal::{self, PurgeJournal};
 use crate::store::Stored;
 use crate::store::behind::{Behind, Copied};
@@ -90,7 +90,7 @@ pub(crate) struct Disk {
     went_back: AtomicBool,
     keeper: Keeper,
     recalls: Recalls,
-    pub(crate) glances: Glances,
+    pub(crate) recent_keys: RecentKeys,
     /// Held while the content comes.
     missed: Mutex<Missed>,
     /// Bodies that the store has, and that are still here.
@@ -164,7 +164,7 @@ fn open_within(
     if let Ok(Opened { journal, disk }) = told.recv_timeout(most) {
         return (journal, Some(disk));
     }
-    warn!("the disk does not answer: the edge starts without it, and takes it over later");
+    warn!("the disk does not respond: the edge starts without it, and uses it when it recovers");
     let start = journal::Moment { now: clock.now(), since_boot: since_boot() };
     let journal = PurgeJournal::waiting(None, limits, None, &start);
     let disk = Place::of(config)
@@ -181,7 +181,7 @@ fn open_now(place: Place, has_control: bool, limits: Limits, clock: &SharedClock
         Some(taken) => {
             let journal = PurgeJournal::open(&taken.folder, limits, patience, &start);
             if place.config.purge_sync_timeout.is_none() && !taken.folder.same_boot() {
-                journal.gate.expect_replicas(REPLICA_START);
+                journal.validity.expect_replicas(REPLICA_START);
             }
             journal
         }
@@ -196,7 +196,7 @@ fn open_now(place: Place, has_control: bool, limits: Limits, clock: &SharedClock
 pub(crate) async fn overdue(stop: CancellationToken, drain_timeout: Duration) {
     stop.cancelled().await;
     sleep(drain_timeout + CLOSING).await;
-    warn!("ended before all was on disk: it does not answer in time");
+    warn!("stopped before all disk writes finished: the disk timed out");
 }
 
 impl Disk {
@@ -218,7 +218,7 @@ impl Disk {
             went_back: AtomicBool::new(false),
             keeper: Keeper::default(),
             recalls: Recalls::default(),
-            glances: Glances::new(),
+            recent_keys: RecentKeys::new(),
             large: Mutex::default(),
             opening,
             counters: Counters::default(),
@@ -263,7 +263,10 @@ impl Disk {
         let day = self.clock.now().wall;
         let went_back = !folder.same_boot() && taken.written.is_some_and(|last| day < last);
         if went_back {
-            warn!("the time of day went back while the machine was off: what is on disk is stale");
+            warn!(
+                "the system clock went back while the machine was off: responses on disk are \
+                   treated as stale"
+            );
         }
         self.went_back.store(went_back, Ordering::Relaxed);
         let (path, starts) = (self.place.config.folder.display(), folder.starts());
@@ -380,12 +383,17 @@ impl Disk {
         self.recalls.end(key, recall, found);
     }
 
-    /// Reads all variants under `key` that were not purged, as far as `gate` allows it. `reading` is that of
+    /// Reads all variants under `key` that were not purged, as far as `validity` allows it. `reading` is that of
     /// the site.
-    pub(crate) async fn read(&self, key: &CacheKey, reading: Reading, gate: &Gate) -> Option<Back> {
+    pub(crate) async fn read(
+        &self,
+        key: &CacheKey,
+        reading: Reading,
+        validity: &DiskValidity,
+    ) -> Option<Back> {
         // First, as what is read waits in memory, and many may ask at a start.
-        if let Old::Soon(until) = gate.now(self.clock.mono()) {
-            gate.opened(until).await;
+        if let Old::Soon(until) = validity.now(self.clock.mono()) {
+            validity.opened(until).await;
         }
         let (tell, told) = oneshot::channel();
         let held = {
@@ -395,7 +403,7 @@ impl Disk {
             held
         };
         let kept = told.await.ok().flatten()?;
-        if self.epochs.is_old(kept.stamp) && !may_use(gate, self.clock.mono()).await {
+        if self.epochs.is_old(kept.stamp) && !may_use(validity, self.clock.mono()).await {
             return None;
         }
         if !are_whole(&kept.bodies).await {
@@ -405,12 +413,17 @@ impl Disk {
     }
 
     /// The same for a small record that the system has in memory. `None`: it is for [`Disk::read`].
-    pub(crate) fn read_now(&self, key: &CacheKey, reading: Reading, gate: &Gate) -> Option<Back> {
+    pub(crate) fn read_now(
+        &self,
+        key: &CacheKey,
+        reading: Reading,
+        validity: &DiskValidity,
+    ) -> Option<Back> {
         let (content, now) = (self.content.load(), self.clock.mono());
         let content = content.as_ref()?;
         let held = self.hold(content, key)?;
         let kept = content.read_now(key.as_str().as_bytes())?;
-        let may_use = || matches!(gate.now(now), Old::Yes | Old::Lagging);
+        let may_use = || matches!(validity.now(now), Old::Yes | Old::Lagging);
         if self.epochs.is_old(kept.stamp) && !may_use() {
             return None;
         }
@@ -509,9 +522,9 @@ impl Disk {
 
 /// Whether the purges are known that came while the edge was away, or the site does without them: the
 /// decision about the request considers that. Waits for them, but not for long.
-async fn may_use(gate: &Gate, now: Instant) -> bool {
-    let old = match gate.now(now) {
-        Old::Soon(until) => gate.opened(until).await,
+async fn may_use(validity: &DiskValidity, now: Instant) -> bool {
+    let old = match validity.now(now) {
+        Old::Soon(until) => validity.opened(until).await,
         old @ (Old::Yes | Old::Lagging | Old::No) => old,
     };
     matches!(old, Old::Yes | Old::Lagging)

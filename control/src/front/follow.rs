@@ -48,7 +48,10 @@ enum PollError {
 
 /// Minimum time limit for an answer, which is otherwise two poll intervals. It is longer after a
 /// round without any answer, since all replicas may be slow.
-const LEAST_PATIENCE: Duration = Duration::from_millis(250);
+const MIN_TIMEOUT: Duration = Duration::from_millis(250);
+
+/// The same until the first answer: a new process has no connection yet, and no edges to go on with.
+const FIRST_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// A longer timeout is halved after this many answers in a row. Each timeout costs a new TLS
 /// handshake, which makes a busy machine slower still.
@@ -146,7 +149,9 @@ impl Follower {
     }
 
     async fn ask(&mut self, door: &Door, address: &Address) -> Result<Edges, PollError> {
-        let patience = door.config.poll.get().saturating_mul(2).max(LEAST_PATIENCE);
+        let is_first = door.view.load().received.is_none();
+        let min = if is_first { FIRST_TIMEOUT } else { MIN_TIMEOUT };
+        let patience = door.config.poll.get().saturating_mul(2).max(min);
         let patience = patience.saturating_mul(2_u32.saturating_pow(self.doublings));
         let limit = patience.min(door.config.limits.call_timeout.get());
         let most = door.config.limits.body_size.to_usize();
@@ -198,7 +203,7 @@ impl Follower {
         let answer = match self.get(door, address, &request, CERTIFICATES, deadline).await {
             Ok(answer) if answer.status() == StatusCode::NOT_MODIFIED => return,
             Ok(answer) => answer,
-            Err(error) => return tracing::debug!(%error, "cannot ask for certificates"),
+            Err(error) => return tracing::debug!(%error, "cannot request certificates"),
         };
         let FrontTls { position, sealed } = match serde_json::from_slice(answer.body()) {
             Ok(told) if answer.status() == StatusCode::OK => told,
@@ -206,14 +211,14 @@ impl Follower {
                 if !std::mem::replace(&mut self.has_warned, true) {
                     let said = String::from_utf8_lossy(answer.body());
                     let said: String = said.chars().take(SHOWN).collect();
-                    tracing::warn!(%address, %said, "the control plane gives this node no certificates");
+                    tracing::warn!(%address, %said, "the control plane refuses to send certificates to this node");
                 }
                 return;
             }
         };
         self.has_warned = false;
         if position < self.newest {
-            return tracing::debug!(%address, "this replica knows only older certificates");
+            return tracing::debug!(%address, "this replica has only older certificates");
         }
         self.newest = position;
         ordered.learn(sealed);
@@ -225,7 +230,7 @@ impl Follower {
                 }
             };
             if let Err(error) = sys::blocking(show).await {
-                tracing::error!(%error, "could not show new certificates");
+                tracing::error!(%error, "cannot install new certificates");
             }
         }
         self.told = answer.headers().get(ETAG).cloned();
@@ -249,7 +254,7 @@ impl Follower {
         let answer = answer.ok().filter(|answer| answer.status() == StatusCode::OK);
         match answer.map(|answer| serde_json::from_slice::<LocalHosts>(answer.body())) {
             Some(Ok(told)) => tls.shown.make_for(told.hosts.into_iter().collect()),
-            _ => tracing::debug!(%address, "cannot ask for hosts with local certificates"),
+            _ => tracing::debug!(%address, "cannot request the hosts with local certificates"),
         }
     }
 }

@@ -164,7 +164,7 @@ async fn a_sealed_text_is_refused_in_another_place() {
     for (target, value) in [("/v1/config/site/blog", &stored), (SITE, &renamed)] {
         let refused = put(&replica, target, value, "").await;
         assert_eq!((refused.status, refused.code().as_str()), (422, "invalid_value"));
-        assert!(refused.text().contains("was sealed for another"), "{refused:?}");
+        assert!(refused.text().contains("was encrypted for another"), "{refused:?}");
     }
     replica.stop().await;
 }

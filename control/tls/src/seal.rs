@@ -32,7 +32,7 @@ const ID: usize = 8;
 /// The longest file, in bytes.
 const MAX_FILE: u64 = 4_096;
 /// Secrets in a file: the present one, and those before and after it.
-const MOST: usize = 3;
+const MAX_KEYS: usize = 3;
 /// The shortest secret, in characters. Sealed values are in backups, where there is time to guess.
 const SHORTEST: usize = 32;
 
@@ -194,15 +194,15 @@ fn keys_in(file: &Path) -> Result<Vec<Arc<Key>>, SealError> {
     let broken = |rule: String| SealError::Secret { path: file.to_owned(), rule };
     let bytes = read_secret(file)?;
     let text = text(bytes.as_slice(), MAX_FILE)
-        .map_err(|_may_show_it| broken("must be a text with one secret in a line".to_owned()))?;
+        .map_err(|_may_show_it| broken("must be a text file with one key per line".to_owned()))?;
     let lines: Vec<&str> = text.lines().map(str::trim).filter(|line| !line.is_empty()).collect();
     let is_good =
         |line: &&str| line.len() >= SHORTEST && line.bytes().all(|byte| byte.is_ascii_graphic());
-    if lines.is_empty() || lines.len() > MOST || !lines.iter().all(is_good) {
+    if lines.is_empty() || lines.len() > MAX_KEYS || !lines.iter().all(is_good) {
         return Err(broken(format!(
-            "must hold a secret of at least {SHORTEST} visible characters in its first line, and at \
-             most {} others below it; `openssl rand -hex 32` makes one",
-            MOST - 1
+            "must contain a key of at least {SHORTEST} visible characters in its first line, and \
+             at most {} others below it; `openssl rand -hex 32` generates one",
+            MAX_KEYS - 1
         )));
     }
     let key = |line: &&str| {
@@ -274,7 +274,7 @@ mod tests {
         let sealed = seals(OLD).unwrap().seal("tls/a", b"private").unwrap();
         let error = seals(NEW).unwrap().open("tls/a", &sealed).unwrap_err().to_string();
         assert!(
-            error.contains("another encryption_key_file") && error.contains("same file"),
+            error.contains("a different encryption_key_file") && error.contains("same file"),
             "{error}"
         );
         assert!(!error.contains(OLD) && !error.contains(NEW), "{error}");

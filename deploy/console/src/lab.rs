@@ -63,7 +63,7 @@ const LOOK: Duration = Duration::from_secs(1);
 const TIDY_EVERY: u32 = 10;
 
 /// How often healing is tried: a busy node answers late, and a killed one starts again.
-const MOST_TRIES: u32 = 5;
+const MAX_TRIES: u32 = 5;
 
 /// An experiment, its variants, and the rows of its notes.
 struct Plan {
@@ -85,7 +85,7 @@ const PLANS: [Plan; 4] = [
 pub(crate) struct LabOrder {
     /// `cap`, `copies`, `orders` or `breaker`.
     experiment: String,
-    /// One of the ways to do it, such as `ap`; the first one without it.
+    /// The variant to run, such as `ap`; the first one by default.
     #[serde(default, alias = "consistency")]
     variant: Option<String>,
 }
@@ -180,13 +180,15 @@ impl Lab {
 
     /// After all links were healed by another button: an experiment that had cut some goes on without the cut.
     pub(crate) async fn links_are_healed(self: &Arc<Self>) {
-        for _ in 0..MOST_TRIES {
+        for _ in 0..MAX_TRIES {
             if !self.broken().iter().any(|broken| broken.what == cut_off::CUT) {
                 return;
             }
             match self.alone(Wish::Step(cut_off::HEAL.to_owned())).await {
                 Ok(_) => return,
-                Err(problem) => tracing::debug!(reason = problem.detail, "a cut stays in the lab"),
+                Err(problem) => {
+                    tracing::debug!(reason = problem.detail, "the lab keeps a link cut")
+                }
             }
             sleep(LOOK).await; // another step is being made
         }
@@ -239,7 +241,7 @@ impl Lab {
     /// Does something that no other request may do meanwhile, and completes it when its client has left.
     async fn alone(self: &Arc<Self>, wish: Wish) -> Result<LabView, Problem> {
         if std::mem::replace(&mut self.state().is_busy, true) {
-            return Err(Problem::new(Code::Conflict, "the last step is still being made"));
+            return Err(Problem::new(Code::Conflict, "the previous step is still running"));
         }
         let lab = Arc::clone(self);
         let doing = self.steps.spawn(async move {
@@ -255,9 +257,9 @@ impl Lab {
             drop(busy);
             done
         });
-        doing.await.map_err(|error| {
-            Problem::new(Code::Conflict, format!("the step broke off: {error}"))
-        })??;
+        doing
+            .await
+            .map_err(|error| Problem::new(Code::Conflict, format!("the step failed: {error}")))??;
         self.look().ok_or_else(|| Problem::new(Code::NotFound, "there is no experiment"))
     }
 
@@ -428,14 +430,17 @@ impl Lab {
 
     async fn heal(&self, mut running: Running) {
         // A cluster of its own ends, with all that is broken in it.
-        let tries = if running.stage.is_own() { 0 } else { MOST_TRIES };
+        let tries = if running.stage.is_own() { 0 } else { MAX_TRIES };
         for left in (0..tries).rev() {
             let Err(problem) = running.play.heal(&running.stage).await else {
                 self.remedies.forget();
                 break;
             };
             if left == 0 {
-                tracing::warn!(reason = problem.detail, "an experiment could not be healed");
+                tracing::warn!(
+                    reason = problem.detail,
+                    "could not undo the faults of an experiment"
+                );
             } else {
                 sleep(LOOK).await;
             }
@@ -473,11 +478,11 @@ impl Lab {
             sleep(LOOK).await; // it is not known yet
         }
         for remedy in &left {
-            for _ in 0..MOST_TRIES {
+            for _ in 0..MAX_TRIES {
                 let Err(problem) = remedy.apply(&self.main).await else { break };
                 tracing::warn!(
                     reason = problem.detail,
-                    "cannot heal what a killed console has left"
+                    "cannot undo the faults that a killed console left behind"
                 );
                 sleep(LOOK).await;
             }

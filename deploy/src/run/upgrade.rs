@@ -57,12 +57,12 @@ const READY: u8 = b'r';
 const ENTER: u8 = b'e';
 
 /// How long a new process may take until it is ready: it may have to wait for a slow disk.
-const MOST_START: Duration = Duration::from_secs(60);
+const MAX_START: Duration = Duration::from_secs(60);
 /// How long the new process waits for the sockets, which are there already.
-const MOST_SOCKETS: Duration = Duration::from_secs(5);
+const MAX_SOCKETS: Duration = Duration::from_secs(5);
 /// How long the old one may take until it no longer speaks for the node. Nothing there waits for anything, but a busy
 /// machine; two that speak could answer with what is purged.
-const MOST_SPEECH: Duration = Duration::from_secs(5);
+const MAX_SPEECH: Duration = Duration::from_secs(5);
 
 /// The running process that this one replaces.
 #[derive(Debug)]
@@ -78,7 +78,7 @@ impl Predecessor {
         }
         let take = || {
             let channel = StdStream::from(io::stdin().as_fd().try_clone_to_owned()?);
-            channel.set_read_timeout(Some(MOST_SOCKETS))?;
+            channel.set_read_timeout(Some(MAX_SOCKETS))?;
             handover::inherit(received(&channel)?)?;
             channel.set_nonblocking(true)?;
             Ok(Some(Self(channel)))
@@ -96,10 +96,12 @@ impl Predecessor {
             return Err(io::ErrorKind::InvalidData.into());
         }
         handover::reach(Step::Entered);
-        tracing::info!("the running process accepts no more: this one does now");
+        tracing::info!(
+            "the old process has stopped accepting connections; this one accepts them now"
+        );
         let _end = channel.read_u8().await; // it says nothing more
         handover::reach(Step::Alone);
-        tracing::info!("the process before has ended");
+        tracing::info!("the old process has exited");
         Ok(())
     }
 }
@@ -122,11 +124,11 @@ impl Upgrades {
         let asked = signal(SignalKind::user_defined2())
             .map_err(|source| CommandError::System { what: "listen to signals", source })?;
         let refusal = if C::NAME == Control::NAME {
-            Some("its data belongs to one process at a time: restart the replicas one by one")
+            Some("only one process can open its data: restart the replicas one by one")
         } else if args.supervised {
-            Some("`meridian up` would miss it: restart that")
+            Some("`meridian up` would lose track of it: restart `meridian up` instead")
         } else if process::id() == 1 {
-            Some("the container ends with this process: renew the container")
+            Some("the container exits with this process: recreate the container")
         } else {
             None
         };
@@ -138,7 +140,7 @@ impl Upgrades {
         if let Some(before) = self.before.take()
             && let Err(error) = before.succeed().await
         {
-            tracing::error!(%error, "the process before has not made way; this one ends");
+            tracing::error!(%error, "the old process did not hand over; exiting");
             process::exit(1);
         }
         let _successor = loop {
@@ -173,14 +175,14 @@ impl Upgrades {
         }
         tracing::info!(by, "starting a new process in place of this one");
         let mut successor = Successor::start(stop).await.map_err(|error| {
-            tracing::error!(target: "event", %error, "not upgraded; this process goes on");
+            tracing::error!(target: "event", %error, "not upgraded; this process keeps running");
             let detail = format!("not upgraded: {error}");
             service_manager::explain(&detail);
             Problem::new(Code::Conflict, detail)
         })?;
         successor.enters(stop).await.map_err(|error| {
-            tracing::error!(%error, process = successor.id(), "the new process has ended");
-            Problem::new(Code::Internal, "the new process has ended after this one made way")
+            tracing::error!(%error, process = successor.id(), "the new process has exited");
+            Problem::new(Code::Internal, "the new process exited after the handover")
         })?;
         Ok(successor)
     }
@@ -193,9 +195,9 @@ enum UpgradeError {
     Start { program: OsString, source: io::Error },
     #[error("a system call has failed: {0}")]
     System(#[from] io::Error),
-    #[error("the new process has ended ({0}); its last messages say why")]
+    #[error("the new process has exited ({0}); see its log for the reason")]
     Ended(ExitStatus),
-    #[error("the new process was not ready within {} s", MOST_START.as_secs())]
+    #[error("the new process was not ready within {} s", MAX_START.as_secs())]
     Late,
     #[error("this process is stopping")]
     Stopping,
@@ -220,7 +222,7 @@ impl Successor {
         let error = tokio::select! {
             true = ready => return Ok(Self { child, channel }),
             ended = child.wait() => return Err(UpgradeError::Ended(ended?)),
-            () = sleep(MOST_START) => UpgradeError::Late,
+            () = sleep(MAX_START) => UpgradeError::Late,
             () = stop.cancelled() => UpgradeError::Stopping,
         };
         child.kill().await?;
@@ -237,11 +239,13 @@ impl Successor {
         service_manager::follow(process);
         handover::replace();
         stop.cancel();
-        if timeout(MOST_SPEECH, handover::silent()).await.is_err() {
-            tracing::warn!("this process may still speak for the node; the new one begins");
+        if timeout(MAX_SPEECH, handover::silent()).await.is_err() {
+            tracing::warn!(
+                "this process may still be registered as the node; the new one starts anyway"
+            );
         }
         self.channel.write_all(&[ENTER]).await?;
-        tracing::info!(target: "event", process, "upgraded; this process finishes what is in flight");
+        tracing::info!(target: "event", process, "upgraded; this process drains its connections");
         Ok(())
     }
 }

@@ -3,7 +3,7 @@
 //! They may be XML in any declared encoding, or lists of URLs, gzipped or not.
 //!
 //! # Invariants
-//! - It reads at most [`MOST_MAPS`] sitemaps, each once, so cycles end.
+//! - It reads at most [`MAX_MAPS`] sitemaps, each once, so cycles end.
 //! - A sitemap from a server never names a file of this machine.
 
 use std::collections::{BTreeSet, VecDeque};
@@ -24,10 +24,10 @@ use crate::seed::manifest::{LONGEST_LIST, manifest};
 use crate::typed;
 
 /// Limit of nested sitemaps.
-const MOST_MAPS: usize = 1_000;
+const MAX_MAPS: usize = 1_000;
 
 /// Limit of pages: what the control plane takes by default.
-const MOST_PAGES: usize = 500_000;
+const MAX_PAGES: usize = 500_000;
 
 /// Time limit for one sitemap: many sites write it for each request.
 const PATIENCE: Duration = Duration::from_secs(60);
@@ -71,8 +71,8 @@ pub(super) async fn pages(place: &str, ca: Option<&Path>) -> Result<Vec<SeedUrl>
             };
             next.push_back(Place { name, server: server.clone() });
         }
-        if seen.len() + next.len() > MOST_MAPS || pages.len() > MOST_PAGES {
-            let rule = format!("has more than {MOST_MAPS} nested sitemaps or {MOST_PAGES} pages");
+        if seen.len() + next.len() > MAX_MAPS || pages.len() > MAX_PAGES {
+            let rule = format!("has more than {MAX_MAPS} nested sitemaps or {MAX_PAGES} pages");
             return Err(CommandError::Usage(format!("--sitemap {place}: {rule}")));
         }
     }
@@ -124,7 +124,7 @@ fn read(text: &str) -> Result<Map, String> {
     let mut open = Open::default();
     loop {
         let event = reader.read_event().map_err(|error| match open.root.as_str() {
-            "html" | "HTML" => "is a web page and no sitemap".to_owned(),
+            "html" | "HTML" => "is a web page, not a sitemap".to_owned(),
             _ => format!("line {}: is not XML: {error}", line_at(text, reader.error_position())),
         })?;
         match event {
@@ -334,9 +334,9 @@ mod tests {
             (set(&["http://müller.example/"]), "line 2: http://müller.example/: write the host"),
             (set(&["/a"]).replace("</urlset>", ""), "ends within <urlset>: a part is missing"),
             ("<urlset>\n<url><loc>/a</url></urlset>".to_owned(), "line 2: is not XML"),
-            ("<!doctype html><html><meta></html>".to_owned(), "is a web page and no sitemap"),
+            ("<!doctype html><html><meta></html>".to_owned(), "is a web page, not a sitemap"),
             ("<rss><channel/></rss>".to_owned(), "is <rss>, but a sitemap is <urlset>"),
-            ("not found".to_owned(), "line 1: \"not found\" is no URL"),
+            ("not found".to_owned(), "line 1: \"not found\" is not a URL"),
         ];
         for (text, want) in rows {
             let error = read(&text).unwrap_err();

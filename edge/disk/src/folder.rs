@@ -28,9 +28,9 @@ const LOCK: &str = "lock";
 /// A note that no segment in the folder counts, while they are being removed.
 pub(crate) const CLEARED: &str = "cleared";
 /// An identity is far smaller.
-const MOST_IDENTITY: u64 = 64 << 10;
+const MAX_IDENTITY: u64 = 64 << 10;
 /// Folders that were set aside. Each may be as large as the disk tier, so an operator has to look.
-const MOST_ASIDE: u32 = 8;
+const MAX_ASIDE: u32 = 8;
 
 /// Where the disk tier of an edge is, and what it may take.
 #[derive(Debug, Clone)]
@@ -41,7 +41,7 @@ pub struct Options {
     pub capacity: u64,
     /// Bytes that stay free on the file system for others.
     pub keep_free: u64,
-    /// Bytes written in a second, on average over an hour. 0: any.
+    /// Bytes written in a second, on average over an hour. 0 means unlimited.
     pub write_rate: u64,
     /// Threads that read.
     pub readers: usize,
@@ -64,7 +64,7 @@ pub enum OpenError {
         source: io::Error,
     },
     /// Nothing more is set aside.
-    #[error("{} has {MOST_ASIDE} folders that were set aside: remove those named aside-N", .0.display())]
+    #[error("{} has {MAX_ASIDE} folders that were set aside: remove those named aside-N", .0.display())]
     TooManyAside(PathBuf),
 }
 
@@ -265,7 +265,7 @@ impl Opened {
         if use_of.writers == 0 && !use_of.has_lost {
             let identity = Identity { closed_well: true, ..self.identity.clone() };
             if let Err(error) = identity.write(&*self.files, &self.path) {
-                info!(%error, folder = %self.path.display(), "could not note the end of the disk tier");
+                info!(%error, folder = %self.path.display(), "could not record the shutdown of the disk cache");
             }
         }
         drop(lock);
@@ -314,13 +314,13 @@ impl Identity {
 
     fn find(files: &dyn Files, folder: &Path) -> Result<Found, OpenError> {
         let path = folder.join(IDENTITY);
-        let bytes = match read_whole(files, &path, MOST_IDENTITY) {
+        let bytes = match read_whole(files, &path, MAX_IDENTITY) {
             Err(error) if error.kind() == io::ErrorKind::FileTooLarge => Some(Vec::new()),
             read => read.map_err(failed("read", &path))?,
         };
         let Some(bytes) = bytes else {
             let is_empty = ours(folder)?.is_empty();
-            let why = "its identity is missing".to_owned();
+            let why = "its identity file is missing".to_owned();
             return Ok(if is_empty { Found::Nothing } else { Found::Strange(why) });
         };
         Ok(match Head::decode(&bytes) {
@@ -329,9 +329,9 @@ impl Identity {
             }
             Ok(head) if head.kind == KIND => match Self::decode(&head, &bytes) {
                 Some(identity) => Found::Known(identity),
-                None => Found::Strange("its identity is damaged".to_owned()),
+                None => Found::Strange("its identity file is damaged".to_owned()),
             },
-            _ => Found::Strange("its identity is damaged".to_owned()),
+            _ => Found::Strange("its identity file is damaged".to_owned()),
         })
     }
 
@@ -391,7 +391,7 @@ fn is_ours(name: &str) -> bool {
 
 /// Moves the files of a disk tier to a folder of their own, and returns it.
 fn set_aside(files: &dyn Files, folder: &Path, why: &str) -> Result<PathBuf, OpenError> {
-    let mut names = (1..=MOST_ASIDE).map(|n| folder.join(format!("aside-{n}")));
+    let mut names = (1..=MAX_ASIDE).map(|n| folder.join(format!("aside-{n}")));
     let Some(aside) = names.find(|path| !path.exists()) else {
         return Err(OpenError::TooManyAside(folder.to_owned()));
     };
@@ -402,6 +402,6 @@ fn set_aside(files: &dyn Files, folder: &Path, why: &str) -> Result<PathBuf, Ope
         }
     }
     files.sync_folder(folder).map_err(failed("sync", folder))?;
-    warn!(why, aside = %aside.display(), "set aside what was in the folder of the disk tier");
+    warn!(why, aside = %aside.display(), "moved the previous contents of the disk cache folder aside");
     Ok(aside)
 }

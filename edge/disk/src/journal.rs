@@ -39,9 +39,9 @@ const KIND: Kind = *b"jour";
 /// Bytes of a record before its own.
 const FRAME: usize = 20;
 /// A journal is far shorter: it begins anew long before that.
-const MOST: u64 = 4 << 30;
+const MAX_SIZE: u64 = 4 << 30;
 /// Records that the disk has not taken yet. With more of them it counts as failed.
-const MOST_WAITING: usize = 8 << 20;
+const MAX_WAITING: usize = 8 << 20;
 /// After so many bytes, a file is synced even if nothing waits for that.
 const SYNC_AFTER: u64 = 4 << 20;
 /// A file begins anew after so many bytes, or as many as its snapshot has.
@@ -74,7 +74,7 @@ pub enum JournalError {
         at: u64,
     },
     /// A write or sync failed before, or the disk does not keep up.
-    #[error("the disk does not take the journal")]
+    #[error("cannot write the purge journal")]
     Off,
 }
 
@@ -171,7 +171,8 @@ impl Journal {
     pub fn read(folder: &Folder) -> Result<Past, JournalError> {
         let Some(number) = numbers(folder)?.pop() else { return Ok(Past::default()) };
         let path = path_of(folder, number);
-        let bytes = read_whole(&**folder.files(), &path, MOST).map_err(failed("read", &path))?;
+        let bytes =
+            read_whole(&**folder.files(), &path, MAX_SIZE).map_err(failed("read", &path))?;
         let bytes = bytes.unwrap_or_default();
         let is_recent = folder.is_recent(&bytes, KIND, number);
         let found = is_recent.ok_or(0).and_then(|recent| past(&bytes, folder.sums(), recent));
@@ -238,7 +239,7 @@ impl Journal {
         if !queue.is_off && !queue.is_closing {
             queue.bytes += record.len() + FRAME;
             queue.records.push(record);
-            queue.is_off = queue.bytes > MOST_WAITING;
+            queue.is_off = queue.bytes > MAX_WAITING;
             self.shared.changed.notify_one();
         }
     }
@@ -273,7 +274,7 @@ impl Journal {
         if let Some((_, ended)) = thread.filter(|(id, _)| *id != thread::current().id())
             && ended.recv_timeout(CLOSING) == Err(RecvTimeoutError::Timeout)
         {
-            warn!("left the journal before all was written: the disk does not answer");
+            warn!("closed the purge journal before all writes finished: the disk does not respond");
         }
     }
 }
@@ -306,7 +307,7 @@ impl<S: Source> Writer<S> {
             let Queue { records, waiting, is_off, .. } = batch;
             let is_synced = !waiting.is_empty() || is_closing;
             let taken = match &mut self.now {
-                Some(_) if is_off => Err(io::Error::other("it does not keep up")),
+                Some(_) if is_off => Err(io::Error::other("writes are too slow")),
                 Some(now) => take_in(&self.folder, now, &records, is_synced),
                 None => Ok(false),
             };
@@ -360,7 +361,7 @@ impl<S: Source> Writer<S> {
 
     fn fail(&mut self, error: &io::Error) {
         let folder = self.folder.path().display();
-        warn!(%error, %folder, "could not write what the next start has to know: it will use nothing from the disk");
+        warn!(%error, %folder, "could not save the purge state: the disk cache will be discarded at the next start");
         self.now = None;
         let removed = remove_before(&self.folder, u64::MAX);
         if !removed {
@@ -379,7 +380,7 @@ impl<S: Source> Writer<S> {
         }
         match self.renew() {
             Ok(()) if self.now.is_some() => {
-                info!(folder = %self.folder.path().display(), "the disk takes the journal again");
+                info!(folder = %self.folder.path().display(), "the purge journal is writable again");
                 self.source.changed(true);
             }
             _ => {
@@ -473,7 +474,7 @@ fn remove_before(folder: &Folder, number: u64) -> bool {
 /// Adds a record to `out`, whose first byte is at `start` in the file.
 fn frame(record: &[u8], start: u64, out: &mut Vec<u8>, sums: Sums) {
     let at = out.len();
-    let len = u32::try_from(record.len()).expect("the queue takes no record of this size");
+    let len = u32::try_from(record.len()).expect("the record is too large for the queue");
     out.extend_from_slice(&[0; 8]);
     out.extend_from_slice(&(start + at as u64).to_le_bytes());
     out.extend_from_slice(&len.to_le_bytes());

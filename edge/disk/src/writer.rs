@@ -24,21 +24,21 @@ use crate::stock::{Stock, add};
 
 /// Beats after which what was written is synced, and bytes after which it is at once.
 const SYNC_AFTER: u64 = 5;
-const MOST_UNSYNCED: u64 = 64 << 20;
+const MAX_UNSYNCED: u64 = 64 << 20;
 /// Beats of the longest pause after an error.
-const MOST_PAUSE: u64 = 64;
+const MAX_PAUSE: u64 = 64;
 /// Beats in which a few errors do not matter.
 const MINUTE: u64 = 60;
 
 /// Segments have 256 MiB, or less in a small folder; in a large one more, as each is an open file.
 const SEGMENT: u64 = 256 << 20;
-const LEAST_SEGMENT: u64 = 64 << 10;
+const MIN_SEGMENT: u64 = 64 << 10;
 /// The places in a segment reach up to 256 GiB.
-const MOST_SEGMENT: u64 = 128 << 30;
+const MAX_SEGMENT: u64 = 128 << 30;
 
 /// Bytes after which a segment ends.
 fn segment_len(capacity: u64) -> u64 {
-    (capacity / 64).min(SEGMENT).max(capacity / 256).clamp(LEAST_SEGMENT, MOST_SEGMENT)
+    (capacity / 64).min(SEGMENT).max(capacity / 256).clamp(MIN_SEGMENT, MAX_SEGMENT)
 }
 
 /// Bytes of the largest record that is kept.
@@ -198,9 +198,9 @@ impl Writer {
             Err(error) => self.fail(&error),
             Ok(unsynced) => {
                 if !self.is_short && self.stock.counts.trouble().take().is_some() {
-                    info!("writes stored responses to disk again");
+                    info!("writing cached responses to disk again");
                 }
-                if unsynced >= MOST_UNSYNCED {
+                if unsynced >= MAX_UNSYNCED {
                     self.sync();
                 }
             }
@@ -257,7 +257,7 @@ impl Writer {
     fn fail(&mut self, error: &io::Error) {
         self.abandon_output();
         let is_full = matches!(error.kind(), ErrorKind::StorageFull | ErrorKind::QuotaExceeded);
-        self.pause = if is_full { 1 } else { (self.pause * 2).clamp(1, MOST_PAUSE) };
+        self.pause = if is_full { 1 } else { (self.pause * 2).clamp(1, MAX_PAUSE) };
         self.retry = self.now + self.pause;
         let counts = &self.stock.counts;
         add(&counts.errors, 1);
@@ -265,9 +265,9 @@ impl Writer {
         let is_news = counts.trouble().replace(error.to_string()).is_none();
         let folder = self.stock.folder.path().display();
         if is_news {
-            warn!(%error, %folder, "could not write stored responses to disk: trying again later");
+            warn!(%error, %folder, "could not write cached responses to disk; retrying later");
         } else {
-            debug!(%error, %folder, seconds = self.pause, "could not write to disk again");
+            debug!(%error, %folder, seconds = self.pause, "writing to disk still fails");
         }
         if is_full {
             self.evict(false);
@@ -295,7 +295,7 @@ impl Writer {
         for segment in self.stock.segments() {
             // Before that, the thread that loads may change the same lists.
             if segment.is_failing() && self.queue.is_loaded() {
-                warn!(segment = segment.number, "gave up a segment that cannot be read");
+                warn!(segment = segment.number, "dropped a segment that cannot be read");
                 if self
                     .output
                     .as_ref()

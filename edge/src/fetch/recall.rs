@@ -16,7 +16,7 @@ use tokio::time::timeout;
 
 use crate::disk::recalls::Recall;
 use crate::disk::{Back, Disk};
-use crate::purge::gate::Old;
+use crate::purge::disk_validity::Old;
 use crate::respond;
 use crate::respond::negotiate;
 use crate::site::Site;
@@ -29,8 +29,8 @@ use crate::store::key::CacheKey;
 
 /// How long a request waits for the disk: about as long as for its origin, within these limits. A busy disk
 /// takes some milliseconds.
-const LEAST: Duration = Duration::from_millis(50);
-const MOST: Duration = Duration::from_secs(1);
+const MIN_DISK_WAIT: Duration = Duration::from_millis(50);
+const MAX_DISK_WAIT: Duration = Duration::from_secs(1);
 /// If the latency of the origin is unknown.
 const USUAL: Duration = Duration::from_millis(250);
 /// If the origin is down.
@@ -95,10 +95,10 @@ pub(crate) fn for_request(
 /// A small response that the system has in memory, if a full store had better stay as it is: most URLs are not
 /// requested again before they would be evicted, and evicting costs more than reading.
 fn glance(core: &Core, site: &Site, disk: &Disk, key: &str) -> Option<Back> {
-    if !core.edge.store.is_full() || disk.glances.is_again(key) {
+    if !core.edge.store.is_full() || disk.recent_keys.seen_before(key) {
         return None;
     }
-    disk.read_now(&CacheKey::from(key), site.policy.language, &core.edge.gate)
+    disk.read_now(&CacheKey::from(key), site.policy.language, &core.edge.disk_validity)
 }
 
 /// Whether a response is all that a request needs, so that the store does not have to keep it: an origin need not
@@ -118,7 +118,7 @@ pub(crate) fn begin(core: &Arc<Core>, site: &Arc<Site>, key: &str) -> Recalled {
     }
     let mut reading = Reading { disk: Arc::clone(disk), key, recall, found: None };
     let (edge, language) = (&core.edge, site.policy.language);
-    let back = disk.read_now(&reading.key, language, &edge.gate);
+    let back = disk.read_now(&reading.key, language, &edge.disk_validity);
     if let Some(back) = back {
         reading.restore(core, back);
         let found = reading.found.clone().filter(|_| !reading.recall.is_void());
@@ -151,7 +151,7 @@ pub(crate) async fn wait(
     recall: &Recall,
 ) -> Option<Vec<Stored>> {
     let now = core.mono();
-    let ahead = match core.edge.gate.now(now) {
+    let ahead = match core.edge.disk_validity.now(now) {
         Old::Soon(until) => until.saturating_duration_since(now),
         Old::Yes | Old::Lagging | Old::No => Duration::ZERO,
     };
@@ -199,7 +199,7 @@ pub(crate) fn first_read(
 /// now on.
 pub(crate) async fn prepare(core: &Core, site: &Site, matched: Matched, unread: &Unread) {
     let Unread { stored, body, part } = unread;
-    let most = patience(site, matched, core.mono()).max(MOST);
+    let most = patience(site, matched, core.mono()).max(MAX_DISK_WAIT);
     if !body.prepare(part.clone(), most).await
         && let StoredBody::Disk(whole) = stored.body()
     {
@@ -210,7 +210,9 @@ pub(crate) async fn prepare(core: &Core, site: &Site, matched: Matched, unread: 
 fn patience(site: &Site, matched: Matched, now: Instant) -> Duration {
     match site.origins_for(matched).first() {
         Some(origin) if !origin.guard.is_up(now) => LONG,
-        Some(origin) => origin.guard.latency(0.9).unwrap_or(USUAL).clamp(LEAST, MOST),
+        Some(origin) => {
+            origin.guard.latency(0.9).unwrap_or(USUAL).clamp(MIN_DISK_WAIT, MAX_DISK_WAIT)
+        }
         None => USUAL,
     }
 }
@@ -226,7 +228,7 @@ struct Reading {
 impl Reading {
     async fn run(mut self, core: Arc<Core>, site: Arc<Site>) {
         let (edge, reading) = (&core.edge, site.policy.language);
-        if let Some(back) = self.disk.read(&self.key, reading, &edge.gate).await {
+        if let Some(back) = self.disk.read(&self.key, reading, &edge.disk_validity).await {
             self.restore(&core, back);
         }
     }

@@ -24,7 +24,7 @@ use crate::store::Stored;
 
 /// The restrictions for one request of a route with `revalidate`.
 #[derive(Debug, Default)]
-pub(crate) struct Doubt {
+pub(crate) struct ControlLagPolicy {
     /// The lag as text; `None`: no restrictions.
     words: Option<String>,
     /// The greatest age of a fetch that may be shared.
@@ -32,9 +32,10 @@ pub(crate) struct Doubt {
 }
 
 /// No restrictions.
-pub(crate) static NO_DOUBT: Doubt = Doubt { words: None, share: Duration::MAX };
+pub(crate) static UNRESTRICTED: ControlLagPolicy =
+    ControlLagPolicy { words: None, share: Duration::MAX };
 
-impl Doubt {
+impl ControlLagPolicy {
     pub(crate) fn of(
         core: &Core,
         site: &Site,
@@ -103,7 +104,7 @@ impl Closed {
     ) -> Option<Response<Body>> {
         self.words.as_ref()?;
         core.lagging(site, Lagging::Refused);
-        let detail = "the control plane is unreachable, so stored responses must not be used, and \
+        let detail = "the control plane is unreachable, so cached responses must not be used, and \
                       the origin did not answer";
         let (edge, code) = (&core.edge.name, StatusCode::SERVICE_UNAVAILABLE);
         let (error, method) = (error.token(), &client.method);

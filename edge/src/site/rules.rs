@@ -126,7 +126,7 @@ struct Rule {
     affects_key: bool,
     /// Whether the key contains its name.
     in_key: bool,
-    /// All that it does comes before the cache ([`crate::gate`]): what is stored does not depend on it.
+    /// All that it does comes before the cache ([`crate::access_rules`]): what is stored does not depend on it.
     is_before_cache: bool,
     ruled: Ruled,
     browser_lifetime: Option<Duration>,
@@ -521,8 +521,8 @@ impl Rule {
             length.map(|length| format!("{name} {} s", length.as_secs_f64()))
         };
         let cookie = |what| match what {
-            SetCookie::Pass => "passes responses with Set-Cookie unstored",
-            SetCookie::Store => "stores Set-Cookie",
+            SetCookie::Pass => "does not cache responses with Set-Cookie",
+            SetCookie::Store => "caches Set-Cookie",
             SetCookie::Strip => "strips Set-Cookie",
         };
         let list = |verb: &str, names: Vec<String>| {

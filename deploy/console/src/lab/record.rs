@@ -3,7 +3,7 @@
 //!
 //! # Invariants
 //! - Each change is told to all pages at once.
-//! - Rows are only added, up to [`MOST_ROWS`]; then the oldest leave.
+//! - Rows are only added, up to [`MAX_ROWS`]; then the oldest leave.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -16,7 +16,7 @@ use serde::Serialize;
 use crate::answers::Answers;
 
 /// Rows of a record: an hour of clicks.
-const MOST_ROWS: usize = 200;
+const MAX_ROWS: usize = 200;
 
 /// An experiment, as the pages draw it.
 #[derive(Debug, Clone, PartialEq, Serialize, JsonSchema)]
@@ -25,14 +25,14 @@ pub(crate) struct LabView {
     /// Grows with each change, so that a page knows which of two is newer.
     pub(crate) change: u64,
     pub(crate) experiment: &'static str,
-    /// Which of the two or more ways to do it, such as `cp`.
+    /// The variant, such as `cp`.
     pub(crate) variant: &'static str,
     pub(crate) running: bool,
-    /// It has a cluster of its own, and the one of the console stays as it is.
+    /// It runs in its own cluster, and does not affect the cluster of the console.
     pub(crate) own_cluster: bool,
     /// The folder of that cluster, for `meridian --dir`.
     pub(crate) dir: Option<String>,
-    /// Who takes part, from left to right.
+    /// The participants, from left to right.
     pub(crate) lines: Vec<Line>,
     /// The last of them may be cut off.
     pub(crate) wall: bool,
@@ -43,7 +43,7 @@ pub(crate) struct LabView {
     pub(crate) notes: Vec<Note>,
 }
 
-/// One that takes part.
+/// A participant.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, JsonSchema)]
 pub(crate) struct Line {
     pub(crate) id: String,
@@ -55,7 +55,7 @@ pub(crate) struct Line {
 pub(crate) struct Row {
     /// Seconds since the experiment began.
     pub(crate) at: f64,
-    /// The line where, or `wall`.
+    /// The line on which it happened, or `wall`.
     pub(crate) on: String,
     pub(crate) kind: Kind,
     pub(crate) say: String,
@@ -63,7 +63,7 @@ pub(crate) struct Row {
     pub(crate) arrows: Vec<Arrow>,
     /// The last line is cut off.
     pub(crate) cut: bool,
-    /// What each line had then, in their order.
+    /// The state of each line at that time, in their order.
     pub(crate) heads: Vec<Head>,
 }
 
@@ -96,7 +96,7 @@ pub(crate) struct Head {
     pub(crate) split: bool,
 }
 
-/// What people can do next.
+/// A step that the user can run next.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, JsonSchema)]
 pub(crate) struct Step {
     pub(crate) name: String,
@@ -214,7 +214,7 @@ impl Record {
     pub(crate) fn add(&self, row: Row) {
         let at = self.seconds();
         self.change(|view| {
-            if view.rows.len() >= MOST_ROWS {
+            if view.rows.len() >= MAX_ROWS {
                 view.rows.remove(0);
             }
             view.rows.push(Row { at, ..row });

@@ -1,0 +1,201 @@
+//! The last step before the cache: the function of a site handles the request.
+//!
+//! What it fetches goes the way of any request of this client ([`subrequest`]): access rules, key, store, shared fetch, origin. What it
+//! returns is for this client alone, and never stored.
+//!
+//! - [`fields`] what it sees and may change · [`visit`] what it asks for while it runs · [`bodies`] those that it
+//!   does not read · [`decoded`] those that it reads · [`answer`] from what it returned to the response, without the
+//!   fields of [`originals`]
+//!
+//! # Invariants
+//! - A site's function runs once for a request of a client, at the edge where that came in.
+//! - Conditions and ranges of the client are answered from what the function returned: otherwise a client could ask
+//!   past it.
+
+mod answer;
+mod bodies;
+mod decoded;
+mod fields;
+mod originals;
+pub(crate) mod subrequest;
+mod visit;
+
+use std::sync::Arc;
+
+use http::{HeaderMap, Method, Request, Response, StatusCode, Uri};
+use meridian_edge_function::call::{Call, CallBody, Failure, FetchOptions, Outcome as Ended};
+use parking_lot::Mutex;
+
+use crate::access_rules::function::bodies::Bodies;
+use crate::access_rules::function::fields::Fields;
+use crate::access_rules::function::subrequest::{Answering, SubrequestHandler};
+use crate::access_rules::function::visit::Visit;
+use crate::access_rules::passage::client;
+use crate::access_rules::progress::{AccessCheck, Clearance};
+use crate::downstream::body::Body;
+use crate::downstream::client_request::Peer;
+use crate::downstream::inner::{Fetches, Inner};
+use crate::functions::record::Ending;
+use crate::functions::version::Version;
+use crate::http::host;
+use crate::http::request_body::ClientBody;
+use crate::respond;
+use crate::site::Site;
+use crate::site::function::SiteFunction;
+use crate::state::Core;
+
+/// The function that has to handle a request. `None`: the request is not for it, or it has had it.
+pub(super) fn select_function<'s>(
+    site: &'s Site,
+    method: &Method,
+    target: &Uri,
+    headers: &HeaderMap,
+    peer: Peer<'_>,
+) -> Option<&'s SiteFunction> {
+    let function = site.function.as_deref()?;
+    #[cfg(test)]
+    crate::access_rules::passage::LOOKS.set(crate::access_rules::passage::LOOKS.get() + 1);
+    let has_begun = peer.inner.is_some_and(|inner| inner.begun.contains(&site.name));
+    let has_url = target.path().starts_with('/'); // unlike OPTIONS *
+    let may_run = peer.child.is_none() && !has_begun && has_url;
+    (may_run && function.is_for(method, target, headers)).then_some(function)
+}
+
+/// Lets the function of `site` handle the request, if it has to. `clearance`: from its access rules, if any.
+pub(crate) fn handle(
+    core: &Arc<Core>,
+    site: &Arc<Site>,
+    request: &mut Request<ClientBody>,
+    peer: Peer<'_>,
+    clearance: Option<&Clearance>,
+    handler: SubrequestHandler,
+) -> Option<Answering> {
+    let function = select_function(site, request.method(), request.uri(), request.headers(), peer)?;
+    let begun = peer.inner.map(|inner| &*inner.begun).unwrap_or_default();
+    let begun = begun.iter().chain([&site.name]).cloned().collect();
+    let fetches = peer.inner.map_or_else(Arc::default, |inner| Arc::clone(&inner.fetches));
+    let clearance = clearance.cloned().unwrap_or_default();
+    let begins = Begins { core, site, function, begun, fetches, clearance, handler };
+    Some(begins.with(std::mem::take(request), peer))
+}
+
+/// What a call needs besides the request.
+struct Begins<'a> {
+    core: &'a Arc<Core>,
+    site: &'a Arc<Site>,
+    function: &'a SiteFunction,
+    begun: Arc<[String]>,
+    fetches: Arc<Fetches>,
+    clearance: Clearance,
+    handler: SubrequestHandler,
+}
+
+impl Begins<'_> {
+    fn with(self, mut request: Request<ClientBody>, peer: Peer<'_>) -> Answering {
+        let Self { core, site, function, begun, fetches, clearance, handler } = self;
+        let scheme = peer.scheme(request.headers());
+        let client = client(core, request.headers(), peer);
+        let country =
+            clearance.credentials.find_country(core, request.headers(), peer.trusted, client);
+        let authority = host::authority(request.uri(), request.headers()).unwrap_or("localhost");
+        let authority = if authority.is_empty() { "localhost" } else { authority }.to_owned();
+        let target =
+            request.uri().path_and_query().map_or("/", |target| target.as_str()).to_owned();
+        let sees_ranges = function.config.sees_ranges;
+        let fields = Fields::take(&mut request, &authority, client, sees_ranges);
+        let credentials =
+            clearance.credentials.for_subrequests(request.uri(), &fields.shown, country);
+        let version = function.version(client);
+        let (method, http) = (request.method().clone(), request.version());
+        let (bodies, body) = Bodies::of_client(request.into_body(), &fields.shown);
+        let has_body = body != CallBody::Empty;
+        let call = Call {
+            method: method.clone(),
+            url: format!("{scheme}://{authority}{target}"),
+            headers: fields.shown.clone(),
+            body,
+            client: Some(client),
+            country: country.map(|country| country.as_str().to_owned()),
+            options: FetchOptions::default(),
+        };
+        // Headers that the function of another site has set stay in the key.
+        let inner = Inner { scheme, begun, said: peer.said().cloned(), fetches };
+        let visit = Visit {
+            core: Arc::clone(core),
+            site: Arc::clone(site),
+            peer: Peer { is_plain: false, ..peer }.kept(),
+            inner,
+            clearance: Clearance { credentials, ..clearance },
+            handler,
+            method,
+            target,
+            authority,
+            http,
+            fields,
+            has_body,
+            bodies,
+            version: version.clone(),
+            got: Mutex::default(),
+        };
+        Box::pin(answered(Arc::new(visit), version, call))
+    }
+}
+
+/// Calls the function, and makes a response of what it returned.
+async fn answered(visit: Arc<Visit>, version: Option<Arc<Version>>, call: Call) -> Response<Body> {
+    let core = &visit.core;
+    let Some(version) = version else {
+        let why = Failure::Lost("the code of the function has not arrived yet");
+        return failed(&visit, &why).await;
+    };
+    let host = Arc::clone(&visit) as _;
+    let Ended { result, cost } =
+        core.edge.functions.of(core.index).call(&version.code, call, host).await;
+    let ending = result.as_ref().map_or_else(Ending::of, |_reply| Ending::Answered);
+    if core.is_counted() {
+        version.counters.count(ending, cost.cpu);
+    }
+    visit.note_fetches();
+    let reply = match result {
+        Ok(reply) => answer::response(&visit, reply, cost.cpu).await,
+        Err(failure) => {
+            visit.say(&format!("{}: {failure}", failure.word()));
+            Err(failure)
+        }
+    };
+    match reply {
+        Ok(response) => visit.counted(response),
+        Err(failure) => failed(&visit, &failure).await,
+    }
+}
+
+/// What the client gets if the function gave no answer: the one without it, or an error.
+async fn failed(visit: &Visit, failure: &Failure) -> Response<Body> {
+    let Visit { core, site, .. } = visit;
+    let may_pass = site.function.as_deref().is_some_and(SiteFunction::may_pass);
+    if may_pass
+        && (visit.method.is_safe() || !visit.has_asked())
+        && let Some(request) = visit.as_it_came()
+    {
+        let peer = visit.peer.peer();
+        let inner = Arc::new(visit.inner.clone());
+        let peer = Peer { inner: Some(&inner), ..peer };
+        let clearance = Clearance { check: AccessCheck::Passed, ..visit.clearance.clone() };
+        return (visit.handler)(core, site, request, peer, clearance).await;
+    }
+    let (status, detail) = match failure {
+        Failure::Shed(_) => {
+            (StatusCode::SERVICE_UNAVAILABLE, "the function of this site is overloaded")
+        }
+        Failure::Stopped(_) | Failure::Memory(_) => {
+            (StatusCode::INTERNAL_SERVER_ERROR, "the function of this site has reached a limit")
+        }
+        Failure::Threw(_) | Failure::Lost(_) => {
+            (StatusCode::INTERNAL_SERVER_ERROR, "the function of this site has failed")
+        }
+    };
+    let (edge, error) = (&core.edge.name, "proxy_internal_error");
+    let response =
+        respond::own_error(edge, error, &visit.method, status, "function_failed", detail);
+    visit.counted(response)
+}

@@ -1,0 +1,37 @@
+//! `networks`: refuses clients by their address and country.
+
+use std::sync::Arc;
+
+use http::{Request, StatusCode};
+use meridian_edge_access::networks::{Denial, Networks};
+
+use crate::access_rules::credentials::Credentials;
+use crate::access_rules::passage::{Passage, client};
+use crate::downstream::client_request::Peer;
+use crate::http::request_body::ClientBody;
+use crate::respond;
+use crate::site::Site;
+use crate::site::outcome::Outcome;
+use crate::state::Core;
+
+pub(super) fn networks(
+    core: &Arc<Core>,
+    site: &Arc<Site>,
+    rule: &Networks,
+    request: &mut Request<ClientBody>,
+    peer: Peer<'_>,
+    credentials: &Credentials,
+) -> Option<Passage> {
+    let fields = request.headers();
+    let address = client(core, fields, peer);
+    let country = || credentials.find_country(core, fields, peer.trusted, address);
+    let detail = match rule.denial(address, country)? {
+        Denial::Listed => "access from your network or country is denied",
+        Denial::NotListed => "access is allowed only from other networks or countries",
+        Denial::Unknown => "access is allowed only from some countries, and yours is unknown",
+    };
+    let (edge, error, status) = (&core.edge.name, "http_request_denied", StatusCode::FORBIDDEN);
+    let response =
+        respond::own_error(edge, error, request.method(), status, "wrong_network", detail);
+    Some(Passage::Answer(core.counted(site, Outcome::Denied, response)))
+}

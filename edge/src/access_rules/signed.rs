@@ -1,0 +1,183 @@
+//! `signed`: refuses URLs without a valid signature, and takes the signature out of the others. So neither the key
+//! nor the origin has it.
+
+use std::sync::Arc;
+use std::time::UNIX_EPOCH;
+
+use http::header::COOKIE;
+use http::{HeaderValue, Request, StatusCode, Uri};
+use meridian_config::site_rule::SiteRule;
+use meridian_edge_access::signature::{
+    Asked, Refusal, Signed, taken_from_cookies, taken_from_query,
+};
+
+use crate::access_rules::credentials::Credentials;
+use crate::access_rules::passage::{Passage, client};
+use crate::access_rules::progress::Progress;
+use crate::downstream::client_request::Peer;
+use crate::http::request_body::ClientBody;
+use crate::http::unkeyed_input::Replaced;
+use crate::respond;
+use crate::site::Site;
+use crate::site::outcome::Outcome;
+use crate::site::signatures::with_query;
+use crate::state::Core;
+use crate::store::key::spelled;
+
+pub(super) fn signed(
+    core: &Arc<Core>,
+    site: &Arc<Site>,
+    rule: &Signed,
+    request: &mut Request<ClientBody>,
+    peer: Peer<'_>,
+    progress: &mut Progress,
+) -> Option<Passage> {
+    let credentials = &mut progress.clearance.credentials;
+    collect_signatures(rule, request, credentials);
+    if let Some(seen_as) = &mut progress.seen_as {
+        *seen_as = seen_as.map(|place| remove_parameter(place, &rule.parameter));
+    }
+    let (method, headers) = (request.method(), request.headers());
+    let check = |target: &Uri| {
+        let asked = Asked {
+            reads: method.is_safe() && !Replaced::by(headers).method,
+            path: target.path(),
+            spelled: &spelled(target.path()),
+            address: client(core, headers, peer),
+            now: core.now().wall.duration_since(UNIX_EPOCH).unwrap_or_default(),
+        };
+        rule.check(&credentials.signatures, &asked)
+    };
+    let mut refusal = check(request.uri()).err()?;
+    if let Some(from) = &credentials.rewritten_from {
+        let other = check(from).err()?;
+        if refusal == Refusal::Invalid {
+            refusal = other; // it may say more, such as that the signature has expired
+        }
+    }
+    let (status, detail) = (StatusCode::FORBIDDEN, refusal.to_string());
+    let response = respond::problem(method, status, refusal.code(), &detail);
+    Some(Passage::Answer(core.counted(site, Outcome::Denied, response)))
+}
+
+/// What a rule demands, for `explain`.
+pub(crate) fn words(rule: &SiteRule) -> Option<String> {
+    let signed = rule.signed.as_ref()?;
+    let cookie = signed.cookie.as_ref().map(|name| format!(" or the cookie {name}"));
+    Some(match signed.keys.len() {
+        0 if signed.is_open() => "no signature".to_owned(),
+        keys => format!(
+            "signature in the parameter {}{}, by one of {keys} keys",
+            signed.parameter,
+            cookie.unwrap_or_default()
+        ),
+    })
+}
+
+/// Adds the signatures of a request to the client's, with those that a rewrite or a function has dropped.
+fn collect_signatures(
+    rule: &Signed,
+    request: &mut Request<ClientBody>,
+    credentials: &mut Credentials,
+) {
+    let Credentials { signatures, client_target, cookies, .. } = credentials;
+    let query = client_target.as_ref().and_then(Uri::query);
+    let in_query = query.and_then(|query| Some(taken_from_query(query, &rule.parameter)?.0));
+    let cookies = cookies.as_ref().and_then(|line| str::from_utf8(line.as_bytes()).ok());
+    let in_cookies = cookies.zip(rule.cookie.as_ref());
+    let in_cookies = in_cookies.and_then(|(line, name)| Some(taken_from_cookies(line, name)?.0));
+    let dropped = in_query.into_iter().chain(in_cookies.into_iter().flatten());
+    let found = taken(rule, request);
+    if signatures.is_empty() {
+        *signatures = found;
+    } else {
+        signatures.extend(found);
+    }
+    for signature in dropped {
+        if !signatures.iter().any(|known| known == signature) {
+            signatures.push(signature.to_owned());
+        }
+    }
+}
+
+/// A path and query without the parameter `name`. `None`: it has none.
+fn remove_parameter(place: &str, name: &str) -> Option<String> {
+    let (path, query) = place.split_once('?')?;
+    let (_signature, rest) = taken_from_query(query, name)?;
+    Some(rest.map_or_else(|| path.to_owned(), |rest| format!("{path}?{rest}")))
+}
+
+/// Takes all signatures out of a request.
+fn taken(rule: &Signed, request: &mut Request<ClientBody>) -> Vec<String> {
+    let mut found = Vec::new();
+    let target = request.uri();
+    let in_query = target.query().and_then(|query| taken_from_query(query, &rule.parameter));
+    if let Some((signature, rest)) = in_query
+        && let Some(target) = with_query(target, rest.as_deref())
+    {
+        found.push(signature.to_owned());
+        *request.uri_mut() = target;
+    }
+    if let Some(name) = &rule.cookie {
+        take_cookies(name, request, &mut found);
+    }
+    found
+}
+
+fn take_cookies(name: &str, request: &mut Request<ClientBody>, found: &mut Vec<String>) {
+    let before = found.len();
+    let mut kept = Vec::new();
+    for line in request.headers().get_all(COOKIE) {
+        let text = std::str::from_utf8(line.as_bytes()).ok();
+        let Some((signatures, rest)) = text.and_then(|text| taken_from_cookies(text, name)) else {
+            kept.push(line.clone());
+            continue;
+        };
+        found.extend(signatures.into_iter().map(str::to_owned));
+        kept.extend(HeaderValue::from_bytes(rest.as_bytes()).ok().filter(|rest| !rest.is_empty()));
+    }
+    if found.len() > before {
+        request.headers_mut().remove(COOKIE);
+        for line in kept {
+            request.headers_mut().append(COOKIE, line);
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn rule(cookie: Option<&str>) -> Signed {
+        let keys = vec!["k".repeat(32)];
+        let cookie = cookie.map(str::to_owned);
+        let config =
+            meridian_config::site_rule::signed::Signed { keys, cookie, ..Default::default() };
+        Signed::new(&config).unwrap()
+    }
+
+    #[test]
+    fn keeps_the_rest_of_a_request_as_it_is() {
+        let rows = [
+            // target, cookies; what is left of both; signatures
+            ("/a?signature=x", &["a=1"][..], "/a", &["a=1"][..], 1),
+            ("/a?b=2&signature=x&a=%31&&c", &[], "/a?b=2&a=%31&&c", &[], 1),
+            ("http://h.example/a?signature=x&b", &[], "http://h.example/a?b", &[], 1),
+            ("/a?b", &["film=x; a=1", "b=2", "film=y"], "/a?b", &["a=1", "b=2"], 2),
+            ("/a?", &["a=film"], "/a?", &["a=film"], 0),
+        ];
+        for (target, cookies, left, kept, count) in rows {
+            let mut request = Request::get(target).body(ClientBody::None).unwrap();
+            for line in cookies {
+                request.headers_mut().append(COOKIE, HeaderValue::from_static(line));
+            }
+            assert_eq!(taken(&rule(Some("film")), &mut request).len(), count, "{target}");
+            assert_eq!(request.uri().to_string(), left);
+            assert!(request.headers().get_all(COOKIE).iter().eq(kept.iter()), "{target}");
+        }
+        let mut request =
+            Request::get("/a").header(COOKIE, "film=x").body(ClientBody::None).unwrap();
+        assert!(taken(&rule(None), &mut request).is_empty(), "the origin's own cookie");
+        assert!(request.headers().contains_key(COOKIE));
+    }
+}
