@@ -228,11 +228,11 @@ impl Upstream {
                 between_events: config.event_stream_timeout.max(config.between_bytes_timeout).get(),
                 total: config.total().get(),
                 head: HeadLimits {
-                    fields: usize::from(config.head_fields.get()),
-                    bytes: config.head_size.to_usize(),
+                    fields: usize::from(config.max_headers.get()),
+                    bytes: config.max_header_size.to_usize(),
                 },
                 least_rate: LeastRate {
-                    bytes: config.least_rate.get(),
+                    bytes: config.min_rate.get(),
                     grace: config.rate_grace.get(),
                 },
             },

@@ -71,7 +71,7 @@ async fn the_size_of_response_heads_is_configurable() {
     let origin = ScriptedOrigin::start().await;
     origin.script("/a", ok("a").header("x", &"y".repeat(9 << 10)));
     for (size, status) in [(ByteSize::kib(8), 502), (ByteSize::kib(16), 200)] {
-        let edge = EdgeProcess::start(&origin, |edge| edge.origin[0].head_size = size).await;
+        let edge = EdgeProcess::start(&origin, |edge| edge.origin[0].max_header_size = size).await;
         assert_eq!(edge.get("/a").await.status, status, "{size}");
     }
 }

@@ -365,7 +365,7 @@ impl Upstream {
         self.check_total(at, hour, found);
         // A higher minimum would cut working origins on slow lines.
         let (min, max) = (ByteSize::bytes(0), ByteSize::mib(1));
-        within(&at.key("least_rate"), self.least_rate, min, max, found);
+        within(&at.key("min_rate"), self.min_rate, min, max, found);
         time_limit(&at.key("rate_grace"), self.rate_grace, hour, found);
         time_limit(&at.key("idle_timeout"), self.idle_timeout, hour, found);
         let max = ByteSize::mib(16); // kept for every request in flight
@@ -387,9 +387,9 @@ impl Upstream {
         let max = NonZeroU32::new(65_536).unwrap_or(NonZeroU32::MAX); // ports to one address
         within(&at.key("max_requests"), self.max_requests, NonZeroU32::MIN, max, found);
         let (min, max_bytes) = (ByteSize::kib(8), ByteSize::mib(1)); // same as for requests
-        within(&at.key("head_size"), self.head_size, min, max_bytes, found);
+        within(&at.key("max_header_size"), self.max_header_size, min, max_bytes, found);
         let max_headers = NonZeroU16::new(1_024).unwrap_or(NonZeroU16::MAX); // parsed on the stack
-        within(&at.key("head_fields"), self.head_fields, NonZeroU16::MIN, max_headers, found);
+        within(&at.key("max_headers"), self.max_headers, NonZeroU16::MIN, max_headers, found);
         within(&at.key("max_idle"), self.max_idle, NonZeroU32::MIN, max, found);
         let max = NonZeroU32::new(1_000_000).unwrap_or(NonZeroU32::MAX); // same as connections
         within(&at.key("max_queue"), self.max_queue, NonZeroU32::MIN, max, found);

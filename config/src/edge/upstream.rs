@@ -56,9 +56,9 @@ pub struct Upstream {
     /// incomplete. So the origin's time for a body is bounded by its length, however slowly clients
     /// read. Event streams are exempt. `"0B"` means no minimum.
     /// Range: 0B to 1MiB.
-    #[serde(default = "default_least_rate")]
-    pub least_rate: ByteSize,
-    /// The waiting time over which `least_rate` is averaged.
+    #[serde(default = "default_min_rate", alias = "least_rate")]
+    pub min_rate: ByteSize,
+    /// The waiting time over which `min_rate` is averaged.
     /// Range: 10ms to 1h.
     #[serde(default = "default_rate_grace")]
     pub rate_grace: HumanDuration,
@@ -83,12 +83,12 @@ pub struct Upstream {
     pub idle_timeout: HumanDuration,
     /// Maximum size of the status line and headers of a response. A larger one causes a 502.
     /// Range: 8KiB to 1MiB.
-    #[serde(default = "default_head_size")]
-    pub head_size: ByteSize,
+    #[serde(default = "default_max_header_size", alias = "head_size")]
+    pub max_header_size: ByteSize,
     /// Maximum number of response headers.
     /// Range: 1 to 1024.
-    #[serde(default = "default_head_fields")]
-    pub head_fields: NonZeroU16,
+    #[serde(default = "default_max_headers", alias = "head_fields")]
+    pub max_headers: NonZeroU16,
     /// Request bodies with a known length up to this size are buffered before they are sent, if
     /// `accept.body_memory` has room. A slow client then does not occupy the origin, and idempotent
     /// requests (PUT, DELETE, or any with an `Idempotency-Key`) can be retried.
@@ -181,7 +181,7 @@ fn default_between_bytes() -> HumanDuration {
 fn default_event_stream() -> HumanDuration {
     HumanDuration::secs(3_600) // many servers send no heartbeat
 }
-fn default_least_rate() -> ByteSize {
+fn default_min_rate() -> ByteSize {
     ByteSize::bytes(256) // same as for clients; a slower page is of no use
 }
 fn default_rate_grace() -> HumanDuration {
@@ -204,10 +204,10 @@ fn default_retry_buffer() -> ByteSize {
     ByteSize::kib(64) // covers forms and JSON, not uploads
 }
 
-fn default_head_size() -> ByteSize {
+fn default_max_header_size() -> ByteSize {
     ByteSize::kib(64) // several times what large applications need for cookies and policies
 }
 
-fn default_head_fields() -> NonZeroU16 {
+fn default_max_headers() -> NonZeroU16 {
     NonZeroU16::new(256).unwrap_or(NonZeroU16::MIN)
 }

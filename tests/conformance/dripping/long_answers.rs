@@ -29,7 +29,7 @@ fn strict(edge: &mut Edge) {
     origin.total_timeout = Some(short);
     origin.between_bytes_timeout = short;
     origin.rate_grace = short;
-    origin.least_rate = ByteSize::mib(1);
+    origin.min_rate = ByteSize::mib(1);
 }
 
 /// What comes of an answer of this type that is quiet between its two parts.

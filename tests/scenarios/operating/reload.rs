@@ -69,7 +69,7 @@ async fn reloads_under_load_lose_no_request() {
     origin.script("/long", ok("begun, ").then_behind(&gate, "and ended"));
     let edge = EdgeProcess::start(&origin, |config| {
         config.origin[0].between_bytes_timeout = HumanDuration::secs(3_600);
-        config.origin[0].least_rate = ByteSize::bytes(0);
+        config.origin[0].min_rate = ByteSize::bytes(0);
     })
     .await;
     assert_eq!(edge.get("/hit").await.status, 200);
