@@ -436,7 +436,7 @@ impl Rule {
         let mut rule = Self {
             name: config.name.as_str().into(),
             is_access_rule: config.networks.is_some()
-                || config.limits.is_some()
+                || config.rate_limits.is_some()
                 || config.signed.is_some()
                 || config.basic_auth.is_some(),
             bypass: config.bypass,
