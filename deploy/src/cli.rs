@@ -6,10 +6,12 @@ pub(crate) mod config;
 pub(crate) mod console;
 pub(crate) mod demo;
 pub(crate) mod function;
+pub(crate) mod groups;
 pub(crate) mod help;
 pub(crate) mod identity;
 pub(crate) mod install;
 pub(crate) mod load;
+pub(crate) mod manual;
 pub(crate) mod net;
 pub(crate) mod node;
 pub(crate) mod publish;
@@ -17,6 +19,8 @@ pub(crate) mod purge;
 pub(crate) mod reload;
 pub(crate) mod seed;
 pub(crate) mod target;
+#[cfg(test)]
+mod tests;
 pub(crate) mod trust;
 pub(crate) mod upgrade;
 
@@ -41,6 +45,7 @@ use crate::cli::function::FunctionArgs;
 use crate::cli::identity::IdentityArgs;
 use crate::cli::install::{CompletionsArgs, ManArgs};
 use crate::cli::load::LoadArgs;
+use crate::cli::manual::HelpArgs;
 use crate::cli::net::NetArgs;
 use crate::cli::node::{EdgeArgs, HoldArgs, NodeArgs};
 use crate::cli::publish::{PublishArgs, RollbackArgs};
@@ -54,17 +59,19 @@ use crate::cli::upgrade::UpgradeArgs;
 /// The version, with the commit and its date if the build knows them.
 pub(crate) const VERSION: &str = concat!(env!("CARGO_PKG_VERSION"), env!("MERIDIAN_BUILT_FROM"));
 
-/// A complete CDN in one binary: caching edges, an origin, and a control plane that steers clients
+/// A complete CDN in one binary: caching edges, an origin server and a control plane
 #[derive(Debug, Parser)]
 #[command(name = "meridian", version = VERSION, propagate_version = true, max_term_width = 100)]
+#[command(disable_help_subcommand = true)] // replaced by `Command::Help`, which also has the manual
 #[command(after_help = "\
 Examples:
-  meridian up                         a CDN on this machine, with a sample site
-  meridian up ./public                the same with a site of your own
-  meridian up http://127.0.0.1:8000   in front of any web server
-  meridian status                     from another terminal
+  meridian up                         run a local CDN with a sample site
+  meridian up ./public                serve a directory
+  meridian up http://127.0.0.1:8000   cache any web server
+  meridian help purge                 show the options of a command
+  meridian help rate limit            search the manual
 
-Exit status: 0 done, 1 failed, 2 wrong usage, 78 wrong configuration.")]
+Exit status: 0 success, 1 failure, 2 usage error, 78 invalid configuration.")]
 pub(crate) struct Cli {
     #[command(subcommand)]
     pub(crate) command: Command,
@@ -72,78 +79,79 @@ pub(crate) struct Cli {
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum Command {
-    /// Run a complete CDN locally: an origin, edges in several regions, control replicas, a front
-    /// door
+    /// Run a complete CDN on this machine
     Up(Box<UpArgs>),
-    /// Run one edge in the foreground, from a file or before one web server
+    /// Run an edge: the caching proxy
     Edge(Box<EdgeArgs>),
-    /// Run one origin in the foreground
+    /// Run an origin server for static files and releases
     Origin(NodeArgs),
-    /// Run one control replica in the foreground
+    /// Run a control plane replica
     Control(NodeArgs),
-    /// Run one front door in the foreground
+    /// Run a front door, which sends clients to the nearest edge
     Front(NodeArgs),
     /// Keep the ports of front doors open while they restart
     Hold(HoldArgs),
-    /// Show nodes, regions, health, hit ratios and stores
+    /// Show node health, hit ratios and cache sizes
     Status(StatusArgs),
-    /// Open the site of a running `up` in the browser
+    /// Open the site of the local CDN in a browser
     Open(OpenArgs),
-    /// Show and change a cluster in the browser, live
+    /// Run the web console for a cluster
     Console(ConsoleArgs),
-    /// Make browsers and programs of this machine accept the HTTPS of `up`
+    /// Install the local CA, so that browsers accept the local CDN's HTTPS
     Trust(TrustArgs),
-    /// Take back what `trust` has done
+    /// Remove the local CA from the trust stores
     Untrust(UntrustArgs),
-    /// Show the last lines of the nodes of an `up`
+    /// Show the logs of the local CDN
     Logs(LogsArgs),
-    /// Drain and stop a running `up`
+    /// Stop the local CDN gracefully
     Stop(DirArgs),
-    /// Explain what an edge has stored for a URL and how it will answer the next request
+    /// Show whether a URL is cached, and why
     Explain(ExplainArgs),
-    /// Sign a URL or a cookie, for site rules with `signed`
+    /// Create a signed URL or a signed cookie
     Sign(Box<SignArgs>),
-    /// Make the hash of a password, for site rules with `passwords`
+    /// Hash a password for basic auth
     Password(PasswordArgs),
-    /// Drain or undrain a region; add one to a running `up`, or remove it
+    /// Drain or undrain a region, or add one to the local CDN or remove it
     Region(RegionArgs),
-    /// Validate configuration files without starting anything
+    /// Validate configuration files
     Check(CheckArgs),
-    /// Have a running node apply its changed configuration file
+    /// Reload the configuration file of a running node
     Reload(ReloadArgs),
-    /// Have a new process take over from a running node, without an error for clients
+    /// Switch a running node to a new binary without downtime
     Upgrade(UpgradeArgs),
-    /// Send load to the edges and measure hit ratios against the origin
+    /// Run a load test, or predict hit ratios from an access log
     Load(Box<LoadArgs>),
-    /// Publish a site: versioned URLs, an atomic switch, and a purge of the changed files only
+    /// Publish a static site as an atomic release
     Publish(Box<PublishArgs>),
-    /// Return to an earlier release, or list the releases
+    /// Roll back to an earlier release, or list releases
     Rollback(Box<RollbackArgs>),
-    /// Purge by URL, prefix, tag, host or everything, on every edge
+    /// Purge cached responses by URL, prefix, tag or host
     Purge(Box<PurgeArgs>),
-    /// Let edges fetch content before the first request
+    /// Warm the cache before the first request
     Seed(Box<SeedArgs>),
-    /// Read and write configuration registers, including sites
+    /// Read and change sites at run time, or print an example file
     Config(ConfigArgs),
-    /// Let JavaScript handle the requests of a site: try, deploy, compare and return to versions
+    /// Test, deploy and roll back JavaScript edge functions
     Function(FunctionArgs),
-    /// Write a copy of the control plane to a file
+    /// Back up the control plane to a file
     Backup(BackupArgs),
-    /// Return to a copy of the control plane, or give it to a new one
+    /// Restore the control plane from a backup
     Restore(RestoreArgs),
-    /// Create and renew the certificates by which nodes know each other
+    /// Issue and renew the certificates for mTLS between nodes
     Identity(IdentityArgs),
-    /// Show, cut, delay and heal the links between the nodes of a running `up`
+    /// Simulate network faults in the local CDN
     Net(NetArgs),
-    /// Print the API of control replicas, edges or the console as an OpenAPI document
+    /// Print the OpenAPI document of a node's API
     Api(ApiArgs),
-    /// Run narrated failure scenarios that end with a verdict
+    /// Run a narrated failure scenario
     Demo(DemoArgs),
-    /// Print what a shell needs to complete commands and options
+    /// Print a shell completion script
     Completions(CompletionsArgs),
-    /// Write a manual page for each command
+    /// Write a man page for each command
     #[command(hide = true)]
     Man(ManArgs),
+    /// Read or search the manual, or look up a command or configuration key
+    Help(HelpArgs),
     /// Print the version
     #[command(after_help = "Examples:\n  meridian version")]
     Version,
@@ -152,115 +160,115 @@ pub(crate) enum Command {
 /// `meridian up`.
 #[derive(Debug, Args)]
 #[command(after_help = "\
-Ports, in this order from --port on: front door, its admin listener, the control replicas, origin-1,
-its admin listener, then for each edge its listener and its admin listener, then where the control
-replicas reach each other, then the API for `meridian net`, then the site for browsers, then the console.
-Only the front door needs its own port: any other node gets a free one if its port is taken. HTTPS: the
-site at 8443, then the edges, or free ones; all free ones with --port 0.
+Ports are assigned from --port upwards, in this order: the front door, its admin listener, the
+control replicas, origin-1, its admin listener, each edge and its admin listener, the replication
+ports, the API for `meridian net`, the site for browsers, the console. Only the front door requires
+its port; any other node takes a free port if its own is in use. HTTPS uses 8443 for the site and
+the next ports for the edges, or free ones. With --port 0, all ports are free ones.
 
-Files in --dir: cluster.json (addresses; exists only while the cluster is ready), prometheus.json (the
-same for Prometheus), token (all scopes), console-key, nodes/NAME.toml (the configuration of each node),
-log/NAME.log, data/.
+Files in --dir:
+  cluster.json      the addresses; exists only while the cluster is ready
+  prometheus.json   scrape targets for Prometheus
+  token             an API token with all scopes
+  console-key       the key of the web console
+  nodes/NAME.toml   the configuration of each node
+  log/NAME.log      the log of each node
+  data/             the disk caches and the data of the control plane
 
 Examples:
-  meridian up                                    a built-in sample site; prints what to open
+  meridian up                                    serve a built-in sample site
   meridian up ./public --regions fra,sin --edges 2
   meridian up http://127.0.0.1:8000 --profile rfc
   meridian up https://shop.example
-  meridian up ./public --function hello.js       what you save there counts at once
+  meridian up ./public --function hello.js       reload the function on save
   meridian up --trace trace.csv --capacity 2GiB  for `meridian load --trace trace.csv`
-  meridian up --port 0 --dir /tmp/other          a second cluster
+  meridian up --port 0 --dir other               a second cluster
 
-Ctrl-C drains and stops all nodes; a second Ctrl-C stops them at once.")]
+Ctrl-C stops all nodes gracefully; a second Ctrl-C stops them immediately.")]
 pub(crate) struct UpArgs {
-    /// A folder, or the URL of a web server to use as the origin [default: a sample site]
+    /// A directory to serve, or the URL of an origin server [default: a sample site]
     pub(crate) site: Option<String>,
-    /// Regions of the edges: codes from the built-in table of places
+    /// Regions to run edges in, as three-letter codes
     #[arg(long, value_name = "CODES", value_delimiter = ',', default_value = "iad,fra,nrt")]
     pub(crate) regions: Vec<String>,
-    /// Edges in each region
+    /// Number of edges per region
     #[arg(long, value_name = "N", default_value = "1")]
     pub(crate) edges: NonZeroU16,
-    /// Limit of edges in all regions, including later ones: each is a process on this machine
+    /// Maximum number of edges, including those added later; each is a process
     #[arg(long, value_name = "N", default_value = "100")]
     pub(crate) max_edges: NonZeroU16,
-    /// Control replicas; each has all purges and configuration
+    /// Number of control plane replicas
     #[arg(long, value_name = "N", default_value = "3")]
     pub(crate) replicas: NonZeroU16,
-    /// Behaviour of a replica that cannot reach the others: refuse (cp), or answer and merge later
-    /// (ap). Or both, by type of data: purges=ap,config=cp,health=cp always accepts purges, and
-    /// never has conflicting configuration or registrations
+    /// What a replica does during a network partition: reject requests (cp), or accept them and
+    /// merge later (ap). Can be set per class of data: purges=ap,config=cp,health=cp
     #[arg(long, value_name = "cp|ap|CLASS=cp|ap,...", default_value = "cp")]
     pub(crate) consistency: Consistency,
-    /// Port of the front door. The other nodes get the next ports, or free ones if these are taken.
-    /// 0: free ports for all
+    /// Port of the front door; the other nodes use the next ports. 0 selects free ports
     #[arg(long, default_value = "8080")]
     pub(crate) port: u16,
-    /// Opens the site to the network at this address of the machine, or at all: 0.0.0.0 or ::
+    /// Expose the site to the network on this IP address; 0.0.0.0 or :: for all
     #[arg(long, value_name = "ADDRESS")]
     pub(crate) listen: Option<IpAddr>,
-    /// Where the web console listens, or off. With 0.0.0.0 a phone can open it, too: it needs the key of the
+    /// Listen address of the web console, or off. From other machines it requires the key in the
     /// printed link [default: 127.0.0.1]
     #[arg(long, value_name = "ADDRESS|off")]
     pub(crate) console: Option<ConsoleAt>,
-    /// Folder for data, logs and cluster.json
+    /// Directory for data, logs and cluster.json
     #[arg(long, env = "MERIDIAN_DIR", default_value = DEFAULT_DIR)]
     pub(crate) dir: PathBuf,
-    /// Delete the data of earlier runs in the folder
+    /// Delete the data of earlier runs first
     #[arg(long)]
     pub(crate) fresh: bool,
-    /// Cache defaults: those of a typical CDN, or exactly RFC 9111
+    /// Caching defaults
     #[arg(long, value_enum, default_value = "cdn")]
     pub(crate) profile: ProfileArg,
-    /// Serve synthetic objects with the paths and sizes of a trace, or of the log of a web server, as
-    /// in `load plan`
+    /// Serve synthetic objects with the paths and sizes in this trace or access log
     #[arg(long, value_name = "FILE", conflicts_with = "site")]
     pub(crate) trace: Option<PathBuf>,
-    /// How long caches may keep the objects of the trace [default: a day]
-    #[arg(long, value_name = "TIME", requires = "trace")]
+    /// TTL of the objects of --trace [default: 1d]
+    #[arg(long = "ttl", visible_alias = "lifetime", value_name = "TIME", requires = "trace")]
     pub(crate) lifetime: Option<HumanDuration>,
-    /// A region whose edges are shields: the other edges ask them instead of the origin
+    /// Use the edges of this region as an origin shield for the others
     #[arg(long, value_name = "REGION")]
     pub(crate) shield: Option<String>,
-    /// Delays between regions: half of the real round-trip time in each direction
+    /// Simulate latency between regions
     #[arg(long, value_enum, default_value = "none")]
     pub(crate) rtt: RttArg,
-    /// Connect the nodes directly, without link proxies: faster, but links cannot be cut or delayed
+    /// Connect the nodes without link proxies: faster, but `meridian net` does not work
     #[arg(long)]
     pub(crate) direct: bool,
-    /// A JavaScript module that handles every request, with `export default { async fetch(request, env) ... }`.
-    /// What you save counts at once
+    /// A JavaScript module that handles every request; reloaded on save
     #[arg(long, value_name = "FILE")]
     pub(crate) function: Option<PathBuf>,
-    /// Memory of each edge for stored responses [default: 256MiB]
+    /// Memory cache size of each edge [default: 256MiB]
     #[arg(long, value_name = "SIZE")]
     pub(crate) capacity: Option<ByteSize>,
-    /// Disk of each edge for stored responses, which then outlive its restart: 1GiB or more, or off
-    /// [default: 1GiB; off with --trace or --capacity]
+    /// Disk cache size of each edge: at least 1GiB, or off [default: 1GiB; off with --trace or
+    /// --capacity]
     #[arg(long, value_name = "SIZE|off")]
     pub(crate) disk: Option<DiskArg>,
-    /// A TOML file with keys of `[[origin]]`, for the connections of all edges to the origin
+    /// A TOML file with `[[origin]]` keys, such as timeouts and retries, for all edges
     #[arg(long, value_name = "FILE")]
     pub(crate) origin_settings: Option<PathBuf>,
-    /// The authority that signed the certificate of an https:// site, or that certificate itself: a PEM file
-    /// [default: the authorities that this machine trusts]
+    /// PEM file with the CA of an https:// origin, or its self-signed certificate [default: the
+    /// system's CAs]
     #[arg(long, value_name = "FILE", requires = "site")]
     pub(crate) origin_ca: Option<PathBuf>,
-    /// Send the host that clients ask for to the web server [default: yes for an address or localhost, which
-    /// clients do not use; no for a name]
+    /// Forward the client's Host header to the origin [default: yes if the origin is an IP address
+    /// or localhost, otherwise no]
     #[arg(long, value_enum, value_name = "yes|no")]
     pub(crate) preserve_host: Option<YesNo>,
-    /// A network or address of a proxy before the CDN, such as one that ends TLS: what it says of clients in
-    /// X-Forwarded-* is believed. May be repeated
+    /// Trust the X-Forwarded-* headers from a proxy at this address or network; repeatable
     #[arg(long, value_name = "NETWORK")]
     pub(crate) trust_proxy: Vec<Network>,
-    /// The lowest log level of the nodes
+    /// Log level of the nodes
     #[arg(long, value_enum, value_name = "LEVEL", default_value = "info")]
     pub(crate) log: LevelArg,
     /// When ready, print cluster.json instead of a table
     #[arg(long)]
     pub(crate) json: bool,
-    /// Stop when standard input closes, because the parent process has ended
+    /// Exit when standard input closes, that is, when the parent process exits
     #[arg(long, hide = true)]
     pub(crate) supervised: bool,
 }
@@ -268,9 +276,7 @@ pub(crate) struct UpArgs {
 /// An answer to an option that has another default in some cases.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
 pub(crate) enum YesNo {
-    /// Yes
     Yes,
-    /// No
     No,
 }
 
@@ -297,29 +303,29 @@ impl FromStr for DiskArg {
 pub(crate) enum ProfileArg {
     /// The defaults of a typical CDN
     Cdn,
-    /// Exactly RFC 9111, with every optional feature of the standards
+    /// Strict RFC 9111, with every optional feature
     Rfc,
 }
 
 /// `--rtt`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
 pub(crate) enum RttArg {
-    /// From the built-in table of round-trip times
+    /// Real round-trip times from a built-in table, half in each direction
     Real,
-    /// No delays
+    /// No added latency
     None,
 }
 
 /// `--log`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
 pub(crate) enum LevelArg {
-    /// A person must act
+    /// Failures that need an operator
     Error,
-    /// A fault was handled
+    /// Also failures that were handled
     Warn,
-    /// Changes by operators, and events that they must know
+    /// Also configuration changes and important events
     Info,
-    /// The inputs of decisions
+    /// Also the details behind each decision
     Debug,
 }
 
@@ -340,18 +346,18 @@ impl LevelArg {
 #[command(after_help = "\
 Examples:
   meridian status
-  meridian status --all      also what is as usual: replicas, breakers, regions, estimates
-  meridian status --watch    what clients get in each second, until Ctrl-C")]
+  meridian status --all      include healthy replicas, circuit breakers and regions
+  meridian status --watch    live traffic, until Ctrl-C")]
 pub(crate) struct StatusArgs {
     #[command(flatten)]
     pub(crate) target: TargetArgs,
-    /// Also show what is as usual: replicas, breakers, regions, and hit ratios with other memory
+    /// Also show healthy replicas, circuit breakers and regions, and estimated hit ratios
     #[arg(long)]
     pub(crate) all: bool,
-    /// Show the cost of consistency, live: latency, staleness and errors by level, for each replica
+    /// Show latency, staleness and errors per consistency level and replica
     #[arg(long)]
     pub(crate) pacelc: bool,
-    /// Go on: each second the requests of each edge, the replicas, and what has changed
+    /// Print the traffic of each edge and any state changes every second
     #[arg(long, conflicts_with_all = ["all", "pacelc"])]
     pub(crate) watch: bool,
 }
@@ -359,10 +365,10 @@ pub(crate) struct StatusArgs {
 /// `meridian open`.
 #[derive(Debug, Args)]
 pub(crate) struct OpenArgs {
-    /// Open the address for HTTPS, which browsers accept after `meridian trust`
+    /// Open the HTTPS address; run `meridian trust` first
     #[arg(long)]
     pub(crate) https: bool,
-    /// Open the web console, with its key
+    /// Open the web console
     #[arg(long, conflicts_with = "https")]
     pub(crate) console: bool,
     #[command(flatten)]
@@ -372,7 +378,7 @@ pub(crate) struct OpenArgs {
 /// `meridian stop`, and the folder of `meridian open`.
 #[derive(Debug, Args)]
 pub(crate) struct DirArgs {
-    /// The folder of a running `meridian up` [default: .meridian, or the only one that runs]
+    /// Directory of the local CDN [default: .meridian, or the only one running]
     #[arg(long, env = "MERIDIAN_DIR", default_value = DEFAULT_DIR, hide_default_value = true)]
     pub(crate) dir: PathBuf,
 }
@@ -382,17 +388,17 @@ pub(crate) struct DirArgs {
 #[command(after_help = "\
 Examples:
   meridian logs                    the last lines of all nodes
-  meridian logs fra-1 --follow     also the lines that come, until Ctrl-C")]
+  meridian logs fra-1 --follow     follow one node, until Ctrl-C")]
 pub(crate) struct LogsArgs {
-    /// Only this node, or all nodes of a region or kind: `fra-1`, `fra`, `control`
+    /// A node, a region or a role: `fra-1`, `fra`, `control` [default: all]
     pub(crate) node: Option<String>,
-    /// The number of lines
+    /// Number of lines to show
     #[arg(long, value_name = "N", default_value = "40")]
     pub(crate) last: usize,
-    /// Go on with new lines as they come
+    /// Keep printing new lines
     #[arg(short, long)]
     pub(crate) follow: bool,
-    /// The folder of an `up`, which may have ended [default: .meridian, or the only one that runs]
+    /// Directory of a running or stopped local CDN [default: .meridian, or the only one running]
     #[arg(long, env = "MERIDIAN_DIR", default_value = DEFAULT_DIR, hide_default_value = true)]
     pub(crate) dir: PathBuf,
 }
@@ -404,13 +410,13 @@ Examples:
   meridian explain /style.css --region fra
   meridian explain http://127.0.0.1:8080/ --header 'Accept-Encoding: gzip'")]
 pub(crate) struct ExplainArgs {
-    /// A URL, or a path of the default site
+    /// A URL, or a path on the default site
     pub(crate) url: String,
-    /// Only the edges of this region
+    /// Query only the edges of this region
     #[arg(long, value_parser = named_region)]
     pub(crate) region: Option<Region>,
-    /// A header field of the request, such as `Accept-Language: de`
-    #[arg(long = "header", value_name = "FIELD")]
+    /// A request header, such as `Accept-Language: de`; repeatable
+    #[arg(long = "header", value_name = "HEADER")]
     pub(crate) headers: Vec<String>,
     #[command(flatten)]
     pub(crate) target: TargetArgs,
@@ -419,27 +425,27 @@ pub(crate) struct ExplainArgs {
 /// `meridian region`.
 #[derive(Debug, Args)]
 #[command(after_help = "\
-A new region gets clients only when all of its edges are ready and have every purge. With --warm,
-its edges first fetch the responses that the nearest region has stored. A removed region gets no new
-clients and stops after its running requests. `add` and `remove` need a running `up`.
+A new region receives traffic once all its edges are ready and have applied every purge. With
+--warm, they first fetch what the nearest region has cached. A removed region finishes its requests
+in flight, then stops. `add` and `remove` work only with `meridian up`.
 
 Examples:
-  meridian region fra            whether it gets clients
-  meridian region fra drain      the front door sends new clients elsewhere
-  meridian region fra undrain    clients return
+  meridian region fra            show whether it receives traffic
+  meridian region fra drain      send new clients to other regions
+  meridian region fra undrain    send clients there again
   meridian region syd add --edges 2 --warm
   meridian region syd remove")]
 pub(crate) struct RegionArgs {
-    /// The region: its code or city
+    /// Region code or city
     #[arg(value_parser = named_region)]
     pub(crate) region: Region,
-    /// The change [default: show its state]
+    /// What to do [default: show the region's state]
     #[arg(value_enum)]
     pub(crate) action: Option<RegionAction>,
     /// With add: the number of edges
     #[arg(long, value_name = "N", default_value = "1")]
     pub(crate) edges: NonZeroU16,
-    /// With add: first fetch the responses that the nearest region has stored
+    /// With add: first fetch what the nearest region has cached
     #[arg(long)]
     pub(crate) warm: bool,
     #[command(flatten)]
@@ -449,28 +455,28 @@ pub(crate) struct RegionArgs {
 /// Changes of a region.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
 pub(crate) enum RegionAction {
-    /// Start edges there, and send clients once they are ready
+    /// Start edges in the region, and send traffic once they are ready
     Add,
-    /// Send no new clients there
+    /// Stop sending new clients to the region
     Drain,
-    /// Send clients there again
+    /// Resume sending clients to the region
     Undrain,
-    /// Send no new clients there, and stop its edges
+    /// Drain the region and stop its edges
     Remove,
 }
 
 /// `meridian api`.
 #[derive(Debug, Args)]
 #[command(after_help = "\
-Control replicas, the admin listeners of edges, and consoles return the same document at GET
-/v1/openapi.json. `meridian open --console` prints the address of the console of `up`, with its key.
+Running nodes serve the same document at GET /v1/openapi.json: control replicas, the admin listener
+of edges, and the console. `meridian open --console` prints the console's address and key.
 
 Examples:
   meridian api
   meridian api edge
   meridian api console")]
 pub(crate) struct ApiArgs {
-    /// The type of nodes
+    /// Which API to print
     #[arg(value_enum, default_value = "control")]
     pub(crate) role: ApiRole,
 }
@@ -478,99 +484,36 @@ pub(crate) struct ApiArgs {
 /// Types of nodes with an API.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
 pub(crate) enum ApiRole {
-    /// Control replicas
+    /// The control plane API
     Control,
-    /// The admin listener of edges
+    /// The admin API of an edge
     Edge,
-    /// The web console
+    /// The API of the web console
     Console,
 }
 
 /// `meridian check`.
 #[derive(Debug, Args)]
 #[command(after_help = "\
-The keys of a file determine its role. Several files are also checked against each other, for
+The role of a file is detected from its keys. Several files are also checked against each other, for
 example for duplicate names and conflicting intervals.
 
-${NAME} and ${NAME:-default} in strings are replaced by environment variables.
+`${NAME}` and `${NAME:-default}` in strings are replaced by environment variables.
 
 Examples:
   meridian check edge.toml control.toml
-  meridian check --ready edge.toml      also asks the running node")]
+  meridian check --ready edge.toml      also check that the node is running and ready")]
 pub(crate) struct CheckArgs {
-    /// The files
+    /// The configuration files
     #[arg(required = true, value_name = "FILE", env = "MERIDIAN_CONFIG")]
     pub(crate) files: Vec<PathBuf>,
-    /// Also ask the running node with this configuration whether it is ready, as a health check
+    /// Also check that the node with this configuration is ready; for health checks
     #[arg(long)]
     pub(crate) ready: bool,
-    /// Do not read the secrets, certificates and tables that the files name, as on another machine than the node's
+    /// Do not read the secrets, certificates and tables that the files refer to
     #[arg(long)]
     pub(crate) skip_files: bool,
-    /// Answer in JSON
+    /// Print the result as JSON
     #[arg(long)]
     pub(crate) json: bool,
-}
-
-#[cfg(test)]
-mod tests {
-    use clap::{CommandFactory, Parser};
-
-    use super::Cli;
-
-    #[test]
-    fn accepts_what_people_type() {
-        let lines = [
-            "up",
-            "up ./site",
-            "up --fresh http://127.0.0.1:8000",
-            "edge --config edge.toml --take-over",
-            "edge --listen :8080 --origin http://app:3000",
-            "config example edge",
-            "completions bash",
-            "version",
-            "logs",
-            "logs fra-1 --last 5 -f",
-            "open",
-            "open --https",
-            "stop",
-            "status",
-            "status --all --json",
-            "up ./site --function hello.js",
-            "function test hello.js /a -H a:b",
-            "function deploy default hello.js --share 5% --region fra,Tokyo",
-            "function list default",
-            "function rollback default",
-            "function logs default -f",
-            "net show",
-            "net show --all",
-            "publish ./public",
-            "rollback",
-            "rollback folder",
-            "region fra drain",
-            "trust",
-            "untrust --yes",
-            "sign /a",
-            "sign https://shop.example/a --expires 1h --key key --address 192.0.2.7",
-            "sign /a/ --prefix --cookie --name film",
-            "password",
-            "password anna",
-            "reload",
-            "reload edge.toml --json",
-            "reload 127.0.0.1:9081",
-            "upgrade edge.toml --json",
-            "identity",
-            "identity issue fra-1 --role edge --dir other",
-            "identity issue fra-1 --role edge --days 365",
-        ];
-        for line in lines {
-            let words = ["meridian"].into_iter().chain(line.split(' '));
-            assert!(Cli::try_parse_from(words).is_ok(), "{line}");
-        }
-    }
-
-    #[test]
-    fn the_command_line_is_consistent() {
-        Cli::command().debug_assert();
-    }
 }

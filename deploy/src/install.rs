@@ -17,7 +17,7 @@ pub(crate) fn completions(args: &CompletionsArgs) -> Result<(), CommandError> {
 pub(crate) fn man(args: &ManArgs) -> Result<(), CommandError> {
     std::fs::create_dir_all(&args.folder)
         .and_then(|()| clap_mangen::generate_to(command(), &args.folder))
-        .map_err(|source| CommandError::System { what: "write manual pages", source })
+        .map_err(|source| CommandError::System { what: "write the man pages", source })
 }
 
 #[cfg(test)]

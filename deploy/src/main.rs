@@ -4,7 +4,7 @@
 //! - [`up`] the local CDN, one child process per node · [`run`] one node in the foreground, with
 //!   signals and drain · [`fileless`] an edge without a file · [`telemetry`] its log
 //!   · [`service_manager`] what systemd learns
-//! - [`install`] what packages install next to the program
+//! - [`install`] shell completions and man pages · [`manual`] `meridian help` and the embedded manual
 //! - [`status`], [`pacelc`], [`explain`], [`region`], [`purge`], [`publish`], [`seed`], [`config`], [`function`],
 //!   [`backup`], [`net`], [`identity`] with [`identity::node_certificates`], [`check`], [`mod@load`], [`api`], [`browse`], [`console`], [`logs`],
 //!   [`stop`] one command
@@ -39,6 +39,7 @@ mod install;
 mod load;
 mod local_authority;
 mod logs;
+mod manual;
 mod net;
 mod origins;
 mod output;
@@ -87,7 +88,9 @@ fn main() -> ExitCode {
     if std::env::args_os().nth(1).is_some_and(|command| command == "function-worker") {
         return meridian_edge_function::worker::run();
     }
-    let matches = cli::help::command().get_matches();
+    let command = cli::help::command();
+    let arguments = cli::help::hoist_help(&command, std::env::args_os().collect());
+    let matches = command.get_matches_from(arguments);
     let cli = Cli::from_arg_matches(&matches).unwrap_or_else(|error| error.exit());
     match client::command_trace::recorded(cli.command, dispatch) {
         Ok(()) => ExitCode::SUCCESS,
@@ -149,6 +152,7 @@ fn dispatch(command: Command) -> Result<(), CommandError> {
         Command::Demo(args) => demo::demo(&args),
         Command::Completions(args) => install::completions(&args),
         Command::Man(args) => install::man(&args),
+        Command::Help(args) => manual::print_help(&args),
         Command::Version => write_text(&format!("meridian {}", cli::VERSION)),
     }
 }

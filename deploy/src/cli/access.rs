@@ -11,32 +11,33 @@ use crate::cli::target::TargetArgs;
 /// `meridian sign`.
 #[derive(Debug, Args)]
 #[command(after_help = "\
-An edge of a running cluster signs with the key of the site's rule; --key does without a cluster. Programs
-can sign by themselves: edge/access/README.md has the scheme and test vectors.
+By default, an edge of the running cluster signs with the key of the site's `signed` rule. With
+--key, no cluster is needed. Applications can also sign URLs themselves: the manual has the scheme
+and test vectors.
 
 Examples:
   meridian sign https://shop.example/film/1.mp4 --expires 1h
   meridian sign /film/1.mp4 --key key --address 192.0.2.7
-  meridian sign https://shop.example/film/1/ --prefix --cookie   for players, which fetch many parts")]
+  meridian sign https://shop.example/film/1/ --prefix --cookie   for segmented video")]
 pub(crate) struct SignArgs {
-    /// A URL, or a path of the site
+    /// A URL, or a path on the site
     pub(crate) url: String,
-    /// How long the signature counts
+    /// How long the signature is valid
     #[arg(long, value_name = "TIME", default_value = "1h")]
     pub(crate) expires: HumanDuration,
-    /// The file with the key, in one line [default: an edge signs with the first key of the site's rule]
+    /// File with the signing key on one line [default: an edge signs with the rule's first key]
     #[arg(long, value_name = "FILE")]
     pub(crate) key: Option<PathBuf>,
-    /// Only for clients at this address, or in this network
+    /// Make it valid only for this client IP address or network
     #[arg(long, value_name = "ADDRESS")]
     pub(crate) address: Option<Network>,
-    /// For all paths that begin like this one
+    /// Make it valid for all paths that start with this one
     #[arg(long)]
     pub(crate) prefix: bool,
-    /// Print a Set-Cookie field for the site's application instead of a URL
+    /// Print a Set-Cookie header instead of a URL
     #[arg(long)]
     pub(crate) cookie: bool,
-    /// The query parameter, or the cookie [default: as the site says, or signature]
+    /// Name of the query parameter or cookie [default: from the site's rule, or signature]
     #[arg(long, value_name = "NAME")]
     pub(crate) name: Option<String>,
     #[command(flatten)]
@@ -46,12 +47,12 @@ pub(crate) struct SignArgs {
 /// `meridian password`.
 #[derive(Debug, Args)]
 #[command(after_help = "\
-Reads the password from standard input, and prints a hash for `passwords` of a site rule.
+Reads a password from standard input and prints its hash, for `basic_auth` in a site rule.
 
 Examples:
-  meridian password               asks for it
-  meridian password anna <file    prints a line for `htpasswd`")]
+  meridian password               prompt for the password
+  meridian password anna <file    print a line for an htpasswd file")]
 pub(crate) struct PasswordArgs {
-    /// The name of the user, which then precedes the hash
+    /// User name to print before the hash
     pub(crate) user: Option<String>,
 }

@@ -9,10 +9,10 @@ use crate::cli::target::TargetArgs;
 /// `meridian backup`.
 #[derive(Debug, Args)]
 #[command(after_help = "\
-The copy is JSON, to read, to compare and to edit: the configuration with all sites, and which regions
-are drained. An existing file is replaced once the new one is complete.
+The backup is a JSON file that you can read, compare and edit. It contains the configuration,
+including all sites, and which regions are drained. An existing file is replaced atomically.
 
-Purges are not in it, and need not be: see `meridian restore --help`.
+A backup does not need to contain purges: see `meridian restore --help`.
 
 Examples:
   meridian backup control.json
@@ -27,19 +27,19 @@ pub(crate) struct BackupArgs {
 /// `meridian restore`.
 #[derive(Debug, Args)]
 #[command(after_help = "\
-The control plane must run. It may be a new one, with another number of replicas and another
---consistency. After an error, repeat the command: it goes on.
+The control plane must be running. It can be a new one, with a different number of replicas or
+consistency mode. After an error, run the command again to resume.
 
-Purges stay in force: a running control plane keeps them, and edges that follow a new one first drop
-everything that they have stored.
+No purge is undone: a running control plane keeps its purges, and edges that connect to a new one
+empty their caches first.
 
 Examples:
   meridian restore control.json
-  meridian restore control.json --replace    returns to the copy, whatever was changed since")]
+  meridian restore control.json --replace    discard all changes since the backup")]
 pub(crate) struct RestoreArgs {
-    /// A file from `meridian backup`
+    /// A file written by `meridian backup`
     pub(crate) file: PathBuf,
-    /// Also replace and remove what is not in the copy; without it, that is refused
+    /// Overwrite or delete values that differ from the backup, instead of failing
     #[arg(long)]
     pub(crate) replace: bool,
     #[command(flatten)]

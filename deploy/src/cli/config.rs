@@ -7,9 +7,9 @@ use crate::cli::target::TargetArgs;
 /// `meridian config`.
 #[derive(Debug, Args)]
 #[command(after_help = "\
-A key site/NAME holds a site, with the same keys as a [[site]] in the configuration file of an edge.
-Every edge applies a change at once; running requests keep the old configuration. Other keys have no
-effect and may store any data, except below seeds/, and where the control plane has secrets below tls/.
+The key site/NAME contains a site, in the same format as `[[site]]` in an edge's configuration file.
+A change takes effect on all edges immediately; requests in flight keep the old configuration. Other
+keys have no effect and can store any data. Keys under seeds/ and tls/ are reserved.
 
 Examples:
   meridian config get site/default > site.json
@@ -28,17 +28,17 @@ pub(crate) struct ConfigArgs {
 /// The commands of `meridian config`.
 #[derive(Debug, Subcommand)]
 pub(crate) enum ConfigCommand {
-    /// Show a value; its ETag goes to standard error
+    /// Print a value, and its ETag to standard error
     Get(ConfigGetArgs),
-    /// Set a value
+    /// Create or replace a value
     Put(ConfigPutArgs),
-    /// Change fields of a value, and keep the others
+    /// Change some settings of a value and keep the rest
     Set(ConfigSetArgs),
-    /// List keys with concurrently written values, all of which are kept
+    /// List the keys that have conflicting values after concurrent writes
     Conflicts(ConfigConflictsArgs),
-    /// Replace all conflicting values by one
+    /// Replace the conflicting values of a key with one value
     Resolve(ConfigResolveArgs),
-    /// Print an example configuration file with every key; needs no running node
+    /// Print an example configuration file with every key
     Example(ConfigExampleArgs),
 }
 
@@ -59,9 +59,9 @@ pub(crate) struct ConfigExampleArgs {
 pub(crate) enum ExampleRole {
     /// An edge
     Edge,
-    /// An edge that other edges ask before the origin
+    /// An edge that acts as an origin shield
     Shield,
-    /// An origin
+    /// An origin server
     Origin,
     /// A control replica
     Control,
@@ -102,8 +102,8 @@ pub(crate) struct ConfigGetArgs {
 pub(crate) struct ConfigSetArgs {
     /// The key, such as site/default
     pub(crate) key: String,
-    /// A field and its new value: JSON, or text; `null` restores the default. `query.sort=true` sets
-    /// a field inside another one
+    /// A setting and its new value, as JSON or text. `null` restores the default; `query.sort=true`
+    /// sets a nested key
     #[arg(value_name = "NAME=VALUE", required = true)]
     pub(crate) changes: Vec<String>,
     #[command(flatten)]
@@ -118,7 +118,7 @@ pub(crate) struct ConfigPutArgs {
     /// JSON, or @FILE (JSON, or TOML if it ends in .toml), or - for JSON on standard input
     #[arg(value_name = "VALUE|@FILE|-", default_value = "-", hide_default_value = true)]
     pub(crate) value: String,
-    /// Write only if the value still has this ETag; "*": only if the key exists
+    /// Write only if the value still has this ETag; with `*`, only if the key exists
     #[arg(long, value_name = "ETAG")]
     pub(crate) if_match: Option<String>,
     #[command(flatten)]

@@ -12,31 +12,33 @@ use crate::cli::target::DEFAULT_DIR;
 /// `meridian console`.
 #[derive(Debug, Args)]
 #[command(after_help = "\
-`meridian up` starts a console of its own. This one is for clusters in containers or on several hosts: name
-its control replicas, with the token in the environment variable MERIDIAN_TOKEN.
+`meridian up` starts its own console. Use this command for a cluster in containers or on several
+hosts: pass its control replicas, and set MERIDIAN_TOKEN to an API token.
 
 Examples:
   meridian console --control http://10.0.0.7:8090 --listen 127.0.0.1:8100")]
 pub(crate) struct ConsoleArgs {
-    /// Where it listens; port 0 is any free one. Beyond loopback, everything needs the key of the printed link
+    /// Listen address; port 0 selects a free port. Except on loopback, all requests require the key
+    /// in the printed link
     #[arg(long, value_name = "ADDRESS", default_value = "127.0.0.1:0")]
     pub(crate) listen: SocketAddr,
-    /// The folder of a running `meridian up` [default: .meridian, or the only one that runs]
+    /// Directory of the local CDN [default: .meridian, or the only one running]
     #[arg(long, env = "MERIDIAN_DIR", default_value = DEFAULT_DIR, hide_default_value = true)]
     pub(crate) dir: PathBuf,
-    /// Show the cluster of this control replica. May be repeated, once for each replica
+    /// URL of a control replica; repeat for each replica
     #[arg(long, value_name = "URL")]
     pub(crate) control: Vec<String>,
-    /// A further name for it, such as that of a proxy: then everything needs the key. May be repeated
+    /// Another host name to accept, such as a proxy's; all requests then require the key.
+    /// Repeatable
     #[arg(long, value_name = "NAME")]
     pub(crate) host: Vec<Host>,
-    /// Take the key from this file, and do not print it [default: a new one]
+    /// Read the key from this file and do not print it [default: generate a key]
     #[arg(long, value_name = "FILE")]
     pub(crate) key_file: Option<PathBuf>,
-    /// Serve the files of the page from this folder, to work on them
+    /// Serve the web files from this directory, for development
     #[arg(long, value_name = "DIR", env = "MERIDIAN_CONSOLE_WEB", hide = true)]
     pub(crate) web: Option<PathBuf>,
-    /// Stop when standard input closes, because the parent process has ended
+    /// Exit when standard input closes, that is, when the parent process exits
     #[arg(long, hide = true)]
     pub(crate) supervised: bool,
 }

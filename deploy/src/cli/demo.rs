@@ -8,30 +8,30 @@ use clap::{Args, ValueEnum};
 /// `meridian demo`.
 #[derive(Debug, Args)]
 #[command(after_help = "\
-Each demo starts its own small cluster, describes its steps, prints a line per second, and ends with
-a verdict for each claim. Without a name, the command lists the demos.
+Each demo starts a small cluster, describes its steps, prints one line per second, and ends with a
+verdict for each claim. Without a name, the command lists the demos.
 
-Exit status: 0 all claims hold, 1 a claim failed, 2 wrong usage.
+Exit status: 0 all claims passed, 1 a claim failed, 2 usage error.
 
 Examples:
   meridian demo outage
   meridian demo outage --dir .meridian           use a running cluster
-  meridian demo herd --broken                    the same without the protection
+  meridian demo herd --broken                    run without the protection
   meridian demo slow-origin --seconds 20 --report slow.html")]
 pub(crate) struct DemoArgs {
-    /// The demo
+    /// The demo to run
     #[arg(value_enum)]
     pub(crate) name: Option<DemoName>,
-    /// The folder of a running `meridian up` to use [default: a new cluster]
+    /// Use the local CDN that runs in this directory [default: start a new cluster]
     #[arg(long)]
     pub(crate) dir: Option<PathBuf>,
     /// Length of each phase in seconds; below 8, the cluster and the load are smaller
     #[arg(long, value_name = "N", default_value = "10")]
     pub(crate) seconds: NonZeroU32,
-    /// Turn off what the demo shows, so that its claims fail
+    /// Disable the protection that the demo shows, so that its claims fail
     #[arg(long, conflicts_with = "dir")]
     pub(crate) broken: bool,
-    /// Print one JSON document; the live lines go to standard error
+    /// Print the result as JSON, and progress to standard error
     #[arg(long)]
     pub(crate) json: bool,
     /// Also write a self-contained HTML page with plots of the timeline
@@ -42,23 +42,23 @@ pub(crate) struct DemoArgs {
 /// The demos.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
 pub(crate) enum DemoName {
-    /// The origin fails: stored responses are still served, the rest fails fast
+    /// The origin goes down: cached responses are still served, other requests fail fast
     Outage,
-    /// The origin takes 30 s for each response: requests for stored responses do not wait
+    /// The origin takes 30 s per response: cache hits are not delayed
     SlowOrigin,
-    /// The origin fails and recovers every few seconds: the breaker stays stable
+    /// The origin fails and recovers every few seconds: the circuit breaker stays stable
     Flapping,
-    /// Everything fails: attempts per miss with and without retry budget and breaker
+    /// Every request fails: attempts per miss with and without retry budget and circuit breaker
     RetryStorm,
-    /// Hundreds of clients request one cold object: each edge asks the origin once
+    /// Hundreds of clients request one uncached object: each edge fetches it once
     Herd,
-    /// Responses to orders get lost: one order with an idempotency key, several without
+    /// Responses to orders are lost: an idempotency key prevents duplicate orders
     LostReply,
-    /// Purges during fetches and for a disconnected edge: no purged response is served
+    /// Purges race with fetches and a disconnected edge: no purged response is served
     StalePurge,
-    /// The control replicas are partitioned: the minority refuses, the majority continues
+    /// The control replicas are partitioned: the minority rejects requests, the majority continues
     PartitionCp,
-    /// The regions are partitioned: every replica answers, and no change is lost after healing
+    /// The regions are partitioned: every replica responds, and no change is lost
     PartitionAp,
     /// One replica is disconnected: compares cp and ap
     Partition,
@@ -66,7 +66,7 @@ pub(crate) enum DemoName {
     Release,
     /// A region is added under load: its first responses are hits, and no client sees an error
     ColdRegion,
-    /// An edge is killed under load: its old content answers again, except what was purged meanwhile
+    /// An edge is killed under load: its cache survives, except what was purged meanwhile
     Restart,
 }
 

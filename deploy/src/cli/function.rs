@@ -17,13 +17,13 @@ A function is a JavaScript module that handles the requests of a site:
   export default { async fetch(request, env) { return fetch(request) } }
 
 Examples:
-  meridian function test hello.js /a             one request, without a cluster
-  meridian function deploy default hello.js      to the site `default` of a running `up`
+  meridian function test hello.js /a             run one request, without a cluster
+  meridian function deploy default hello.js      deploy to the site `default`
   meridian function list default
   meridian function rollback default
   meridian function logs default --follow
 
-While you write one: meridian up --function hello.js")]
+During development, `meridian up --function hello.js` reloads the function on save.")]
 pub(crate) struct FunctionArgs {
     #[command(subcommand)]
     pub(crate) command: FunctionCommand,
@@ -32,47 +32,47 @@ pub(crate) struct FunctionArgs {
 /// `meridian function test|deploy|list|rollback|logs`.
 #[derive(Debug, Subcommand)]
 pub(crate) enum FunctionCommand {
-    /// Run a function for one request here, and show its answer, its log and what it costs
+    /// Run a function locally for one request, and show its response, log and cost
     Test(FunctionTestArgs),
-    /// Let a function handle the requests of a site, at all edges or for some clients
+    /// Deploy a function to a site, for all clients or as a canary
     Deploy(FunctionDeployArgs),
-    /// List the versions of a site's function, and what each has done
+    /// List the versions of a site's function, with their statistics
     List(FunctionListArgs),
-    /// Return to an earlier version for all clients
+    /// Roll back to an earlier version for all clients
     Rollback(FunctionRollbackArgs),
-    /// Show what a function logs, at all edges
+    /// Show a function's log from all edges
     Logs(FunctionLogsArgs),
 }
 
 /// `meridian function test`.
 #[derive(Debug, Args)]
 #[command(after_help = "\
-Without --origin, fetch() is answered by a page that shows the request, so that you see what the
-function has changed.
+Without --origin, fetch() returns a page that echoes the request, so you can see what the function
+changed.
 
 Examples:
   meridian function test hello.js
   meridian function test hello.js /a?b=1 -H 'Cookie: ab=b'
   meridian function test hello.js /api -X POST --data '{}' --origin http://127.0.0.1:8000")]
 pub(crate) struct FunctionTestArgs {
-    /// The module
+    /// The JavaScript module
     pub(crate) file: PathBuf,
-    /// A path, or a URL
+    /// The path or URL to request
     #[arg(default_value = "/")]
     pub(crate) url: String,
-    /// The method [default: GET, or POST with --data]
+    /// Request method [default: GET, or POST with --data]
     #[arg(short = 'X', long)]
     pub(crate) method: Option<String>,
-    /// A field of the request, such as `Accept-Language: de`
-    #[arg(short = 'H', long = "header", value_name = "FIELD")]
+    /// A request header, such as `Accept-Language: de`; repeatable
+    #[arg(short = 'H', long = "header", value_name = "HEADER")]
     pub(crate) headers: Vec<String>,
-    /// The body of the request
+    /// Request body
     #[arg(long, value_name = "TEXT")]
     pub(crate) data: Option<String>,
-    /// A value that the function gets as env.NAME
+    /// Set env.NAME for the function; repeatable
     #[arg(long = "env", value_name = "NAME=VALUE")]
     pub(crate) env: Vec<String>,
-    /// A web server that answers fetch()
+    /// Send fetch() requests to this server
     #[arg(long, value_name = "URL")]
     pub(crate) origin: Option<String>,
 }
@@ -80,8 +80,8 @@ pub(crate) struct FunctionTestArgs {
 /// `meridian function deploy`.
 #[derive(Debug, Args)]
 #[command(after_help = "\
-Every edge loads the code before it switches: code that cannot be loaded changes nothing. With
---region or --share only some clients get it, until it is deployed without them, or rolled back.
+Each edge loads the code before it switches, so code that fails to load changes nothing. With
+--region or --share the version is a canary, until you deploy it without them or roll back.
 
 Examples:
   meridian function deploy default hello.js
@@ -91,18 +91,19 @@ Examples:
 pub(crate) struct FunctionDeployArgs {
     /// The name of the site
     pub(crate) site: String,
-    /// The module
+    /// The JavaScript module
     pub(crate) file: PathBuf,
-    /// Only at the edges of these regions
+    /// Deploy only to these regions
     #[arg(long, value_name = "REGIONS", value_delimiter = ',', value_parser = named_region)]
     pub(crate) region: Vec<Region>,
-    /// Only for this share of the clients, such as 5%. A client keeps its version
+    /// Deploy only to this share of clients, such as 5%; each client stays on one version
     #[arg(long, value_name = "SHARE", value_parser = share)]
     pub(crate) share: Option<Ratio>,
-    /// A value that the function gets as env.NAME; the others stay
+    /// Set env.NAME for the function and keep the other variables; repeatable
     #[arg(long = "env", value_name = "NAME=VALUE")]
     pub(crate) env: Vec<String>,
-    /// What clients get if the function fails: an error, or the answer without it [default: as before; first: fail]
+    /// If the function fails, return an error (fail) or bypass the function (pass) [default:
+    /// unchanged; initially fail]
     #[arg(long, value_name = "fail|pass")]
     pub(crate) on_error: Option<OnErrorArg>,
     #[command(flatten)]
@@ -112,10 +113,10 @@ pub(crate) struct FunctionDeployArgs {
 /// How long to wait for edges.
 #[derive(Debug, Args)]
 pub(crate) struct FunctionRolloutArgs {
-    /// Which edges must use the version: none, quorum, region:R, effective (all)
+    /// Wait until these edges use the version: none, quorum, region:R or effective (all)
     #[arg(long, value_name = "EDGES", default_value = "effective")]
     pub(crate) wait: Wait,
-    /// Time limit for the edges
+    /// Timeout for --wait
     #[arg(long, value_name = "TIME", default_value = "30s")]
     pub(crate) timeout: HumanDuration,
     #[command(flatten)]
@@ -152,12 +153,12 @@ pub(crate) struct FunctionListArgs {
 #[derive(Debug, Args)]
 #[command(after_help = "\
 Examples:
-  meridian function rollback default             to the version before, for all clients
-  meridian function rollback default 3f9a        by the beginning of its name")]
+  meridian function rollback default             to the previous version
+  meridian function rollback default 3f9a        to the version that starts with 3f9a")]
 pub(crate) struct FunctionRollbackArgs {
     /// The name of the site
     pub(crate) site: String,
-    /// The beginning of a version's name, or `previous`
+    /// A version, a prefix of one, or `previous`
     #[arg(value_name = "VERSION", default_value = "previous")]
     pub(crate) wanted: String, // `version` is the option of all commands
     #[command(flatten)]
@@ -169,7 +170,7 @@ pub(crate) struct FunctionRollbackArgs {
 pub(crate) struct FunctionLogsArgs {
     /// The name of the site
     pub(crate) site: String,
-    /// Go on with new lines as they come
+    /// Keep printing new lines
     #[arg(short, long)]
     pub(crate) follow: bool,
     #[command(flatten)]

@@ -9,22 +9,23 @@ use meridian_control_tls::node_role::NodeRole;
 /// `meridian identity`.
 #[derive(Debug, Args)]
 #[command(after_help = "\
-Nodes with certificates of one authority speak TLS with each other. The key of the authority, ca.key,
-stays on the machine where these commands run; each node gets its own two files and ca.pem.
+Nodes with certificates from the same certificate authority (CA) use mutual TLS with each other. Keep
+the CA key, ca.key, on the machine where you run these commands. Copy to each node its certificate,
+its key and ca.pem.
 
 Examples:
   meridian identity new-authority
-  meridian identity issue fra-1 --role edge     prints what to copy to the node
-  meridian identity                             who has a certificate, and until when
-  meridian identity renew                       new certificates for all")]
+  meridian identity issue fra-1 --role edge     also prints which files to copy
+  meridian identity                             list certificates and their expiry
+  meridian identity renew                       renew all certificates")]
 pub(crate) struct IdentityArgs {
-    /// The change [default: list the certificates]
+    /// What to do [default: list the certificates]
     #[command(subcommand)]
     pub(crate) action: Option<IdentityAction>,
-    /// The folder with the authority and the certificates
+    /// Directory with the CA and the certificates
     #[arg(long, value_name = "DIR", default_value = "identity", global = true)]
     pub(crate) dir: PathBuf,
-    /// Answer in JSON
+    /// Print the result as JSON
     #[arg(long, global = true)]
     pub(crate) json: bool,
 }
@@ -32,23 +33,23 @@ pub(crate) struct IdentityArgs {
 /// `meridian identity new-authority|issue|renew`.
 #[derive(Debug, Subcommand)]
 pub(crate) enum IdentityAction {
-    /// Create the authority of a cluster
+    /// Create the CA of a cluster
     NewAuthority,
-    /// Create the certificate of a node
+    /// Issue a certificate for a node
     Issue {
         /// The name of the node, as in its configuration
         name: NodeName,
-        /// What it is: control, edge, front or origin
+        /// The role of the node: control, edge, front or origin
         #[arg(long, value_name = "ROLE")]
         role: NodeRole,
-        /// For how many days it counts; a renewed one counts for as many
+        /// Validity in days; renewals keep it
         #[arg(long, value_name = "N", default_value_t = 90)]
         #[arg(value_parser = clap::value_parser!(u16).range(1..=3650))]
         days: u16,
     },
-    /// Create new certificates in the place of those that were issued
+    /// Renew issued certificates
     Renew {
-        /// Only for these nodes
+        /// The nodes to renew [default: all]
         names: Vec<NodeName>,
     },
 }

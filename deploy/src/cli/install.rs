@@ -8,7 +8,7 @@ use clap_complete::Shell;
 /// `meridian completions`.
 #[derive(Debug, Args)]
 #[command(after_help = "\
-The packages install them already.
+The Debian package and the tarball already include the scripts for bash, zsh and fish.
 
 Examples:
   meridian completions bash > ~/.local/share/bash-completion/completions/meridian
@@ -24,6 +24,7 @@ pub(crate) struct CompletionsArgs {
 #[derive(Debug, Args)]
 #[command(after_help = "Examples:\n  meridian man /usr/local/share/man/man1")]
 pub(crate) struct ManArgs {
-    /// The folder to write to
+    /// The directory to write to
+    #[arg(value_name = "DIR")]
     pub(crate) folder: PathBuf,
 }

@@ -29,14 +29,14 @@ pub(crate) struct LoadArgs {
 }
 
 const RUN_HELP: &str = "\
-Hit ratios are measured: the responses that clients got minus those that the origin sent. The report
-compares them with the Cache-Status of the responses and with a simulation of the same requests.
+The hit ratio is measured by comparing the responses that clients received with those that the origin
+sent. The report checks it against the Cache-Status headers and a simulation of the same requests.
 
-Without --trace, --objects and --paths, the command requests all files that the origin lists.
+Without --trace, --objects or --paths, the command requests all files that the origin lists.
 
-Without --rate and --speed, each connection waits for its response before the next request (closed
-loop): this measures the capacity of a cache. With them, requests start at fixed times regardless of
-earlier ones (open loop), and latency counts from these times: this measures what users notice.
+By default, each connection waits for a response before it sends the next request (closed loop),
+which measures maximum throughput. With --rate or --speed, requests start on schedule and latency is
+measured from the scheduled time (open loop), which shows what users would experience.
 
 Examples:
   meridian load --requests 20000
@@ -54,21 +54,21 @@ Any HTTP cache, here nginx in front of a Meridian origin:
 /// `meridian load run|objects|plan|compare`.
 #[derive(Debug, Subcommand)]
 pub(crate) enum LoadCommand {
-    /// Send requests; the same as `meridian load` without a subcommand
+    /// Run a load test; the same as `meridian load` without a subcommand
     #[command(after_help = RUN_HELP)]
     Run(Box<LoadRunArgs>),
-    /// Write the list of numbered objects for `meridian up --trace`
+    /// Write a list of synthetic objects for `meridian up --trace`
     Objects(LoadObjectsArgs),
-    /// Predict hit ratios for a trace by memory, policy and region, without a network
+    /// Predict hit ratios from a trace or access log, by cache size, policy and region
     Plan(Box<LoadPlanArgs>),
-    /// Compare two reports (--json)
+    /// Compare two JSON reports
     Compare(LoadCompareArgs),
 }
 
 /// `meridian load run`.
 #[derive(Debug, Args)]
 pub(crate) struct LoadRunArgs {
-    /// Replay the requests of a trace or of the log of a web server, as in `load plan`
+    /// Replay this trace or access log; `meridian load plan --help` lists the formats
     #[arg(long, value_name = "FILE", conflicts_with_all = ["objects", "paths", "alpha", "sizes"])]
     pub(crate) trace: Option<PathBuf>,
     /// Request the numbered objects /o/1 to /o/N, with Zipf-distributed popularity
@@ -86,7 +86,7 @@ pub(crate) struct LoadRunArgs {
     /// Number of requests [default: 100000, or the whole trace]
     #[arg(long, value_name = "N", allow_negative_numbers = true)]
     pub(crate) requests: Option<NonZeroU64>,
-    /// Number of first requests that only fill the stores and are not measured
+    /// Number of initial requests that warm the cache and are not measured
     #[arg(long, value_name = "N", default_value = "0")]
     pub(crate) warm_up: u64,
     #[command(flatten)]
@@ -103,13 +103,13 @@ pub(crate) struct LoadRunArgs {
     /// equally]
     #[arg(long, value_name = "REGIONS")]
     pub(crate) regions: Option<String>,
-    /// Seed of all random choices
+    /// Random seed
     #[arg(long, value_name = "N", default_value = "1")]
     pub(crate) seed: u64,
-    /// Longer requests count as errors
+    /// Request timeout; slower requests count as errors
     #[arg(long, value_name = "TIME", default_value = "30s")]
     pub(crate) timeout: HumanDuration,
-    /// Number of threads [default: one per processor]
+    /// Number of threads [default: one per CPU]
     #[arg(long, value_name = "N")]
     pub(crate) threads: Option<NonZeroUsize>,
     /// Also write an HTML page with plots
@@ -126,15 +126,15 @@ pub(crate) struct LoadRunArgs {
 
 /// Timing of the requests.
 #[derive(Debug, Args)]
-#[command(next_help_heading = "Pace")]
+#[command(next_help_heading = "Request rate")]
 pub(crate) struct PaceArgs {
-    /// Requests per second at random times, independent of earlier responses
+    /// Send this many requests per second at random times (open loop)
     #[arg(long, value_name = "N", conflicts_with_all = ["speed", "think"], allow_negative_numbers = true)]
     pub(crate) rate: Option<f64>,
-    /// Vary the rate like over a day that starts at midnight and takes this long
+    /// Vary the rate in a daily cycle of this length, starting at midnight
     #[arg(long, value_name = "TIME", requires = "rate")]
     pub(crate) day: Option<HumanDuration>,
-    /// Replay a trace with its own times (`t`), this many times as fast
+    /// Replay a trace by its timestamps (`t`), at this multiple of real time
     #[arg(
         long,
         value_name = "X",
@@ -143,28 +143,28 @@ pub(crate) struct PaceArgs {
         allow_negative_numbers = true
     )]
     pub(crate) speed: Option<f64>,
-    /// Average pause between a response and the next request of its connection
+    /// Average think time between a response and the next request on a connection
     #[arg(long, value_name = "TIME")]
     pub(crate) think: Option<HumanDuration>,
 }
 
 /// Requests besides those for popular objects.
 #[derive(Debug, Args)]
-#[command(next_help_heading = "Shares of the requests (not with --trace)")]
+#[command(next_help_heading = "Traffic mix (not with --trace)")]
 pub(crate) struct MixArgs {
-    /// For objects that are requested only once, with unique queries
+    /// Requests for unique URLs that are never repeated
     #[arg(long, value_name = "SHARE", value_parser = percentage, default_value = "0%")]
     pub(crate) once: f64,
-    /// Of a crawler that requests all objects in order
+    /// Requests of a crawler that fetches all objects in order
     #[arg(long, value_name = "SHARE", value_parser = percentage, default_value = "0%")]
     pub(crate) scan: f64,
-    /// For /private/1 to /private/100, which no cache may store (`load objects --private`)
+    /// Requests for the uncacheable /private/1 to /private/100 (`load objects --private`)
     #[arg(long, value_name = "SHARE", value_parser = percentage, default_value = "0%")]
     pub(crate) private: f64,
-    /// For /missing/1 to /missing/1000, whose correct response is 404
+    /// Requests for /missing/1 to /missing/1000, which should return 404
     #[arg(long, value_name = "SHARE", value_parser = percentage, default_value = "0%")]
     pub(crate) missing: f64,
-    /// For one cold object, in the middle fifth of the run
+    /// Requests for one uncached object, during the middle fifth of the run
     #[arg(long, value_name = "SHARE", value_parser = percentage, default_value = "0%")]
     pub(crate) flash_crowd: f64,
 }
@@ -177,25 +177,23 @@ pub(crate) struct ForeignArgs {
     /// `fra=http://...` for the clients of a region
     #[arg(long, value_name = "URLS", value_delimiter = ',', conflicts_with = "control")]
     pub(crate) target: Vec<ForeignTarget>,
-    /// Who may have signed the certificates of https:// URLs: a PEM file [default: the authorities that this
-    /// machine trusts]
+    /// PEM file with the CAs to trust for https:// targets [default: the system's CAs]
     #[arg(long, value_name = "FILE", requires = "target")]
     pub(crate) ca: Option<PathBuf>,
-    /// Request counter of the origin behind them: the admin listener of a Meridian origin, or the
-    /// `stub_status` of nginx
+    /// Where to read the origin's request count: the admin listener of a Meridian origin, or
+    /// nginx's `stub_status`
     #[arg(long, value_name = "URL", requires = "target")]
     pub(crate) origin_stats: Option<Counts>,
-    /// The host in the requests [default: the address of the target]
+    /// Host header to send [default: the address of the target]
     #[arg(long, value_name = "HOST")]
     pub(crate) host: Option<String>,
-    /// Predict for stores with this memory [default: that of the edges]
+    /// Memory cache size to assume in the prediction [default: that of the edges]
     #[arg(long, value_name = "SIZE")]
     pub(crate) store: Option<ByteSize>,
-    /// Predict for a disk of this size behind each store [default: that of the edges]
+    /// Disk cache size to assume in the prediction [default: that of the edges]
     #[arg(long, value_name = "SIZE")]
     pub(crate) disk: Option<ByteSize>,
-    /// Predict for stores with this policy, as in `load plan` [default: that of an edge; lru for a
-    /// target]
+    /// Eviction policy to assume in the prediction [default: meridian; lru with --target]
     #[arg(long, value_name = "NAME")]
     pub(crate) policy: Option<Policy>,
 }
@@ -224,11 +222,11 @@ impl FromStr for ForeignTarget {
 /// `meridian load compare`.
 #[derive(Debug, Args)]
 pub(crate) struct LoadCompareArgs {
-    /// A report from `meridian load --json`; -: standard input
+    /// A report from `meridian load --json`, or - for standard input
     pub(crate) before: PathBuf,
-    /// Another report
+    /// The report to compare it with
     pub(crate) after: PathBuf,
-    /// Answer in JSON
+    /// Print the result as JSON
     #[arg(long)]
     pub(crate) json: bool,
 }
@@ -248,8 +246,7 @@ pub(crate) struct LoadObjectsArgs {
     /// `quantiles:FILE` (CSV with `quantile` from 0 to 1 and `size`), `trace:FILE` (as in a trace)
     #[arg(long, value_name = "SIZES", default_value = "lognormal:median=13KiB,p99=270KiB")]
     pub(crate) sizes: Sizes,
-    /// Lifetimes: `5m`, or several with weights, `30s=1,1h=4` [default: that of `up --lifetime`, or
-    /// a day]
+    /// TTLs: `5m`, or several with weights, `30s=1,1h=4` [default: that of `up --ttl`, or 1d]
     #[arg(long, value_name = "LIFETIMES")]
     pub(crate) lifetimes: Option<Lifetimes>,
     /// Include the private paths for `load run --private`
@@ -260,21 +257,21 @@ pub(crate) struct LoadObjectsArgs {
 /// `meridian load plan`.
 #[derive(Debug, Args)]
 #[command(after_help = "\
-A trace is a table (CSV, also with semicolons, tabs or bars) whose header names `key`, a path or a
-number, and optionally `size` in bytes, `client`, `region`, `t` in seconds and `lifetime`. Or it is the
-log of a web server:
+A trace is a CSV file, separated by commas, semicolons, tabs or bars. Its header row names `key` (a
+path or a number) and optionally `size` in bytes, `client`, `region`, `t` in seconds and `lifetime`
+(the TTL). These access logs work too:
 
   nginx, Apache     Common or Combined Log Format
-  nginx, Caddy      a JSON object on each line
-  CloudFront, IIS   with a line `#Fields:`
-  an edge           with `access = true` in its [log]
-  exported          a table whose header names `url` or `path`, and `status`, `method`, `bytes`
+  nginx, Caddy      one JSON object per line
+  CloudFront, IIS   with a `#Fields:` line
+  Meridian          an edge's log with `access = true` in [log]
+  exported          a table with `url` or `path`, and `status`, `method`, `bytes`
 
-All may be gzipped. Without sizes, memory is counted in objects.
+Files can be gzipped. If they contain no sizes, the cache size is a number of objects.
 
-Memory includes the bodies and --overhead for each. Policies: lru (nginx, Varnish), sieve, s3-fifo,
-tiny-lfu (moka), w-tiny-lfu (Caffeine), lfu, gdsf, meridian. `bound` is the upper limit for any
-policy, even one that knows all future requests.
+The cache size covers the bodies plus --overhead for each. Eviction policies: lru (nginx, Varnish),
+sieve, s3-fifo, tiny-lfu (moka), w-tiny-lfu (Caffeine), lfu, gdsf, meridian. `bound` is the upper
+limit for any policy, even one that knows all future requests.
 
 Examples:
   meridian load plan /var/log/nginx/access.log*
@@ -283,30 +280,30 @@ Examples:
   meridian load plan requests.csv --memory 256MiB --disk 1GiB,10GiB,100GiB
   meridian load plan requests.csv --regions fra=2,iad=1 --shield 4GiB --report plan.html")]
 pub(crate) struct LoadPlanArgs {
-    /// The trace, or the parts of a log, in any order; -: standard input
+    /// A trace, or log files in any order, or - for standard input
     #[arg(required = true)]
     pub(crate) trace: Vec<PathBuf>,
-    /// Memory of each store: sizes, or percentages of all objects such as 5% [default: 0.5% to
+    /// Memory cache sizes to simulate, in bytes or as a percentage of all objects [default: 0.5% to
     /// 100%]
     #[arg(long, value_name = "SIZES", value_delimiter = ',', allow_negative_numbers = true)]
     pub(crate) memory: Vec<Memory>,
-    /// The policies to simulate [default: all]
+    /// Eviction policies to simulate [default: all]
     #[arg(long, value_name = "NAMES", value_delimiter = ',')]
     pub(crate) policy: Vec<Policy>,
     /// Report the memory needed for this request hit ratio
     #[arg(long, value_name = "SHARE", default_value = "90%", value_parser = percentage)]
     pub(crate) hit_ratio: f64,
-    /// Distribute the clients over regions with one store each: `fra,iad` or `fra=2,iad=1`
-    /// [default: the regions of the trace, or a single store]
+    /// Spread the clients over regions with one cache each: `fra,iad` or `fra=2,iad=1` [default:
+    /// the regions in the trace, or a single cache]
     #[arg(long, value_name = "REGIONS", value_parser = region_shares)]
     pub(crate) regions: Option<Shares>,
-    /// Add a shield with this memory behind all stores
+    /// Add an origin shield with this much memory
     #[arg(long, value_name = "SIZE")]
     pub(crate) shield: Option<Memory>,
-    /// Also show hit ratios with a disk of these sizes behind the store of each Meridian edge
+    /// Also simulate disk caches of these sizes on each Meridian edge
     #[arg(long, value_name = "SIZES", value_delimiter = ',', allow_negative_numbers = true)]
     pub(crate) disk: Vec<Memory>,
-    /// Size of objects without a size in the trace
+    /// Size to assume for objects that have none in the trace
     #[arg(long, value_name = "SIZE")]
     pub(crate) size: Option<ByteSize>,
     /// Memory per object in addition to its body
@@ -318,7 +315,7 @@ pub(crate) struct LoadPlanArgs {
     /// Also write an HTML page with plots of the curves
     #[arg(long, value_name = "FILE")]
     pub(crate) report: Option<PathBuf>,
-    /// Answer in JSON
+    /// Print the result as JSON
     #[arg(long)]
     pub(crate) json: bool,
 }

@@ -11,25 +11,25 @@ use crate::cli::target::DEFAULT_DIR;
 #[derive(Debug, Args)]
 #[command(after_help = "\
 A and B are each a node (fra-1), a region (fra), a role (edge, origin, control, front), `all`, or
-`rest`, which means all nodes except the other argument. The sender of the bytes determines the
-direction, not the side that opened the connection.
+`rest` (all nodes except the other argument). The direction is that of the data, regardless of which
+side opened the connection.
 
 Examples:
-  meridian net                             what is not as at the start
-  meridian net show --all                  every link
-  meridian net cut edge origin             no edge reaches the origin; stored responses still work
-  meridian net cut fra rest                isolate a region
-  meridian net cut fra-1 control --one-way its heartbeats get lost, but not the answers
+  meridian net                               show the active faults
+  meridian net show --all                    show every link
+  meridian net cut edge origin               make the origin unreachable
+  meridian net cut fra rest                  isolate a region
+  meridian net cut fra-1 control --one-way   drop what fra-1 sends, not what it receives
   meridian net delay fra origin 30s
   meridian net rate nrt-1 origin-1 1MiB
-  meridian net heal                        restore all links")]
+  meridian net heal                          remove all faults")]
 pub(crate) struct NetArgs {
     #[command(subcommand)]
     pub(crate) action: Option<NetAction>,
-    /// The folder of a running `meridian up` [default: .meridian, or the only one that runs]
+    /// Directory of the local CDN [default: .meridian, or the only one running]
     #[arg(long, env = "MERIDIAN_DIR", default_value = DEFAULT_DIR, hide_default_value = true, global = true)]
     pub(crate) dir: PathBuf,
-    /// Answer in JSON
+    /// Print the result as JSON
     #[arg(long, global = true)]
     pub(crate) json: bool,
 }
@@ -43,18 +43,18 @@ pub(crate) enum NetAction {
         #[arg(long)]
         all: bool,
     },
-    /// Drop all bytes: connection attempts hang, and nothing is delivered later
+    /// Drop all traffic; connection attempts hang
     Cut {
         #[command(flatten)]
         ends: Ends,
         #[command(flatten)]
         ways: WaysArg,
     },
-    /// Delay every byte, in each direction
+    /// Add latency in each direction
     Delay {
         #[command(flatten)]
         ends: Ends,
-        /// The delay; 0s: none
+        /// The delay; 0s removes it
         delay: HumanDuration,
         /// Random additional delay, up to this value
         #[arg(long, value_name = "TIME")]
@@ -75,24 +75,24 @@ pub(crate) enum NetAction {
     Slice {
         #[command(flatten)]
         ends: Ends,
-        /// The largest piece
+        /// Maximum size of a piece
         size: ByteSize,
         #[command(flatten)]
         ways: WaysArg,
     },
-    /// Reset open connections; new ones work as before
+    /// Reset open connections; new connections are not affected
     Reset {
         #[command(flatten)]
         ends: Ends,
     },
-    /// Close one direction: open connections read the end of the stream
+    /// Half-close open connections, so that the receiver reads end of stream
     HalfClose {
         #[command(flatten)]
         ends: Ends,
         #[command(flatten)]
         ways: WaysArg,
     },
-    /// Restore the links between two names, or all links; cut connections are reset
+    /// Remove the faults between A and B, or all faults; cut connections are reset
     Heal {
         /// A node, a region or a role
         #[arg(requires = "b")]
@@ -114,7 +114,7 @@ pub(crate) struct Ends {
 /// The direction.
 #[derive(Debug, Args)]
 pub(crate) struct WaysArg {
-    /// Only bytes from A to B
+    /// Affect only traffic from A to B
     #[arg(long)]
     pub(crate) one_way: bool,
 }

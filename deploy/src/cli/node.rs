@@ -8,11 +8,12 @@ use meridian_config::units::ByteSize;
 /// `meridian origin|control|front`.
 #[derive(Debug, Args)]
 #[command(after_help = "\
-SIGUSR2: a new process of the program that is on disk now takes over, without an error for clients.
-SIGTERM or SIGINT: finish what is in flight, then end; a second one ends at once.
-SIGHUP: apply the changed file, as `meridian reload` does.
+Signals:
+  SIGHUP            reload the configuration file, like `meridian reload`
+  SIGUSR2           switch to the binary on disk without downtime, like `meridian upgrade`
+  SIGTERM, SIGINT   finish the requests in flight, then exit; a second signal exits immediately
 
-`meridian config example ROLE` prints a file with every key.")]
+`meridian config example ROLE` prints a configuration file with every key.")]
 pub(crate) struct NodeArgs {
     /// The configuration file
     #[arg(long, value_name = "FILE", env = "MERIDIAN_CONFIG")]
@@ -26,12 +27,13 @@ pub(crate) struct NodeArgs {
 #[group(skip)]
 #[command(group(ArgGroup::new("what").required(true)))]
 #[command(after_help = "\
-With --origin it needs no file: one site, with the defaults of a typical CDN, kept in memory. A file has
-more: `meridian config example edge` prints one with every key.
+With --origin, no configuration file is needed: the edge serves one site with typical CDN defaults
+and caches in memory. For anything else, start from `meridian config example edge`.
 
-SIGUSR2: a new process of the program that is on disk now takes over, without an error for clients.
-SIGTERM or SIGINT: finish what is in flight, then end; a second one ends at once.
-SIGHUP: apply the changed file, as `meridian reload` does.
+Signals:
+  SIGHUP            reload the configuration file, like `meridian reload`
+  SIGUSR2           switch to the binary on disk without downtime, like `meridian upgrade`
+  SIGTERM, SIGINT   finish the requests in flight, then exit; a second signal exits immediately
 
 Examples:
   meridian edge --config edge.toml
@@ -49,16 +51,16 @@ pub(crate) struct EdgeArgs {
 /// An edge without a file.
 #[derive(Debug, Args)]
 pub(crate) struct SiteArgs {
-    /// The URL of the web server to cache
+    /// URL of the origin server to cache
     #[arg(long, value_name = "URL", group = "what")]
     pub(crate) origin: Option<String>,
-    /// Where clients connect: :8080 is that port at every address of this machine [default: 127.0.0.1:8080]
+    /// Listen address for clients; :8080 means all interfaces [default: 127.0.0.1:8080]
     #[arg(long, value_name = "ADDRESS", requires = "origin")]
     pub(crate) listen: Option<String>,
-    /// Where operators connect: metrics, health, explain [default: 127.0.0.1:9081]
+    /// Listen address for the admin API, metrics and health checks [default: 127.0.0.1:9081]
     #[arg(long, value_name = "ADDRESS", requires = "origin")]
     pub(crate) admin: Option<String>,
-    /// Memory for stored responses [default: 256MiB]
+    /// Memory cache size [default: 256MiB]
     #[arg(long, value_name = "SIZE", requires = "origin")]
     pub(crate) capacity: Option<ByteSize>,
 }
@@ -66,10 +68,10 @@ pub(crate) struct SiteArgs {
 /// How any node runs.
 #[derive(Debug, Args)]
 pub(crate) struct ProcessArgs {
-    /// Listen even if another process does at the same address: both get clients until that one ends
+    /// Start even if another process listens on the same address; both serve until it exits
     #[arg(long)]
     pub(crate) take_over: bool,
-    /// Stop when standard input closes, because the parent process has ended
+    /// Exit when standard input closes, that is, when the parent process exits
     #[arg(long, hide = true)]
     pub(crate) supervised: bool,
 }
@@ -77,12 +79,13 @@ pub(crate) struct ProcessArgs {
 /// `meridian hold`.
 #[derive(Debug, Args)]
 #[command(after_help = "\
-Front doors with `holder = \"SOCKET\"` in their configuration get their sockets from this process.
-Several front doors share them and can be restarted one by one. While none runs, clients wait.
+Front doors that have `holder = \"SOCKET\"` in their configuration get their listening sockets from
+this process. Several front doors can share them and restart one at a time. While none is running,
+new connections wait.
 
 Examples:
   meridian hold /run/meridian/front.sock")]
 pub(crate) struct HoldArgs {
-    /// The Unix socket to create, from which front doors get their listeners
+    /// Path of the Unix socket to create for the front doors
     pub(crate) socket: PathBuf,
 }

@@ -24,29 +24,27 @@ pub(crate) struct PurgeArgs {
 /// The text after the options in `--help`.
 fn after_help() -> String {
     let waits = Wait::HELP.map(|(wait, meaning)| format!("  {wait:<12}{meaning}\n")).concat();
-    format!("{SELECTORS}{waits}{OUTCOMES}")
+    format!("{SELECTORS}{waits}\n{OUTCOMES}")
 }
 
 const SELECTORS: &str = "\
-Several selectors form one purge: an edge applies all of them or none.
+Several selectors form one purge, which each edge applies atomically.
 
-A URL matches its exact query, all variants, and both schemes. A path without a host belongs to the
-default site. A prefix matches the start of a path: /img/ on every site, shop.example/img/ on one. A
-host matches all of its site. Type paths as people read them: '/über uns.html' works.
+A URL matches its exact query string, all variants and both schemes. A path without a host refers to
+the default site. A prefix matches the start of the path: /img/ on every site, shop.example/img/ on
+one. A host matches its whole site. Paths need no percent-encoding: '/über uns.html' works.
 
-A tag is a value of the origin's Surrogate-Key (separated by spaces) or Cache-Tag (separated by
-commas): up to 1024 bytes, case-sensitive, without surrounding spaces. Values are read as UTF-8, or
-as ISO-8859-1 if they are not valid UTF-8. `meridian explain` lists the tags of a response and its
-invalid values.
+Tags come from the origin's Surrogate-Key (space-separated) or Cache-Tag (comma-separated) header.
+They are case-sensitive, trimmed, at most 1024 bytes long, and read as UTF-8 or, failing that, as
+ISO-8859-1. `meridian explain` lists a response's tags, including invalid ones.
 
---wait sets when the command is done:
+--wait sets when the command returns:
 ";
 
 const OUTCOMES: &str = "\
-If --timeout ends first, the command lists the edges that have not applied the purge and exits with
-1. The purge itself remains valid.
-
-If the answer gets lost, the command sends the same purge again until --timeout. It is applied once.
+On a timeout, the command lists the edges that have not applied the purge and exits with 1. The
+purge still takes effect. If the response is lost, the command retries until --timeout, and the purge
+is applied only once.
 
 Examples:
   meridian purge /index.html
@@ -57,7 +55,7 @@ Examples:
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum PurgeCommand {
-    /// Show past purges, their authors, and which edges have applied them
+    /// List past purges, who sent them, and which edges have applied them
     History(HistoryArgs),
 }
 
@@ -66,35 +64,34 @@ pub(crate) struct PurgeOrderArgs {
     /// The same as --url
     #[arg(value_name = "URL", value_parser = path)]
     pub(crate) paths: Vec<String>,
-    /// One URL, or a path of the default site; with a `*` at its end, a prefix
+    /// Purge a URL, or a path on the default site; a trailing `*` makes it a prefix
     #[arg(long = "url", value_name = "URL")]
     pub(crate) urls: Vec<String>,
-    /// Every URL whose path starts with this
+    /// Purge every URL whose path starts with this prefix
     #[arg(long = "prefix", value_name = "PREFIX")]
     pub(crate) prefixes: Vec<String>,
-    /// Everything with this tag
+    /// Purge every response with this cache tag (surrogate key)
     #[arg(long = "tag", value_name = "TAG")]
     pub(crate) tags: Vec<String>,
-    /// Everything of the site with this host
+    /// Purge the whole site that has this host
     #[arg(long = "host", value_name = "HOST")]
     pub(crate) hosts: Vec<String>,
-    /// Everything
+    /// Purge everything
     #[arg(long)]
     pub(crate) all: bool,
-    /// Keep stored responses, but validate them before use; they may still be served stale on
-    /// errors
+    /// Soft purge: revalidate the responses before use; they can still be served stale on errors
     #[arg(long)]
     pub(crate) soft: bool,
-    /// Say how many stored responses it removed; every edge then reads its whole store, twice
+    /// Report how many responses were purged; each edge scans its whole cache twice
     #[arg(long, conflicts_with = "soft")]
     pub(crate) count: bool,
-    /// When the command is done: none, quorum, region:R, effective
+    /// Wait until these edges have applied the purge: none, quorum, region:R or effective (all)
     #[arg(long, value_name = "EDGES", default_value = "none")]
     pub(crate) wait: Wait,
-    /// Time limit, including retries
+    /// Timeout, including retries
     #[arg(long, value_name = "TIME", default_value = "2s")]
     pub(crate) timeout: HumanDuration,
-    /// Key of this purge, so that a repeated command does not purge again [default: random]
+    /// Repeating the command with the same key does not purge again [default: random]
     #[arg(long, value_name = "KEY")]
     pub(crate) idempotency_key: Option<String>,
     #[command(flatten)]
@@ -112,10 +109,10 @@ fn path(text: &str) -> Result<String, String> {
 /// `meridian purge history`.
 #[derive(Debug, Args)]
 pub(crate) struct HistoryArgs {
-    /// Only purges after this position
+    /// List only purges after this position
     #[arg(long, value_name = "POSITION")]
     pub(crate) after: Option<String>,
-    /// Number of purges, newest first
+    /// Number of purges to list, newest first
     #[arg(long, value_name = "N", default_value = "20")]
     pub(crate) last: usize,
     #[command(flatten)]

@@ -15,17 +15,15 @@ use crate::cli::target::TargetArgs;
         .args(["urls", "manifest", "sitemap", "prefix", "push", "show", "cancel", "list"])
 ))]
 #[command(after_help = "\
-Every edge of the regions fetches the URLs in every encoding that clients accept, through its shield
-if it has one, and hashes the stored bodies. The command waits until all edges have them, and exits
-with 1 if some are missing. Responses that are already stored and fresh cause no requests to the
-origin.
+Each edge fetches the URLs in every encoding that clients accept, through its shield if it has one,
+and hashes the cached bodies. The command waits until all edges have them, and exits with 1 if any
+are missing. Responses that are already cached and fresh are not fetched again.
 
-A URL is a path of the default site, or http://host/path. A manifest has one URL per line,
-optionally followed by the sha256 and the size of its body. The output of sha256sum is also a valid
-manifest, and so is a table (CSV) with a column `url`. Lists and sitemaps may be gzipped.
+A URL is a path on the default site, or `http://host/path`. A manifest has one URL per line,
+optionally followed by the SHA-256 and the size of its body. The output of sha256sum and a CSV file
+with a `url` column work too. Manifests and sitemaps can be gzipped.
 
-The origin sets how long a response stays fresh; with --push, --lifetime does. --pin keeps responses
-in memory even if others are more popular.
+The origin sets the TTL; with --push, --ttl does. --pin protects responses from eviction from memory.
 
 Examples:
   meridian seed / /styles.css
@@ -35,46 +33,46 @@ Examples:
   meridian seed --push launch/ --pin 2h
   meridian seed --list")]
 pub(crate) struct SeedArgs {
-    /// URLs to fetch; with a `*` at its end, a path is the same as --prefix
+    /// URLs to fetch; a path with a trailing `*` is the same as --prefix
     #[arg(value_name = "URL")]
     pub(crate) urls: Vec<String>,
-    /// A file with URLs to fetch; -: standard input
+    /// Fetch the URLs in this file, or - for standard input
     #[arg(long, value_name = "FILE")]
     pub(crate) manifest: Option<PathBuf>,
-    /// A sitemap with pages to fetch: a file, or a URL
+    /// Fetch the pages in this sitemap
     #[arg(long, value_name = "FILE|URL")]
     pub(crate) sitemap: Option<String>,
-    /// Who may have signed the certificate of an https:// sitemap: a PEM file [default: the authorities that this
-    /// machine trusts]
+    /// PEM file with the CAs to trust for an https:// sitemap [default: the system's CAs]
     #[arg(long, value_name = "FILE", requires = "sitemap")]
     pub(crate) ca: Option<PathBuf>,
-    /// Fetch all paths with this prefix that the origin of a running `up` lists
+    /// Fetch all paths with this prefix that the local CDN's origin lists
     #[arg(long, value_name = "PATH")]
     pub(crate) prefix: Option<String>,
-    /// Upload the files below DIR to the edges, with their relative paths as URLs: for content that
-    /// the origin does not have yet. An index.html gets the URL of its folder
+    /// Upload the files in DIR to the edges, for content that the origin does not have yet.
+    /// Relative paths become URLs; index.html gets the URL of its directory
     #[arg(long, value_name = "DIR",
         conflicts_with_all = ["urls", "manifest", "sitemap", "prefix", "idempotency_key", "no_wait"])]
     pub(crate) push: Option<PathBuf>,
-    /// How long uploads stay fresh, unless they are purged
-    #[arg(long, value_name = "TIME", default_value = "1d", requires = "push")]
+    /// TTL of the files uploaded with --push
+    #[arg(long = "ttl", visible_alias = "lifetime", value_name = "TIME")]
+    #[arg(default_value = "1d", requires = "push")]
     pub(crate) lifetime: HumanDuration,
-    /// Only the edges of this region; may be repeated [default: all]
+    /// Seed only the edges of this region; repeatable [default: all]
     #[arg(long = "region", value_name = "REGION", value_delimiter = ',', value_parser = named_region)]
     pub(crate) regions: Vec<Region>,
     /// Pin the responses for a duration or until a time: `2h`, `2026-12-24T08:00:00Z`
     #[arg(long, value_name = "TIME")]
     pub(crate) pin: Option<String>,
-    /// Key of this seed, so that a repeated command does not start another one [default: random]
+    /// Repeating the command with the same key does not start another seed [default: random]
     #[arg(long, value_name = "KEY")]
     pub(crate) idempotency_key: Option<String>,
     /// Return as soon as the seed is accepted
     #[arg(long)]
     pub(crate) no_wait: bool,
-    /// Follow an earlier seed; a long one has several ids, with commas between them
+    /// Show the progress of an earlier seed; separate the IDs of a large one with commas
     #[arg(long, value_name = "ID", conflicts_with_all = ORDERS)]
     pub(crate) show: Option<String>,
-    /// Cancel a seed; responses that are already stored stay
+    /// Cancel a seed; responses that are already cached are kept
     #[arg(long, value_name = "ID", conflicts_with_all = ORDERS)]
     pub(crate) cancel: Option<String>,
     /// List recent seeds

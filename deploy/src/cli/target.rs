@@ -10,13 +10,13 @@ pub(crate) const DEFAULT_DIR: &str = ".meridian";
 /// The cluster and the output format.
 #[derive(Debug, Args)]
 pub(crate) struct TargetArgs {
-    /// The folder of a running `meridian up` [default: .meridian, or the only one that runs]
+    /// Directory of the local CDN [default: .meridian, or the only one running]
     #[arg(long, env = "MERIDIAN_DIR", default_value = DEFAULT_DIR, hide_default_value = true)]
     pub(crate) dir: PathBuf,
-    /// Use this control replica, with the token in the environment variable MERIDIAN_TOKEN
+    /// Use this control replica instead, with the API token in MERIDIAN_TOKEN
     #[arg(long, value_name = "URL")]
     pub(crate) control: Option<String>,
-    /// Answer in JSON
+    /// Print the result as JSON
     #[arg(long)]
     pub(crate) json: bool,
 }

@@ -7,19 +7,20 @@ use clap::Args;
 /// `meridian trust`.
 #[derive(Debug, Args)]
 #[command(after_help = "\
-`meridian up` serves HTTPS with certificates of an authority that this account has for itself. It counts
-for localhost, names below it and loopback addresses alone. `trust` shows the stores that it will add the
-authority to, and asks: that of the system, and those of Chromium, Chrome and Firefox, if certutil is
-installed. Run it without sudo: for the store of the system, which needs root, it prints the command.
-Restart open browsers.
+`meridian up` serves HTTPS with certificates from a local certificate authority (CA) that belongs to
+your user account. The CA is valid only for localhost, its subdomains and loopback addresses.
 
-Programs with a list of their own take the file ~/.local/share/meridian/ca/ca.pem: Node.js by
-NODE_EXTRA_CA_CERTS, Python's requests by REQUESTS_CA_BUNDLE, curl by --cacert.
+The command lists the trust stores and asks before it changes them: the system's, and those of
+Chromium, Chrome and Firefox if certutil is installed. Run it without sudo; it prints the command for
+the system store, which needs root. Restart open browsers afterwards.
+
+Programs with their own CA list need the file `~/.local/share/meridian/ca/ca.pem`: set
+NODE_EXTRA_CA_CERTS for Node.js, REQUESTS_CA_BUNDLE for Python's requests, or --cacert for curl.
 
 Examples:
   meridian trust
-  meridian trust --yes     without a question, for scripts
-  meridian untrust         takes it back")]
+  meridian trust --yes     do not prompt, for scripts
+  meridian untrust         undo it")]
 pub(crate) struct TrustArgs {
     #[command(flatten)]
     pub(crate) stores: StoreArgs,
@@ -28,7 +29,7 @@ pub(crate) struct TrustArgs {
 /// `meridian untrust`.
 #[derive(Debug, Args)]
 #[command(after_help = "\
-Removes what `meridian trust` has added, and nothing else.
+Removes only what `meridian trust` added.
 
 Examples:
   meridian untrust")]
@@ -40,10 +41,10 @@ pub(crate) struct UntrustArgs {
 /// What both take.
 #[derive(Debug, Args)]
 pub(crate) struct StoreArgs {
-    /// Go on without a question
+    /// Do not ask for confirmation
     #[arg(long)]
     pub(crate) yes: bool,
-    /// The folder with the stores and programs of the system, for tests
+    /// Root directory of the system's trust stores and programs, for tests
     #[arg(long, hide = true, value_name = "DIR", default_value = "/")]
     pub(crate) root: PathBuf,
 }

@@ -5,19 +5,19 @@ use clap::Args;
 /// `meridian upgrade`.
 #[derive(Debug, Args)]
 #[command(after_help = "\
-The node starts the program that is on disk now, with its own arguments, and passes its sockets on. If the
-new process does not get ready, the old one goes on and this command fails. SIGUSR2 does the same, and says
-so in the log. Control replicas are restarted instead, one after the other. Beyond loopback, the environment
-variable MERIDIAN_TOKEN has a token of the node with the scope operate.
+The node starts the binary that is now on disk, with the same arguments, and hands over its sockets.
+If the new process does not become ready, the old one keeps serving and the command fails. SIGUSR2
+also upgrades, and logs the result. Control replicas are restarted one at a time instead. Except on
+loopback, set MERIDIAN_TOKEN to a token of the node with the `operate` scope.
 
 Examples:
-  meridian upgrade edge.toml         the node that runs with this file on this machine
-  meridian upgrade 127.0.0.1:9081    the node with this listener for operators")]
+  meridian upgrade edge.toml         the node on this machine that uses this file
+  meridian upgrade 127.0.0.1:9081    the node with this admin address")]
 pub(crate) struct UpgradeArgs {
-    /// The configuration file of the node, or the address of its listener for operators
+    /// The node's configuration file or admin address
     #[arg(value_name = "FILE|ADDRESS", env = "MERIDIAN_CONFIG")]
     pub(crate) node: String,
-    /// Answer in JSON
+    /// Print the result as JSON
     #[arg(long)]
     pub(crate) json: bool,
 }

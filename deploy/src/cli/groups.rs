@@ -1,0 +1,84 @@
+//! The commands by task, as `meridian --help` and the command reference list them.
+
+/// Commands for one kind of task.
+pub(crate) struct Group {
+    pub(crate) title: &'static str,
+    /// Each command's name, and the page of the manual that covers it.
+    pub(crate) commands: &'static [(&'static str, Option<&'static str>)],
+}
+
+/// All commands that are not hidden.
+pub(crate) const GROUPS: &[Group] = &[
+    Group {
+        title: "Start here",
+        commands: &[
+            ("up", Some("start/local-cdn")),
+            ("status", Some("operate/monitoring")),
+            ("explain", Some("operate/troubleshooting")),
+            ("purge", Some("guides/purging")),
+            ("help", None),
+        ],
+    },
+    Group {
+        title: "Use the local CDN",
+        commands: &[
+            ("open", Some("start/local-cdn")),
+            ("logs", Some("start/local-cdn")),
+            ("stop", Some("start/local-cdn")),
+            ("trust", Some("guides/https")),
+            ("untrust", Some("guides/https")),
+        ],
+    },
+    Group {
+        title: "Manage sites and content",
+        commands: &[
+            ("config", Some("guides/rules")),
+            ("publish", Some("guides/releases")),
+            ("rollback", Some("guides/releases")),
+            ("seed", Some("guides/seeding")),
+            ("function", Some("guides/functions")),
+            ("password", Some("guides/authentication")),
+            ("sign", Some("guides/authentication")),
+        ],
+    },
+    Group {
+        title: "Run a node",
+        commands: &[
+            ("edge", Some("start/single-edge")),
+            ("origin", Some("guides/origin-server")),
+            ("control", Some("operate/control-plane")),
+            ("front", Some("operate/front-door")),
+            ("hold", Some("operate/front-door")),
+            ("console", Some("guides/console")),
+        ],
+    },
+    Group {
+        title: "Operate a cluster",
+        commands: &[
+            ("check", Some("operate/config-files")),
+            ("reload", Some("operate/config-files")),
+            ("upgrade", Some("operate/upgrade")),
+            ("region", Some("start/multi-region")),
+            ("identity", Some("operate/mtls")),
+            ("backup", Some("operate/backup")),
+            ("restore", Some("operate/backup")),
+        ],
+    },
+    Group {
+        title: "Test and measure",
+        commands: &[
+            ("load", Some("guides/load-testing")),
+            ("net", Some("start/local-cdn")),
+            ("demo", Some("guides/demos")),
+        ],
+    },
+    Group {
+        title: "Other commands",
+        commands: &[("api", Some("reference/api")), ("completions", None), ("version", None)],
+    },
+];
+
+/// The page of the manual that covers a command.
+pub(crate) fn find_page(command: &str) -> Option<&'static str> {
+    GROUPS.iter().flat_map(|group| group.commands).find(|(name, _)| *name == command)?.1
+}
