@@ -46,6 +46,10 @@ impl Terminal {
                     text.push('\n');
                 }
                 end_block(&mut text);
+                // Otherwise a file and the commands after it would look like one block.
+                if lines.clone().find(|line| !line.trim().is_empty()).is_some_and(is_fence) {
+                    text += "  --\n";
+                }
             } else if let Some((level, heading)) = parse_heading(line) {
                 text += &self.render_heading(level, &render_text(heading).replace('`', ""));
                 end_block(&mut text);

@@ -23,6 +23,10 @@ and the [RFC](https://example.org/9111). `**` and /a/* and /b/* stay.
 <!-- content -->
 ```
 
+```toml
+key = 1
+```
+
 1. A step that is long enough to need a second line in a narrow terminal.
 2. Next
 
@@ -118,6 +122,10 @@ Ignore tracking parameters
 
     # drop utm_source
     <!-- content -->
+
+  --
+
+    key = 1
 
 1. A step that is long enough to need a second
    line in a narrow terminal.
