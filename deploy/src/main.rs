@@ -16,7 +16,7 @@
 //! - [`demo`] narrated scenarios · [`client::command_trace`] what traces record of commands
 //! - [`output`], [`table`] results · [`error`] exit codes
 //!
-//! Absent injected faults: the logic of nodes, which is in the crate of each role.
+//! Absent on purpose: the logic of nodes, which is in the crate of each role.
 
 mod access;
 mod api;
