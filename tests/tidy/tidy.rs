@@ -8,7 +8,7 @@
 //! - [`folders`] their order and size; [`imports`] blocks, roots and cycles; [`words`] forbidden
 //!   words
 //! - [`manifests`] shared versions and forbidden dependencies
-//! - [`budgets`] what a build compiles
+//! - [`budgets`] what a build compiles; [`steps`] the step runner of `tests/run`
 //!
 //! Not here: anything that rustfmt and clippy check, and the rules of single roles, which have
 //! their own tests. Each law has a negative control: a text that violates it and must be rejected.
@@ -28,6 +28,7 @@ mod imports;
 mod layout;
 mod manifests;
 mod parameters;
+mod steps;
 mod words;
 
 #[cfg(test)]

@@ -1,0 +1,42 @@
+//! The step runner of `tests/run`: what makes a run red.
+
+use std::process::Command;
+
+/// Runs `steps` as `tests/run` would. Returns whether the run is green, and its output.
+fn run_steps(steps: &str, is_ci: bool) -> (bool, String) {
+    let target = tempfile::tempdir().unwrap();
+    let script = format!("exec 2>&1; set -euo pipefail; source steps.sh; start_report; {steps}");
+    let output = Command::new("bash")
+        .args(["-c", &script])
+        .current_dir(env!("CARGO_MANIFEST_DIR"))
+        .env("CARGO_TARGET_DIR", target.path())
+        .env("CI", if is_ci { "true" } else { "" })
+        .output()
+        .unwrap();
+    (output.status.success(), String::from_utf8(output.stdout).unwrap())
+}
+
+#[test]
+fn failures_and_skips_in_ci_make_the_run_red() {
+    let rows = [
+        // steps, in CI, green
+        ("step one true", true, true),
+        ("step one false; step two true", false, false),
+        ("both() { false; true; }; step one both", false, false),
+        ("step_together 'one: true' 'two: false'", false, false),
+        ("later() { step one false; }; start_background later; finish_background", false, false),
+        ("step one echo 'skipped: no browser'", false, true),
+        ("step one echo 'skipped: no browser'", true, false),
+        ("step one echo 'skipped: MERIDIAN_TRACES is not set'", true, true),
+    ];
+    for (steps, is_ci, want) in rows {
+        assert_eq!(run_steps(steps, is_ci).0, want, "{steps}, CI: {is_ci}");
+    }
+}
+
+#[test]
+fn the_summary_repeats_why_a_step_failed() {
+    let (_, output) = run_steps("fail() { echo the cause; false; }; step one fail", false);
+    let (_, summary) = output.split_once("== slowest steps").unwrap();
+    assert!(summary.contains("the cause"), "{output}");
+}
