@@ -25,7 +25,7 @@ use toml::de::{DeTable, DeValue};
 use crate::document::Document;
 use crate::fault::{Fault, nearest};
 use crate::key::{Key, Step};
-use crate::renamed::RENAMED;
+use crate::old_names::RENAMED;
 use crate::violation::{KeyPath, Violation};
 
 /// Limit of rounds. Each records an error or tries another substitute.

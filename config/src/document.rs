@@ -8,7 +8,8 @@ use toml::Spanned;
 use toml::de::{DeTable, DeValue};
 
 use crate::key::{Key, Step};
-use crate::renamed::{find_renamed, join_path};
+use crate::old_names::find_renamed;
+use crate::renamed::join_path;
 use crate::text::look_alike;
 use crate::violation::{KeyPath, Violation, shown};
 

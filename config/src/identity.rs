@@ -15,7 +15,8 @@ use crate::violation::{KeyPath, Violation};
 #[derive(Debug, Clone, PartialEq, Eq, Deserialize, Serialize)]
 pub struct Identity {
     /// The path of the node's certificate and key, without the extensions `.pem` and `.key`. Only
-    /// its owner may read the key.
+    /// its owner may read the key, or also its group if root owns it. Files in `/run/secrets` may
+    /// have any mode.
     /// Example: `"identity/node"`
     pub own: PathBuf,
     /// The certificate of the cluster's CA.

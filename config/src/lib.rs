@@ -3,7 +3,7 @@
 //! - [`load`]: reads a file as a checked role; [`violation`]: errors
 //! - [`together`]: rules for the files of several nodes
 //! - [`reload`]: what a changed file changes in a running node
-//! - [`renamed`]: the old names of keys
+//! - [`old_names`]: the old names of keys; [`renamed`]: converts between old and new
 //! - [`role`]: common parts of roles; [`edge`], [`origin`], [`control`] (with the front door): one
 //!   role each, with its defaults and checks
 //! - [`site_rule`]: exceptions for some requests of a site; [`site_function`]: code that handles them;
@@ -28,6 +28,7 @@
 //! token file is valid is checked by the code that uses it, before it binds any listener.
 
 pub mod load;
+pub mod old_names;
 pub mod reload;
 pub mod renamed;
 pub mod together;

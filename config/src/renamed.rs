@@ -1,77 +1,15 @@
-//! Keys that were renamed. Their old names remain valid everywhere.
+//! Converts between the old and new names of keys. The old ones remain valid everywhere.
 //!
 //! # Invariants
 //! - A site is serialized, stored and replicated with the old names, whatever the user wrote.
 //!   Nodes of 0.2.0 know only those, and edges keep hashes of serialized rules on disk.
-//! - Each row of [`RENAMED`] has a `#[serde(alias)]` on its field, and each alias has a row.
 
 use serde::Serialize;
 use serde_json::{Map, Value};
 use toml::de::{DeTable, DeValue};
 
+use crate::old_names::{RENAMED, Renamed, SITE, find_renamed};
 use crate::violation::{KeyPath, Violation, Violations};
-
-/// The path of a site in the file of an edge.
-pub(crate) const SITE: &str = "site";
-
-/// A key with two names.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Renamed {
-    /// The dotted path of its table in a node's file, with new names and without indexes.
-    pub table: &'static str,
-    /// Its name up to 0.2.0.
-    pub old: &'static str,
-    /// Its name now.
-    pub new: &'static str,
-}
-
-const fn row(table: &'static str, old: &'static str, new: &'static str) -> Renamed {
-    Renamed { table, old, new }
-}
-
-/// The renamed keys of all roles.
-pub const RENAMED: &[Renamed] = &[
-    row("", "countries", "geoip"),
-    row("", "seal_file", "encryption_key_file"),
-    row("accept", "head_fields", "max_headers"),
-    row("accept", "head_size", "max_header_size"),
-    row("accept", "head_timeout", "header_timeout"),
-    row("accept", "least_rate", "min_rate"),
-    row("acme", "seal_file", "encryption_key_file"),
-    row("control", "beat", "heartbeat_interval"),
-    row("control", "patience", "lag_timeout"),
-    row("control", "seal_file", "encryption_key_file"),
-    row("disk", "patience", "purge_sync_timeout"),
-    row("geoip", "field", "header"),
-    row("health", "edge_lapse", "heartbeat_timeout"),
-    row("limits", "head_fields", "max_headers"),
-    row("limits", "head_size", "max_header_size"),
-    row("limits", "head_timeout", "header_timeout"),
-    row("origin", "deadline_field", "deadline_header"),
-    row("origin", "head_fields", "max_headers"),
-    row("origin", "head_size", "max_header_size"),
-    row("origin", "least_rate", "min_rate"),
-    row("seeds", "patience", "edge_timeout"),
-    row("site", "default_lifetime", "default_ttl"),
-    row("site", "expose_surrogate_fields", "expose_surrogate_headers"),
-    row("site", "failure_lifetime", "failure_ttl"),
-    row("site", "stale_beside_s_maxage", "stale_with_s_maxage"),
-    row("site", "stale_patience", "serve_stale_after"),
-    row("site.rule", "browser_lifetime", "browser_ttl"),
-    row("site.rule", "edge_lifetime", "ttl"),
-    row("site.rule", "limits", "rate_limits"),
-    row("site.rule", "passwords", "basic_auth"),
-    row("site.rule", "security_fields", "security_headers"),
-    row("site.rule.rate_limits", "fields", "headers"),
-    row("stream", "gather", "batch_delay"),
-    row("stream", "patience", "send_timeout"),
-    row("tls", "least", "min_version"),
-];
-
-/// The row for the key `name`, old or new, in `table`.
-pub(crate) fn find_renamed(table: &str, name: &str) -> Option<&'static Renamed> {
-    RENAMED.iter().find(|key| key.table == table && (key.old == name || key.new == name))
-}
 
 /// The dotted path of `name` in `table`.
 pub(crate) fn join_path(table: &str, name: &str) -> String {
@@ -81,11 +19,6 @@ pub(crate) fn join_path(table: &str, name: &str) -> String {
 /// The path of the key `name`, old or new, in `table`, with its new name.
 fn descend(table: &str, name: &str) -> String {
     join_path(table, find_renamed(table, name).map_or(name, |key| key.new))
-}
-
-/// Whether some key of a site that was called `old` is now called `name`.
-pub(crate) fn is_new_site_name(name: &str, old: &str) -> bool {
-    RENAMED.iter().any(|key| key.old == old && key.new == name && key.table.starts_with(SITE))
 }
 
 /// The new name for the old `name` of a key at the top level of a site, or the other way round.

@@ -17,7 +17,7 @@ use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
 use crate::key::Key;
-use crate::renamed::is_new_site_name;
+use crate::old_names::is_new_site_name;
 
 /// A place in a site that holds secrets.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

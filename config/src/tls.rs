@@ -79,7 +79,8 @@ pub struct CertificateFiles {
     /// The PEM file with the certificate, followed by its intermediate certificates.
     /// Example: `"shop.pem"`
     pub chain: PathBuf,
-    /// The PEM file with its private key, without a passphrase. Only the node's user may read it.
+    /// The PEM file with its private key, without a passphrase. Only the node's user may read it,
+    /// or also its group if root owns it. Files in `/run/secrets` may have any mode.
     /// Example: `"shop.key"`
     pub key: PathBuf,
 }

@@ -119,8 +119,11 @@ async fn revalidate_validates_each_use_and_falls_back_to_stale_if_error() {
 
 #[tokio::test]
 async fn validations_are_shared_only_if_recent_enough() {
-    let Followed { origin, replica, edge, home: _home } =
-        followed(on_loss("revalidate", timer(500))).await;
+    let Followed { origin, replica, edge, home: _home } = followed(|edge| {
+        on_loss("revalidate", timer(500))(edge);
+        edge.site[0].serve_stale_after = Some(HumanDuration::secs(3_600));
+    })
+    .await;
     script(&origin, "/a", "max-age=60");
     edge.get("/a").await;
     replica.down(true);

@@ -49,8 +49,8 @@ impl Steering {
 }
 
 /// GeoDNS: the front door answers queries for a zone over UDP and TCP with the addresses of edges
-/// near the client's subnet (EDNS) or its resolver. Only edges whose URL has an IP address and the
-/// default port of its scheme are used. Without this table there is no DNS server.
+/// near the client's subnet (EDNS) or its resolver. Only edges whose URL has an IP address are used,
+/// and they must serve on port 80 or 443, because DNS carries no port. Without this table there is no DNS server.
 #[derive(Debug, Clone, PartialEq, Eq, Deserialize, Serialize)]
 pub struct Dns {
     /// The listener for DNS queries.

@@ -67,8 +67,8 @@ pub struct Accept {
     /// Networks or addresses of proxies and load balancers in front of the edge. Their
     /// `X-Forwarded-For`, `X-Forwarded-Proto`, `X-Forwarded-Host` and `Forwarded` headers are kept
     /// and extended, and their `X-Forwarded-Proto` becomes part of the cache key. They may start a
-    /// connection with a PROXY protocol header (version 1 or 2). These headers are dropped from
-    /// requests of other clients.
+    /// connection with a PROXY protocol header (version 1 or 2). The headers are dropped from
+    /// such a connection, and from requests of other clients.
     /// Example: `["10.0.0.0/8"]`
     pub trusted_proxies: Vec<Network>,
     /// Whether trusted proxies send a PROXY protocol header. Use `"required"` behind a TCP load

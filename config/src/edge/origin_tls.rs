@@ -48,7 +48,7 @@ pub struct OriginTls {
     /// PEM file. A self-signed certificate is its own CA.
     pub roots: PathBuf,
     /// A client certificate for an origin that requires mTLS: `NAME` for the files `NAME.pem` and
-    /// `NAME.key`.
+    /// `NAME.key`. Only the edge's user may read the key.
     /// Example: `"to-origin"`
     pub identity: Option<PathBuf>,
     /// Offers HTTP/2, so that one connection carries many requests. An origin without it selects

@@ -8,7 +8,7 @@ use serde_json::{Map, Value};
 use crate::decode::decode;
 use crate::document::Document;
 use crate::edge::Site;
-use crate::renamed::SITE;
+use crate::old_names::SITE;
 use crate::site_secrets::{has_sealed, touched};
 use crate::units::SiteName;
 use crate::violation::{KeyPath, Violation, Violations};

@@ -30,6 +30,7 @@ pub(crate) mod keys;
 mod reference;
 mod schema;
 mod source;
+mod wrap;
 
 use crate::generated::keys::{FILES, find_site};
 
@@ -58,25 +59,4 @@ fn generated_files_are_up_to_date() {
     }
     let paths: Vec<_> = outdated.iter().map(|(path, _)| path).collect();
     assert!(paths.is_empty(), "out of date: {paths:?}; run this test with MERIDIAN_UPDATE=1");
-}
-
-/// Breaks `text` into lines of at most `width` characters, never within backticks.
-fn wrap_text(text: &str, width: usize) -> Vec<String> {
-    let mut words: Vec<String> = Vec::new();
-    for word in text.split(' ') {
-        match words.last_mut() {
-            Some(open) if open.matches('`').count() % 2 == 1 => *open += &format!(" {word}"),
-            _ => words.push(word.to_owned()),
-        }
-    }
-    let mut lines: Vec<String> = Vec::new();
-    for word in words {
-        match lines.last_mut() {
-            Some(line) if line.chars().count() + word.chars().count() < width => {
-                *line += &format!(" {word}");
-            }
-            _ => lines.push(word),
-        }
-    }
-    lines
 }

@@ -11,8 +11,9 @@ use meridian_config::control::ap::MergeRule;
 use meridian_config::edge::site_value::site_from_json;
 use meridian_config::edge::{Edge, Site};
 use meridian_config::load::{parse, parse_any};
+use meridian_config::old_names::RENAMED;
 use meridian_config::renamed::{
-    RENAMED, other_site_name, respell_violation, to_stored_site, to_toml, use_new_names,
+    other_site_name, respell_violation, to_stored_site, to_toml, use_new_names,
 };
 use meridian_config::site_secrets::{SEALED, has_sealed, hidden, replace_secrets};
 use meridian_config::violation::Violation;

@@ -9,7 +9,8 @@ use crate::cli::target::TargetArgs;
 #[command(after_help = "\
 The key site/NAME contains a site, in the same format as `[[site]]` in an edge's configuration file.
 A change takes effect on all edges immediately; requests in flight keep the old configuration. Other
-keys have no effect and can store any data. Keys under seeds/ and tls/ are reserved.
+keys have no effect and can store any data. Keys under seeds/, tls/, code/ and edge-disk-history/
+are reserved.
 
 Examples:
   meridian config get site/default > site.json

@@ -10,7 +10,8 @@ use meridian_config::units::ByteSize;
 #[command(after_help = "\
 Signals:
   SIGHUP            reload the configuration file, like `meridian reload`
-  SIGUSR2           switch to the binary on disk without downtime, like `meridian upgrade`
+  SIGUSR2           switch to the binary on disk without downtime, like `meridian upgrade`;
+                    control replicas must be restarted instead
   SIGTERM, SIGINT   finish the requests in flight, then exit; a second signal exits immediately
 
 `meridian config example ROLE` prints a configuration file with every key.")]

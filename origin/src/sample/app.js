@@ -23,12 +23,12 @@ function nearestCache(field) {
 }
 
 function verdict(cache) {
-  if (!cache) return ["direct", "no edge", "The origin answered itself."];
-  if (cache.hit && Number(cache.ttl) < 0) return ["stale", "stale hit", "From the store, past its lifetime."];
-  if (cache.hit) return ["hit", "hit", "From the edge's store."];
-  if (cache.collapsed) return ["miss", "collapsed", "Waited for a question already on its way."];
-  const kept = cache.stored ? "Stored for whoever asks next." : "Not stored.";
-  return ["miss", "miss", `The edge asked the origin (${cache.fwd || "forwarded"}). ${kept}`];
+  if (!cache) return ["direct", "no edge", "Served directly by the origin."];
+  if (cache.hit && Number(cache.ttl) < 0) return ["stale", "stale hit", "From the cache, past its TTL."];
+  if (cache.hit) return ["hit", "hit", "From the edge's cache."];
+  if (cache.collapsed) return ["miss", "collapsed", "Shared a request that was already in flight."];
+  const kept = cache.stored ? "Now cached." : "Not cached.";
+  return ["miss", "miss", `Fetched from the origin (${cache.fwd || "forwarded"}). ${kept}`];
 }
 
 function remember(state, outcome, edge, took) {

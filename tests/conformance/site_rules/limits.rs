@@ -142,7 +142,7 @@ async fn all_rules_that_match_count() {
     let url = format!("{}/v1/explain?url=/page", edge.admin());
     let explained = Client::get(&url).await.json();
     let does = explained.pointer("/rules/1/does/0").unwrap();
-    assert_eq!(does, "limit strict: 2/h by address", "{explained:#}");
+    assert_eq!(does, "rate limit strict: 2/h by address", "{explained:#}");
 }
 
 #[tokio::test]

@@ -2,7 +2,7 @@
 
 use crate::generated::keys::{File, Key, Kind, parse_value};
 use crate::generated::reference::list_choices;
-use crate::generated::wrap_text;
+use crate::generated::wrap::wrap_text;
 
 const WIDTH: usize = 110;
 

@@ -1,15 +1,14 @@
 //! Writes the reference page. `meridian help KEY` finds a key by its heading.
 
 use crate::generated::keys::{FILES, File, Key, Kind, Reload, find_site};
-use crate::generated::wrap_text;
+use crate::generated::wrap::wrap_text;
 
 const WIDTH: usize = 120;
 
 const INTRODUCTION: &str = r#"# Configuration reference
 
-<!-- Generated from the doc comments in config/src: MERIDIAN_UPDATE=1 cargo test -p meridian-config generated -->
-
-Every key of every configuration file: [edge](#edge), [site](#site), [origin](#origin),
+This page is generated from the doc comments in `config/src`. It has every key of every configuration file:
+[edge](#edge), [site](#site), [origin](#origin),
 [control replica](#control-replica), [front door](#front-door), and their [common tables](#common-tables).
 `meridian help KEY` shows one entry, and `meridian config example ROLE` prints a commented file with every key. Editors
 can complete and check keys with the JSON Schemas in `config/schema`.

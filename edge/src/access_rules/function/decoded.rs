@@ -76,7 +76,7 @@ mod tests {
             ("br", br, Ok(600)),
             ("zstd, GZip", gzipped(&zstd), Ok(600)),
             ("gzip", gzipped(&b"x".repeat(601)), Err("more than 600")),
-            ("gzip", text.clone(), Err("is no gzip")),
+            ("gzip", text.clone(), Err("is not valid gzip")),
             ("dcb", text, Err("cannot be read")),
         ];
         for (coding, body, want) in rows {
