@@ -25,7 +25,7 @@ const MAX_VIOLATIONS: usize = 100;
 
 /// Reads the file at `path` as the role `T`. Relative paths in it start at its folder.
 pub fn load<T: Role>(path: &Path) -> Result<T, Violations> {
-    parse(&read(path)?, path)
+    parse(&read_text(path)?, path)
 }
 
 /// Like [`load`], for `text` instead of the file at `path`, which need not exist.
@@ -78,7 +78,7 @@ impl AnyRole {
 /// Reads the file at `path` as the role that fits best: the one with the fewest unknown and missing
 /// keys.
 pub fn load_any(path: &Path) -> Result<AnyRole, Violations> {
-    parse_any(&read(path)?, path)
+    parse_any(&read_text(path)?, path)
 }
 
 /// Like [`load_any`], for `text` instead of the file at `path`, which need not exist.
@@ -155,7 +155,7 @@ fn violations(file: &str, mut found: Vec<Violation>) -> Violations {
 }
 
 /// Reads the text of a file.
-fn read(path: &Path) -> Result<String, Violations> {
+pub fn read_text(path: &Path) -> Result<String, Violations> {
     let file = path.display().to_string();
     let text = text_in(path, MAX_FILE_SIZE).map_err(|error| {
         let rule = match error {

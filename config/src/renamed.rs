@@ -124,6 +124,28 @@ pub fn respell_violation(violation: &str, site: &Value) -> String {
     steps.join(".") + rest
 }
 
+/// Gives each of the dotted `keys` of a reload report its old name, unless the file `text` has the
+/// new one. So the reports for a file of an earlier release stay as they were.
+pub fn respell_reloaded(keys: &mut [String], text: &str) {
+    let mut written = Vec::new();
+    find_names(DeTable::parse_recoverable(text).0.get_ref(), "", &mut written);
+    let is_new = |key: &Renamed| written.iter().any(|name| name.key == key && !name.is_old);
+    for key in keys {
+        let mut table = String::new();
+        let mut spelled = Vec::new();
+        let mut steps = key.split('.');
+        while let Some(name) = steps.next() {
+            let old = find_renamed(&table, name).filter(|key| !is_new(key));
+            spelled.push(old.map_or(name, |key| key.old));
+            table = descend(&table, name);
+            if matches!(table.as_str(), "origin" | "site" | "site.rule") {
+                spelled.extend(steps.next()); // the name of one of them
+            }
+        }
+        *key = spelled.join(".");
+    }
+}
+
 /// `role` as a file for people, with the new names also in its sites. Tables within rules keep the
 /// old names, which their headers repeat.
 ///
@@ -131,31 +153,39 @@ pub fn respell_violation(violation: &str, site: &Value) -> String {
 /// If TOML cannot express it, such as a path that is not UTF-8.
 pub fn to_toml(role: &impl Serialize) -> Result<String, toml::ser::Error> {
     let mut text = toml::to_string(role)?;
-    let mut old_names = Vec::new();
-    find_old_names(DeTable::parse_recoverable(&text).0.get_ref(), "", &mut old_names);
-    old_names.sort_by_key(|(start, _)| *start);
-    for (start, key) in old_names.into_iter().rev() {
+    let mut names = Vec::new();
+    find_names(DeTable::parse_recoverable(&text).0.get_ref(), "", &mut names);
+    names.retain(|name| name.is_old && !name.is_table);
+    names.sort_by_key(|name| name.start);
+    for WrittenName { key, start, .. } in names.into_iter().rev() {
         text.replace_range(start..start + key.old.len(), key.new);
     }
     Ok(text)
 }
 
-/// Adds the offset of each old name of a plain value in `keys`, the table at `table`.
-fn find_old_names(keys: &DeTable<'_>, table: &str, found: &mut Vec<(usize, &'static Renamed)>) {
+/// A renamed key in a file.
+struct WrittenName {
+    key: &'static Renamed,
+    start: usize,
+    is_old: bool,
+    is_table: bool,
+}
+
+/// Adds each renamed key within `keys`, the table at `table`.
+fn find_names(keys: &DeTable<'_>, table: &str, found: &mut Vec<WrittenName>) {
     for (name, value) in keys {
-        let path = descend(table, name.get_ref());
-        match value.get_ref() {
-            DeValue::Table(inner) => find_old_names(inner, &path, found),
-            DeValue::Array(elements) => {
-                for inner in elements.iter().filter_map(|element| element.get_ref().as_table()) {
-                    find_old_names(inner, &path, found);
-                }
-            }
-            _ => {
-                let key = find_renamed(table, name.get_ref());
-                let key = key.filter(|key| key.old == name.get_ref());
-                found.extend(key.map(|key| (name.span().start, key)));
-            }
+        let inner: Vec<&DeTable<'_>> = match value.get_ref() {
+            DeValue::Array(all) => all.iter().filter_map(|one| one.get_ref().as_table()).collect(),
+            value => value.as_table().into_iter().collect(),
+        };
+        for keys in &inner {
+            find_names(keys, &descend(table, name.get_ref()), found);
         }
+        found.extend(find_renamed(table, name.get_ref()).map(|key| WrittenName {
+            key,
+            start: name.span().start,
+            is_old: key.old == name.get_ref(),
+            is_table: !inner.is_empty(),
+        }));
     }
 }

@@ -13,7 +13,7 @@ use meridian_config::edge::{Edge, Site};
 use meridian_config::load::{parse, parse_any};
 use meridian_config::old_names::RENAMED;
 use meridian_config::renamed::{
-    other_site_name, respell_violation, to_stored_site, to_toml, use_new_names,
+    other_site_name, respell_reloaded, respell_violation, to_stored_site, to_toml, use_new_names,
 };
 use meridian_config::site_secrets::{SEALED, has_sealed, hidden, replace_secrets};
 use meridian_config::violation::Violation;
@@ -330,5 +330,26 @@ fn written_files_have_the_new_names() {
     let site = text.split_once("[[site]]").unwrap().1;
     for key in RENAMED.iter().filter(|key| key.table.starts_with("site")) {
         assert!(!site.contains(&format!("\n{} = ", key.old)), "{} in\n{text}", key.old);
+    }
+}
+
+#[test]
+fn reload_reports_have_old_names_unless_the_file_has_the_new_ones() {
+    let rows = [
+        // the file, the key with new names, the key as it is reported
+        ("accept.head_size = '9KiB'", "accept.max_header_size", "accept.head_size"),
+        ("accept.max_header_size = '9KiB'", "accept.max_header_size", "accept.max_header_size"),
+        ("", "accept.min_rate", "accept.least_rate"),
+        ("accept.min_rate = '1B'", "origin.web.min_rate", "origin.web.least_rate"),
+        ("[countries]\nfield = 'x'", "geoip.header", "countries.field"),
+        ("[geoip]\nheader = 'x'", "geoip.header", "geoip.header"),
+        ("", "site.default_ttl.rule.ttl.ttl", "site.default_ttl.rule.ttl.edge_lifetime"),
+        ("[[site]]\n[[site.rule]]\nttl = '1m'", "site.a.rule.b.ttl", "site.a.rule.b.ttl"),
+        ("", "cache.capacity", "cache.capacity"),
+    ];
+    for (text, key, want) in rows {
+        let mut keys = [key.to_owned()];
+        respell_reloaded(&mut keys, text);
+        assert_eq!(keys, [want], "{text}");
     }
 }

@@ -11,8 +11,9 @@ use std::sync::Arc;
 use bytes::Bytes;
 use http::header::{CACHE_CONTROL, CONTENT_TYPE};
 use http::{HeaderValue, Response, StatusCode};
-use meridian_config::load::{check, load};
+use meridian_config::load::{check, parse, read_text};
 use meridian_config::reload::{Changes, changes};
+use meridian_config::renamed::respell_reloaded;
 use meridian_config::role::Role;
 use meridian_config::violation::Violations;
 use parking_lot::{Mutex, MutexGuard};
@@ -149,10 +150,13 @@ impl<C: Role + Clone + Send + 'static> Reloads<C> {
     fn reloaded(&self) -> Result<Reloaded, ReloadError> {
         let file = self.file.as_ref().ok_or(ReloadError::NoFile)?;
         let mut state = self.state();
-        let wanted: C = load(file)?;
+        let text = read_text(file)?;
+        let wanted: C = parse(&text, file)?;
         let changes = changes(&state.running, wanted);
         let changes = changes.map_err(|error| ReloadError::Unusable(error.to_string()))?;
-        let Changes { now, applied, restart } = changes;
+        let Changes { now, mut applied, mut restart } = changes;
+        respell_reloaded(&mut applied, &text);
+        respell_reloaded(&mut restart, &text);
         if !restart.is_empty() {
             // The rest has to fit what stays as it was.
             check(&now, &format!("{} without the changes that need a restart", file.display()))?;
