@@ -184,9 +184,10 @@ async fn bad_control_streams_end_the_connection() {
 
 /// What so many clients send first, each in one or more datagrams, when the server does not answer.
 async fn greetings(count: usize) -> Vec<Vec<Vec<u8>>> {
-    let server = tokio::net::UdpSocket::bind("127.0.0.1:0").await.unwrap();
     let (mut greetings, mut room) = (Vec::new(), [0; 2_000]);
     for _ in 0..count {
+        // One for each client: a shared socket would mix in the last datagram of the client before.
+        let server = tokio::net::UdpSocket::bind("127.0.0.1:0").await.unwrap();
         let client = endpoint();
         let _connecting = client.connect(server.local_addr().unwrap(), NAME).unwrap();
         let mut greeting = Vec::new();
@@ -247,7 +248,8 @@ async fn half_handshakes_amplify_nothing_and_hold_up_no_client() {
     let mut retries = 0;
     for (socket, sent) in &sockets {
         let (got, kinds) = answers(socket);
-        assert!((1..=3 * sent).contains(&got), "{got} bytes for {sent}");
+        // quinn sends a whole datagram as long as one byte of the allowance is left.
+        assert!((1..3 * sent + FIRST).contains(&got), "{got} bytes for {sent}");
         let is_retry = |kind: &u8| kind & 0xb0 == 0xb0; // RFC 9000 §17.2.5; another bit is random
         retries += usize::from(kinds.iter().all(is_retry));
     }

@@ -8,7 +8,7 @@ use serde_json::Value;
 use tokio_util::task::AbortOnDropHandle;
 
 use crate::cluster::Cluster;
-use crate::kit::{Door, aside, ask, eventually, ms, register, registration};
+use crate::kit::{Door, aside, ask, eventually, register, registration, timer};
 
 /// An edge that sends heartbeats to selected replicas.
 struct Beating {
@@ -69,7 +69,7 @@ async fn is(cluster: &Cluster, n: usize, name: &str, want: &str) {
 #[tokio::test]
 async fn an_edge_is_down_only_by_majority() {
     let cluster =
-        Cluster::start_with(3, |config| config.health.heartbeat_timeout = ms(1_500)).await;
+        Cluster::start_with(3, |config| config.health.heartbeat_timeout = timer(1_500)).await;
     let edge = Beating::start(&cluster, "fra-1", "fra").await;
     for n in 0..3 {
         is(&cluster, n, "fra-1", "healthy").await;
@@ -99,7 +99,7 @@ async fn an_edge_is_down_only_by_majority() {
 #[tokio::test]
 async fn clients_leave_a_region_that_fails_with_the_leader() {
     let cluster =
-        Cluster::start_with(3, |config| config.health.heartbeat_timeout = ms(1_500)).await;
+        Cluster::start_with(3, |config| config.health.heartbeat_timeout = timer(1_500)).await;
     let fra = Beating::start(&cluster, "fra-1", "fra").await;
     let _iad = Beating::start(&cluster, "iad-1", "iad").await;
     let leader = cluster.leader().await;
