@@ -1,6 +1,8 @@
 //! Persistent writers of purges, and a check of the resulting history.
 
+use std::cell::Cell;
 use std::collections::BTreeMap;
+use std::rc::Rc;
 
 use serde_json::{Value, json};
 use tokio::task::JoinSet;
@@ -15,6 +17,8 @@ use crate::wait::{PATIENCE, eventually};
 pub struct Writers {
     tasks: JoinSet<Vec<Accepted>>,
     enough: CancellationToken,
+    /// Purges accepted so far.
+    count: Rc<Cell<usize>>,
 }
 
 /// An accepted purge.
@@ -30,10 +34,20 @@ impl Writers {
     /// Starts `writers` tasks. Must be called within a [`tokio::task::LocalSet`].
     pub fn start(controls: &[Control], writers: usize) -> Self {
         let (mut tasks, enough) = (JoinSet::new(), CancellationToken::new());
+        let count = Rc::default();
         for writer in 0..writers {
-            tasks.spawn_local(write(controls.to_vec(), writer, enough.clone()));
+            tasks.spawn_local(write(controls.to_vec(), writer, enough.clone(), Rc::clone(&count)));
         }
-        Self { tasks, enough }
+        Self { tasks, enough, count }
+    }
+
+    /// Waits until `more` further purges are accepted, so that a slow machine does not test less.
+    pub async fn wait_for_more(&self, more: usize) {
+        let wanted = self.count.get() + more;
+        eventually(format!("{wanted} purges are accepted"), PATIENCE, async || {
+            (self.count.get() >= wanted).then_some(())
+        })
+        .await;
     }
 
     /// Waits until all current purges are accepted, and returns them.
@@ -43,7 +57,12 @@ impl Writers {
     }
 }
 
-async fn write(controls: Vec<Control>, writer: usize, enough: CancellationToken) -> Vec<Accepted> {
+async fn write(
+    controls: Vec<Control>,
+    writer: usize,
+    enough: CancellationToken,
+    count: Rc<Cell<usize>>,
+) -> Vec<Accepted> {
     let mut accepted = Vec::new();
     let mut replicas = controls.iter().cycle().skip(writer);
     while !enough.is_cancelled() {
@@ -59,6 +78,7 @@ async fn write(controls: Vec<Control>, writer: usize, enough: CancellationToken)
         })
         .await;
         accepted.push(Accepted { tag, id });
+        count.set(count.get() + 1);
     }
     accepted
 }

@@ -55,6 +55,7 @@ async fn harmed() {
         &["control-1 control-2 --one-way", "control-3 control-1 --one-way"],
     ];
     for (round, cut) in cuts.into_iter().enumerate() {
+        writers.wait_for_more(51 / cuts.len() + 1).await;
         for link in cut {
             let words: Vec<&str> = ["cut"].into_iter().chain(link.split(' ')).collect();
             net(&cluster, &words).await;

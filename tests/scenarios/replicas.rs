@@ -66,6 +66,7 @@ async fn dying() {
     let controls = Control::all(&cluster);
     let writers = Writers::start(&controls, WRITERS);
     for death in 0..DEATHS {
+        writers.wait_for_more(WRITERS + 1).await;
         let leader = leader(&controls).await;
         let killed = cluster.kill(&leader);
         let others: Vec<Control> =
@@ -295,9 +296,11 @@ async fn use_register(
     enough: CancellationToken,
 ) -> Vec<Recorded<RegisterCall>> {
     let nanos = || u64::try_from(begun.elapsed().as_nanos()).unwrap();
-    let mut history = Vec::new();
+    let mut history: Vec<Recorded<RegisterCall>> = Vec::new();
     for turn in 0_usize.. {
-        if enough.is_cancelled() {
+        // A slow machine goes on until the four clients have enough answers to judge.
+        let answered = history.iter().filter(|recorded| recorded.answered.is_some()).count();
+        if enough.is_cancelled() && answered > 12 {
             break;
         }
         let control = &controls[(client + turn) % controls.len()];
