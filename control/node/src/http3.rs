@@ -9,8 +9,8 @@
 //!   wrong
 //!
 //! # Invariants
-//! - A client that has not proven its address gets at most three times what it sends (RFC 9000 §8.1), and when many
-//!   such clients shake hands, it has to prove its address first.
+//! - A client that has not proven its address gets at most three times what it sends (RFC 9000 §8.1), plus
+//!   the rest of one datagram. When many such clients are in a handshake, it has to prove its address first.
 //!
 //! Absent on purpose: early data (0-RTT), since requests in it can be repeated; tunnels and server push.
 
