@@ -245,11 +245,12 @@ async fn half_handshakes_amplify_nothing_and_hold_up_no_client() {
         (edge.metric(late).await == 4.0).then_some(())
     })
     .await;
+    // Retransmissions reach the limit after 5 s, and quinn then completes the datagram that crosses it.
+    let excess = if timer(2_000).get().as_secs() < 5 { 0 } else { FIRST - 1 };
     let mut retries = 0;
     for (socket, sent) in &sockets {
         let (got, kinds) = answers(socket);
-        // quinn sends a whole datagram as long as one byte of the allowance is left.
-        assert!((1..3 * sent + FIRST).contains(&got), "{got} bytes for {sent}");
+        assert!((1..=3 * sent + excess).contains(&got), "{got} bytes for {sent}");
         let is_retry = |kind: &u8| kind & 0xb0 == 0xb0; // RFC 9000 §17.2.5; another bit is random
         retries += usize::from(kinds.iter().all(is_retry));
     }

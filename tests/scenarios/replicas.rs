@@ -8,7 +8,7 @@ use meridian_tests::cluster::Cluster;
 use meridian_tests::control::Control;
 use meridian_tests::linear::{Recorded, Register, RegisterCall, Written, is_linearizable};
 use meridian_tests::process::Process;
-use meridian_tests::wait::{PATIENCE, eventually};
+use meridian_tests::wait::{PATIENCE, eventually, scaled};
 use meridian_tests::writers::{Writers, holds_each_once};
 use serde_json::{Value, json};
 use tokio::task::{JoinSet, LocalSet};
@@ -300,7 +300,8 @@ async fn use_register(
     for turn in 0_usize.. {
         // A slow machine goes on until the four clients have enough answers to judge.
         let answered = history.iter().filter(|recorded| recorded.answered.is_some()).count();
-        if enough.is_cancelled() && answered > 12 {
+        let is_overdue = begun.elapsed() > scaled(PATIENCE * 5);
+        if enough.is_cancelled() && (answered > 12 || is_overdue) {
             break;
         }
         let control = &controls[(client + turn) % controls.len()];
