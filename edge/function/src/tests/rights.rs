@@ -6,6 +6,7 @@ use std::net::{TcpListener, UdpSocket};
 use std::os::fd::{AsFd, OwnedFd};
 use std::os::unix::net::UnixStream;
 use std::process::{Command, Stdio};
+use std::thread::JoinHandle;
 
 use crate::tests::world::{World, code, functions_named, generous};
 use crate::worker::confine::confine;
@@ -23,7 +24,8 @@ fn possible() -> String {
         ("send", UdpSocket::bind("127.0.0.1:0").is_ok()),
         ("start a program", Command::new("/bin/true").status().is_ok()),
         ("use an inherited file", rustix::io::read(std::io::stdin(), &mut [0; 0]).is_ok()),
-        ("start a thread", std::thread::Builder::new().spawn(|| {}).is_ok()),
+        // Joined: a thread that is still starting when the filter is installed aborts the process.
+        ("start a thread", std::thread::Builder::new().spawn(|| {}).map(JoinHandle::join).is_ok()),
     ];
     let able = tried.iter().filter(|(_, is_possible)| *is_possible).map(|(what, _)| *what);
     able.collect::<Vec<_>>().join(", ")
@@ -55,8 +57,9 @@ fn a_process_can_only_talk_to_its_edge() {
         .unwrap();
     let mut told = String::new();
     ours.read_to_string(&mut told).unwrap();
-    child.wait().unwrap();
+    let status = child.wait().unwrap();
     drop(fs::remove_file(std::env::temp_dir().join(TRIES)));
+    assert!(status.success(), "the confined process ended with {status}");
     let (before, after) = told.split_once('\n').unwrap();
     let all = "read a file, write a file, list a folder, listen, send, start a program, use an inherited file, start a thread";
     assert_eq!((before, after.trim_end()), (all, ""), "before and after it gave up its rights");
