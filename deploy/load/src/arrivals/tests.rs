@@ -7,11 +7,15 @@ use http::uri::PathAndQuery;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpListener;
 use tokio::task::JoinSet;
+use tokio::time::{Instant, interval, sleep, timeout};
 use tokio_util::sync::CancellationToken;
 
 use super::{Arrivals, arrive, burst, unique_paths};
 use crate::endpoint::Endpoint;
 use crate::seen::{Board, Seen};
+
+/// A timeout that only ends a hung test.
+const LONG: Duration = Duration::from_secs(120);
 
 /// A server that sends `answer` to every request, or nothing if it is empty.
 async fn server(answer: &'static str) -> (Endpoint, JoinSet<()>) {
@@ -47,16 +51,14 @@ fn arrivals(server: Endpoint) -> Arrivals {
     }
 }
 
-/// Sends requests for half a second.
-async fn half_a_second(answer: &'static str) -> Seen {
-    let (endpoint, _server) = server(answer).await;
+/// Sends requests until `end` completes.
+async fn send_until(asked: &Arrivals, end: impl AsyncFnOnce(&Board)) -> Seen {
     let (board, stop) = (Arc::new(Board::default()), CancellationToken::new());
-    let asked = arrivals(endpoint);
     let timer = async {
-        tokio::time::timeout(Duration::from_millis(500), std::future::pending::<()>()).await.ok();
+        timeout(LONG, end(board.as_ref())).await.unwrap();
         stop.cancel();
     };
-    let (outcome, ()) = tokio::join!(arrive(&asked, &board, &stop), timer);
+    let (outcome, ()) = tokio::join!(arrive(asked, &board, &stop), timer);
     outcome.unwrap();
     board.take()
 }
@@ -64,19 +66,29 @@ async fn half_a_second(answer: &'static str) -> Seen {
 #[tokio::test]
 async fn keeps_the_rate_and_the_shares() {
     let hit = "HTTP/1.1 200 OK\r\ncontent-length: 0\r\ncache-status: e; hit; ttl=-1\r\n\r\n";
-    let seen = half_a_second(hit).await;
-    let all = seen.all();
-    // A hundred are due; a busy machine may delay some of them too long.
-    assert!((20..=101).contains(&all.requests), "{seen:?}");
+    let (endpoint, _server) = server(hit).await;
+    let (asked, begun) = (Arrivals { timeout: LONG, ..arrivals(endpoint) }, Instant::now());
+    let seen = send_until(&asked, async |board: &Board| {
+        let mut pace = interval(Duration::from_millis(10));
+        while board.lock().stored.requests < 75 {
+            pace.tick().await;
+        }
+    })
+    .await;
+    let (due, all) = (begun.elapsed().as_secs_f64() * asked.rate + 1.0, seen.all());
+    assert!((all.requests + seen.unsent) as f64 <= due, "{due} were due: {seen:?}");
     assert_eq!((all.requests, 0), (all.stale, all.hits), "{seen:?}");
     assert_eq!((all.errors, all.broken), (0, 0), "{seen:?}");
     assert!(seen.unique.requests > 0 && seen.unique.requests < seen.stored.requests, "{seen:?}");
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn silent_servers_do_not_delay_the_schedule() {
-    let seen = half_a_second("").await;
+    let (endpoint, _server) = server("").await;
+    let half_a_second = sleep(Duration::from_millis(500));
+    let seen = send_until(&arrivals(endpoint), async move |_: &Board| half_a_second.await).await;
     let all = seen.all();
+    assert!((100..=101).contains(&(all.requests + seen.unsent)), "{seen:?}");
     assert_eq!(all.broken, all.requests, "{seen:?}");
     assert!(all.requests <= 16, "eight at a time, each for 400 of 500 ms: {seen:?}");
     assert!(seen.unsent > 20, "{seen:?}");
@@ -88,12 +100,21 @@ async fn simultaneous_requests_report_their_results() {
     let shared = "HTTP/1.1 503 X\r\ncontent-length: 0\r\n\
                   cache-status: e; fwd=uri-miss; collapsed\r\n\r\n";
     let (one, _first) = server(shared).await;
-    let (two, _second) = server("").await;
+    let (two, _second) = server("HTTP/1.1 200 OK\r\ncontent-length: 0\r\n\r\n").await;
     let paths = unique_paths(&PathAndQuery::from_static("/a?b"), 1, 4).unwrap();
     assert!(paths.iter().all(|path| path.as_str().starts_with("/a?unique=1-")), "{paths:?}");
-    let asked =
-        burst(&[one, two], &paths, 20, Duration::ZERO, Duration::from_millis(500)).await.unwrap();
-    let answered: Vec<_> = asked.iter().filter(|asked| asked.status == Some(503)).collect();
-    assert_eq!((answered.len(), asked.iter().filter(|asked| asked.is_late).count()), (10, 10));
-    assert!(answered.iter().all(|asked| asked.is_collapsed), "{asked:?}");
+    let asked = burst(&[one, two], &paths, 20, Duration::ZERO, LONG).await.unwrap();
+    for (status, is_collapsed) in [(503, true), (200, false)] {
+        let answered: Vec<_> = asked.iter().filter(|asked| asked.status == Some(status)).collect();
+        assert_eq!(answered.len(), 10, "{asked:?}");
+        assert!(answered.iter().all(|one| one.is_collapsed == is_collapsed), "{asked:?}");
+    }
+    assert!(!asked.iter().any(|asked| asked.is_late), "{asked:?}");
+
+    // Separately, because a timeout that must fire could also hit the requests above.
+    let (silent, _third) = server("").await;
+    let short = Duration::from_millis(100);
+    let asked = burst(&[silent], &paths, 10, Duration::ZERO, short).await.unwrap();
+    let late = asked.iter().filter(|asked| asked.is_late && asked.status.is_none());
+    assert_eq!(late.count(), 10, "{asked:?}");
 }
