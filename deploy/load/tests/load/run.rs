@@ -17,7 +17,7 @@ use meridian_load::table::render;
 use tokio_util::sync::CancellationToken;
 
 use crate::run::server::Server;
-use crate::run::setting::{finish, numbered, options, region, trace};
+use crate::run::setting::{filter_notes, finish, numbered, options, region, trace};
 
 mod paces;
 mod server;
@@ -56,7 +56,7 @@ async fn measured_values_equal_those_of_the_servers() {
     assert_eq!(report.total.hit_ratio, Some(0.9));
     assert_eq!(report.total.byte_hit_ratio, Some(0.9));
     assert_eq!(report.total.claimed_hit_ratio, Some(0.9));
-    assert!(report.notes.is_empty() && !report.stopped, "{report:?}");
+    assert!(filter_notes(&report.notes).is_empty() && !report.stopped, "{report:?}");
     assert_eq!((fra.asked(), iad.asked()), (200, 100));
     let text = render(&report);
     assert!(
@@ -105,25 +105,25 @@ async fn uses_the_edges_counters_without_an_origin() {
 async fn counts_errors_by_kind() {
     let fra = Server::start("fra-1").await;
     let folder = tempfile::tempdir().unwrap();
-    let rows =
-        "key,size\n1,2\n/status/404,\n/status/502,\n/status/502,\n2,99\n/cut,\n/silent,\n1,2\n";
+    let rows = "key,size\n1,2\n/status/404,\n/status/502,\n/status/502,\n2,99\n/cut,\n1,2\n";
     let mut options = options(vec![region("fra", &[&fra])], trace(&folder, rows));
-    options.timeout = Duration::from_millis(300);
 
-    let report = finish(options).await;
+    let report = finish(options.clone()).await;
 
     let errors: Vec<(&str, u64)> =
         report.total.errors.iter().map(|(kind, count)| (kind.as_str(), *count)).collect();
-    let want =
-        [("broken", 1), ("status-404", 1), ("status-502", 2), ("timeout", 1), ("wrong-size", 1)];
+    let want = [("broken", 1), ("status-404", 1), ("status-502", 2), ("wrong-size", 1)];
     assert_eq!(errors, want);
-    assert_eq!((report.total.requests, report.total.served, report.total.bytes), (8, 2, 4));
-    assert!(report.total.latency_seconds.unwrap().max < 0.3);
+    assert_eq!((report.total.requests, report.total.served, report.total.bytes), (7, 2, 4));
     let text = render(&report);
-    assert!(
-        text.contains("1 broken, 1 status-404, 2 status-502, 1 timeout, 1 wrong-size"),
-        "{text}"
-    );
+    assert!(text.contains("1 broken, 1 status-404, 2 status-502, 1 wrong-size"), "{text}");
+
+    // Separately, because a timeout that must fire could also hit the requests above.
+    options.workload = trace(&folder, "key,size\n/silent,\n");
+    options.timeout = Duration::from_millis(100);
+    let total = run(options, &Silent, CancellationToken::new()).await.unwrap().total;
+    assert_eq!((total.requests, total.failed(), total.errors.get("timeout")), (1, 1, Some(&1)));
+    assert!(total.latency_seconds.is_none(), "failed requests have no latency");
 }
 
 #[tokio::test]

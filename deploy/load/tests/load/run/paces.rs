@@ -11,7 +11,7 @@ use meridian_load::predict::{Cause, Part};
 use meridian_load::report::page::page;
 
 use crate::run::server::Server;
-use crate::run::setting::{finish, numbered, options, region, trace};
+use crate::run::setting::{filter_notes, finish, numbered, options, region, trace};
 
 #[tokio::test]
 async fn open_loops_keep_their_schedule() {
@@ -126,7 +126,7 @@ async fn other_caches_are_measured_by_their_origin() {
     assert_eq!(report.regions[0].figures.hit_ratio, Some(0.75));
     assert_eq!(report.predicted.unwrap().ratios.hit_ratio, 0.75);
     assert_eq!(report.causes, [Part { cause: Cause::First, requests: 25 }]);
-    assert!(report.notes.is_empty(), "{:?}", report.notes);
+    assert!(filter_notes(&report.notes).is_empty(), "{:?}", report.notes);
 }
 
 #[tokio::test]

@@ -68,3 +68,9 @@ pub(crate) async fn finish(options: Options) -> Report {
     assert_eq!(render(&read), render(&report), "{json}");
     report
 }
+
+/// The notes of a report, except those that any run gets on a busy machine.
+pub(crate) fn filter_notes(notes: &[String]) -> Vec<&String> {
+    let busy = ["the machine is busy", "the load generator was at its limit"];
+    notes.iter().filter(|note| !busy.iter().any(|start| note.starts_with(*start))).collect()
+}
