@@ -3,6 +3,7 @@
 use std::io::ErrorKind;
 use std::time::Duration;
 
+use meridian_config::units::HumanDuration;
 use meridian_links::order::{Action, LinkChange};
 use meridian_links::shape::{Shape, Ways};
 use tokio::io::AsyncWriteExt;
@@ -98,7 +99,8 @@ async fn hanging_connection_attempts_succeed_after_healing() {
 
 #[tokio::test]
 async fn orders_apply_to_new_connections() {
-    let half = Shape::delayed(Duration::from_millis(150));
+    // The link does not connect to the server until the delay is removed.
+    let half = Shape::delayed(Duration::from_secs(3_600));
     let rig = Rig::with(Ways { there: half, back: half }).await;
     let mut client = TcpStream::connect(rig.link).await.unwrap();
     client.write_all(b"lost").await.unwrap();
@@ -108,6 +110,8 @@ async fn orders_apply_to_new_connections() {
         ..LinkChange::between(Action::Cut, "fra-1", "origin-1")
     })
     .await;
+    let order = LinkChange::between(Action::Delay, "fra-1", "origin-1");
+    rig.order(&LinkChange { delay: Some(HumanDuration::millis(0)), ..order }).await;
     let (mut server, _) = timeout(PATIENCE, rig.server.accept()).await.unwrap().unwrap();
     eventually("the bytes have vanished", || rig.view().there.lost_bytes == 4).await;
     server.write_all(b"heard").await.unwrap();
@@ -136,6 +140,9 @@ async fn cuts_and_heals_can_follow_each_other_quickly() {
 async fn a_reset_ends_only_open_connections() {
     let rig = Rig::new().await;
     let (mut client, mut server) = rig.connect().await;
+    // The server may accept before the link has noticed that it is connected.
+    client.write_all(b"x").await.unwrap();
+    assert_eq!(read(&mut server, 1).await, b"x");
     let answer = rig.act(Action::Reset).await;
     assert_eq!(answer.links.len(), 1, "only the link that was named");
     for end in [&mut client, &mut server] {

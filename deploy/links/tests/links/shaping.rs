@@ -119,10 +119,15 @@ async fn senders_are_slowed_down_at_the_limit() {
     let piece = vec![1; 64 << 10];
     let (mut reads, mut writes) = client.into_split();
     let mut sent = 0;
-    // Until nothing is accepted for a while: the queue and the sockets' buffers are full.
-    while let Ok(written) = timeout(HANGS, writes.write(&piece)).await {
-        sent += written.unwrap();
-        assert!(sent < 64 << 20, "nobody holds the sender back");
+    // Until the queue and the sockets' buffers are full. Writes also block while the link stalls.
+    let start = Instant::now();
+    loop {
+        match timeout(HANGS, writes.write(&piece)).await {
+            Ok(written) => sent += written.unwrap(),
+            Err(_) if rig.view().there.held_bytes >= 1 << 20 => break,
+            Err(_) => assert!(start.elapsed() < PATIENCE, "the queue does not fill"),
+        }
+        assert!(sent < 64 << 20, "the sender is not slowed down");
     }
     let held = rig.view().there.held_bytes;
     assert!((1 << 20..(1 << 20) + (32 << 10)).contains(&held), "{held} bytes are held");
@@ -146,11 +151,15 @@ async fn slices_arrive_separately() {
     let slice = Some(ByteSize::bytes(1));
     rig.order(&LinkChange { slice, ..LinkChange::between(Action::Slice, "fra-1", "origin-1") })
         .await;
-    client.write_all(&[9; 100]).await.unwrap();
-    let (mut pieces, mut got) = (0, 0);
-    while got < 100 {
-        got += read_on(&mut server).await.unwrap();
-        pieces += 1;
+    // Without slices each write is one piece. Slices merge while this thread does not run.
+    let (mut writes, mut pieces, mut got) = (0_usize, 0, 0);
+    while pieces < writes + 10 {
+        assert!(writes < 100, "{writes} writes came in {pieces} pieces");
+        client.write_all(&[9; 100]).await.unwrap();
+        writes += 1;
+        while got < writes * 100 {
+            got += read_on(&mut server).await.unwrap();
+            pieces += 1;
+        }
     }
-    assert!(pieces > 10, "100 bytes came in {pieces} pieces");
 }
