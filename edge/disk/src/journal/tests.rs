@@ -180,13 +180,13 @@ fn no_start_relies_on_a_journal_that_the_disk_refused() {
     disk.0.store(true, Ordering::Relaxed);
     told.add(&journal, b"b");
     assert!(matches!(sync(&journal), Err(JournalError::Off)));
-    assert!(told.1.load(Ordering::Relaxed), "the source was told");
     assert_eq!(numbers(&opened).unwrap(), [0; 0]);
     told.add(&journal, b"c");
     assert!(sync(&journal).is_err());
     while disk.1.load(Ordering::Relaxed) < 4 {
         thread::yield_now();
     }
+    assert!(told.1.load(Ordering::Relaxed), "the source was told");
     assert_eq!(told.2.load(Ordering::Relaxed), 1, "attempts make no snapshots");
     disk.0.store(false, Ordering::Relaxed);
     while sync(&journal).is_err() {

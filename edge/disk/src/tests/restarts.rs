@@ -218,6 +218,9 @@ pub(super) fn copy_of(folder: &Path) -> tempfile::TempDir {
 /// Tells the child process of the next test where to write.
 const CHILD: &str = "MERIDIAN_DISK_TEST_FOLDER";
 
+/// The child repeats its keys, so that they are known however late it is killed.
+const KEYS: usize = 2_000;
+
 fn lens_of(n: usize) -> [usize; 1] {
     [n * 7_919 % 90_000]
 }
@@ -227,11 +230,14 @@ fn lens_of(n: usize) -> [usize; 1] {
 fn child_that_writes_until_it_is_killed() {
     let Some(folder) = std::env::var_os(CHILD) else { return };
     let content = open(folder.as_ref());
-    for n in 0.. {
+    for (count, n) in (0..KEYS).cycle().enumerate() {
         while !content.write(record(&format!("key {n}"), 1, &lens_of(n))) {
             content.flush();
         }
-        if n == 300 {
+        if count == 100 {
+            content.flush(); // otherwise all records may still be queued at the kill
+        }
+        if count == 300 {
             println!("\nwriting");
         }
     }
@@ -258,7 +264,7 @@ fn nothing_wrong_is_read_after_kill() {
         child.wait().unwrap();
         let content = open_with(&options(folder.path()), BOOT, Arc::new(Quick));
         objects =
-            (0..2_000).filter(|&n| is_there(&content, &format!("key {n}"), &lens_of(n))).count();
+            (0..KEYS).filter(|&n| is_there(&content, &format!("key {n}"), &lens_of(n))).count();
     }
     assert!(objects > 50, "{objects}");
 }
