@@ -23,7 +23,8 @@ const HEAD: &str = "name = 'e'\nregion = 'fra'\nlisten = '127.0.0.1:1'\nadmin = 
 fn start(folder: &Path, site: &str) -> Stream {
     let sites =
         format!("[[site]]\nname = 'filed'\nhosts = ['filed.example']\norigins = ['o']\n{site}\n");
-    let text = format!("{HEAD}{sites}[disk]\nfolder = {folder:?}\ncapacity = '1GiB'\n");
+    let disk = format!("folder = {folder:?}\ncapacity = '1GiB'\npurge_sync_timeout = '1m'\n");
+    let text = format!("{HEAD}{sites}[disk]\n{disk}");
     let config: EdgeConfig = toml::from_str(&text).unwrap();
     let clock: SharedClock = Arc::new(SystemClock);
     let lag = Arc::new(ControlLag::new(clock.mono()));
