@@ -210,7 +210,23 @@ impl Names {
 
 #[cfg(test)]
 mod tests {
-    use super::{Ghosts, MAX_SAMPLED, Room};
+    use std::hash::BuildHasher as _;
+
+    use super::{FIRST_MASK, Ghosts, MAX_SAMPLED, Room};
+
+    fn format_key(n: u64) -> String {
+        format!("s http  /{n}")
+    }
+
+    /// Estimates vary with the size of the sample, which depends on the random hash seed. This
+    /// picks a seed that samples the expected share of 20,000 names, 625.
+    fn pick_ghosts(room: Room) -> Ghosts {
+        let is_typical = |ghosts: &Ghosts| {
+            let hashes = (0..20_000).map(|n| ghosts.hasher.hash_one(format_key(n).as_str()));
+            (605..=645).contains(&hashes.filter(|hash| hash & FIRST_MASK == 0).count())
+        };
+        (0..1_000).map(|_| Ghosts::new(room)).find(is_typical).unwrap()
+    }
 
     /// Requests `things` names of weight 100 in turn and at random, `rounds` times each.
     fn requested(memory: u64, things: u64, rounds: u64) -> Ghosts {
@@ -218,11 +234,11 @@ mod tests {
     }
 
     fn requested_with(room: Room, things: u64, rounds: u64) -> Ghosts {
-        let ghosts = Ghosts::new(room);
+        let ghosts = pick_ghosts(room);
         let mut random = 1_u64;
         for _ in 0..things * rounds {
             random = random.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1);
-            ghosts.record_request(&format!("s http  /{}", (random >> 33) % things), || 100);
+            ghosts.record_request(&format_key((random >> 33) % things), || 100);
         }
         ghosts
     }
