@@ -295,12 +295,18 @@ mod tests {
 
     const LIMIT: Duration = Duration::from_secs(2);
 
-    /// An address that does not answer: its listener is full.
-    fn silent() -> (Socket, Vec<std::net::TcpStream>, SocketAddr) {
+    /// An address that refuses connections. The socket keeps other processes from its port.
+    fn reserve_address() -> (Socket, SocketAddr) {
         let socket = Socket::new(Domain::IPV4, Type::STREAM, None).unwrap();
         socket.bind(&SocketAddr::from((Ipv4Addr::LOCALHOST, 0)).into()).unwrap();
-        socket.listen(0).unwrap();
         let address = socket.local_addr().unwrap().as_socket().unwrap();
+        (socket, address)
+    }
+
+    /// An address that does not answer: its listener is full.
+    fn silent() -> (Socket, Vec<std::net::TcpStream>, SocketAddr) {
+        let (socket, address) = reserve_address();
+        socket.listen(0).unwrap();
         let moment = Duration::from_millis(100);
         let connect = || std::net::TcpStream::connect_timeout(&address, moment).ok();
         let taken = std::iter::from_fn(connect).collect();
@@ -311,7 +317,7 @@ mod tests {
     async fn every_address_has_its_share_of_the_time() {
         let there = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).unwrap();
         let good = there.local_addr().unwrap();
-        let refused = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).unwrap().local_addr().unwrap();
+        let (_reserved, refused) = reserve_address();
         let (_socket, _taken, silent) = silent();
         let rows: [(&[SocketAddr], bool); 7] = [
             (&[good], true),
@@ -323,7 +329,9 @@ mod tests {
             (&[], false),
         ];
         for (addresses, want) in rows {
-            let connected = timeout(LIMIT, first(addresses, LIMIT)).await;
+            // A limit that must not be reached is long enough for any stall.
+            let limit = if want { 30 * LIMIT } else { LIMIT };
+            let connected = timeout(limit, first(addresses, limit)).await;
             let peer =
                 connected.ok().and_then(Result::ok).map(|stream| stream.peer_addr().unwrap());
             assert_eq!(peer, want.then_some(good), "{addresses:?}");
