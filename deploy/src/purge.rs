@@ -438,6 +438,11 @@ mod tests {
         let control = Scripted::start([Reaction::Lost]).await;
         let error = send(&control, "none", Duration::from_millis(200)).await.unwrap_err();
         assert!(error.to_string().contains("--idempotency-key the-key"), "{error}");
+
+        // Without the short timeout, which may pass before the second attempt.
+        let control = Scripted::start([Reaction::Lost, refused(403, "forbidden")]).await;
+        let error = send(&control, "none", Duration::from_secs(60)).await.unwrap_err();
+        assert!(error.to_string().contains("--idempotency-key the-key"), "{error}");
         assert!(control.requests().len() > 1, "it was not tried again");
     }
 
