@@ -8,8 +8,9 @@ use serde_json::Value;
 use tokio::net::TcpStream;
 
 use crate::cable::Cable;
-use crate::cluster::{Cluster, name, reserved};
+use crate::cluster::{Cluster, name};
 use crate::kit::eventually;
+use crate::ports::reserved;
 
 /// Connection limit of each listener.
 const PLACES: u32 = 32;

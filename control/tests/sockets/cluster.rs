@@ -8,15 +8,14 @@ use std::sync::Mutex;
 use meridian_config::control::Control;
 use meridian_control::replica;
 use serde_json::{Value, json};
-use socket2::{Domain, Socket, Type};
+use socket2::Socket;
 use tempfile::TempDir;
 use tokio::runtime::Runtime;
 use tokio_util::sync::CancellationToken;
 
 use crate::cable::Cable;
-use crate::kit::{
-    Answer, Ask, CONFIGURER, DEADLINE, PURGER, any_port, ask, control_config, eventually,
-};
+use crate::kit::{Answer, Ask, CONFIGURER, DEADLINE, PURGER, ask, control_config, eventually};
+use crate::ports::reserved;
 
 /// A cluster of replicas with the names `control-1` and so on; their indices start at 0.
 pub(crate) struct Cluster {
@@ -42,16 +41,6 @@ impl Drop for Running {
             runtime.shutdown_background();
         }
     }
-}
-
-/// A port that stays reserved during restarts.
-pub(crate) fn reserved() -> (Socket, SocketAddr) {
-    let socket = Socket::new(Domain::IPV4, Type::STREAM, None).unwrap();
-    socket.set_reuse_address(true).unwrap();
-    socket.set_reuse_port(true).unwrap();
-    socket.bind(&any_port().into()).unwrap();
-    let address = socket.local_addr().unwrap().as_socket().unwrap();
-    (socket, address)
 }
 
 impl Cluster {

@@ -13,6 +13,8 @@ use tempfile::TempDir;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 
+use crate::ports::reserve_port;
+
 /// A server that is killed on drop.
 pub(crate) struct EtcdServer {
     child: Child,
@@ -122,6 +124,7 @@ impl EtcdServer {
     pub(crate) async fn lose_everything(&mut self) {
         self.child.kill().unwrap();
         self.child.wait().unwrap();
+        let _port = reserve_port(self.address);
         std::fs::remove_dir_all(self.folder.path().join("data")).unwrap();
         self.child = spawned("etcd", &self.folder, self.address, &self.options);
         self.until_ready().await;

@@ -9,6 +9,7 @@ use tokio::net::TcpListener;
 use tokio_util::task::AbortOnDropHandle;
 
 use crate::kit::{FakeEdge, Replica, any_port, aside, registration, timer};
+use crate::ports::reserved;
 
 /// An admin listener that always answers `answer`, or nothing.
 struct FakeAdmin {
@@ -128,7 +129,7 @@ async fn distinguishes_failures_of_the_edge() {
         replica.stop().await;
     }
     // No process listens there.
-    let free = TcpListener::bind(any_port()).await.unwrap().local_addr().unwrap();
+    let (_port, free) = reserved();
     let (replica, _edge) = cluster(free, &[]).await;
     assert_eq!(replica.get(TARGET).await.code(), "upstream_unreachable");
     assert_eq!(replica.get("/v1/edges/fra-1/explain").await.code(), "bad_request");

@@ -3,6 +3,7 @@
 use tokio::net::TcpListener;
 
 use crate::kit::{Door, FakeEdge, Replica, any_port, eventually, metric, ms, registration};
+use crate::ports::reserved;
 
 #[tokio::test]
 async fn clients_leave_and_return_to_a_region() {
@@ -34,8 +35,8 @@ async fn clients_leave_and_return_to_a_region() {
 #[tokio::test]
 async fn clients_leave_an_edge_that_refuses_connections() {
     let replica = Replica::start_with(|config| config.health.heartbeat_timeout = ms(60_000)).await;
-    let listener = TcpListener::bind(any_port()).await.unwrap();
-    let address = listener.local_addr().unwrap();
+    let (_port, address) = reserved();
+    let listener = TcpListener::bind(address).await.unwrap();
     let mut reported = registration("fra-1", "fra");
     reported["url"] = format!("http://{address}").into();
     let fra = FakeEdge::start_as(replica.address, &reported).await;
@@ -104,7 +105,7 @@ async fn skips_replicas_that_do_not_answer() {
     let replica = Replica::start().await;
     let edge = FakeEdge::start(replica.address, "fra-1", "fra").await;
     // One replica refuses connections, one accepts them but never answers, as with a cut link.
-    let refusing = TcpListener::bind(any_port()).await.unwrap().local_addr().unwrap();
+    let (_port, refusing) = reserved();
     let silent = TcpListener::bind(any_port()).await.unwrap();
     let replicas = [
         ("control-1", refusing),

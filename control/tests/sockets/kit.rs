@@ -30,6 +30,8 @@ use tokio::task::JoinHandle;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::AbortOnDropHandle;
 
+use crate::ports::reserve_port;
+
 /// Deadline of every wait. It only ends a test that hangs.
 pub(crate) const DEADLINE: Duration = Duration::from_secs(120);
 
@@ -333,9 +335,10 @@ impl Replica {
     /// Stops it and keeps the data to restart it at the same address.
     pub(crate) async fn pause(self) -> Paused {
         let Self { address, folder, orderer, mut config, running } = self;
+        let port = reserve_port(address);
         running.end().await;
         config.listen = address;
-        Paused { folder, config, orderer }
+        Paused { folder, config, orderer, _port: port }
     }
 
     pub(crate) async fn get(&self, target: &str) -> Answer {
@@ -389,6 +392,7 @@ pub(crate) struct Paused {
     pub(crate) folder: TempDir,
     pub(crate) config: Control,
     orderer: Orderer,
+    _port: socket2::Socket,
 }
 
 impl Paused {

@@ -2,8 +2,8 @@
 
 use std::net::SocketAddr;
 
-use crate::cluster::reserved;
 use crate::kit::{Answer, Door, OPERATOR, Replica, ask, raw};
+use crate::ports::reserved;
 
 const OWN_NAMES: [&str; 3] = ["127.0.0.1", "localhost", "[::1]"];
 

@@ -13,6 +13,7 @@ mod cluster;
 mod etcd_server;
 mod kit;
 mod listening;
+mod ports;
 
 mod agreement;
 mod among;
