@@ -35,6 +35,14 @@ struct Running {
     ended: tokio::sync::oneshot::Receiver<()>,
 }
 
+impl Running {
+    /// Ends its threads and waits for them: until then they may lock or write its files.
+    async fn join(mut self) {
+        let runtime = self.runtime.take().unwrap();
+        tokio::task::spawn_blocking(move || runtime.shutdown_timeout(DEADLINE)).await.unwrap();
+    }
+}
+
 impl Drop for Running {
     fn drop(&mut self) {
         if let Some(runtime) = self.runtime.take() {
@@ -44,7 +52,7 @@ impl Drop for Running {
 }
 
 impl Cluster {
-    /// Starts `count` replicas and waits for a leader.
+    /// Starts `count` replicas and waits until each knows a leader.
     pub(crate) async fn start(count: usize) -> Self {
         Self::start_with(count, |_| ()).await
     }
@@ -55,6 +63,10 @@ impl Cluster {
             cluster.resume(n);
         }
         cluster.leader().await;
+        for n in 0..count {
+            let knows = async || cluster.status(n).await.filter(|one| one["leader"].is_string());
+            eventually("each replica knows a leader", knows).await;
+        }
         cluster
     }
 
@@ -130,11 +142,8 @@ impl Cluster {
 
     /// Kills the replica `n`.
     pub(crate) async fn kill(&self, n: usize) {
-        let mut running = self.running[n].lock().unwrap().take().unwrap();
-        let runtime = running.runtime.take().unwrap();
-        // Waits for its threads, since they could still write to the disk.
-        let limit = DEADLINE;
-        tokio::task::spawn_blocking(move || runtime.shutdown_timeout(limit)).await.unwrap();
+        let running = self.running[n].lock().unwrap().take().unwrap();
+        running.join().await;
     }
 
     /// Stops the replica `n` gracefully.
@@ -143,6 +152,7 @@ impl Cluster {
         running.stop.cancel();
         let limit = DEADLINE;
         tokio::time::timeout(limit, &mut running.ended).await.unwrap().unwrap();
+        running.join().await;
     }
 
     pub(crate) async fn stop_all(self) {

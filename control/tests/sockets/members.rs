@@ -182,7 +182,7 @@ async fn sends_a_snapshot_if_the_log_is_too_short() {
     cluster.kill(away).await;
     cluster.resume(away);
     cluster.kill(leader).await;
-    let done = async || (cluster.purge(away, "x").send().await.status == 202).then_some(());
+    let done = async || (cluster.purge(away, "x").try_send().await?.status == 202).then_some(());
     eventually("the two go on", done).await;
     assert_eq!(cluster.agree().await[..history.len()], history[..]);
     cluster.stop_all().await;

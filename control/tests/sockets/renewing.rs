@@ -9,7 +9,7 @@ use meridian_control::error::RunError;
 use meridian_control::front;
 use tempfile::TempDir;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
-use tokio::net::TcpStream;
+use tokio::net::{TcpStream, UnixStream};
 use tokio::task::JoinSet;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::AbortOnDropHandle;
@@ -35,7 +35,7 @@ impl Stage {
         let socket = folder.path().join("holder");
         let holder = aside(async move { front::hold(&socket).await.unwrap() });
         let socket = folder.path().join("holder");
-        eventually("the holder is there", async || socket.exists().then_some(())).await;
+        eventually("the holder is there", async || UnixStream::connect(&socket).await.ok()).await;
         Self { replica, _edge: edge, folder, holder }
     }
 
