@@ -302,7 +302,8 @@ async fn a_lagging_replica_accepts_newer_cursors() {
     let mut stream = Listening::open(cluster.address(leader), &edge, None).await;
     for n in 0..5 {
         let done = async || {
-            let answer = cluster.purge(leader, &format!("t{n}")).send().await;
+            let tag = format!("t{n}");
+            let answer = cluster.purge(leader, &tag).header("idempotency-key", &tag).send().await;
             (answer.status == 202).then_some(())
         };
         eventually("the majority goes on", done).await;

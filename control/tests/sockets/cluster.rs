@@ -14,7 +14,7 @@ use tokio::runtime::Runtime;
 use tokio_util::sync::CancellationToken;
 
 use crate::cable::Cable;
-use crate::kit::{Answer, Ask, CONFIGURER, DEADLINE, PURGER, ask, control_config, eventually};
+use crate::kit::{Ask, CONFIGURER, DEADLINE, PURGER, ask, control_config, eventually};
 use crate::ports::reserved;
 
 /// A cluster of replicas with the names `control-1` and so on; their indices start at 0.
@@ -242,11 +242,14 @@ impl Cluster {
         .await
     }
 
-    /// The current purges of the replica `n`.
+    /// The current purges of the replica `n`, once it has a quorum.
     pub(crate) async fn history(&self, n: usize) -> Vec<Value> {
         let (mut purges, mut after) = (Vec::new(), String::new());
         loop {
-            let answer = self.get(n, &format!("/v1/purges{after}")).send().await;
+            let target = format!("/v1/purges{after}");
+            let read =
+                async || self.get(n, &target).try_send().await.filter(|page| page.status != 503);
+            let answer = eventually("a replica answers reads", read).await;
             assert_eq!(answer.status, 200, "{answer:?}");
             let page = answer.json();
             purges.extend(page["purges"].as_array().unwrap().iter().cloned());
@@ -259,17 +262,11 @@ impl Cluster {
     pub(crate) async fn agree(&self) -> Vec<Value> {
         let mut all = Vec::new();
         for n in (0..self.len()).filter(|n| self.runs(*n)) {
-            let ready = async || self.done(self.get(n, "/v1/purges")).await;
-            eventually("a replica answers reads", ready).await;
             all.push(self.history(n).await);
         }
         let first = all.pop().unwrap();
         assert!(all.iter().all(|other| *other == first), "{all:?} {first:?}");
         first
-    }
-
-    async fn done(&self, asked: Ask) -> Option<Answer> {
-        asked.try_send().await.filter(|answer| answer.status < 300)
     }
 }
 
