@@ -241,10 +241,7 @@ async fn everything_survives_a_restart_of_all() {
 
 #[tokio::test]
 async fn edges_survive_a_change_of_leader() {
-    let cluster = Cluster::start_with(3, |config| {
-        config.health.heartbeat_timeout = crate::kit::timer(10_000)
-    })
-    .await;
+    let cluster = Cluster::start(3).await;
     let leader = cluster.leader().await;
     let (one, other) = ((leader + 1) % 3, (leader + 2) % 3);
     let mut edge = FakeEdge::start(cluster.address(one), "fra-1", "fra").await;

@@ -5,7 +5,8 @@ use std::collections::BTreeSet;
 use serde_json::json;
 
 use crate::kit::{
-    EDGE, FakeEdge, OPERATOR, Replica, ask, count, eventually, ms, ping, register, registration,
+    EDGE, FakeEdge, OPERATOR, Replica, ask, count, eventually, ms, now, ping, register,
+    registration,
 };
 
 #[tokio::test]
@@ -16,14 +17,15 @@ async fn lists_edges_with_their_data() {
     let answer = register(replica.address, &registration("fra-1", "fra")).await;
     assert_eq!(answer.status, 201);
     let registered = answer.json();
-    let beat_ms = crate::kit::timer(500).get().as_millis(); // a quarter of `health.heartbeat_timeout`
+    let beat_ms = 75_000; // a quarter of `health.heartbeat_timeout`
     assert_eq!((&registered["id"], &registered["beat_ms"]), (&json!("fra-1"), &json!(beat_ms)));
     let secret = registered["secret"].as_str().unwrap();
     assert_eq!(secret.len(), 64);
 
+    let start = now();
     assert_eq!(ping(replica.address, "fra-1", secret, 1).send().await.status, 200);
     let mut edge = replica.edge("fra-1").await.unwrap();
-    assert!(edge["heard_ms_ago"].as_u64().unwrap() < 2_000);
+    assert!(u128::from(edge["heard_ms_ago"].as_u64().unwrap()) <= start.elapsed().as_millis());
     edge["heard_ms_ago"] = json!(0);
     let want = json!({
         "id": "fra-1", "name": "fra-1", "region": "fra", "city": "Frankfurt",
@@ -233,6 +235,7 @@ async fn restarted_replicas_know_edges_after_one_heartbeat() {
     let beat = ping(replica.address, "fra-1", &alive.secret, 1).send().await;
     assert_eq!(beat.status, 200, "the secret of before the restart is still good");
     assert_eq!(replica.edge("fra-1").await.unwrap()["state"], "healthy");
+    let replica = replica.restart_with(|config| config.health.heartbeat_timeout = ms(500)).await;
     let reported = async || replica.edge("nrt-1").await.unwrap()["heard_ms_ago"].as_u64();
     eventually("the silence of nrt-1 is certain", reported).await;
     assert_eq!(replica.edge("nrt-1").await.unwrap()["state"], "unhealthy");

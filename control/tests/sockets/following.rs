@@ -92,6 +92,7 @@ async fn works_while_the_control_plane_is_down() {
     };
     eventually("it is followed again", followed).await;
     // The edges are really silent, and the replica has waited long enough to know it.
+    let replica = replica.restart_with(|config| config.health.heartbeat_timeout = ms(500)).await;
     let silent = async || (door.from("fra").await == "503").then_some(());
     eventually("the replica is believed", silent).await;
     fra.live(replica.address, 1_000_000);

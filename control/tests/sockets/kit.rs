@@ -248,9 +248,9 @@ pub(crate) fn control_config(folder: &Path) -> Control {
         },
         ap: Ap::default(),
         etcd: Etcd { quorum_timeout: timer(1_700), ..Etcd::default() },
-        // Generous: on a busy machine the edges of a test must not expire by accident.
+        // A test that waits for an unhealthy edge sets a shorter `heartbeat_timeout`.
         health: Health {
-            heartbeat_timeout: timer(2_000),
+            heartbeat_timeout: ms(300_000),
             edge_recovery: ms(300),
             edge_expiry: ms(600_000),
             lease: ms(600),
@@ -339,6 +339,13 @@ impl Replica {
         running.end().await;
         config.listen = address;
         Paused { folder, config, orderer, _port: port }
+    }
+
+    /// Restarts it with a changed configuration.
+    pub(crate) async fn restart_with(self, change: impl FnOnce(&mut Control)) -> Self {
+        let mut paused = self.pause().await;
+        change(&mut paused.config);
+        paused.resume().await
     }
 
     pub(crate) async fn get(&self, target: &str) -> Answer {

@@ -6,7 +6,7 @@ use serde_json::{Value, json};
 
 use crate::kit::{
     CONFIGURER, EDGE, FakeEdge, OPERATOR, PURGER, Replica, ask, eventually, is_ordered_elsewhere,
-    now,
+    ms, now,
 };
 use crate::listening::{Listening, ack};
 
@@ -177,8 +177,7 @@ async fn purges_keys_and_registers_survive_a_restart() {
 
 #[tokio::test]
 async fn keys_expire() {
-    let replica =
-        Replica::start_with(|config| config.journal.key_expiry = crate::kit::ms(10)).await;
+    let replica = Replica::start_with(|config| config.journal.key_expiry = ms(10)).await;
     let order =
         || replica.purge("/v1/purges", json!({"tag": "a"})).header("idempotency-key", "k").send();
     let first = order().await.json()["id"].clone();
@@ -190,7 +189,7 @@ async fn keys_expire() {
 
 #[tokio::test]
 async fn waits_for_the_requested_edges_only() {
-    let replica = Replica::start().await;
+    let replica = Replica::start_with(|config| config.health.heartbeat_timeout = ms(2_000)).await;
     let address = replica.address;
     let fra = FakeEdge::start(address, "fra-1", "fra").await;
     let nrt = FakeEdge::start(address, "nrt-1", "nrt").await;
