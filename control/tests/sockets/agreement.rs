@@ -8,7 +8,7 @@ use meridian_control_wire::frame::Frame;
 use serde_json::{Value, json};
 use tokio::task::JoinSet;
 
-use crate::cluster::{Cluster, name};
+use crate::cluster::{Cluster, name, shorten_timeouts};
 use crate::kit::{FakeEdge, OPERATOR, ask, eventually, now};
 use crate::listening::Listening;
 
@@ -156,6 +156,7 @@ async fn killing_the_leader_loses_and_repeats_nothing() {
 #[tokio::test]
 async fn an_isolated_replica_refuses_promptly() {
     let cluster = Cluster::start_with(3, |config| {
+        shorten_timeouts(config);
         config.raft.allow_local_reads = true;
         config.limits.call_timeout = crate::kit::NEVER; // each refusal is due to `quorum_timeout`
     })
@@ -286,7 +287,7 @@ async fn edges_survive_a_change_of_leader() {
 
 #[tokio::test]
 async fn a_lagging_replica_accepts_newer_cursors() {
-    let cluster = Cluster::start(3).await;
+    let cluster = Cluster::start_with(3, shorten_timeouts).await;
     let leader = cluster.leader().await;
     let lagging = (leader + 1) % 3;
     let edge = FakeEdge::start(cluster.address(leader), "fra-1", "fra").await;
@@ -334,7 +335,7 @@ async fn a_lagging_replica_accepts_newer_cursors() {
 
 #[tokio::test]
 async fn a_replica_without_its_disk_rejoins() {
-    let cluster = Cluster::start(3).await;
+    let mut cluster = Cluster::start(3).await;
     for n in 0..5 {
         cluster.purge(0, &format!("t{n}")).send().await;
     }
@@ -342,6 +343,7 @@ async fn a_replica_without_its_disk_rejoins() {
     let lost = (cluster.leader().await + 1) % 3;
     cluster.kill(lost).await;
     std::fs::remove_dir_all(cluster.data(lost)).unwrap();
+    cluster.change(lost, shorten_timeouts);
     cluster.resume(lost);
     let leader = cluster.leader_but(lost).await;
     // Without a disk it neither starts a new cluster nor answers from its empty state.

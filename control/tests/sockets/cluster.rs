@@ -14,7 +14,7 @@ use tokio::runtime::Runtime;
 use tokio_util::sync::CancellationToken;
 
 use crate::cable::Cable;
-use crate::kit::{Ask, CONFIGURER, DEADLINE, PURGER, ask, control_config, eventually};
+use crate::kit::{Ask, CONFIGURER, DEADLINE, PURGER, ask, control_config, eventually, ms, timer};
 use crate::ports::reserved;
 
 /// A cluster of replicas with the names `control-1` and so on; their indices start at 0.
@@ -90,6 +90,7 @@ impl Cluster {
             let mut config = control_config(folders[n].path());
             config.name = name(n).parse().unwrap();
             config.listen = addresses[n];
+            config.limits.drain_timeout = ms(500); // pings to the last replica wait for a quorum
             config.replicas.clone_from(&names);
             for to in (0..count).filter(|to| *to != n) {
                 let cable: &Cable = &cables[&(n, to)];
@@ -268,6 +269,13 @@ impl Cluster {
         assert!(all.iter().all(|other| *other == first), "{all:?} {first:?}");
         first
     }
+}
+
+/// For a replica that a test expects to refuse requests for lack of a quorum.
+pub(crate) fn shorten_timeouts(config: &mut Control) {
+    config.raft.quorum_timeout = timer(1_700);
+    config.etcd.quorum_timeout = timer(1_700);
+    config.etcd.lease = ms(2_000);
 }
 
 pub(crate) fn name(n: usize) -> String {

@@ -9,9 +9,9 @@ use tokio::task::JoinSet;
 
 use crate::agreement::{Load, tags};
 use crate::cable::Cable;
-use crate::cluster::Cluster;
+use crate::cluster::{Cluster, shorten_timeouts};
 use crate::etcd_server::{EtcdServer, order_at};
-use crate::kit::{FakeEdge, Replica, count, eventually, now};
+use crate::kit::{FakeEdge, Replica, count, eventually, ms, now};
 use crate::listening::Listening;
 
 /// Three replicas with a common etcd.
@@ -86,7 +86,12 @@ async fn one_key_at_three_replicas_takes_effect_once() {
 
 #[tokio::test]
 async fn killing_the_observer_loses_and_repeats_nothing() {
-    let Some((cluster, _server)) = three().await else { return };
+    let Some(server) = EtcdServer::start().await else { return };
+    let cluster = Cluster::start_with(3, |config| {
+        server.order_for(config);
+        config.etcd.lease = ms(2_000);
+    })
+    .await;
     let load = Load::start(&cluster);
     let first = cluster.leader().await;
     let some = async || (cluster.history(first).await.len() > 50).then_some(());
@@ -120,6 +125,7 @@ async fn without_etcd_changes_fail_promptly_and_streams_continue() {
     let cable = Cable::to(server.address).await;
     let replica = Replica::start_with(|config| {
         order_at(cable.address, config);
+        shorten_timeouts(config);
         config.limits.call_timeout = crate::kit::NEVER; // each refusal is due to `quorum_timeout`
     })
     .await;
@@ -178,6 +184,7 @@ async fn lost_answers_of_etcd_lose_and_repeat_nothing() {
         let n: usize = config.name.as_str().rsplit('-').next().unwrap().parse().unwrap();
         order_at(addresses[n - 1], config);
         config.etcd.quorum_timeout = crate::kit::timer(200);
+        config.etcd.lease = ms(2_000);
     })
     .await;
     let load = Load::start(&cluster);
@@ -363,7 +370,11 @@ async fn cursors_survive_rotation_and_restarts() {
 #[tokio::test]
 async fn rejects_another_history_in_etcd() {
     let Some(mut server) = EtcdServer::start().await else { return };
-    let replica = Replica::start_with(|config| server.order_for(config)).await;
+    let replica = Replica::start_with(|config| {
+        server.order_for(config);
+        shorten_timeouts(config);
+    })
+    .await;
     for n in 0..5 {
         let answer = replica.purge("/v1/purges", json!({ "tag": format!("t{n}") })).send().await;
         assert_eq!(answer.status, 202);

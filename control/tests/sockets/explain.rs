@@ -57,7 +57,6 @@ fn answer(status: &str, kind: &str, body: &str) -> Option<String> {
 /// A replica and an edge that registered with `admin`.
 async fn cluster(admin: SocketAddr, peers: &[(&str, SocketAddr)]) -> (Replica, FakeEdge) {
     let replica = Replica::start_with(|config| {
-        config.limits.call_timeout = timer(1_000);
         config.limits.body_size = meridian_config::units::ByteSize::kib(4);
         for (name, address) in peers {
             let address = address.to_string().parse().unwrap();
@@ -123,7 +122,12 @@ async fn distinguishes_failures_of_the_edge() {
     ];
     for (reported, status, code) in rows {
         let admin = FakeAdmin::start(reported.clone()).await;
-        let (replica, _edge) = cluster(admin.address, &[]).await;
+        let (mut replica, _edge) = cluster(admin.address, &[]).await;
+        if reported.is_none() {
+            // Only now, because this timeout also applies to the registration.
+            replica =
+                replica.restart_with(|config| config.limits.call_timeout = timer(1_000)).await;
+        }
         let got = replica.get(TARGET).await;
         assert_eq!((got.status, got.code().as_str()), (status, code), "{reported:?}");
         replica.stop().await;

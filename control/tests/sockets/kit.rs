@@ -242,12 +242,12 @@ pub(crate) fn control_config(folder: &Path) -> Control {
         raft: Raft {
             election_min: timer(1_000),
             election_max: timer(1_600),
-            quorum_timeout: timer(1_700),
+            quorum_timeout: timer(10_000),
             rpc_timeout: timer(1_000),
             ..Raft::default()
         },
         ap: Ap::default(),
-        etcd: Etcd { quorum_timeout: timer(1_700), ..Etcd::default() },
+        etcd: Etcd { quorum_timeout: timer(10_000), lease: timer(16_000), ..Etcd::default() },
         // A test that waits for an unhealthy edge sets a shorter `heartbeat_timeout`.
         health: Health {
             heartbeat_timeout: ms(300_000),
@@ -261,7 +261,7 @@ pub(crate) fn control_config(folder: &Path) -> Control {
         encryption_key_file: None,
         acme: None,
         identity: None,
-        limits: Limits { call_timeout: timer(4_000), ..Limits::default() },
+        limits: Limits { call_timeout: timer(20_000), ..Limits::default() },
         token: vec![
             token("anna", OPERATOR, Scope::Operate),
             token("edges", EDGE, Scope::Edge),

@@ -2,7 +2,7 @@
 
 use serde_json::{Value, json};
 
-use crate::cluster::{Cluster, name};
+use crate::cluster::{Cluster, name, shorten_timeouts};
 use crate::kit::{Answer, FakeEdge, OPERATOR, PURGER, Replica, ask, eventually, ms};
 
 /// Asks the leader for a change of members until it succeeds.
@@ -27,7 +27,9 @@ fn voters(members: &Value) -> Vec<&str> {
 #[tokio::test]
 async fn a_replica_joins_leads_and_leaves() {
     let cluster = Cluster::configured(4, |config| {
-        if config.name.as_str() != "control-4" {
+        if config.name.as_str() == "control-4" {
+            shorten_timeouts(config);
+        } else {
             config.replicas.truncate(3);
         }
     })

@@ -3,12 +3,19 @@
 use meridian_control_wire::frame::Frame;
 use serde_json::{Value, json};
 
-use crate::cluster::Cluster;
-use crate::kit::{FakeEdge, PURGER, eventually, registration};
+use crate::cluster::{Cluster, shorten_timeouts};
+use crate::kit::{FakeEdge, PURGER, eventually, registration, timer};
 use crate::listening::Listening;
 
+/// Three replicas, of which the last will be isolated.
 async fn cluster(classes: &str) -> Cluster {
-    Cluster::start_with(3, |config| config.consistency = classes.parse().unwrap()).await
+    Cluster::start_with(3, |config| {
+        config.consistency = classes.parse().unwrap();
+        if config.name.as_str() == "control-3" {
+            shorten_timeouts(config);
+        }
+    })
+    .await
 }
 
 fn site(origin: &str) -> Value {
@@ -73,7 +80,11 @@ async fn streams_ap_sites_with_cp_purges() {
 
 #[tokio::test]
 async fn purges_wait_for_edges_registered_elsewhere() {
-    let cluster = cluster("health=ap").await;
+    let cluster = Cluster::start_with(3, |config| {
+        config.consistency = "health=ap".parse().unwrap();
+        config.ap.quorum_timeout = timer(10_000); // after it, a replica uses the edges that it knows
+    })
+    .await;
     for n in 0..12 {
         let edge = format!("iad-{n}");
         let registered = cluster.ask(n % 3, "POST", "/v1/edges").bearer(crate::kit::EDGE);
@@ -91,8 +102,14 @@ async fn purges_wait_for_edges_registered_elsewhere() {
         let pending = pending.as_array().map(Vec::as_slice).unwrap_or_default();
         assert!(pending.contains(&json!(edge)), "{receipt:?}");
     }
-    // An isolated replica also registers edges. The leader of purges waits for these once it can
-    // know them.
+    cluster.stop_all().await;
+}
+
+/// An isolated replica also registers edges. The leader of purges waits for these once it can know
+/// them.
+#[tokio::test]
+async fn purges_wait_for_edges_registered_in_isolation() {
+    let cluster = cluster("health=ap").await;
     cluster.isolate(2, true);
     let alone = cluster.ask(2, "POST", "/v1/edges").bearer(crate::kit::EDGE);
     let alone = alone.body(registration("nrt-1", "nrt")).send().await;
