@@ -100,6 +100,9 @@ async fn closes_connections_of_clients_that_do_not_read() {
 #[tokio::test]
 async fn limits_the_time_for_a_body() {
     let replica = Replica::start_with(|config| config.limits.call_timeout = ms(400)).await;
+    // The body's timeout is only a tenth shorter, and starts when the replica leads.
+    let leads = async || (replica.get("/v1/edges").await.status == 200).then_some(());
+    eventually("the replica leads", leads).await;
     let head = format!(
         "POST /v1/edges HTTP/1.1\r\nHost: [::1]\r\nAuthorization: Bearer {EDGE}\r\n\
          Content-Length: 10\r\nConnection: close\r\n\r\n{{"

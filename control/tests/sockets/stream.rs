@@ -14,6 +14,10 @@ async fn purge(replica: &Replica, tag: &str) -> String {
     answer.json()["id"].as_str().unwrap().to_owned()
 }
 
+async fn read_incarnation(replica: &Replica) -> u64 {
+    replica.get("/v1/status").await.json()["journal"]["incarnation"].as_u64().unwrap()
+}
+
 #[tokio::test]
 async fn sends_missed_purges_once_in_order() {
     let replica = Replica::start().await;
@@ -37,7 +41,11 @@ async fn sends_missed_purges_once_in_order() {
             assert_eq!(stream.purge().await.0, *want, "{replica_again}");
         }
     }
+    let before = read_incarnation(&replica).await;
     let replica = replica.pause().await.resume().await;
+    // Cursors contain the incarnation, which with etcd changes a moment after the start.
+    let begun = async || (read_incarnation(&replica).await > before).then_some(());
+    eventually("a new incarnation begins", begun).await;
     let mut stream = Listening::open(replica.address, &edge, Some(&present)).await;
     let mut want = vec![live];
     want.extend(missed);
