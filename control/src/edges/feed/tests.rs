@@ -81,7 +81,8 @@ async fn catches_up_with_100000_purges() {
     writer.await.unwrap();
 }
 
-#[tokio::test]
+/// The paused clock does not advance by itself while the writer's thread runs.
+#[tokio::test(start_paused = true)]
 async fn many_changes_are_sent_together() {
     let folder = tempfile::tempdir().unwrap();
     let text = format!(
@@ -113,13 +114,16 @@ async fn many_changes_are_sent_together() {
             operations.push(some);
         }
         let is_told = frames.iter().any(|frame| matches!(frame, Frame::Bookmark { .. }));
-        let flood = if is_told { 4 } else { 0 };
-        for n in 0..flood {
+        if !is_told {
+            continue;
+        }
+        for n in 0..4 {
             let selectors = vec![Selector::Tag(format!("t{n}"))];
             let order = PurgeOrder { selectors, soft: false };
             let request = PurgeRequest { order, by: "ci".to_owned(), key: None };
             assert!(store.purge(request).await.is_ok());
         }
+        tokio::time::advance(Duration::from_secs(2)).await;
     }
     assert_eq!(operations, [4], "all within a second of the bookmark before them");
     drop(body);
