@@ -11,7 +11,7 @@ use http::Method;
 use meridian_config::units::HumanDuration;
 use meridian_tests::client::Client;
 use meridian_tests::edge::EdgeProcess;
-use meridian_tests::origin::{ScriptedOrigin, ok};
+use meridian_tests::origin::{Gate, ScriptedOrigin, ok};
 use meridian_tests::wait::{PATIENCE, eventually};
 use tokio::task::JoinSet;
 
@@ -82,8 +82,10 @@ async fn limits_requests_to_a_slow_origin_until_it_recovers() {
     for _ in 0..4 {
         wave(&edge, &busy).await; // measures the normal latency
     }
-    let before = wave(&edge, &busy).await;
-    assert!(before > 24, "{before} of {CROWD} at once while it does well");
+    eventually("nearly all are let through while it does well", PATIENCE, async || {
+        (wave(&edge, &busy).await > 24).then_some(())
+    })
+    .await;
     busy.is_ill.store(true, Ordering::SeqCst);
     eventually("few are let through at once", PATIENCE, async || {
         (wave(&edge, &busy).await <= 12).then_some(())
@@ -98,11 +100,19 @@ async fn limits_requests_to_a_slow_origin_until_it_recovers() {
 
 #[tokio::test]
 async fn without_the_limit_nothing_changes() {
-    let (_origin, edge, busy) = start(false).await;
+    let (origin, edge, busy) = start(false).await;
     wave(&edge, &busy).await;
     busy.is_ill.store(true, Ordering::SeqCst);
-    for _ in 0..4 {
-        let most = wave(&edge, &busy).await;
-        assert!(most > 24, "{most} of {CROWD} at once");
+    for _ in 0..3 {
+        wave(&edge, &busy).await;
     }
+    let (gate, before) = (Gate::closed(), origin.count("/work"));
+    origin.script("/work", ok("done").behind(&gate));
+    tokio::join!(wave(&edge, &busy), async {
+        eventually("nearly all are let through at once", PATIENCE, async || {
+            (origin.count("/work") - before > 24).then_some(())
+        })
+        .await;
+        gate.open();
+    });
 }

@@ -190,12 +190,11 @@ async fn greetings(count: usize) -> Vec<Vec<Vec<u8>>> {
         let server = tokio::net::UdpSocket::bind("127.0.0.1:0").await.unwrap();
         let client = endpoint();
         let _connecting = client.connect(server.local_addr().unwrap(), NAME).unwrap();
-        let mut greeting = Vec::new();
-        while greeting.is_empty() || !greeting.ends_with(&[Vec::new()]) {
-            let came = timeout(QUIET, server.recv(&mut room)).await;
-            greeting.push(came.map_or(Vec::new(), |length| room[..length.unwrap()].to_vec()));
+        let (mut greeting, mut wait) = (Vec::new(), scaled(PATIENCE));
+        while let Ok(length) = timeout(wait, server.recv(&mut room)).await {
+            greeting.push(room[..length.unwrap()].to_vec());
+            wait = QUIET;
         }
-        greeting.pop();
         greetings.push(greeting);
     }
     greetings

@@ -30,6 +30,12 @@ async fn with_disk(
     EdgeProcess::start(origin, |edge| {
         let disk = Disk::at(folder.join("disk"));
         edge.disk = Some(Disk { capacity: ByteSize::gib(1), keep_free: ByteSize::mib(1), ..disk });
+        // A request waits 250 ms for the disk, but 10 s if its origin is unhealthy. It is used all the same.
+        for upstream in &mut edge.origin {
+            upstream.health.path = Some("/unhealthy".to_owned());
+            upstream.health.unhealthy_after = 1.try_into().unwrap();
+            upstream.health.healthy_after = 1_000.try_into().unwrap();
+        }
         change(edge);
     })
     .await
@@ -58,10 +64,11 @@ async fn keep(edge: &EdgeProcess, paths: &[&str]) {
     .await;
 }
 
-/// Waits until the edge knows again what is on its disk.
+/// Waits until the edge knows again what is on its disk, and that its origin is unhealthy.
 async fn known(edge: &EdgeProcess, urls: usize) {
     eventually("the lists are read", PATIENCE, async || {
-        (edge.metric(URLS).await >= urls as f64).then_some(())
+        let is_unhealthy = edge.metric("edge_upstream_up").await == 0.0;
+        (is_unhealthy && edge.metric(URLS).await >= urls as f64).then_some(())
     })
     .await;
 }

@@ -9,25 +9,29 @@ use meridian_config::edge::Upstream;
 use meridian_config::edge::resilience::FirstByte;
 use meridian_config::units::HumanDuration;
 use meridian_tests::client::{Client, Reply, get};
-use meridian_tests::edge::EdgeProcess;
+use meridian_tests::edge::{EdgeProcess, bound, port};
 use meridian_tests::origin::{Gate, ScriptedOrigin, ok, status};
 use meridian_tests::raw_origin::{RawOrigin, close};
 use meridian_tests::wait::{PATIENCE, eventually, pause, scaled, timer};
-use tokio::net::TcpListener;
 use tokio::task::JoinSet;
 
 const STALE: &str = "max-age=0";
 
-async fn head(edge: &EdgeProcess, path: &str) -> Reply {
+/// Requests `/hangs` from the site `b`, and other paths from the default site.
+async fn send(edge: &EdgeProcess, method: Method, path: &str) -> Reply {
     let url = format!("{}{path}", edge.url());
-    Client::request(Method::HEAD, &url, &[], String::new().into()).await
+    let host = if path == "/hangs" { "b" } else { "a" };
+    Client::request(method, &url, &[("host", host)], String::new().into()).await
 }
 
 #[tokio::test]
 async fn head_requests_get_stale_responses_on_failure() {
     let origin = ScriptedOrigin::start().await;
     let edge = EdgeProcess::start(&origin, |edge| {
-        edge.site[0].serve_stale_after = Some(HumanDuration::millis(50));
+        // Only the site with the hanging page has a short wait: the others must see their failure.
+        edge.site[0].serve_stale_after = Some(HumanDuration::secs(600));
+        let other = "name = 'b'\nhosts = ['b']\norigins = ['origin-1']\nserve_stale_after = '50ms'";
+        edge.site.push(toml::from_str(other).unwrap());
     })
     .await;
     let kept = |extra: &str| ok("kept").header("cache-control", &format!("{STALE}{extra}"));
@@ -35,13 +39,13 @@ async fn head_requests_get_stale_responses_on_failure() {
     for path in ["/fails", "/hangs", "/gone", "/strict"] {
         let extra = if path == "/strict" { ", must-revalidate" } else { "" };
         origin.script(path, kept(extra).header("etag", "\"1\""));
-        assert_eq!(edge.get(path).await.text(), "kept");
+        assert_eq!(send(&edge, Method::GET, path).await.text(), "kept");
     }
     origin.script("/fails", status(503));
     origin.script("/strict", status(503));
     origin.script("/hangs", ok("late").behind(&gate));
     for (path, detail) in [("/fails", "fwd-status=503"), ("/hangs", "detail=slow-upstream")] {
-        let reply = head(&edge, path).await;
+        let reply = send(&edge, Method::HEAD, path).await;
         assert_eq!(reply.status, 200, "{path}: {reply:?}");
         let reported = reply.cache_status();
         assert!(
@@ -49,14 +53,14 @@ async fn head_requests_get_stale_responses_on_failure() {
             "{path}: {reported}"
         );
     }
-    assert_eq!(head(&edge, "/strict").await.status, 503, "must-revalidate");
+    assert_eq!(send(&edge, Method::HEAD, "/strict").await.status, 503, "must-revalidate");
     gate.open();
     drop(origin);
-    let reply = head(&edge, "/gone").await;
+    let reply = send(&edge, Method::HEAD, "/gone").await;
     let reported = reply.cache_status();
     assert_eq!((reply.status.as_u16(), reply.text()), (200, ""));
     assert!(reported.contains("detail=connection_refused"), "{reported}");
-    assert_eq!(head(&edge, "/strict").await.status, 502);
+    assert_eq!(send(&edge, Method::HEAD, "/strict").await.status, 502);
 }
 
 #[tokio::test]
@@ -180,6 +184,7 @@ async fn requests_end_when_their_clients_leave() {
     origin.script("/a", ok("late").behind(&gate));
     let edge = EdgeProcess::start(&origin, |edge| {
         edge.origin[0].max_requests = 2.try_into().unwrap();
+        edge.origin[0].queue_timeout = HumanDuration::secs(60);
     })
     .await;
     let url = format!("{}/a", edge.url());
@@ -215,7 +220,8 @@ async fn post_uses_another_origin_only_if_the_first_got_nothing() {
     let mute = RawOrigin::start(|_| close("")).await;
     let next = ScriptedOrigin::start().await;
     next.script("/a", ok("next"));
-    let gone = TcpListener::bind("127.0.0.1:0").await.unwrap().local_addr().unwrap().to_string();
+    let closed = port();
+    let gone = bound(&closed).to_string();
     let key: &[_] = &[("idempotency-key", "\"k\"")];
     // The first origin, the fields, the client's status, and the number of requests at the first
     // origin.

@@ -6,6 +6,7 @@
 use http::Method;
 use meridian_config::edge::Edge;
 use meridian_config::edge::resilience::FirstByte;
+use meridian_config::units::HumanDuration;
 use meridian_tests::client::{Client, Reply};
 use meridian_tests::edge::EdgeProcess;
 use meridian_tests::origin::{Gate, ok, status};
@@ -30,6 +31,8 @@ async fn origin_failures_do_not_count_against_the_shield() {
         for origin in &mut edge.origin {
             origin.retry.budget_floor = 1_000.0; // one retry for each
             origin.breaker.min_calls = 10.try_into().unwrap();
+            origin.breaker.cool_down = HumanDuration::secs(600);
+            origin.breaker.cool_down_max = HumanDuration::secs(600);
         }
     })
     .await;
@@ -49,11 +52,11 @@ async fn origin_failures_do_not_count_against_the_shield() {
     assert_eq!(breaker(&tiers.child, "origin-1").await, "closed");
 }
 
-/// The child waits for 2 s, the shield would for 60 s.
+/// The child waits for 5 s, the shield would for 60 s. It answers a tenth before the child gives up.
 fn hurried(edge: &mut Edge) {
     edge.origin[0].deadline_header = Some("request-timeout".to_owned());
     if let Some(shield) = edge.origin.get_mut(1) {
-        shield.first_byte_timeout = Some(FirstByte::Fixed(timer(2_000)));
+        shield.first_byte_timeout = Some(FirstByte::Fixed(timer(5_000)));
     }
 }
 
@@ -63,8 +66,9 @@ async fn shields_respect_and_forward_the_deadline() {
     let gate = Gate::closed();
     tiers.origin.script("/hangs", ok("late").behind(&gate));
     let url = format!("{}/hangs", tiers.child.url());
-    for method in [Method::GET, Method::POST] {
-        let reply = Client::request(method.clone(), &url, &[], "".into()).await;
+    let send = |method: Method| Client::request(method, &url, &[], "".into());
+    let (got, posted) = tokio::join!(send(Method::GET), send(Method::POST));
+    for (method, reply) in [("GET", got), ("POST", posted)] {
         assert_eq!(reply.status, 504, "{method}: {reply:?}");
         assert!(
             proxy_status(&reply).starts_with("iad-1; error=http_response_timeout"),
@@ -73,10 +77,11 @@ async fn shields_respect_and_forward_the_deadline() {
     }
     let errors = tiers.child.metric("edge_fetch_errors_total").await;
     assert_eq!(errors, 0.0, "the shield has answered each time");
-    let seen = tiers.origin.requests("/hangs");
+    let mut seen = tiers.origin.requests("/hangs");
+    seen.sort_by_key(|seen| seen.method == Method::POST);
     assert_eq!(seen.len(), 2, "nobody went past the shield");
     let reported = |n: usize| seen[n].header("request-timeout").unwrap().parse::<u128>().unwrap();
-    let limit = timer(2_000).get().as_millis();
+    let limit = timer(5_000).get().as_millis();
     assert!(reported(0) > limit, "what many may share has the time of the shield: {}", reported(0));
     assert!(reported(1) < limit, "what is for one client alone has that client's: {}", reported(1));
     gate.open();
