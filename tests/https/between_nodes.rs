@@ -202,14 +202,18 @@ impl Network {
             (reply.status == 202).then_some(())
         })
         .await;
+        // One edge is enough for the steps so far: the other one may not have registered yet.
         for edge in ["iad-1", "fra-1"] {
             let url = format!("{control}/v1/edges/{edge}/explain?url=http://{SITE}/");
-            let reply = Client::get(&url).await;
-            assert_eq!(reply.status, 200, "{edge}: {}", reply.text());
+            eventually(format!("a replica reaches {edge}"), PATIENCE, async || {
+                (Client::get(&url).await.status == 200).then_some(())
+            })
+            .await;
         }
-        eventually("an edge asks its shield", PATIENCE, async || {
+        eventually("an edge asks its shield, and each listener is used", PATIENCE, async || {
             let shielded = ask().await?.header("cache-status")?.contains("iad-1");
-            shielded.then_some(())
+            let is_used = |listener: &Listener| listener.relay.seen().connections() != [0, 0];
+            (shielded && self.listeners.values().all(is_used)).then_some(())
         })
         .await;
         self.listeners.iter().map(|(name, listener)| (*name, listener.relay.seen())).collect()
