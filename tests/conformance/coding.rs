@@ -46,6 +46,15 @@ pub(crate) async fn coded(edge: &EdgeProcess, path: &str, accept: &str, coding: 
     .await
 }
 
+/// A coded form is served before it is counted.
+async fn assert_compressions(edge: &EdgeProcess, want: f64) {
+    let count = eventually("the compressions are counted", PATIENCE, async || {
+        Some(edge.metric("edge_compressions_total").await).filter(|count| *count >= want)
+    })
+    .await;
+    assert!(count < want + 0.5, "{count} compressions, not {want}");
+}
+
 fn decoded(reply: &Reply) -> String {
     let (mut text, body) = (String::new(), &reply.body[..]);
     match reply.header("content-encoding") {
@@ -118,7 +127,7 @@ async fn clients_get_their_preferred_coding_from_one_fetch() {
         assert_eq!((reply.header("etag"), vary(&reply)[..].len()), (Some("\"v1\""), 1));
     }
     assert_eq!(origin.count("/a"), 1);
-    assert!((edge.metric("edge_compressions_total").await - 3.0).abs() < 0.5);
+    assert_compressions(&edge, 3.0).await;
     let explained = Client::get(&format!("{}/v1/explain?url=/a", edge.admin())).await.json();
     assert_eq!(explained["stored"][0]["coded_bytes"].as_object().unwrap().len(), 3);
 }
@@ -162,7 +171,7 @@ async fn does_not_compress_unsuitable_responses() {
         assert_eq!(reply.header("content-encoding"), own, "{path}");
         assert!(vary(&reply).is_empty(), "{path}");
     }
-    assert!((edge.metric("edge_compressions_total").await - 1.0).abs() < 0.5);
+    assert_compressions(&edge, 1.0).await;
 }
 
 #[tokio::test]
@@ -352,7 +361,7 @@ async fn coded_forms_survive_a_304_but_not_a_new_response() {
     for seen in &seen[before..] {
         assert_eq!(seen.header("if-none-match"), Some("\"1\""), "the origin's own validator");
     }
-    assert!((edge.metric("edge_compressions_total").await - 1.0).abs() < 0.5, "made once");
+    assert_compressions(&edge, 1.0).await; // made once
 
     version.store(2, Ordering::SeqCst);
     let new = ask(&edge, "/a", &fields).await;

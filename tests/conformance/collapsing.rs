@@ -41,7 +41,10 @@ async fn concurrent_misses_reach_the_origin_once() {
     let collapsed = replies.iter().filter(|reply| reply.cache_status().contains("; collapsed"));
     assert_eq!(collapsed.count(), 99);
     assert_eq!(origin.count("/a"), 1);
-    assert_eq!(edge.metric("edge_requests_in_flight").await, 0.0);
+    eventually("all have ended", PATIENCE, async || {
+        (edge.metric("edge_requests_in_flight").await == 0.0).then_some(())
+    })
+    .await;
 }
 
 #[tokio::test]
@@ -210,8 +213,12 @@ async fn large_bodies_reach_all_readers_unstored() {
     for reply in crowd.join_all().await {
         assert_eq!(reply.body.len(), large.len() + 3);
     }
-    let store = Client::get(&format!("{}/v1/store", edge.admin())).await.json();
-    assert_eq!((&store["urls"], &store["in_flight_bytes"]), (&0.into(), &0.into()));
+    let store = eventually("the body is released", PATIENCE, async || {
+        let store = Client::get(&format!("{}/v1/store", edge.admin())).await.json();
+        (store["in_flight_bytes"] == 0).then_some(store)
+    })
+    .await;
+    assert_eq!(store["urls"], 0);
 }
 
 #[tokio::test]
