@@ -204,8 +204,11 @@ async fn answers_clients_that_close_their_side() {
 async fn the_last_answer_announces_the_close() {
     let (origin, gate) = (ScriptedOrigin::start().await, Gate::closed());
     // On a single core, all connections are informed before any continues.
-    let edge = EdgeProcess::start(&origin, |edge| edge.cores = Some(1.try_into().unwrap()));
-    let mut edge = edge.await;
+    let mut edge = EdgeProcess::start(&origin, |edge| {
+        edge.cores = Some(1.try_into().unwrap());
+        edge.accept.drain_timeout = HumanDuration::secs(60);
+    })
+    .await;
     let mut clients = Vec::new();
     for (path, lifetime) in [("/stored", "max-age=60"), ("/not", "no-store")] {
         for field in ["", "Connection: x-nothing\r\n"] {

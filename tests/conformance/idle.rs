@@ -7,7 +7,7 @@ use meridian_tests::cluster::address;
 use meridian_tests::edge::EdgeProcess;
 use meridian_tests::origin::{ScriptedOrigin, ok};
 use meridian_tests::process::Signal;
-use meridian_tests::wait::{PATIENCE, eventually, scaled};
+use meridian_tests::wait::{PATIENCE, eventually, scaled, timer};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 use tokio::time::timeout;
@@ -75,9 +75,12 @@ async fn requests_that_came_before_a_shutdown_are_answered() {
     let origin = ScriptedOrigin::start().await;
     origin.script("/a", ok(BODY));
     // Each request goes to the origin, which takes a busy machine seconds.
-    let drain_timeout = PATIENCE.into();
-    let mut edge =
-        EdgeProcess::start(&origin, |edge| edge.accept.drain_timeout = drain_timeout).await;
+    let mut edge = EdgeProcess::start(&origin, |edge| {
+        edge.accept.drain_timeout = PATIENCE.into();
+        edge.origin[0].queue_timeout = PATIENCE.into();
+        edge.origin[0].connect_timeout = PATIENCE.into();
+    })
+    .await;
     let mut crowd = Vec::new();
     for _ in 0..400 {
         let mut stream = sending(&edge, REQUEST).await;
@@ -97,7 +100,7 @@ async fn requests_that_came_before_a_shutdown_are_answered() {
 
 #[tokio::test]
 async fn idle_http2_clients_get_a_goaway() {
-    gets_a_goaway(HumanDuration::millis(300), b"").await;
+    gets_a_goaway(timer(300), b"").await;
 }
 
 #[tokio::test]

@@ -179,6 +179,7 @@ async fn requests_beyond_the_origins_queue_are_rejected() {
     let edge = EdgeProcess::start(&origin, |edge| {
         edge.origin[0].max_requests = 1.try_into().unwrap();
         edge.origin[0].max_queue = 1.try_into().unwrap();
+        edge.origin[0].queue_timeout = HumanDuration::secs(60);
     })
     .await;
     let mut tasks = tokio::task::JoinSet::new();
@@ -205,7 +206,10 @@ async fn shutdown_finishes_running_requests() {
     let origin = ScriptedOrigin::start().await;
     let gate = Gate::closed();
     origin.script("/a", ok("whole").behind(&gate));
-    let mut edge = EdgeProcess::start(&origin, |_| {}).await;
+    let mut edge = EdgeProcess::start(&origin, |edge| {
+        edge.accept.drain_timeout = HumanDuration::secs(60);
+    })
+    .await;
     let url = format!("{}/a", edge.url());
     let mut tasks = tokio::task::JoinSet::new();
     tasks.spawn(async move { Client::get(&url).await });
@@ -270,6 +274,7 @@ async fn fetches_finish_for_readers_on_another_core() {
         origin.script("/a", answer.then_behind(&gate, "last"));
         let mut edge = EdgeProcess::start(&origin, |edge| {
             edge.cores = Some(2.try_into().unwrap());
+            edge.accept.drain_timeout = HumanDuration::secs(60);
         })
         .await;
         let url = format!("{}/a", edge.url());

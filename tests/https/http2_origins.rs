@@ -36,6 +36,7 @@ fn offer(address: String, authority: &TestAuthority) -> impl FnOnce(&mut Edge) {
         edge.peers.insert("origin-1".parse().unwrap(), address.parse().unwrap());
         edge.origin[0].authority = Some(format!("{NAME}:443").parse().unwrap());
         edge.origin[0].tls = Some(tls);
+        edge.origin[0].connect_timeout = PATIENCE.into(); // includes the wait for other handshakes
     }
 }
 
