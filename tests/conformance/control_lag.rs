@@ -14,6 +14,9 @@ use tokio::task::JoinSet;
 
 use crate::conformance::purging::{Followed, follow, followed};
 
+/// In milliseconds, for tests in which a route must not lag while the replica answers.
+const MAX_LAG: u64 = 2_000;
+
 /// Sets the behaviour of the default site after this time.
 fn on_loss(loss: &'static str, max_lag: HumanDuration) -> impl FnOnce(&mut Edge) {
     move |edge| {
@@ -53,7 +56,7 @@ fn says_lag(reply: &Reply) -> bool {
 #[tokio::test]
 async fn serve_stale_reports_the_lag() {
     let Followed { origin, replica, edge, home: _home } =
-        followed(on_loss("serve_stale", timer(500))).await;
+        followed(on_loss("serve_stale", timer(MAX_LAG))).await;
     script(&origin, "/a", "max-age=60");
     edge.get("/a").await;
     lags(&edge, "/a", false).await;
@@ -72,7 +75,7 @@ async fn serve_stale_reports_the_lag() {
     let control = &reported["purges"]["control"];
     assert_eq!(
         (&control["loss"], &control["max_lag_seconds"]),
-        (&json!("serve_stale"), &json!(timer(500).get().as_secs_f64()))
+        (&json!("serve_stale"), &json!(timer(MAX_LAG).get().as_secs_f64()))
     );
     replica.down(false);
     lags(&edge, "/a", false).await;
@@ -82,7 +85,7 @@ async fn serve_stale_reports_the_lag() {
 #[tokio::test]
 async fn revalidate_validates_each_use_and_falls_back_to_stale_if_error() {
     let Followed { origin, replica, edge, home: _home } =
-        followed(on_loss("revalidate", timer(500))).await;
+        followed(on_loss("revalidate", timer(MAX_LAG))).await;
     script(&origin, "/a", "max-age=60");
     script(&origin, "/strict", "max-age=60, must-revalidate");
     for path in ["/a", "/strict"] {
@@ -154,7 +157,7 @@ async fn validations_are_shared_only_if_recent_enough() {
 #[tokio::test]
 async fn fail_closed_uses_nothing_stored_and_says_why() {
     let Followed { origin, replica, edge, home: _home } = followed(|edge| {
-        on_loss("serve_stale", timer(500))(edge);
+        on_loss("serve_stale", timer(MAX_LAG))(edge);
         let rule = "name = \"closed\"\ncontrol_loss = \"fail_closed\"\nwhen = { path = [\"/c*\"] }";
         edge.site[0].rule = vec![toml::from_str(rule).unwrap()];
     })
@@ -201,7 +204,7 @@ async fn fail_closed_uses_nothing_stored_and_says_why() {
 async fn leases_count_only_with_applied_purges() {
     let Followed { origin, replica, edge, home: _home } =
         followed(on_loss("fail_closed", "1h".parse().unwrap())).await;
-    replica.grant(7, 800);
+    replica.grant(7, timer(MAX_LAG).get().as_millis().try_into().unwrap());
     script(&origin, "/a", "max-age=60");
     lags(&edge, "/a", false).await;
     edge.get("/a").await;
@@ -262,6 +265,7 @@ async fn restarted_edges_use_the_last_known_sites() {
     drop(edge);
     let mut edge = EdgeProcess::start(&origin, |edge| {
         follow(edge, home.path(), &[&replica]);
+        edge.control.as_mut().unwrap().ready_after = HumanDuration::millis(100);
         edge.site.clear(); // only sites from the control plane remain
     })
     .await; // it is ready

@@ -51,7 +51,10 @@ pub(crate) fn follow(edge: &mut Edge, home: &Path, replicas: &[&Replica]) {
         names.push(name);
     }
     let state = home.join("state");
-    let text = format!("replicas = {names:?}\ntoken_file = {token:?}\nstate = {state:?}");
+    // An edge that is ready before its first contact later drops what it has stored.
+    let text = format!(
+        "replicas = {names:?}\ntoken_file = {token:?}\nstate = {state:?}\nready_after = '1h'"
+    );
     edge.control = Some(toml::from_str(&text).unwrap());
 }
 
@@ -71,7 +74,7 @@ fn counted(origin: &ScriptedOrigin, path: &str, tags: &'static str) -> Arc<Atomi
             ok(now.load(Ordering::SeqCst).to_string())
         };
         script
-            .header("cache-control", "max-age=60")
+            .header("cache-control", "max-age=3600")
             .header("surrogate-key", tags)
             .header("etag", &etag)
     });
@@ -352,7 +355,10 @@ async fn responses_from_before_the_first_contact_are_dropped_once() {
     let replica = Replica::start().await;
     replica.hold(true);
     // It becomes ready without a stream.
-    let Followed { origin, replica, edge, .. } = followed_by(replica, |_| {}).await;
+    let Followed { origin, replica, edge, .. } = followed_by(replica, |edge| {
+        edge.control.as_mut().unwrap().ready_after = "100ms".parse().unwrap();
+    })
+    .await;
     counted(&origin, "/a", "red");
     edge.get("/a").await;
     assert!(is_hit(&edge.get("/a").await));

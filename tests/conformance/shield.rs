@@ -57,7 +57,8 @@ async fn node(
     std::fs::write(&secret, SECRET).unwrap();
     std::fs::write(&token, "a-token-of-scope-edge\n").unwrap();
     EdgeProcess::start(origin, |edge| {
-        let control = format!("replicas = [\"control-1\"]\ntoken_file = {token:?}");
+        let control =
+            format!("replicas = [\"control-1\"]\ntoken_file = {token:?}\nready_after = '1h'");
         edge.control = Some(toml::from_str(&control).unwrap());
         edge.peers.insert("control-1".parse().unwrap(), replica.address().parse().unwrap());
         let nodes = if at.is_some() { "nodes = [\"iad-1\"]" } else { "" };
