@@ -5,7 +5,7 @@ use bytes::Bytes;
 use http::{Method, Request, StatusCode};
 use meridian_config::units::Host;
 use meridian_tests::client::Client;
-use meridian_tests::edge::EdgeProcess;
+use meridian_tests::edge::{EdgeProcess, bound, port};
 use meridian_tests::origin::{ScriptedOrigin, ok, status};
 use meridian_tests::process::Signal;
 use meridian_tests::raw;
@@ -458,10 +458,9 @@ async fn a_path_of_the_origin_cannot_become_another_host() {
 async fn a_browser_gets_a_page_when_the_origin_is_gone_and_a_program_json() {
     let origin = ScriptedOrigin::start().await;
     origin.script("/a", ok("a"));
-    // A port that is free: nothing listens there.
-    let free = std::net::TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap();
+    let closed = port();
     let edge = EdgeProcess::start(&origin, |edge| {
-        edge.peers.insert("origin-1".parse().unwrap(), free.to_string().parse().unwrap());
+        edge.peers.insert("origin-1".parse().unwrap(), bound(&closed).to_string().parse().unwrap());
     })
     .await;
     let rows = [

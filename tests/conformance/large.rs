@@ -133,7 +133,12 @@ async fn cuts_clients_that_read_nothing() {
             }
         })
         .await;
-        assert_eq!(edge.get("/a").await.body.len(), LARGE);
+        // A client of the whole body would be cut, too, if it stalled.
+        Client::get_with(&format!("{}/a", edge.url()), &[("range", "bytes=0-0")]).await;
+        eventually("it is stored", PATIENCE, async || {
+            (edge.metric("edge_store_urls").await == 1.0).then_some(())
+        })
+        .await;
         let mut stuck = RawClient::connect(edge.url()).await;
         ask(&mut stuck, "/a", "").await;
         stuck.begun().await;

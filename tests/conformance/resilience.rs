@@ -201,9 +201,9 @@ async fn amplification(has_budget: bool) -> f64 {
         edge.origin[0].breaker.enabled = Some(false); // only the budget
         edge.origin[0].retry.pause = HumanDuration::millis(0);
         edge.origin[0].retry.retries = 3;
-        if !has_budget {
-            edge.origin[0].retry.budget_floor = 1_000_000.0;
-        }
+        // One window for the whole test: across windows, retries may exceed the share.
+        edge.origin[0].retry.budget_window = HumanDuration::secs(1_000);
+        edge.origin[0].retry.budget_floor = if has_budget { 0.01 } else { 1_000_000.0 };
     })
     .await;
     for n in 0..MISSES {
@@ -403,6 +403,7 @@ async fn the_adaptive_deadline_follows_measured_latency() {
     origin.script("/hangs", ok("late").behind(&gate));
     let edge = EdgeProcess::start(&origin, |edge| {
         edge.origin[0].first_byte_timeout = Some(FirstByte::Adaptive);
+        edge.origin[0].adaptive.quantile = Ratio::new(0.5); // one stalled request must not set it
         edge.origin[0].adaptive.min_samples = 20.try_into().unwrap();
         edge.origin[0].adaptive.ceiling = HumanDuration::secs(20);
         edge.origin[0].deadline_header = Some("request-timeout".to_owned());

@@ -14,7 +14,7 @@ use meridian_tests::cluster::address;
 use meridian_tests::edge::EdgeProcess;
 use meridian_tests::origin::{ScriptedOrigin, ok};
 use meridian_tests::raw_h2::{Outcome, RawH2};
-use meridian_tests::wait::{PATIENCE, eventually, pause, timer};
+use meridian_tests::wait::{PATIENCE, eventually, pause, scaled, timer};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::task::JoinSet;
@@ -161,7 +161,7 @@ async fn slow_origins_get_the_complete_upload() {
     let length = 12 << 20; // much more than the kernel buffers for it
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let edge = EdgeProcess::before(&listener.local_addr().unwrap().to_string(), |edge| {
-        edge.origin[0].between_bytes_timeout = timer(600);
+        edge.origin[0].between_bytes_timeout = timer(3_000);
     })
     .await;
     let (mut answers, mut client) = slow(&edge, length, 0).await.into_split();
@@ -176,7 +176,10 @@ async fn slow_origins_get_the_complete_upload() {
         let read = at_origin.read(&mut room).await.unwrap();
         assert_ne!(read, 0, "it was given up with {left} bytes left");
         left = left.saturating_sub(read);
-        pause(Duration::from_millis(40)).await;
+        // Slow for longer than the timeout; a full send buffer would not become writable in time.
+        if length - left < (1536 << 10) {
+            pause(scaled(Duration::from_millis(200))).await;
+        }
     }
     at_origin.write_all(b"HTTP/1.1 204 No Content\r\n\r\n").await.unwrap();
     let mut head = [0; 12];

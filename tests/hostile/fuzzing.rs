@@ -373,7 +373,13 @@ async fn detects_swapped_answers() {
     for said in [&one, &other] {
         let mut client = RawClient::connect(edge.url()).await;
         client.send(&said.bytes).await;
-        answered.push(client.until_quiet().await);
+        let mut both = Vec::new();
+        for _ in 0..2 {
+            let Next::Answer(answer) = client.next().await else { panic!("no answer") };
+            both.push(answer);
+        }
+        both.extend(client.until_quiet().await);
+        answered.push(both);
         assert_eq!(
             (answered.last().unwrap().len(), wrong(said, answered.last().unwrap())),
             (2, None)
