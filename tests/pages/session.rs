@@ -8,28 +8,35 @@
 
 use std::collections::BTreeMap;
 use std::fs;
-use std::net::TcpListener;
 use std::os::unix::fs::PermissionsExt;
 use std::path::Path;
+use std::time::Duration;
 
 use meridian_tests::binary::meridian;
 use meridian_tests::cluster::{Cluster, address};
+use meridian_tests::edge::{bound, port};
 use meridian_tests::origin::{ScriptedOrigin, ok};
 use meridian_tests::site::Site;
+use meridian_tests::wait::scaled;
+use socket2::Socket;
 use tokio::process::Command;
 
 use crate::markdown::{Block, Mark, Page};
 use crate::shown::missing;
 
-/// The longest that the commands of a page may take, in seconds: far above what they take.
-const PATIENCE: &str = "100";
+/// The longest that the commands of a page may take, before scaling: far above what they take.
+const PATIENCE: Duration = Duration::from_secs(100);
 
 /// What precedes the output of each command, with its line on the page.
 const AT: &str = "@@ line ";
 
-/// `meridian up` on free ports, ended as soon as it is ready; all else as it is.
+/// `meridian up` on free ports, ended as soon as it is ready, and purges that wait for a busy machine; all else as
+/// it is.
 const MERIDIAN: &str = r#"#!/usr/bin/env bash
 set -euo pipefail
+if [[ ${1:-} == purge && ${2:-} != history && $* != *--timeout* ]]; then
+    set -- "$@" --timeout 30s
+fi
 [[ ${1:-} == up ]] || exec "$PROGRAM" "$@"
 home=$(mktemp -d -p "$HOME")
 "$PROGRAM" "$@" --port 0 --dir "$home/.meridian" >"$home/out" &
@@ -67,7 +74,8 @@ pub(crate) async fn faults(page: &Page) -> Vec<String> {
     prepare(home.path(), &ports.put_into(&script(page)));
 
     let mut command = Command::new("timeout");
-    command.args([PATIENCE, "bash", "script"]).current_dir(home.path());
+    let seconds = scaled(PATIENCE).as_secs().to_string();
+    command.args([seconds.as_str(), "bash", "script"]).current_dir(home.path());
     let path = format!("{}:{}", home.path().join("bin").display(), std::env::var("PATH").unwrap());
     command.env("PATH", path).env("HOME", home.path()).env("PROGRAM", meridian());
     command.env_remove("MERIDIAN_TOKEN").env_remove("MERIDIAN_DIR").env_remove("XDG_DATA_HOME");
@@ -155,6 +163,8 @@ fn compare(page: &Page, printed: &str) -> Vec<String> {
 #[derive(Default)]
 struct Ports {
     known: BTreeMap<u16, u16>,
+    /// Keep other tests from taking the ports before the commands listen on them.
+    reserved: Vec<Socket>,
 }
 
 impl Ports {
@@ -193,9 +203,12 @@ impl Ports {
         replaced
     }
 
-    fn free(&mut self, port: u16) -> u16 {
-        *self.known.entry(port).or_insert_with(|| {
-            TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap().port()
+    fn free(&mut self, of_page: u16) -> u16 {
+        *self.known.entry(of_page).or_insert_with(|| {
+            let socket = port();
+            let free = bound(&socket).port();
+            self.reserved.push(socket);
+            free
         })
     }
 }
