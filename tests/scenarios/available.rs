@@ -132,7 +132,7 @@ async fn both_sides_of_a_cut_accept_and_keep_changes() {
     let write = alone.send(Method::POST, "/v1/purges", &quorum, r#"{"tag":"q"}"#).await.unwrap();
     assert_eq!((write.status.as_u16(), write.code()), (504, "durability_short".to_owned()));
     assert!(write.json()["detail"].as_str().unwrap().contains("on 1 of 3 disks"), "{write:?}");
-    let write = other.send(Method::POST, "/v1/purges", &quorum, r#"{"tag":"r"}"#).await.unwrap();
+    let write = other.call(Method::POST, "/v1/purges", &quorum, r#"{"tag":"r"}"#).await;
     assert_eq!(write.status, 202, "two of three are a majority");
 
     net(&cluster, &["heal"]).await;

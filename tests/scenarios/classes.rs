@@ -52,7 +52,8 @@ async fn isolated_replicas_accept_purges_and_refuse_configuration() {
     assert_eq!(cluster.file().consistency, "purges=ap,config=cp,health=cp");
     let controls = Control::all(&cluster);
     let (other, alone) = (&controls[0], &controls[2]);
-    let first = put(alone, "first").await; // any replica forwards it
+    // Any replica forwards it.
+    let first = alone.call(Method::PUT, "/v1/config/site/default", &[], site("first")).await;
     assert_eq!((first.status.as_u16(), level(&first)), (200, "level=committed".to_owned()));
     obeyed(&cluster, "first").await;
     other.purge_everywhere(&json!({"tag": "before"})).await;
@@ -92,7 +93,7 @@ async fn isolated_replicas_accept_purges_and_refuse_configuration() {
             .await;
             control.applied_everywhere(id, PATIENCE).await;
         }
-        let read = control.send(Method::GET, "/v1/config/site/default", &[], "").await.unwrap();
+        let read = control.call(Method::GET, "/v1/config/site/default", &[], "").await;
         assert_eq!((read.status.as_u16(), level(&read)), (200, "level=linearizable".to_owned()));
         assert_eq!(read.header("etag"), second.header("etag"));
         assert_eq!(read.json()["value"], second.json()["value"]);
@@ -137,8 +138,8 @@ async fn every_mix_of_engines_accepts_all_changes() {
         }
         for (control, state) in [(&controls[1], "drained"), (&controls[2], "active")] {
             let intent = json!({ "state": state }).to_string();
-            let asked = control.send(Method::PUT, "/v1/regions/iad/intent", &[], intent).await;
-            assert_eq!(asked.unwrap().status, 200, "{classes}");
+            let asked = control.call(Method::PUT, "/v1/regions/iad/intent", &[], intent).await;
+            assert_eq!(asked.status, 200, "{classes}");
             eventually(format!("all know of it: {state}"), PATIENCE, async || {
                 for control in &controls {
                     let reply = control.send(Method::GET, "/v1/regions", &[], "").await.ok()?;

@@ -193,9 +193,13 @@ async fn five_replicas_tolerate_two_failures_and_one_way_links() {
     refuses(at(others[3])).await;
     for (level, basis) in [("lease", "lease"), ("bounded=1s", "quorum-ack")] {
         let headers = [("consistency", level)];
-        let reply = at(others[1]).send(Method::GET, "/v1/purges", &headers, "").await.unwrap();
-        let reported = reply.header("meridian-consistency").unwrap_or_default().to_owned();
-        assert!(reported.starts_with(&format!("level={level}; basis={basis}; term=")), "{reply:?}");
+        let want = format!("level={level}; basis={basis}; term=");
+        // The leader has no lease while any one of the three is late.
+        eventually(format!("a read reports {want}"), PATIENCE, async || {
+            let reply = at(others[1]).call(Method::GET, "/v1/purges", &headers, "").await;
+            reply.header("meridian-consistency")?.starts_with(&want).then_some(())
+        })
+        .await;
     }
     // Two of five are not.
     net(&cluster, &["cut", others[2], "control"]).await;

@@ -58,8 +58,7 @@ async fn has_all(edge: &Node, count: usize) {
 
 async fn order(control: &Control, order: &Value, key: &str) -> (u16, Value) {
     let headers = [("idempotency-key", key)];
-    let sent = control.send(Method::POST, "/v1/seeds", &headers, order.to_string()).await;
-    let reply = sent.unwrap();
+    let reply = control.call(Method::POST, "/v1/seeds", &headers, order.to_string()).await;
     (reply.status.as_u16(), reply.json())
 }
 

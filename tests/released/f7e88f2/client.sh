@@ -22,19 +22,38 @@ front=$(tr -d ' \n' <"$MERIDIAN_DIR/cluster.json" | grep -o '"front":"[^"]*' | c
 
 json() { tr -d '\n'; }
 show() { printf '%s\t%s\n' "$1" "$(json)"; }
-call() { curl -sS --max-time 20 -H "Authorization: Bearer $token" "$@"; }
+# A request that the replicas could not decide in time is repeated, here and in `run`.
+call() {
+  for _ in {1..50}; do
+    : >"$here/body"
+    curl -sS --max-time 20 -H "Authorization: Bearer $token" -D "$here/head" -o "$here/body" "$@" || return
+    grep -q '^HTTP/[0-9.]* 50[34]' "$here/head" || break
+    sleep 0.1
+  done
+  cat "$here/body"
+}
 # Prints header fields and body of an answer, with its status behind the name; what is not JSON becomes a text.
 route() {
   local name=$1 type
   shift
-  call -D "$here/head" -o "$here/body" "$@"
+  call "$@" >/dev/null
   tr -d '\r' <"$here/head" | sed -n '2,$s/^\([^:]*\): \(.*\)$/\L\1/p' | sort -u | sed 's/.*/"&":""/' | paste -sd, >"$here/fields"
   type=$(tr -d '\r' <"$here/head" | sed -n 's/^[Cc]ontent-[Tt]ype: //p')
   case $type in *json*) ;; *) printf '"text"' >"$here/body" ;; esac
   printf '{"headers":{%s},"body":%s}' "$(cat "$here/fields")" "$(cat "$here/body")" |
     show "$name: $(head -1 "$here/head" | cut -d' ' -f2)"
 }
-run() { "$PROGRAM" "$@" | show "meridian ${*//"$here"/}"; }
+run() {
+  for _ in {1..20}; do
+    if "$PROGRAM" "$@" >"$here/out" 2>"$here/errors"; then
+      show "meridian ${*//"$here"/}" <"$here/out"
+      return
+    fi
+    grep -qE 'no_quorum|outcome_unknown|outcome of the purge is unknown|was not reached within' "$here/errors" || break
+  done
+  cat "$here/errors" >&2
+  return 1
+}
 # The names that stand in $2 of each line that matches, as the fields of an object.
 names() { grep -o -- "$1" | sort -u | sed 's/.*/"&":""/' | paste -sd, | sed 's/.*/{&}/'; }
 purges=(

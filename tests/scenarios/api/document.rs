@@ -77,7 +77,11 @@ impl Node {
     async fn check(&self, method: Method, path: &str, target: &str, body: Option<Value>) -> Value {
         let word = method.as_str().to_lowercase();
         let text = body.as_ref().map(Value::to_string).unwrap_or_default();
-        let reply = self.ask(method, target, &text).await;
+        let reply = eventually(format!("{word} {target} is decided"), PATIENCE, async || {
+            let reply = self.ask(method.clone(), target, &text).await;
+            (!reply.is_undecided()).then_some(reply)
+        })
+        .await;
         assert!(reply.status.is_success(), "{target}: {}", reply.text());
         let status = reply.status.as_str();
         let operation = &self.document.0["paths"][path][&word];

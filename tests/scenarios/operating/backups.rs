@@ -16,9 +16,16 @@ async fn run(cluster: &Cluster, words: &[&str]) -> Ended {
     Process::run(&[words, &["--dir", cluster.dir().to_str().unwrap()]].concat()).await
 }
 
-/// The same for a command that must succeed; returns its output.
+/// The same for a command that must succeed; returns its output. It is repeated if the replicas could not decide in
+/// time.
 async fn done(cluster: &Cluster, words: &[&str]) -> String {
-    let ended = run(cluster, words).await;
+    let ended = eventually(format!("{words:?} is decided"), PATIENCE, async || {
+        let ended = run(cluster, words).await;
+        let codes = ["(no_quorum)", "(outcome_unknown)"];
+        let is_undecided = codes.iter().any(|code| ended.stderr.contains(code));
+        (!is_undecided).then_some(ended)
+    })
+    .await;
     assert_eq!(ended.status.code(), Some(0), "{words:?}: {ended:?}");
     ended.stdout
 }
@@ -41,8 +48,9 @@ async fn put(cluster: &Cluster, key: &str, value: Value) {
 /// All values of a register, from every replica.
 async fn values(cluster: &Cluster, key: &str) -> Vec<Value> {
     let mut all = Vec::new();
-    for replica in cluster.file().controls {
-        let register = Client::get(&format!("{}/v1/config/{key}", replica.url)).await.json();
+    for replica in Control::all(cluster) {
+        let register =
+            replica.call(Method::GET, &format!("/v1/config/{key}"), &[], "").await.json();
         let several = register["siblings"].as_array();
         let mut values = several.map_or_else(
             || vec![register["value"].clone()],
