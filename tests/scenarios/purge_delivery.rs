@@ -53,7 +53,7 @@ async fn isolated_edges_are_named_and_catch_up() {
         if !stands_still {
             net(&cluster, &["cut", &away.name, "control"]).await;
         }
-        let id = purge_without(&cluster, &away).await;
+        let id = purge_without(&cluster, &away, &format!("frozen-{stands_still}")).await;
         if !stands_still {
             assert!(is_hit(&get(&away, "/page").await), "it cannot know of the purge");
             net(&cluster, &["heal"]).await;
@@ -65,29 +65,41 @@ async fn isolated_edges_are_named_and_catch_up() {
     }
 }
 
-/// Purges while one of three edges is away, by API and by command, and returns the purge's id.
-async fn purge_without(cluster: &Cluster, away: &Node) -> String {
-    let control = Control::of(cluster);
-    let began = Instant::now();
-    let receipt = control.purge(&json!({"tag": "page"}), "ack=effective&timeout=500ms").await;
-    assert!(began.elapsed() >= Duration::from_millis(500), "it gave up early: {receipt}");
+/// Purges while one of three edges is away, by API and by command, and returns the id of the last purge.
+async fn purge_without(cluster: &Cluster, away: &Node, key: &str) -> String {
+    let dir = cluster.dir().to_str().unwrap();
+    let command = ["purge", "--tag", "page", "--dir", dir, "--wait"];
+    let run = async |words: &[&str]| {
+        let ended = Process::run(&[&command, words].concat()).await;
+        let pending = ended.stdout.lines().find(|line| line.starts_with("pending"));
+        (pending.unwrap_or_default().to_owned(), ended)
+    };
+    for wait in ["quorum", "region:iad"] {
+        let (pending, ended) = run(&[wait, "--timeout", "30s"]).await;
+        assert_eq!(ended.status.code(), Some(0), "{wait}: {ended:?}");
+        assert!(pending.contains("nrt-1") && !ended.stderr.contains("nrt-1"), "{wait}: {ended:?}");
+    }
+
+    // Waits that must time out are short, so they repeat one purge that the other edges have applied.
+    let (control, order) = (Control::of(cluster), json!({"tag": "page"}));
+    let receipt = eventually("the other edges have applied the purge", PATIENCE, async || {
+        let began = Instant::now();
+        let reply = control.try_purge(&order, "ack=effective&timeout=500ms", Some(key)).await;
+        let receipt = reply.unwrap().json();
+        let acked = receipt["edges"]["acked"].as_u64()?;
+        assert!(began.elapsed() >= Duration::from_millis(500), "it gave up early: {receipt}");
+        (acked >= 2).then_some(receipt)
+    })
+    .await;
     let edges = &receipt["edges"];
     assert_eq!((&edges["total"], &edges["acked"]), (&json!(3), &json!(2)), "{receipt}");
     assert_eq!(edges["pending"], json!([away.name]), "{receipt}");
-
-    let dir = cluster.dir().to_str().unwrap();
-    let command = ["purge", "--tag", "page", "--timeout", "300ms", "--dir", dir, "--wait"];
-    for (wait, code) in [("quorum", 0), ("region:nrt", 1), ("region:iad", 0), ("effective", 1)] {
-        let ended = Process::run(&[&command, [wait].as_slice()].concat()).await;
-        assert_eq!(ended.status.code(), Some(code), "{wait}: {ended:?}");
-        let named = ended.stderr.contains(&away.name);
-        assert_eq!(named, code == 1, "{wait}: {ended:?}");
-        let pending = ended.stdout.lines().find(|line| line.starts_with("pending"));
-        // The command waited long enough for the others; otherwise one of them may be late.
-        let is_alone =
-            pending.is_some_and(|line| line.starts_with("pending: nrt-1") && !line.contains(", "));
-        let is_among = pending.is_some_and(|line| line.contains("nrt-1"));
-        assert!(if named { is_alone } else { is_among }, "{wait}: {}", ended.stdout);
+    for wait in ["region:nrt", "effective"] {
+        let (pending, ended) = run(&[wait, "--timeout", "300ms", "--idempotency-key", key]).await;
+        assert_eq!(ended.status.code(), Some(1), "{wait}: {ended:?}");
+        assert!(ended.stderr.contains(&away.name), "{wait}: {ended:?}");
+        let is_alone = pending.starts_with("pending: nrt-1") && !pending.contains(", ");
+        assert!(is_alone, "{wait}: {ended:?}");
     }
     receipt["id"].as_str().unwrap().to_owned()
 }

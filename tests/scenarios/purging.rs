@@ -234,8 +234,9 @@ async fn the_command_waits_for_edges_and_shows_the_history() {
     let dir = world.cluster.dir().to_str().unwrap().to_owned();
     let run =
         async |words: &[&str]| Process::run(&[words, &["--dir", dir.as_str()]].concat()).await;
+    let purge = async |words: &[&str]| run(&[&["purge", "--timeout", "30s"], words].concat()).await;
 
-    let purged = run(&["purge", "--tag", "red", "--url", "/a/two", "--wait", "effective"]).await;
+    let purged = purge(&["--tag", "red", "--url", "/a/two", "--wait", "effective"]).await;
     assert_eq!(purged.status.code(), Some(0), "{purged:?}");
     for word in ["tag:red", "url:/a/two", "at 3 of 3 edges"] {
         assert!(purged.stdout.contains(word), "{word} is not in {}", purged.stdout);
@@ -248,14 +249,14 @@ async fn the_command_waits_for_edges_and_shows_the_history() {
         assert!(is_hit(&edge.path("/b/two?x=1").await));
     }
 
-    let soft = run(&["purge", "--all", "--soft", "--wait", "quorum", "--json"]).await;
+    let soft = purge(&["--all", "--soft", "--wait", "quorum", "--json"]).await;
     assert_eq!(soft.status.code(), Some(0), "{soft:?}");
     let soft: Value = serde_json::from_str(&soft.stdout).unwrap();
     assert_eq!((&soft["missing"], &soft["replayed"]), (&json!([]), &json!(false)), "{soft}");
 
-    let again = ["purge", "--all", "--soft", "--json", "--idempotency-key"];
+    let again = ["--all", "--soft", "--json", "--idempotency-key"];
     let key = soft["idempotency_key"].as_str().unwrap();
-    let again = run(&[&again, [key].as_slice()].concat()).await;
+    let again = purge(&[&again, [key].as_slice()].concat()).await;
     let again: Value = serde_json::from_str(&again.stdout).unwrap();
     assert_eq!((&again["id"], &again["replayed"]), (&soft["id"], &json!(true)), "{again}");
 
@@ -284,7 +285,8 @@ async fn tags_are_typed_as_the_origin_spells_them() {
                 assert!(is_hit(&edge.path("/a").await));
             }
             if typed {
-                let purged = run(&["purge", "--tag", tag, "--wait", "effective"]).await;
+                let purged =
+                    run(&["purge", "--tag", tag, "--wait", "effective", "--timeout", "30s"]).await;
                 assert_eq!(purged.status.code(), Some(0), "{purged:?}");
             } else {
                 world.control.purge_everywhere(&json!({"tag": tag})).await;

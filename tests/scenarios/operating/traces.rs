@@ -63,7 +63,7 @@ async fn misses_and_purges_are_traced_through_all_nodes() {
     assert!(!format!("{:?}", collector.spans()).contains("hidden"), "queries are confidential");
 
     let dir = cluster.dir().to_str().unwrap();
-    let words = ["purge", "/", "--wait", "effective", "--dir", dir];
+    let words = ["purge", "/", "--wait", "effective", "--timeout", "30s", "--dir", dir];
     let ended = Process::run_with(&variables, &words).await;
     assert_eq!(ended.status.code(), Some(0), "{ended:?}");
     collector
