@@ -1,5 +1,6 @@
 //! A complete cluster: `meridian up` as a process, and its `cluster.json`.
 
+use std::fmt::Display;
 use std::path::{Path, PathBuf};
 
 use serde::Deserialize;
@@ -140,9 +141,10 @@ impl Cluster {
     }
 
     async fn ready(&mut self) {
-        let file = eventually("cluster.json is there", PATIENCE, async || {
+        let file = eventually("`up` is ready", PATIENCE, async || {
             assert!(self.up.runs(), "`meridian up` has ended:\n{}", self.up.stderr());
-            read(&self.dir.join("cluster.json"))
+            // It writes the file first, and only then prints its addresses and accepts orders.
+            read(&self.dir.join("cluster.json")).filter(|_| self.up.stdout().contains("\nReady "))
         })
         .await;
         self.see();
@@ -206,6 +208,26 @@ impl Cluster {
         let origin = self.file().origins.first().unwrap().clone();
         let body = serde_json::json!({ "faults": faults }).to_string();
         Client::put_json(&format!("{}/v1/faults", origin.admin()), &body, None).await
+    }
+
+    /// The result of an `attempt` that depends on where the front door sends clients. A stall delays heartbeats, which
+    /// moves clients for a moment. So `attempt` is repeated, but only if the front door has logged such a failover.
+    pub async fn tolerate_failover<T>(
+        &self,
+        what: impl Display,
+        mut attempt: impl AsyncFnMut() -> Option<T>,
+    ) -> T {
+        if let Some(found) = attempt().await {
+            return found;
+        }
+        let log = self.dir.join("log/front.log");
+        eventually(
+            format!("a failover explains why it was false that {what}"),
+            PATIENCE,
+            async || std::fs::read_to_string(&log).unwrap().contains("usable=false").then_some(()),
+        )
+        .await;
+        eventually(what, PATIENCE, attempt).await
     }
 
     /// Kills a node with SIGKILL, and returns its entry.

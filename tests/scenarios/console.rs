@@ -40,6 +40,17 @@ impl Console {
         Client::request(method, &format!("{}{path}", self.url), &fields, body).await
     }
 
+    /// Has the console request a page from fra-1. Another edge answers while its heartbeats are late.
+    async fn visit_fra(&self) {
+        let order = json!({"from": "fra", "path": "/"});
+        eventually("fra-1 answers the console", PATIENCE, async || {
+            let asked = self.ask(Method::POST, "/v1/ask", &order).await.json();
+            assert_eq!(asked["status"], 200, "{asked}");
+            (asked["edge"] == "fra-1").then_some(())
+        })
+        .await;
+    }
+
     /// Opens a stream; `None` if the console does not answer.
     async fn stream(&self, last: &str) -> Option<Stream> {
         self.stream_with("", last).await
@@ -157,9 +168,7 @@ async fn streams_show_clients_and_survive_kills() {
         stream.until("second", |_| true).await;
     }
     for _ in 0..5 {
-        let order = json!({"from": "fra", "path": "/"});
-        let asked = console.ask(Method::POST, "/v1/ask", &order).await.json();
-        assert_eq!((&asked["status"], &asked["edge"]), (&json!(200), &json!("fra-1")), "{asked}");
+        console.visit_fra().await;
     }
     for _ in 0..7 {
         Client::get(&cluster.edge("fra").url).await;

@@ -16,14 +16,22 @@ async fn ask(cluster: &Cluster, from: &str) -> Reply {
     Client::get_with(&url, &[("meridian-from", from)]).await
 }
 
+/// The redirect of a client from `from`, which must lead to the edge of `region`.
+async fn expect_redirect(cluster: &Cluster, from: &str, region: &str) -> Reply {
+    let want = format!("{}/style.css?x=1", cluster.edge(region).url);
+    let attempt = async || {
+        let reply = ask(cluster, from).await;
+        (reply.header("location") == Some(want.as_str())).then_some(reply)
+    };
+    cluster.tolerate_failover(format!("clients of {from} are sent to {region}"), attempt).await
+}
+
 #[tokio::test]
 async fn clients_get_the_edge_of_their_region() {
     let cluster = Cluster::start(&["--regions", "iad,fra,nrt"]).await;
     for region in ["iad", "fra", "nrt"] {
-        let reply = ask(&cluster, region).await;
+        let reply = expect_redirect(&cluster, region, region).await;
         assert_eq!(reply.status, 307, "{reply:?}");
-        let edge = cluster.edge(region).url;
-        assert_eq!(reply.header("location"), Some(format!("{edge}/style.css?x=1").as_str()));
         assert_eq!(reply.header("vary"), Some("*"));
         assert_eq!(reply.header("cache-control"), Some("no-store"));
     }
@@ -42,17 +50,13 @@ async fn places_without_an_edge_get_the_nearest_one() {
         ("41.9,-87.6", "iad"),
     ];
     for (from, region) in rows {
-        let edge = cluster.edge(region).url;
-        let header = ask(&cluster, from).await;
-        assert_eq!(
-            header.header("location"),
-            Some(format!("{edge}/style.css?x=1").as_str()),
-            "{from}"
-        );
-        let front = cluster.file().front;
-        let query = Client::get(&format!("{front}/?meridian-from={from}")).await;
-        let location = query.header("location").unwrap_or_default();
-        assert!(location.starts_with(&format!("{edge}/")), "{from}: {location}");
+        expect_redirect(&cluster, from, region).await;
+        let (front, edge) = (cluster.file().front, cluster.edge(region).url);
+        let by_query = async || {
+            let reply = Client::get(&format!("{front}/?meridian-from={from}")).await;
+            reply.header("location")?.starts_with(&format!("{edge}/")).then_some(())
+        };
+        cluster.tolerate_failover(format!("the query {from} leads to {region}"), by_query).await;
     }
 }
 

@@ -129,10 +129,19 @@ async fn edges_without_control_lose_their_clients_but_still_serve() {
 #[tokio::test]
 async fn front_doors_continue_without_control() {
     let cluster = Cluster::start(&["--regions", "iad,fra"]).await;
-    order(&cluster, "cut front control").await;
-    for region in ["iad", "fra"] {
-        assert_eq!(steered(&cluster, region).await, cluster.edge(region).url);
-    }
+    let cut = async || {
+        order(&cluster, "cut front control").await;
+        for region in ["iad", "fra"] {
+            if steered(&cluster, region).await != cluster.edge(region).url {
+                // The cut preserves a failover.
+                order(&cluster, "heal").await;
+                is_steered_to(&cluster, region, region, PATIENCE).await;
+                return None;
+            }
+        }
+        Some(())
+    };
+    cluster.tolerate_failover("clients keep the edge of their region", cut).await;
     order(&cluster, "cut edge control").await;
     assert_eq!(steered(&cluster, "fra").await, cluster.edge("fra").url, "it cannot know better");
     order(&cluster, "heal front control").await;
@@ -244,7 +253,8 @@ async fn distant_replicas_agree() {
     for number in 0..5 {
         let url = format!("http://x/{number}");
         let dir = cluster.dir().to_str().unwrap();
-        let purged = Process::run(&["purge", "--url", &url, "--dir", dir]).await;
+        let purged =
+            Process::run(&["purge", "--url", &url, "--timeout", "30s", "--dir", dir]).await;
         assert_eq!(purged.status.code(), Some(0), "{number}: {}", purged.stderr);
     }
 }

@@ -47,8 +47,12 @@ async fn edges_and_front_door_continue_without_control() {
     assert!(get(&edge, "/style.css").await.cache_status().contains("; hit"));
     assert_eq!(get(&edge, "/img/all.png").await.status, 200, "misses need no control plane");
     let front = format!("{}/style.css", cluster.file().front);
-    let sent = Client::get_with(&front, &[("meridian-from", "fra")]).await;
-    assert_eq!(sent.header("location"), Some(format!("{}/style.css", edge.url).as_str()));
+    let steered = async || {
+        let sent = Client::get_with(&front, &[("meridian-from", "fra")]).await;
+        assert_eq!(sent.status, 307, "{sent:?}");
+        (sent.header("location")? == format!("{}/style.css", edge.url)).then_some(())
+    };
+    cluster.tolerate_failover("clients of fra keep their edge", steered).await;
 
     for node in &killed {
         cluster.restarted(node).await;

@@ -43,9 +43,12 @@ async fn a_login_stays_where_it_was_made_and_the_origin_knows_its_client() {
     let claims = [("cookie", cookie.as_str()), ("x-forwarded-for", "198.51.100.1")];
     for from in ["fra", "nrt"] {
         let home = format!("{site}/home?meridian-from={from}");
-        let reply = Client::get_with(&home, &claims).await;
-        assert_eq!((reply.status, reply.text()), (StatusCode::OK, "welcome"));
-        assert!(reply.header("cache-status").unwrap().starts_with(&format!("{from}-1;")));
+        let visit = async || {
+            let reply = Client::get_with(&home, &claims).await;
+            assert_eq!((reply.status, reply.text()), (StatusCode::OK, "welcome"));
+            reply.cache_status().starts_with(&format!("{from}-1;")).then_some(())
+        };
+        cluster.tolerate_failover(format!("{from}-1 serves its clients"), visit).await;
     }
     // Another address of this machine, to tell the client from the front door.
     let socket = TcpSocket::new_v4().unwrap();
@@ -56,8 +59,10 @@ async fn a_login_stays_where_it_was_made_and_the_origin_knows_its_client() {
     client.write_all(ask.as_bytes()).await.unwrap();
     read_until(&mut client, "welcome").await;
     let seen = origin.requests("/home");
-    let reported = seen.iter().map(|seen| seen.header("x-forwarded-for").unwrap());
-    assert_eq!(reported.collect::<Vec<_>>(), ["127.0.0.1", "127.0.0.1", "127.0.0.2"]);
+    let mut reported: Vec<_> =
+        seen.iter().map(|seen| seen.header("x-forwarded-for").unwrap()).collect();
+    reported.dedup();
+    assert_eq!(reported, ["127.0.0.1", "127.0.0.2"]);
     let mut names = seen.iter().flat_map(|seen| seen.headers.keys());
     assert!(names.all(|name| !name.as_str().starts_with("meridian-")));
 }

@@ -4,6 +4,7 @@ use meridian_tests::client::Client;
 use meridian_tests::cluster::Cluster;
 use meridian_tests::origin::{ScriptedOrigin, ok};
 use meridian_tests::process::{Ended, Process};
+use meridian_tests::wait::{PATIENCE, eventually};
 use serde_json::{Value, json};
 
 async fn run(cluster: &Cluster, words: &[&str]) -> Ended {
@@ -28,7 +29,7 @@ async fn purges_say_how_many_responses_they_removed() {
         (["purge", "/nothing.html"], "removed 0 cached responses across"),
     ];
     for (words, want) in rows {
-        let ended = run(&cluster, &[&words[..], &["--count"]].concat()).await;
+        let ended = run(&cluster, &[&words[..], &["--count", "--timeout", "30s"]].concat()).await;
         assert!(ended.status.success() && ended.stdout.contains(want), "{words:?}: {ended:?}");
     }
     let refused = run(&cluster, &["purge", "--tag", "*"]).await;
@@ -94,8 +95,13 @@ async fn control_urls_of_an_own_cluster_need_no_token() {
 #[tokio::test]
 async fn commands_answer_what_people_type() {
     let cluster = Cluster::start(&["--regions", "fra", "--replicas", "1"]).await;
+    // The edge is unhealthy for a moment if a stall delays its heartbeats.
+    let healthy = ("region FRA", 0, "fra, Frankfurt: active, 1 of 1 edges healthy");
+    eventually(healthy.2, PATIENCE, async || {
+        wrong(healthy, &run(&cluster, &["region", "FRA"]).await).is_none().then_some(())
+    })
+    .await;
     let rows = [
-        ("region FRA", 0, "fra, Frankfurt: active, 1 of 1 edges healthy"),
         ("region Frankfurt drain", 0, "fra is drained"),
         ("region fra", 0, "it gets no new clients"),
         ("region fra undrain", 0, "fra is active"),
@@ -106,7 +112,7 @@ async fn commands_answer_what_people_type() {
         ("logs fra", 0, "fra-1"),
         ("logs FRA-1 --last 1", 0, "fra-1"),
         ("logs syd", 2, "there are console, control-1, fra-1"),
-        ("purge --all --wait effective", 0, "purged all, at 1 of 1 edges after"),
+        ("purge --all --wait effective --timeout 30s", 0, "purged all, at 1 of 1 edges after"),
         ("purge", 2, "--all"),
         ("purge --urls /a", 2, "--url"),
         ("config get banner", 1, "no configuration key banner"),

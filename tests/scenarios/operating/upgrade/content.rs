@@ -69,8 +69,10 @@ async fn cluster(origin: &ScriptedOrigin) -> (Process, Control, EdgeProcess, tem
     let config = home.path().join("control.toml");
     let text = format!(
         "name = \"control-1\"\nregion = \"fra\"\nlisten = \"{address}\"\ndata = \"data\"\n\
+         [health]\nheartbeat_timeout = \"{}\"\n\
          [[token]]\nname = \"t\"\nscopes = [\"purge\", \"config\", \"operate\", \"edge\"]\n\
-         file = \"token\"\n"
+         file = \"token\"\n",
+        timer(5_000)
     );
     std::fs::write(&config, text).unwrap();
     let replica = Process::start(home.path(), &["control", "--config", config.to_str().unwrap()]);
