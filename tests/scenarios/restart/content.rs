@@ -3,11 +3,12 @@
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 
-use meridian_tests::client::Client;
+use meridian_tests::client::{Client, metric};
 use meridian_tests::origin::ok;
-use meridian_tests::process::freeze;
+use meridian_tests::process::{all_gone, freeze};
 use meridian_tests::wait::{PATIENCE, eventually};
 use tokio::task::JoinSet;
+use tokio_util::sync::CancellationToken;
 
 use super::{Conditions, World, get, is_hit, loaded};
 
@@ -32,6 +33,7 @@ fn body(size: usize) -> Vec<u8> {
 #[tokio::test]
 async fn a_killed_edge_answers_from_what_it_had() {
     let mut world = World::start(&["--regions", "fra", "--replicas", "1"]).await;
+    world.be_patient("fra-1");
     let edge = world.cluster.edge("fra");
     let mut paths: Vec<String> = (0..PAGES).map(|page| format!("/{page}")).collect();
     for path in &paths {
@@ -46,15 +48,19 @@ async fn a_killed_edge_answers_from_what_it_had() {
     world.keep(&edge, &all).await;
 
     let (ends, served) = (Arc::new(AtomicBool::new(false)), Arc::new(AtomicUsize::new(0)));
-    let mut clients = JoinSet::new();
+    let (mut clients, has_loaded) = (JoinSet::new(), CancellationToken::new());
     for client in 0..CLIENTS {
         let (ends, served, edge) = (Arc::clone(&ends), Arc::clone(&served), edge.clone());
+        let has_loaded = has_loaded.clone();
         clients.spawn(async move {
             for number in client.. {
                 let url = format!("{}/{}", edge.url, number % PAGES);
-                // While the edge is away, nothing answers.
-                served
-                    .fetch_add(usize::from(Client::try_get(&url).await.is_ok()), Ordering::Relaxed);
+                if Client::try_get(&url).await.is_ok() {
+                    served.fetch_add(1, Ordering::Relaxed);
+                } else {
+                    // The edge is away. While it reads its disk, it fetches what it has not found yet.
+                    has_loaded.cancelled().await;
+                }
                 if ends.load(Ordering::Relaxed) {
                     return;
                 }
@@ -68,8 +74,10 @@ async fn a_killed_edge_answers_from_what_it_had() {
     let fetches = || -> usize { all.iter().map(|path| world.origin.count(path)).sum() };
     let before = fetches();
     let killed = world.cluster.kill("fra-1");
+    all_gone(&[killed.pid.unwrap()]).await;
+    loaded(&edge).await;
+    has_loaded.cancel();
     let back = world.cluster.restarted(&killed).await;
-    loaded(&back).await;
     for path in &all {
         let reply = get(&back, path).await;
         assert!(is_hit(&reply), "{path}: {}", reply.cache_status());
@@ -119,6 +127,10 @@ async fn old_content_answers_after_everything_was_killed() {
     world.cluster.crash(&[&[origin.as_str()], &words[..]].concat()).await;
     let edge = world.cluster.edge("fra");
     loaded(&edge).await;
+    eventually("the edge knows all purges", PATIENCE, async || {
+        (metric(edge.admin(), r#"edge_disk_gate{state="current"}"#).await > 0.0).then_some(())
+    })
+    .await;
     let old = get(&edge, "/page").await;
     assert!(is_hit(&old) && old.text() == "version 0", "{old:?}");
     assert_eq!(get(&edge, "/purged").await.text(), new);

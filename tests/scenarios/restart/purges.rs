@@ -159,6 +159,7 @@ async fn purges_reach_what_is_only_on_disk() {
 #[tokio::test]
 async fn what_an_edge_has_invalidated_itself_stays_invalid() {
     let mut world = World::direct().await;
+    world.be_patient("fra-1");
     let pages = [
         ("/form", &[][..]),
         ("/member", &[("cache-groups", "\"cart\"")]),
