@@ -109,19 +109,29 @@ impl RawH2 {
         self.frame(PING, 0, 0, &[0; 8]).await;
     }
 
-    /// Sends pings as fast as the server reads them, and returns how many it answers in `time`.
-    pub async fn ping_for(&mut self, time: Duration) -> usize {
+    /// Sends pings as fast as the server reads them, and returns how many it answers: the first `min`, and those in
+    /// `time` after them.
+    pub async fn ping_for(&mut self, min: usize, time: Duration) -> usize {
         let (mut answers, mut pings) = split(&mut self.stream);
         let ping = [0, 0, 8, PING, 0, 0, 0, 0, 0, 1, 2, 3, 4, 5, 6, 7, 8];
         let (many, mut answered) = (ping.repeat(1_000), 0);
         let mut some = vec![0; many.len()];
         let reading = async {
-            while let Ok(read @ 1..) = answers.read(&mut some).await {
-                answered += read;
-            }
+            let mut first = vec![0; min * ping.len()];
+            let read = timeout(scaled(PATIENCE), answers.read_exact(&mut first)).await;
+            answered = read.expect("answers to pings").expect("an open connection");
+            let more = async {
+                while let Ok(read @ 1..) = answers.read(&mut some).await {
+                    answered += read;
+                }
+            };
+            drop(timeout(time, more).await);
         };
         let pinging = async { while pings.write_all(&many).await.is_ok() {} };
-        drop(timeout(time, async { tokio::join!(reading, pinging) }).await);
+        tokio::select! {
+            () = reading => {}
+            () = pinging => {}
+        }
         answered / ping.len()
     }
 

@@ -1,12 +1,9 @@
 //! Many clients request one uncached object: one fetch.
 
-use std::sync::Arc;
-use std::time::{Duration, Instant};
-
-use meridian_tests::client::{Client, get};
+use meridian_tests::client::{Client, metric};
 use meridian_tests::cluster::Cluster;
-use meridian_tests::site::Site;
-use tokio::sync::Barrier;
+use meridian_tests::origin::{Gate, ScriptedOrigin, ok};
+use meridian_tests::wait::{PATIENCE, eventually};
 use tokio::task::JoinSet;
 
 const CLIENTS: usize = 500;
@@ -15,34 +12,31 @@ const CLIENTS: usize = 500;
 async fn five_hundred_misses_cost_one_origin_request() {
     let body: Vec<u8> =
         (0_u32..100_000).map(|at| at.to_le_bytes()[0] ^ at.to_le_bytes()[1]).collect();
-    let site = Site::of([("/herd.bin", body.clone())]);
-    let cluster = Cluster::start(&[site.argument(), "--regions", "fra"]).await;
-    let fault = serde_json::json!([{"path": "/herd.bin", "delay": "1s"}]);
-    let reply = cluster.set_faults(fault).await;
-    assert!(reply.status.is_success(), "{reply:?}");
+    let (origin, gate) = (ScriptedOrigin::start().await, Gate::closed());
+    origin
+        .script("/herd.bin", ok(body.clone()).header("cache-control", "max-age=600").behind(&gate));
+    let cluster = Cluster::start(&[&origin.url(), "--regions", "fra"]).await;
 
-    let edge = cluster.edge("fra").url;
-    let together = Arc::new(Barrier::new(CLIENTS));
+    let edge = cluster.edge("fra");
     let mut clients = JoinSet::new();
     for _ in 0..CLIENTS {
-        let (edge, together) = (edge.clone(), Arc::clone(&together));
-        clients.spawn(async move {
-            let mut client = Client::http1(&edge).await.unwrap();
-            together.wait().await; // all clients are connected and send their requests now
-            client.send(get("/herd.bin")).await.unwrap()
-        });
+        let url = format!("{}/herd.bin", edge.url);
+        clients.spawn(async move { Client::get(&url).await });
     }
-    let began = Instant::now();
+    eventually("all clients wait", PATIENCE, async || {
+        (metric(edge.admin(), "edge_requests_in_flight").await >= CLIENTS as f64).then_some(())
+    })
+    .await;
+    gate.open();
     let replies = clients.join_all().await;
 
-    assert!(began.elapsed() >= Duration::from_secs(1), "the origin was not slow");
     let mut collapsed = 0;
     for reply in &replies {
         assert_eq!(reply.status, 200, "{reply:?}");
         assert!(reply.body == body, "a body of {} bytes is not the file", reply.body.len());
         collapsed += usize::from(reply.cache_status().contains("collapsed"));
     }
-    assert_eq!(cluster.origin_requests(Some("/herd.bin")).await, 1);
+    assert_eq!(origin.count("/herd.bin"), 1);
     // Requests after the last byte are hits; nearly all others waited.
     assert!((CLIENTS / 2..CLIENTS).contains(&collapsed), "{collapsed} collapsed");
 }

@@ -8,7 +8,7 @@ use http::Method;
 use meridian_tests::client::{Client, Reply};
 use meridian_tests::edge::EdgeProcess;
 use meridian_tests::process::Process;
-use meridian_tests::wait::{PATIENCE, eventually, scaled};
+use meridian_tests::wait::{PATIENCE, eventually, scaled, timer};
 use serde_json::{Value, json};
 use tempfile::TempDir;
 use tokio::task::JoinSet;
@@ -33,10 +33,12 @@ impl Shop {
     /// `duplicates` is the origin's setting for concurrent duplicates.
     async fn open(duplicates: &str) -> Self {
         let home = tempfile::tempdir().unwrap();
+        // Clients see a refusal only if the first order outlasts all lost replies.
+        let work = if duplicates == "refuse" { timer(2_000).to_string() } else { "500ms".into() };
         let text = format!(
             "name = \"origin-1\"\nregion = \"iad\"\nlisten = \"127.0.0.1:0\"\n\
              admin = \"127.0.0.1:0\"\n[content]\nsample = true\n\
-             [orders]\nfile = \"orders.redb\"\nwork = \"500ms\"\nduplicates = \"{duplicates}\"\n"
+             [orders]\nfile = \"orders.redb\"\nwork = \"{work}\"\nduplicates = \"{duplicates}\"\n"
         );
         let file = home.path().join("origin.toml");
         std::fs::write(&file, text).unwrap();

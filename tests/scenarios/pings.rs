@@ -30,7 +30,7 @@ async fn every_listener_slows_down_clients_that_only_ping() {
             let outcome = client.outcome(2 * request + 1).await;
             assert!(matches!(outcome, Outcome::Answered(..)), "{listener}: {outcome:?}");
         }
-        let answered = client.ping_for(TIME).await;
+        let answered = client.ping_for(100, TIME).await;
         assert!((100..MAX_ANSWERS).contains(&answered), "{listener} answered {answered} pings");
         assert!(Client::try_get(listener).await.is_ok(), "{listener} answers others");
     }
