@@ -74,7 +74,7 @@ async fn valid_sites_reach_every_edge_and_invalid_ones_none() {
 async fn rejects_invalid_purges() {
     let cluster = Cluster::start(&["--regions", "fra"]).await;
     let control = Control::of(&cluster);
-    let url = format!("{}/style.css", cluster.edge("fra").url);
+    let url = format!("{}/styles.css", cluster.edge("fra").url);
     Client::get(&url).await;
     let many = vec![json!({"tag": "a"}); 10_000];
     let rows = [

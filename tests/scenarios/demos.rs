@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use meridian_tests::client::Client;
 use meridian_tests::cluster::Cluster;
-use meridian_tests::process::{Ended, Process, Signal, all_gone, list_descendants};
+use meridian_tests::process::{Ended, Process, Signal, all_gone, children, list_descendants};
 use meridian_tests::wait::eventually;
 use serde_json::{Value, json};
 
@@ -200,7 +200,7 @@ async fn demo_outage_reports_failures_and_heals_a_running_cluster() {
     let home = tempfile::tempdir().unwrap();
     let (settings, report) = (home.path().join("origin.toml"), home.path().join("report.html"));
     let quick =
-        "first_byte_timeout = \"1s\"\n[breaker]\ncool_down_max = \"2s\"\nramp_up = \"2s\"\n";
+        "first_byte_timeout = \"4s\"\n[breaker]\ncool_down_max = \"2s\"\nramp_up = \"2s\"\n";
     std::fs::write(&settings, quick).unwrap();
     let settings = settings.to_str().unwrap();
     let cluster =
@@ -258,7 +258,7 @@ async fn interrupted_demos_leave_nothing_behind() {
     })
     .await;
     assert!(up.len() >= 5, "up, front, control, origin, edges: {up:?}");
-    let home = folder(up[0]);
+    let home = folder(&demo);
     assert!(home.exists(), "{home:?}");
     demo.signal(Signal::INT);
     let ended = demo.end().await;
@@ -276,7 +276,7 @@ async fn killed_demos_leave_no_process() {
         demo.stdout().contains("p99 ms").then(|| list_descendants(demo.pid()))
     })
     .await;
-    let home = folder(up[0]);
+    let home = folder(&demo);
     demo.signal(Signal::KILL);
     demo.end().await;
     all_gone(&up).await;
@@ -284,7 +284,8 @@ async fn killed_demos_leave_no_process() {
 }
 
 /// The folder of a demo, from the command line of its `up`.
-fn folder(up: u32) -> std::path::PathBuf {
+fn folder(demo: &Process) -> std::path::PathBuf {
+    let up = children(demo.pid())[0];
     let words = std::fs::read(format!("/proc/{up}/cmdline")).unwrap();
     let words = String::from_utf8(words).unwrap();
     let dir = words.split('\0').skip_while(|word| *word != "--dir").nth(1).unwrap();

@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
+use std::time::{Duration, Instant};
 
 use meridian_tests::client::Client;
 use meridian_tests::cluster::Cluster;
@@ -11,6 +12,9 @@ use meridian_tests::process::{Ended, Process};
 use serde_json::json;
 use tokio::task::JoinSet;
 
+/// How long a removed region still answers clients that were sent there.
+const DRAIN: Duration = Duration::from_secs(1);
+
 async fn region(cluster: &Cluster, words: &[&str]) -> Ended {
     let dir = cluster.dir().to_str().unwrap();
     Process::run(&[&["region"], words, &["--dir", dir]].concat()).await
@@ -18,12 +22,18 @@ async fn region(cluster: &Cluster, words: &[&str]) -> Ended {
 
 /// The edge that serves a client from Sydney, and its answer.
 async fn from_sydney(front: &str) -> (String, String, String) {
-    let sent = Client::get_with(&format!("{front}/page"), &[("meridian-from", "syd")]).await;
-    assert_eq!(sent.status, 307, "{sent:?}");
-    let place = sent.header("location").unwrap().to_owned();
-    let reply = Client::get(&place).await;
-    assert_eq!(reply.status, 200, "{reply:?}");
-    (place, reply.text().to_owned(), reply.cache_status().to_owned())
+    loop {
+        let began = Instant::now();
+        let sent = Client::get_with(&format!("{front}/page"), &[("meridian-from", "syd")]).await;
+        assert_eq!(sent.status, 307, "{sent:?}");
+        let place = sent.header("location").unwrap().to_owned();
+        let reply = match Client::try_get(&place).await {
+            Err(_) if began.elapsed() > DRAIN => continue, // this client was too slow for its redirect
+            reply => reply.unwrap(),
+        };
+        assert_eq!(reply.status, 200, "{reply:?}");
+        return (place, reply.text().to_owned(), reply.cache_status().to_owned());
+    }
 }
 
 #[tokio::test]
