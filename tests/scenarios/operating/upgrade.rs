@@ -13,7 +13,7 @@ mod service;
 use std::path::Path;
 
 use meridian_tests::edge::EdgeProcess;
-use meridian_tests::process::{Signal, all_gone, children, runs_meridian, send};
+use meridian_tests::process::{Signal, all_gone, runs_meridian, send};
 use meridian_tests::wait::{PATIENCE, eventually, soon};
 
 /// An edge that was replaced, perhaps: its process is not a child of this one then.
@@ -32,9 +32,14 @@ impl Service {
     async fn upgrade(&mut self) {
         let old = std::mem::take(&mut self.pid);
         send(old, Signal::USR2);
-        self.pid =
-            eventually("there is a new process", PATIENCE, async || children(old).first().copied())
-                .await;
+        // From the log, because it is a child of the old process only until that ends.
+        let new = eventually("there is a new process", PATIENCE, async || {
+            let log = self.edge.process().stderr();
+            let line = log.lines().rfind(|line| line.contains("upgraded; this process drains"))?;
+            line.rsplit_once("process=")?.1.parse::<u32>().ok().filter(|pid| *pid != old)
+        })
+        .await;
+        self.pid = new;
         all_gone(&[old]).await;
         assert!(runs_meridian(self.pid), "{}", self.edge.process().stderr());
     }
