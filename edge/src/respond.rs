@@ -22,7 +22,9 @@ use meridian_edge_rules::partial::ContentRange;
 use meridian_edge_rules::proxy_status::{PROXY_STATUS, ProxyStatus};
 use meridian_edge_rules::ranges::{ByteRange, Multipart, Piece, Ranges, ranges, unsatisfied_range};
 use meridian_edge_rules::stored::StoredHead;
-use meridian_edge_rules::validate::{Precondition, not_modified_fields};
+use meridian_edge_rules::validate::{
+    Precondition, fails_range_condition, has_range_condition, not_modified_fields,
+};
 use serde::Serialize;
 
 use crate::collapse::arriving_body::Reader;
@@ -116,10 +118,26 @@ pub(crate) fn wanted<F>(request: &RequestView<'_>, head: &StoredHead<F>, length:
     ranges(request.method, request.headers, &head.validators, length, MAX_RANGES)
 }
 
+/// Evaluates the conditions of a request, including those that only apply to a range.
+pub(crate) fn evaluate_conditions(
+    request: &RequestView<'_>,
+    head: &StoredHead<impl Fields>,
+) -> Precondition {
+    let fails = has_range_condition(request.method, request.headers)
+        && head.status == StatusCode::OK
+        && fails_range_condition(request.headers, &head.headers.to_map(), &head.validators);
+    if fails { Precondition::Failed } else { head.precondition(request) }
+}
+
+/// Whether a status refuses the range of one client. It must not get the TTL of the cached response.
+pub(crate) fn refuses_range(status: StatusCode) -> bool {
+    matches!(status, StatusCode::PRECONDITION_FAILED | StatusCode::RANGE_NOT_SATISFIABLE)
+}
+
 /// Whether the stored part of a response is enough to answer a request.
 pub(crate) fn suffices(request: &RequestView<'_>, stored: &Stored) -> bool {
     let (head, body) = (stored.head(), stored.body());
-    if body.is_whole() || head.precondition(request) != Precondition::Proceed {
+    if body.is_whole() || evaluate_conditions(request, head) != Precondition::Proceed {
         return true;
     }
     if *request.method != Method::GET {
@@ -214,6 +232,7 @@ fn reuse(
     if let Some(amended) = &head.amended
         && let Some(cache_control) = amended.cache_control(age)
         && response.headers().contains_key(header::CACHE_CONTROL)
+        && !refuses_range(response.status())
     {
         response.headers_mut().insert(header::CACHE_CONTROL, cache_control);
     }
@@ -229,15 +248,18 @@ fn as_asked(
     status: &CacheStatus<'_>,
 ) -> Response<Body> {
     let RequestView { method, headers } = *request;
-    match head.precondition(request) {
+    let has_range = headers.contains_key(header::RANGE);
+    let precondition =
+        if has_range { evaluate_conditions(request, head) } else { head.precondition(request) };
+    match precondition {
         Precondition::Proceed => {}
         Precondition::NotModified => {
             let fields = not_modified_fields(&head.headers.to_map());
             return reused(StatusCode::NOT_MODIFIED, fields, Body::empty(), age, status);
         }
         Precondition::Failed => {
-            let fields = HeaderMap::new();
-            return reused(StatusCode::PRECONDITION_FAILED, fields, Body::empty(), age, status);
+            let (refusal, body) = refuse_changed(method).into_parts();
+            return reused(refusal.status, refusal.headers, body, age, status);
         }
     }
     if let Source::Arriving(reader, length, Some(of)) = source {
@@ -245,7 +267,7 @@ fn as_asked(
     }
     if head.status == StatusCode::OK
         && heeds_ranges
-        && headers.contains_key(header::RANGE)
+        && has_range
         && let Some(length) = source.len()
     {
         match wanted(request, head, length) {
@@ -262,6 +284,12 @@ fn as_asked(
     }
     let body = if *method == Method::HEAD { Body::empty() } else { source.whole() };
     reused(head.status, head.headers.to_map(), body, age, status)
+}
+
+/// The client wants a part of another version (RFC 9110 §15.5.13).
+pub(crate) fn refuse_changed(method: &Method) -> Response<Body> {
+    let detail = "the response does not match If-Match or If-Unmodified-Since";
+    problem(method, StatusCode::PRECONDITION_FAILED, "precondition_failed", detail)
 }
 
 /// The client accepts none of the available encodings (RFC 9110 §15.5.7).

@@ -73,7 +73,7 @@ async fn shared_fetches_use_no_private_fields() {
     ];
     // First without a stored validator, then with one.
     for ours in [None, Some("\"ours\"")] {
-        assert_eq!(Client::get_with(&format!("{}/a", edge.url()), &fields).await.status, 200);
+        assert_eq!(Client::get_with(&format!("{}/a", edge.url()), &fields).await.status, 412);
         let seen = origin.requests("/a").pop().unwrap();
         assert_eq!(seen.header("if-none-match"), ours);
         for (name, _) in &fields[1..7] {

@@ -6,8 +6,8 @@
 //!   the coding and a digest of the coded bytes, so that two edges never give different bodies the
 //!   same tag.
 //! - A derived head has no field that describes only the unencoded content.
-//! - Upstream never sees a derived tag: validation uses the stored head, and a client's derived tag
-//!   is forwarded as its original ([`in_own_tags`]).
+//! - Validation uses the stored head, and a client's derived tag is forwarded as its original
+//!   ([`in_own_tags`]). Only the `If-Match` of a range stays, so that it fails at the origin.
 //! - A derived tag ends in a checksum of the rest. This distinguishes it from an origin's tag that
 //!   looks similar, even without the stored response.
 

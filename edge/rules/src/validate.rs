@@ -2,8 +2,8 @@
 //!
 //! # Invariants
 //! - An unreadable tag or date is ignored and matches nothing.
-//! - A cache evaluates only `If-None-Match` and `If-Modified-Since` (§4.3.2); an origin evaluates
-//!   all.
+//! - An origin evaluates all conditions. A cache evaluates `If-None-Match` and `If-Modified-Since`
+//!   (§4.3.2), and the other two only for a range, which the client joins to bytes that it has.
 
 use std::time::SystemTime;
 
@@ -184,16 +184,50 @@ pub enum Precondition {
 /// Evaluates conditions like an origin, in the order of RFC 9110 §13.2.2. Call it only if the
 /// answer would otherwise be 2xx (RFC 9110 §13.2.1).
 pub fn precondition(method: &Method, request: &HeaderMap, validators: &Validators) -> Precondition {
-    if request.contains_key(IF_MATCH) {
-        if !any_tag(request, &IF_MATCH, |tag| strong_match(validators, tag)) {
-            return Precondition::Failed;
-        }
-    } else if let Some(since) = condition_date(request, &IF_UNMODIFIED_SINCE, validators)
-        && validators.last_modified.is_some_and(|modified| modified > since)
-    {
+    if has_changed(request, validators) {
         return Precondition::Failed;
     }
     none_match(method, request, validators, validators.last_modified)
+}
+
+/// Steps 1 and 2 of RFC 9110 §13.2.2.
+fn has_changed(request: &HeaderMap, validators: &Validators) -> bool {
+    if request.contains_key(IF_MATCH) {
+        return !any_tag(request, &IF_MATCH, |tag| strong_match(validators, tag));
+    }
+    let since = condition_date(request, &IF_UNMODIFIED_SINCE, validators);
+    since.zip(validators.last_modified).is_some_and(|(since, modified)| modified > since)
+}
+
+/// Whether a request is for a range, and has `If-Match` or `If-Unmodified-Since`.
+pub fn has_range_condition(method: &Method, request: &HeaderMap) -> bool {
+    request.contains_key(header::RANGE)
+        && *method == Method::GET
+        && (request.contains_key(IF_MATCH) || request.contains_key(IF_UNMODIFIED_SINCE))
+}
+
+/// Whether such a request gets 412 instead of a part of `response`, which has these `validators`.
+pub fn fails_range_condition(
+    request: &HeaderMap,
+    response: &HeaderMap,
+    validators: &Validators,
+) -> bool {
+    // Some origins send tags without quotes. Their clients could otherwise never resume.
+    let malformed = list::only(response, &ETAG).filter(|_| validators.etag.is_none());
+    let is_named = malformed.zip(list::only(request, &IF_MATCH)).is_some_and(|(ours, theirs)| {
+        !ours.as_bytes().starts_with(b"W/") && ours.as_bytes() == strip_quotes(theirs.as_bytes())
+    });
+    !is_named && has_changed(request, validators)
+}
+
+fn strip_quotes(text: &[u8]) -> &[u8] {
+    text.strip_prefix(b"\"").and_then(|rest| rest.strip_suffix(b"\"")).unwrap_or(text)
+}
+
+/// Whether `If-Match` names the tag of these validators. `*` names none.
+pub fn is_named_by_if_match(request: &HeaderMap, validators: &Validators) -> bool {
+    let mut tags = request.get_all(IF_MATCH).iter().flat_map(|line| Tags(line.as_bytes()));
+    tags.any(|(_, tag)| tag.is_some_and(|tag| strong_match(validators, tag)))
 }
 
 /// Evaluates conditions like a cache: ignores `If-Match` and `If-Unmodified-Since`, and uses `Date`
@@ -439,6 +473,34 @@ mod tests {
         let origin =
             precondition(&Method::GET, &headers("If-Modified-Since: @0"), &validators("Date: @0"));
         assert_eq!(origin, Proceed, "RFC 9110 §13.1.3: no modification date, no condition");
+    }
+
+    #[test]
+    fn a_range_of_a_changed_response_fails() {
+        let rows = [
+            // response, conditions, whether they fail
+            ("ETag: \"a\"", "If-Match: \"x\", \"a\"", false),
+            ("ETag: \"a\"", "If-Match: *", false),
+            ("ETag: \"a\"", "If-Match: \"x\"", true),
+            ("ETag: \"a\"", "If-Match: a", true),
+            ("ETag: W/\"a\"", "If-Match: W/\"a\"", true),
+            ("", "If-Match: \"a\"", true),
+            ("ETag: 0x8D", "If-Match: 0x8D", false),
+            ("ETag: 0x8D", "If-Match: \"0x8D\"", false),
+            ("ETag: 0x8E", "If-Match: 0x8D", true),
+            ("ETag: W/a", "If-Match: W/a", true),
+            ("Last-Modified: @-9", "If-Unmodified-Since: @-9", false),
+            ("Last-Modified: @-9", "If-Unmodified-Since: @-10", true),
+            ("Date: @0", "If-Unmodified-Since: @-10", false), // RFC 9110 §13.1.4
+        ];
+        for (response, conditions, want) in rows {
+            let request = headers(&format!("Range: bytes=1-\n{conditions}"));
+            assert!(has_range_condition(&Method::GET, &request));
+            assert!(!has_range_condition(&Method::HEAD, &request));
+            assert!(!has_range_condition(&Method::GET, &headers(conditions)));
+            let got = fails_range_condition(&request, &headers(response), &validators(response));
+            assert_eq!(got, want, "{response:?} {conditions:?}");
+        }
     }
 
     #[test]

@@ -173,13 +173,13 @@ pub(crate) fn first_read(
     request: &RequestView<'_>,
     stored: &Stored,
 ) -> Option<Unread> {
-    let has_body = *request.method == Method::GET
-        && stored.body().source().is_some()
-        && stored.head().precondition(request) == Precondition::Proceed;
-    if !has_body {
+    if *request.method != Method::GET || stored.body().source().is_none() {
         return None;
     }
     let form = negotiate::of_stored(core, site, request, stored)?;
+    if respond::evaluate_conditions(request, &form.head) != Precondition::Proceed {
+        return None;
+    }
     let StoredBody::Disk(body) = form.body else { return None };
     let has_ranges = form.ranges && form.head.status == StatusCode::OK;
     let part = match respond::wanted(request, &form.head, body.len()) {

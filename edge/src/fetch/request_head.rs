@@ -13,7 +13,7 @@ use meridian_edge_rules::derived::{in_own_tags, names_derived};
 use meridian_edge_rules::forwarded::{Hop, appended};
 use meridian_edge_rules::hop_by_hop::max_forwards;
 use meridian_edge_rules::partial::if_range;
-use meridian_edge_rules::validate::Validators;
+use meridian_edge_rules::validate::{Validators, has_range_condition};
 use meridian_edge_rules::vary::Codings;
 
 use crate::downstream::client_request::{ClientRequest, is_own};
@@ -151,7 +151,7 @@ pub(crate) fn request_head(
         set(&mut fields, &header::ACCEPT_ENCODING, HeaderValue::from_static(codings));
     }
     if !is_shared && !is_signed(&client.headers) {
-        name_forms(&mut fields, &client.headers);
+        name_forms(&mut fields, &client.method, &client.headers);
     }
     match purpose {
         Purpose::Pass | Purpose::Upgrade(_) | Purpose::Store => {}
@@ -201,16 +201,21 @@ fn is_left_out(name: &HeaderName) -> bool {
 }
 
 /// Replaces the tags of encodings that edges created by the origin's own tags. The origin has no
-/// ranges of these encodings, so a client that wants to continue one gets the whole response.
-fn name_forms(fields: &mut FieldLines, client: &HeaderMap) {
-    for name in [header::IF_MATCH, header::IF_NONE_MATCH] {
-        if let Some(tags) = in_own_tags(client, &name) {
-            set(fields, &name, tags);
-        }
-    }
-    if names_derived(client, &header::IF_RANGE) {
+/// ranges of these encodings, so a client that wants to continue one gets the whole response with
+/// `If-Range`, and 412 with `If-Match`.
+fn name_forms(fields: &mut FieldLines, method: &Method, client: &HeaderMap) {
+    let drops_range = names_derived(client, &header::IF_RANGE);
+    if drops_range {
         remove(fields, &header::IF_RANGE);
         remove(fields, &header::RANGE);
+    }
+    if let Some(tags) = in_own_tags(client, &header::IF_MATCH)
+        && (drops_range || !has_range_condition(method, client))
+    {
+        set(fields, &header::IF_MATCH, tags);
+    }
+    if let Some(tags) = in_own_tags(client, &header::IF_NONE_MATCH) {
+        set(fields, &header::IF_NONE_MATCH, tags);
     }
 }
 

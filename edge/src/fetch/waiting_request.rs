@@ -12,6 +12,7 @@ use meridian_edge_rules::reusable::{
     may_serve_when_disconnected,
 };
 use meridian_edge_rules::time::Now;
+use meridian_edge_rules::validate::has_range_condition;
 use tokio::time::timeout;
 
 use crate::collapse::flight::{FetchResult, Flight, WaiterGuard};
@@ -286,6 +287,12 @@ impl Waiter<'_> {
             // The fetch was for the whole response, which turned out not to be shareable. The range
             // for this client needs its own fetch.
             return None;
+        }
+        let is_of_range = [StatusCode::PARTIAL_CONTENT, StatusCode::RANGE_NOT_SATISFIABLE]
+            .contains(&response.status());
+        let request = self.context.view();
+        if is_of_range && has_range_condition(request.method, request.headers) {
+            return None; // the origin has not seen the client's conditions
         }
         let why = response.extensions().get::<Reason>().map(|why| why.0);
         let code = Some(response.status());

@@ -18,6 +18,7 @@ use meridian_edge_rules::groups;
 use meridian_edge_rules::partial::{ContentRange, Limits, may_combine, whole_fields};
 use meridian_edge_rules::ranges::Spec;
 use meridian_edge_rules::stored::StoredHead;
+use meridian_edge_rules::validate::has_range_condition;
 use tracing::debug;
 
 use crate::collapse::arriving_body::Flow;
@@ -101,7 +102,10 @@ impl SharedFetch for RangeRequest<'_> {
     async fn take(&mut self, guard: WaiterGuard, leads: bool) -> Option<RangeOutcome> {
         let Self { context, key, ref forward, demand, .. } = *self;
         let waiter = Waiter { context, key, forward, demand, leads, lag_policy: &UNRESTRICTED };
-        waiter.take(&guard).await.map(RangeOutcome::done)
+        let response = waiter.take(&guard).await.map(RangeOutcome::done);
+        // Another shared fetch would lack the client's conditions again.
+        let passes = leads && has_range_condition(&context.client.method, &context.client.headers);
+        response.or(passes.then_some(RangeOutcome::Pass))
     }
 }
 

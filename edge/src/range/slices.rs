@@ -293,7 +293,7 @@ impl<'a> SlicedRequest<'a> {
     async fn respond(&self, stored: &Stored, begun: Option<Fwd>) -> Option<Response<Body>> {
         let RequestContext { core, site, client, .. } = self.context;
         let (view, head) = (self.context.view(), stored.head());
-        let ranges = match head.precondition(&view) {
+        let ranges = match respond::evaluate_conditions(&view, head) {
             Precondition::Proceed => respond::wanted(&view, head, stored.body().len()),
             Precondition::NotModified | Precondition::Failed => Ranges::Unsatisfiable,
         };

@@ -3,8 +3,8 @@
 //!
 //! If `If-None-Match` names a form that the client has, the response is about that form. A `Range`
 //! refers to the unencoded form, which exists from the start and does not change, unless `If-Range`
-//! names another form. An `If-Range` with a date never matches a response with several forms, since
-//! they share the date.
+//! or `If-Match` names another form. An `If-Range` with a date never matches a response with
+//! several forms, since they share the date.
 
 use std::borrow::Cow;
 
@@ -15,7 +15,7 @@ use meridian_edge_rules::derived::{
 };
 use meridian_edge_rules::exchange::RequestView;
 use meridian_edge_rules::stored::StoredHead;
-use meridian_edge_rules::validate::EntityTag;
+use meridian_edge_rules::validate::{EntityTag, is_named_by_if_match};
 
 use crate::site::Site;
 use crate::state::Core;
@@ -151,21 +151,24 @@ fn among<'a>(
         None => {}
     }
     if *request.method == Method::GET && fields.contains_key(header::RANGE) {
-        match fields.get(header::IF_RANGE).map(|field| EntityTag::parse(field.as_bytes())) {
-            None if accepted.accepts_identity() => return Some(whole),
-            Some(Some(tag)) => {
-                let names = |form: &Form<'_, _, _>| {
-                    form.head.validators.etag.as_ref().is_some_and(|ours| ours.strong_eq(&tag))
-                };
-                if accepted.accepts_identity() && names(&whole) {
-                    return Some(whole);
-                }
-                let wanted = Coding::ALL.into_iter().filter(|coding| accepted.accepts(*coding));
-                if let Some(form) = wanted.filter_map(coded).find(names) {
-                    return Some(form);
-                }
+        let if_range = fields.get(header::IF_RANGE);
+        if if_range.is_some() || fields.contains_key(header::IF_MATCH) {
+            let tag = if_range.and_then(|field| EntityTag::parse(field.as_bytes()));
+            let names = |form: &Form<'_, _, _>| {
+                let ours = &form.head.validators;
+                ours.etag.as_ref().zip(tag.as_ref()).is_some_and(|(own, tag)| own.strong_eq(tag))
+                    || is_named_by_if_match(fields, ours)
+            };
+            if accepted.accepts_identity() && names(&whole) {
+                return Some(whole);
             }
-            None | Some(None) => {}
+            let wanted = Coding::ALL.into_iter().filter(|coding| accepted.accepts(*coding));
+            if let Some(form) = wanted.filter_map(coded).find(names) {
+                return Some(form);
+            }
+        }
+        if if_range.is_none() && accepted.accepts_identity() {
+            return Some(whole);
         }
     }
     order(core, plan, forms, choose(accepted, offer(plan, fields)));

@@ -8,12 +8,13 @@
 //! # Invariants
 //! - Only other edges of this CDN get these fields.
 
-use http::Response;
 use http::header::{self, HeaderMap, HeaderName, HeaderValue};
+use http::{Response, StatusCode};
 use meridian_edge_rules::stored::StoredHead;
 
 use crate::collapse::flight::Partial;
 use crate::purge::epochs::PurgeState;
+use crate::respond::refuses_range;
 use crate::state::Core;
 use crate::store::Stored;
 use crate::store::header_lines::{Fields, opened};
@@ -35,24 +36,24 @@ pub(crate) fn of_stored<B>(
     response: &mut Response<B>,
 ) {
     let Some(child) = child else { return };
-    let fields = response.headers_mut();
+    let (status, fields) = (response.status(), response.headers_mut());
     if core.edge.store.purge_state(key, stored) == PurgeState::Current {
         child.confirm_need(fields);
     } else {
         add_older_stamp(core, stored.mark().stamp(), fields);
     }
-    add_lifetime(stored.head(), fields);
+    add_lifetime(stored.head(), status, fields);
     add_labels(&stored.surrogate(), fields);
 }
 
 /// For a response that is still arriving.
 pub(crate) fn of_partial<B>(child: Option<&Child>, partial: &Partial, response: &mut Response<B>) {
     let Some(child) = child else { return };
-    let fields = response.headers_mut();
+    let (status, fields) = (response.status(), response.headers_mut());
     // A request only shares a running fetch that started after every purge which matches the
     // request and was known at its arrival.
     child.confirm_need(fields);
-    add_lifetime(&partial.head, fields);
+    add_lifetime(&partial.head, status, fields);
     add_labels(&partial.surrogate, fields);
 }
 
@@ -64,8 +65,8 @@ fn add_older_stamp(core: &Core, stamp: u64, fields: &mut HeaderMap) {
 }
 
 /// The lifetime and its source. The other edge applies the rules for clients itself.
-fn add_lifetime(head: &StoredHead<impl Fields>, fields: &mut HeaderMap) {
-    if head.amended.is_some() {
+fn add_lifetime(head: &StoredHead<impl Fields>, status: StatusCode, fields: &mut HeaderMap) {
+    if head.amended.is_some() && !refuses_range(status) {
         let original = opened(head).original_headers();
         for name in [header::CACHE_CONTROL, header::EXPIRES] {
             fields.remove(&name);

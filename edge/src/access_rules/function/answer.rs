@@ -13,7 +13,8 @@ use meridian_edge_function::call::{CallBody, Failure, Reply};
 use meridian_edge_rules::hop_by_hop::remove_hop_by_hop;
 use meridian_edge_rules::ranges::{Ranges, ranges, unsatisfied_range};
 use meridian_edge_rules::validate::{
-    Precondition, Validators, not_modified_fields, precondition_at_cache,
+    Precondition, Validators, fails_range_condition, has_range_condition, not_modified_fields,
+    precondition_at_cache,
 };
 
 use crate::access_rules::function::bodies::Taken;
@@ -86,15 +87,21 @@ fn as_asked(method: &Method, own: &HeaderMap, response: Response<Body>) -> Respo
     }
     let (mut head, body) = response.into_parts();
     let validators = Validators::of(&head.headers);
+    // An encoding that this edge has made may be another one next time.
+    let is_whole =
+        head.status == StatusCode::OK && !head.headers.contains_key(header::CONTENT_ENCODING);
+    if is_whole
+        && has_range_condition(method, own)
+        && fails_range_condition(own, &head.headers, &validators)
+    {
+        return respond::refuse_changed(method);
+    }
     if precondition_at_cache(method, own, &validators) == Precondition::NotModified {
         let mut response = Response::new(Body::empty());
         *response.status_mut() = StatusCode::NOT_MODIFIED;
         *response.headers_mut() = not_modified_fields(&head.headers);
         return response;
     }
-    // An encoding that this edge has made may be another one next time.
-    let is_whole =
-        head.status == StatusCode::OK && !head.headers.contains_key(header::CONTENT_ENCODING);
     let Some(length) = body.size_hint().exact().filter(|_| is_whole) else {
         return Response::from_parts(head, body);
     };
@@ -141,13 +148,15 @@ mod tests {
             (vec![("range", "bytes=0-1,5-6")], 206, "0123456"), // near enough for one part
             (vec![("range", "bytes=2-4"), ("if-range", "\"b\"")], 200, "0123456789"),
             (vec![("range", "bytes=70-")], 416, ""),
+            (vec![("range", "bytes=2-4"), ("if-match", "\"a\"")], 206, "234"),
+            (vec![("range", "bytes=2-4"), ("if-match", "\"b\"")], 412, ""),
         ];
         for (own, status, want) in rows {
             let mut response = Response::new(Body::whole("0123456789".into()));
             *response.headers_mut() = fields(&[("etag", "\"a\"")]);
             let got = as_asked(&Method::GET, &fields(&own), response);
             assert_eq!(got.status().as_u16(), status, "{own:?}");
-            if status != 416 {
+            if status < 400 {
                 assert_eq!(got.into_body().collect().await.unwrap().to_bytes(), want, "{own:?}");
             }
         }
