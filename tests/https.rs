@@ -2,6 +2,7 @@
 //!
 //! - [`clients`] connections for one name or another
 //! - [`names`] protocols, certificates by name, renewed files, sessions that resume
+//! - [`certificates`] several key types for one name, PEM files as people save them
 //! - [`sites`] what sites demand: redirects, `Strict-Transport-Security`, schemes in keys and purges
 //! - [`limits`] handshakes that are slow, many or none, and the limits of connections
 //! - [`streams`] large bodies, tunnels and proxies over TLS
@@ -13,6 +14,7 @@
 #![expect(clippy::unwrap_used, clippy::indexing_slicing, reason = "a panic is a test's verdict")]
 
 mod between_nodes;
+mod certificates;
 mod clients;
 mod functions;
 mod http2_origins;

@@ -7,6 +7,7 @@ use std::io;
 use std::os::unix::fs::FileExt;
 use std::path::PathBuf;
 
+use meridian_control_tls::pem::extract_ascii;
 use parking_lot::Mutex;
 
 /// The beginnings of files that hold keys and certificates as text.
@@ -21,15 +22,10 @@ const SEARCHED: usize = 256 << 10;
 /// Limit of remembered files.
 const MAX_TOLD: usize = 1_000;
 
-/// Without what editors put before the text.
-fn trimmed(text: &str) -> &str {
-    text.trim_start_matches('\u{feff}').trim_start()
-}
-
 /// Whether a file that begins like this may hold keys; nearly all do not.
 fn is_armoured(start: &[u8]) -> bool {
-    let text = String::from_utf8_lossy(start.get(..START).unwrap_or(start));
-    ARMOUR.iter().any(|armour| trimmed(&text).starts_with(armour))
+    let text = extract_ascii(start.get(..START).unwrap_or(start));
+    ARMOUR.iter().any(|armour| text.trim_start().starts_with(armour))
 }
 
 /// Whether a file that begins like this is a private key. Pages may show one.
@@ -37,12 +33,11 @@ pub fn is_private_key(start: &[u8]) -> bool {
     if !is_armoured(start) {
         return false;
     }
-    let text = String::from_utf8_lossy(start);
-    let is_private = |line: &str| {
-        let label = line.strip_prefix("-----BEGIN ").and_then(|rest| rest.split_once("-----"));
-        label.is_some_and(|(label, _)| label.contains("PRIVATE KEY"))
+    let text = extract_ascii(start);
+    let is_private = |block: &str| {
+        block.split_once("-----").is_some_and(|(label, _)| label.contains("PRIVATE KEY"))
     };
-    trimmed(&text).starts_with("PuTTY") || trimmed(&text).lines().any(is_private)
+    text.trim_start().starts_with("PuTTY") || text.split("-----BEGIN ").skip(1).any(is_private)
 }
 
 /// Whether `file` is a private key. Blocks.
@@ -91,6 +86,7 @@ mod tests {
             (certificate.repeat(START / 10) + &key("EC PRIVATE KEY"), true),
             (format!("\u{feff}\r\n{}", key("PRIVATE KEY")), true),
             (format!("Bag Attributes\n{}", key("ENCRYPTED PRIVATE KEY")), true),
+            (format!("{}{}", certificate.trim_end(), key("PRIVATE KEY")), true),
             (certificate, false),
             (key("PUBLIC KEY"), false),
             (format!("How to write a key:\n{}", key("PRIVATE KEY")), false),
@@ -99,9 +95,12 @@ mod tests {
         let folder = tempfile::tempdir().unwrap();
         let file = folder.path().join("server.crt");
         for (text, want) in rows {
-            fs::write(&file, &text).unwrap();
-            let found = holds_private_key(&File::open(&file).unwrap()).unwrap();
-            assert_eq!(found, want, "{text}");
+            let utf16: Vec<u8> = text.encode_utf16().flat_map(u16::to_le_bytes).collect();
+            for bytes in [text.as_bytes(), utf16.as_slice()] {
+                fs::write(&file, bytes).unwrap();
+                let found = holds_private_key(&File::open(&file).unwrap()).unwrap();
+                assert_eq!(found, want, "{text}");
+            }
         }
     }
 }

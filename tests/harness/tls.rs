@@ -11,6 +11,7 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 use meridian_control_tls::authority::{Authority, Identity, Scope};
 use meridian_control_tls::config::for_origins;
 use meridian_control_tls::roots;
+use rcgen::{KeyPair, PKCS_RSA_SHA256};
 use rustls::ClientConfig;
 use rustls::pki_types::ServerName;
 use tokio::io::{AsyncRead, AsyncWrite};
@@ -37,7 +38,17 @@ pub fn identity(names: &[&str], days: u32) -> Identity {
 
 /// Saves a new certificate for `names` as `NAME.pem` and `NAME.key`.
 pub fn save(folder: &Path, name: &str, names: &[&str]) -> (PathBuf, PathBuf) {
-    let identity = identity(names, 30);
+    write_files(folder, name, identity(names, 30))
+}
+
+/// The same with an RSA key, and valid for longer.
+pub fn save_rsa(folder: &Path, name: &str, names: &[&str]) -> (PathBuf, PathBuf) {
+    let key = KeyPair::generate_for(&PKCS_RSA_SHA256).unwrap();
+    let lifetime = Duration::from_secs(90 * 86_400);
+    write_files(folder, name, AUTHORITY.issue_for_key(&key, names, lifetime, now()).unwrap())
+}
+
+fn write_files(folder: &Path, name: &str, identity: Identity) -> (PathBuf, PathBuf) {
     let (chain, key) = (folder.join(format!("{name}.pem")), folder.join(format!("{name}.key")));
     fs::write(&chain, identity.chain).unwrap();
     fs::write(&key, identity.key).unwrap();

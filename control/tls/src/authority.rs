@@ -14,6 +14,7 @@ use x509_parser::prelude::{FromDer, GeneralName, X509Certificate};
 
 use crate::certificate::chain_of;
 use crate::error::TlsError;
+use crate::pem::{Block, find_certificates, find_key};
 
 /// Clocks differ, by up to 14 hours if one takes local time for UTC: a certificate is valid since a day before it was
 /// made.
@@ -71,9 +72,12 @@ impl Authority {
     ///
     /// # Errors
     /// If one of the texts is damaged.
-    pub fn from_pem(certificate: &str, key: &str) -> Result<Self, TlsError> {
-        let issuer = Issuer::from_ca_cert_pem(certificate, KeyPair::from_pem(key)?)?;
-        Ok(Self { issuer, certificate: certificate.to_owned(), key: key.to_owned() })
+    pub fn from_pem(certificate: &[u8], key: &[u8]) -> Result<Self, TlsError> {
+        let certificate: String =
+            find_certificates(certificate)?.iter().map(Block::to_pem).collect();
+        let key = find_key(key)?.to_pem();
+        let issuer = Issuer::from_ca_cert_pem(&certificate, KeyPair::from_pem(&key)?)?;
+        Ok(Self { issuer, certificate, key })
     }
 
     /// Whether its word counts for the host name `host`, in lower case (RFC 5280 §4.2.1.10).
@@ -118,14 +122,27 @@ impl Authority {
         lifetime: Duration,
         now: Duration,
     ) -> Result<Identity, TlsError> {
+        self.issue_for_key(&new_key()?, names, lifetime, now)
+    }
+
+    /// Like [`Self::issue`], for an existing key of any type.
+    ///
+    /// # Errors
+    /// If a name cannot be in a certificate.
+    pub fn issue_for_key(
+        &self,
+        key: &KeyPair,
+        names: &[&str],
+        lifetime: Duration,
+        now: Duration,
+    ) -> Result<Identity, TlsError> {
         let names = names.iter().map(|&name| name.to_owned()).collect();
         let mut params = valid(now, lifetime, names)?;
         params.use_authority_key_identifier_extension = true;
         params.key_usages = vec![KeyUsagePurpose::DigitalSignature];
         params.extended_key_usages =
             vec![ExtendedKeyUsagePurpose::ServerAuth, ExtendedKeyUsagePurpose::ClientAuth];
-        let key = new_key()?;
-        let chain = params.signed_by(&key, &self.issuer)?.pem();
+        let chain = params.signed_by(key, &self.issuer)?.pem();
         Ok(Identity { chain, key: key.serialize_pem() })
     }
 }
@@ -225,6 +242,7 @@ fn loopback() -> NameConstraints {
 #[cfg(test)]
 pub(crate) mod tests {
     use super::*;
+    use crate::pem::tests::list_variants;
 
     /// An authority that `root` has signed.
     pub(crate) fn below(root: &Authority, now: Duration) -> Authority {
@@ -233,7 +251,17 @@ pub(crate) mod tests {
         params.is_ca = IsCa::Ca(BasicConstraints::Constrained(0));
         let key = new_key().unwrap();
         let certificate = params.signed_by(&key, &root.issuer).unwrap().pem();
-        Authority::from_pem(&certificate, &key.serialize_pem()).unwrap()
+        Authority::from_pem(certificate.as_bytes(), key.serialize_pem().as_bytes()).unwrap()
+    }
+
+    #[test]
+    fn reads_files_as_people_save_them() {
+        let now = Duration::from_secs(1_800_000_000);
+        let saved = Authority::new("ours", Scope::Everything, now).unwrap();
+        for (name, file) in list_variants(&format!("{}{}", saved.key, saved.certificate)) {
+            let read = Authority::from_pem(&file, &file).unwrap();
+            assert_eq!((&read.certificate, &read.key), (&saved.certificate, &saved.key), "{name}");
+        }
     }
 
     #[test]

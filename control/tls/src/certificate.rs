@@ -5,22 +5,22 @@
 //! - A key that other accounts can read is refused, if it comes from a file.
 
 use std::fs::{self, File};
-use std::io::Read;
+use std::io::{self, Read};
 use std::net::{Ipv4Addr, Ipv6Addr};
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
-use rustls::InconsistentKeys;
 use rustls::crypto::aws_lc_rs::sign::any_supported_type;
-use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer};
 use rustls::sign::CertifiedKey;
+use rustls::{InconsistentKeys, SignatureScheme};
 use time::OffsetDateTime;
 use x509_parser::prelude::{FromDer, GeneralName, X509Certificate};
 
 use crate::error::TlsError;
+use crate::pem::{Block, find_certificates, find_key};
 
 /// Largest file with certificates or a key.
 const MAX_FILE: u64 = 1 << 20;
@@ -31,11 +31,21 @@ const OTHERS_THAN_GROUP: u32 = 0o037;
 /// Where engines like Docker put the secrets of a container. Only its own processes see them there, with the permissions
 /// that they have outside, where another account owns them.
 const OF_CONTAINER: &str = "/run/secrets";
+/// One signature scheme for each type of key.
+const KEY_TYPES: [SignatureScheme; 5] = [
+    SignatureScheme::ECDSA_NISTP256_SHA256,
+    SignatureScheme::ECDSA_NISTP384_SHA384,
+    SignatureScheme::ECDSA_NISTP521_SHA512,
+    SignatureScheme::ED25519,
+    SignatureScheme::RSA_PSS_SHA256,
+];
 
 /// A chain with its key.
 #[derive(Debug, Clone)]
 pub struct Certificate {
     pub(crate) certified: Arc<CertifiedKey>,
+    /// The algorithm and curve of its key, as one of [`KEY_TYPES`]; `None` for any other.
+    pub(crate) key_type: Option<SignatureScheme>,
     /// Host names in lower case, `*.` and a name, and IP addresses.
     pub names: Vec<String>,
     /// Since when it is valid, since 1970.
@@ -74,15 +84,15 @@ impl Certificate {
         key: &PrivateKeyDer<'_>,
     ) -> Result<Self, TlsError> {
         let key = any_supported_type(key)?;
-        let about = describe(&chain)?;
+        let key_type = key.choose_scheme(&KEY_TYPES).map(|signer| signer.scheme());
+        let About { names, from, to } = describe(&chain)?;
         let certified = CertifiedKey::new(chain, key);
         match certified.keys_match() {
             Ok(()) | Err(rustls::Error::InconsistentKeys(InconsistentKeys::Unknown)) => {}
             Err(rustls::Error::InconsistentKeys(_)) => return Err(TlsError::OtherKey),
             Err(other) => return Err(other.into()),
         }
-        let certified = Arc::new(certified);
-        Ok(Self { certified, names: about.names, valid_from: about.from, expires: about.to })
+        Ok(Self { certified: Arc::new(certified), key_type, names, valid_from: from, expires: to })
     }
 
     /// Reads both from files. They may be the same file.
@@ -126,6 +136,17 @@ impl Certificate {
         }
     }
 
+    /// Whether it has `host` among its names, exactly or by a wildcard.
+    pub(crate) fn covers(&self, host: &str) -> bool {
+        let host = host.strip_suffix('.').unwrap_or(host);
+        self.names.iter().any(|name| match name.strip_prefix("*.") {
+            Some(domain) => {
+                host.split_once('.').is_some_and(|(_, parent)| parent.eq_ignore_ascii_case(domain))
+            }
+            None => name.eq_ignore_ascii_case(host),
+        })
+    }
+
     /// The chain in DER, the certificate of the host first.
     pub fn chain(&self) -> &[CertificateDer<'static>] {
         &self.certified.cert
@@ -146,8 +167,7 @@ pub fn client_files(base: &Path) -> [PathBuf; 2] {
 /// # Errors
 /// If there is none, or a damaged one.
 pub fn chain_of(pem: &[u8]) -> Result<Vec<CertificateDer<'static>>, TlsError> {
-    let chain: Vec<_> = CertificateDer::pem_slice_iter(pem).collect::<Result<_, _>>()?;
-    if chain.is_empty() { Err(TlsError::NoCertificate) } else { Ok(chain) }
+    find_certificates(pem)?.iter().map(Block::decode).collect()
 }
 
 /// The names in the first certificate of a chain, as in [`Certificate::names`].
@@ -160,24 +180,21 @@ pub fn names_of(chain: &[CertificateDer<'_>]) -> Result<Vec<String>, TlsError> {
 
 /// The private key in a PEM text.
 pub(crate) fn key_of(pem: &[u8]) -> Result<PrivateKeyDer<'static>, TlsError> {
-    let encrypted = [&b"BEGIN ENCRYPTED PRIVATE KEY"[..], b"Proc-Type: 4,ENCRYPTED"];
-    if encrypted.iter().any(|mark| pem.windows(mark.len()).any(|part| part == *mark)) {
-        return Err(TlsError::Encrypted);
-    }
-    match PrivateKeyDer::from_pem_slice(pem) {
-        Err(rustls::pki_types::pem::Error::NoItemsFound) => Err(TlsError::NoKey),
-        key => Ok(key?),
-    }
+    find_key(pem)?.decode()
 }
 
 /// A file that anyone may read.
 ///
 /// # Errors
-/// If it cannot be read.
+/// If it cannot be read, or is too large.
 pub fn read(path: &Path) -> Result<Vec<u8>, TlsError> {
     let failed = |source| TlsError::Read { path: path.to_owned(), source };
     let mut text = Vec::new();
-    File::open(path).map_err(failed)?.take(MAX_FILE).read_to_end(&mut text).map_err(failed)?;
+    let mut file = File::open(path).map_err(failed)?.take(MAX_FILE + 1);
+    file.read_to_end(&mut text).map_err(failed)?;
+    if file.limit() == 0 {
+        return Err(failed(io::Error::other("the file is larger than 1 MiB")));
+    }
     Ok(text)
 }
 
@@ -260,6 +277,7 @@ mod tests {
 
     use super::*;
     use crate::authority::{Authority, Scope};
+    use crate::pem::tests::list_variants;
 
     const NOW: Duration = Duration::from_secs(1_800_000_000);
     const DAY: Duration = Duration::from_secs(86_400);
@@ -281,9 +299,19 @@ mod tests {
     #[test]
     fn reads_files_as_people_save_them() {
         let made = identity(&["shop.example"]);
-        let one_file =
-            format!("\u{feff}notes\r\n{}\r\n{}", made.key, made.chain).replace('\n', "\r\n");
-        assert!(Certificate::from_pem(one_file.as_bytes(), one_file.as_bytes()).is_ok());
+        let joined = [made.chain.trim_end(), made.chain.trim_end(), made.key.as_str()].concat();
+        for (name, file) in list_variants(&joined) {
+            assert_eq!(Certificate::from_pem(&file, &file).unwrap().chain().len(), 2, "{name}");
+        }
+    }
+
+    #[test]
+    fn does_not_truncate_large_files() {
+        let file = tempfile::NamedTempFile::new().unwrap();
+        file.as_file().set_len(MAX_FILE).unwrap();
+        read(file.path()).unwrap();
+        file.as_file().set_len(MAX_FILE + 1).unwrap();
+        assert!(read(file.path()).unwrap_err().to_string().contains("larger than 1 MiB"));
     }
 
     #[test]
@@ -295,7 +323,7 @@ mod tests {
         assert!(said(&one.chain, &other.key).contains("another certificate"));
         assert!(said(&one.key, &one.key).contains("no certificate"));
         assert!(said(&one.chain, &one.chain).contains("no private key"));
-        let locked = one.key.replace("BEGIN PRIVATE", "BEGIN ENCRYPTED PRIVATE");
+        let locked = one.key.replace("PRIVATE KEY", "ENCRYPTED PRIVATE KEY");
         assert!(said(&one.chain, &locked).contains("password"));
     }
 

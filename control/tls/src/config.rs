@@ -21,6 +21,8 @@ pub const H2: &[u8] = b"h2";
 pub const H3: &[u8] = b"h3";
 /// ALPN of HTTP/1.1.
 pub const HTTP11: &[u8] = b"http/1.1";
+/// ALPN of HTTP/1.0. A server that lacks it fails the handshake of a client that offers nothing else.
+pub const HTTP10: &[u8] = b"http/1.0";
 
 static BOTH: &[&SupportedProtocolVersion] = &[&TLS13, &TLS12];
 static NEWEST: &[&SupportedProtocolVersion] = &[&TLS13];
@@ -55,7 +57,7 @@ pub fn for_clients(
     let builder = ServerConfig::builder_with_provider(provider());
     let builder = builder.with_protocol_versions(least.versions())?;
     let mut config = builder.with_no_client_auth().with_cert_resolver(names);
-    config.alpn_protocols = vec![H2.to_vec(), HTTP11.to_vec(), ACME_TLS.to_vec()];
+    config.alpn_protocols = vec![H2.to_vec(), HTTP11.to_vec(), HTTP10.to_vec(), ACME_TLS.to_vec()];
     config.ticketer = tickets;
     // Tickets resume sessions everywhere. A table of them would be a lock that all cores share.
     config.session_storage = Arc::new(NoServerSessionStorage {});
@@ -115,7 +117,7 @@ pub fn for_nodes_and_programs(
     let builder = builder.with_protocol_versions(Least::Tls13.versions())?;
     let builder = builder.with_client_cert_verifier(verifier);
     let mut config = builder.with_cert_resolver(Arc::new(Own::of(own)));
-    config.alpn_protocols = vec![H2.to_vec(), HTTP11.to_vec()];
+    config.alpn_protocols = vec![H2.to_vec(), HTTP11.to_vec(), HTTP10.to_vec()];
     config.send_tls13_tickets = 0;
     Ok(config)
 }

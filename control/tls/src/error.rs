@@ -56,9 +56,28 @@ pub enum TlsError {
         "the private key is encrypted: save it without a password (openssl pkey -in KEY -out NEW)"
     )]
     Encrypted,
-    /// A part of the text is not PEM.
-    #[error("not readable as PEM: {0}")]
-    Pem(#[from] rustls::pki_types::pem::Error),
+    /// A PEM block is damaged.
+    #[error("line {line}: {problem}")]
+    Pem {
+        /// The number of its `BEGIN` line, from 1.
+        line: usize,
+        /// What is wrong with it.
+        problem: String,
+    },
+    /// A PEM file has only blocks of another type.
+    #[error("no {wanted}: the file has `BEGIN {found}` instead")]
+    OtherBlock {
+        /// What the file should have.
+        wanted: &'static str,
+        /// The label of its first block.
+        found: String,
+    },
+    /// The file is binary.
+    #[error(
+        "the file is DER or PKCS #12, not PEM: convert it with `openssl x509 -inform der`, \
+         `openssl pkey -inform der` or `openssl pkcs12 -nodes`"
+    )]
+    Binary,
     /// A certificate is damaged.
     #[error("certificate {number} of the chain is not readable: {reason}")]
     Certificate {

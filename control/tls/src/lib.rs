@@ -1,6 +1,6 @@
 //! TLS for clients, origins and nodes: certificates, session tickets, and configurations of rustls.
 //!
-//! - [`certificate`] a chain with its key, as people save them · [`names`] which one a client gets
+//! - [`certificate`] a chain with its key · [`pem`] their files · [`names`] which one a client gets
 //! - [`files`] certificates from files, taken over when they are renewed
 //! - [`tickets`] sessions that resume at any core, edge and process · [`kept_secrets`] also after a restart
 //! - [`authority`] a certificate authority of our own · [`roots`] which authorities count
@@ -31,6 +31,7 @@ pub mod kept_secrets;
 pub mod local;
 pub mod names;
 pub mod node_role;
+pub mod pem;
 pub mod redacted_sites;
 pub mod roots;
 pub mod seal;

@@ -52,8 +52,8 @@ impl Local {
     pub fn read(folder: &Path, clock: fn() -> Duration) -> Result<Self, TlsError> {
         let (certificate, key) =
             (read(&folder.join(CERTIFICATE))?, read_secret(&folder.join(KEY))?);
-        let text = |bytes| String::from_utf8(bytes).map_err(|_binary| TlsError::NoCertificate);
-        let authority = Authority::from_pem(&text(certificate)?, &text(key)?)?;
+        let authority = Authority::from_pem(&certificate, &key)
+            .map_err(|error| TlsError::File { path: folder.to_owned(), source: Box::new(error) })?;
         let (made, hosts, refused) = (Mutex::default(), ArcSwap::default(), Mutex::default());
         Ok(Self { authority, clock, made, hosts, refused })
     }

@@ -1,4 +1,4 @@
-//! Which certificate a client gets: that of the name that it asks for (SNI).
+//! Selects the certificate for a client, by its server name (SNI) and the key types that it supports.
 //!
 //! # Invariants
 //! - The table is replaced as a whole: a handshake sees the old one or the new one.
@@ -15,6 +15,7 @@ use arc_swap::ArcSwap;
 use parking_lot::{Mutex, MutexGuard};
 use rustls::server::{ClientHello, ResolvesServerCert};
 use rustls::sign::CertifiedKey;
+use rustls::{CipherSuite, NamedGroup, SignatureAlgorithm, SignatureScheme};
 
 use crate::certificate::Certificate;
 use crate::challenges::{ACME_TLS, Challenges};
@@ -39,11 +40,40 @@ struct Sources {
     now: Duration,
 }
 
+/// Each list has the best certificate of each key type, in order of preference.
 #[derive(Debug, Default)]
 struct Table {
-    by_name: HashMap<String, Certificate>,
+    by_name: HashMap<String, Vec<Certificate>>,
     /// For clients that name no host, as with an IP address.
-    first: Option<Certificate>,
+    without_name: Vec<Certificate>,
+}
+
+/// The keys whose signatures a client can verify.
+struct KeySupport<'a> {
+    schemes: &'a [SignatureScheme],
+    /// The curves that a certificate may have; `None`: `schemes` alone decides.
+    curves: Option<&'a [NamedGroup]>,
+}
+
+impl<'a> KeySupport<'a> {
+    fn of(hello: &'a ClientHello<'_>) -> Self {
+        // Before TLS 1.3, an ECDSA scheme names no curve: the supported groups do (RFC 8422 §5.1).
+        let is_tls13 = |suite: &CipherSuite| u16::from(*suite) >> 8 == 0x13;
+        let has_tls13 = hello.cipher_suites().iter().any(is_tls13);
+        let curves = if has_tls13 { None } else { hello.named_groups() };
+        Self { schemes: hello.signature_schemes(), curves }
+    }
+
+    fn accepts(&self, certificate: &Certificate) -> bool {
+        let curve = match certificate.key_type {
+            Some(SignatureScheme::ECDSA_NISTP256_SHA256) => Some(NamedGroup::secp256r1),
+            Some(SignatureScheme::ECDSA_NISTP384_SHA384) => Some(NamedGroup::secp384r1),
+            Some(SignatureScheme::ECDSA_NISTP521_SHA512) => Some(NamedGroup::secp521r1),
+            _ => None,
+        };
+        curve.zip(self.curves).is_none_or(|(curve, curves)| curves.contains(&curve))
+            && certificate.certified.key.choose_scheme(self.schemes).is_some()
+    }
 }
 
 impl Names {
@@ -57,7 +87,8 @@ impl Names {
         let _set_once = self.challenges.set(Arc::clone(challenges));
     }
 
-    /// Shows `certificates` from now on. For a name in several of them, the one that expires last counts.
+    /// Shows `certificates` from now on. For a name in several of them, RSA comes last, because its
+    /// signatures cost the most. Otherwise the one that expires last is preferred.
     pub fn replace(&self, certificates: impl IntoIterator<Item = Certificate>) {
         self.replace_from("", certificates);
     }
@@ -94,47 +125,60 @@ impl Names {
         self.sources.lock()
     }
 
-    /// The certificate of `host`: its own, or that of its wildcard.
+    /// The preferred certificate of `host`: its own, or that of its wildcard.
     pub fn of(&self, host: &str) -> Option<Certificate> {
-        self.table.load().of(host).cloned()
+        self.table.load().of(host).first().cloned()
     }
 
     /// Whether a client gets a certificate that asks for this name, or for none.
     pub fn shows(&self, name: Option<&str>) -> bool {
-        self.shown(name).is_some()
+        self.select(name, |_| true).is_some()
     }
 
-    fn shown(&self, name: Option<&str>) -> Option<Certificate> {
-        let of_site = name.and_then(|name| self.local.as_ref()?.of_site(name));
-        let known = of_site.or_else(|| self.table.load().shown(name).cloned());
-        known.or_else(|| self.local.as_ref()?.certificate(name))
+    /// The best certificate for `name` that `is_usable`. If none is, it is the best of all: the
+    /// handshake then fails for its signature, and is not counted as an unknown name.
+    fn select(
+        &self,
+        name: Option<&str>,
+        is_usable: impl Fn(&Certificate) -> bool,
+    ) -> Option<Arc<CertifiedKey>> {
+        let table = self.table.load();
+        let listed = table.shown(name);
+        let local = self.local.as_ref().and_then(|local| {
+            if listed.is_empty() { local.certificate(name) } else { local.of_site(name?) }
+        });
+        let all = || local.iter().chain(listed);
+        let selected = all().find(|&certificate| is_usable(certificate)).or_else(|| all().next());
+        selected.map(|certificate| Arc::clone(&certificate.certified))
     }
 
-    /// All names, and when the certificate that clients get for each expires, since 1970.
+    /// All names, and when the first of the certificates that clients get for each expires, since 1970.
     pub fn expiries(&self) -> BTreeMap<String, Duration> {
         let table = self.table.load();
-        table.by_name.iter().map(|(name, shown)| (name.clone(), shown.expires)).collect()
+        let expiries = table.by_name.iter().filter_map(|(name, listed)| {
+            Some((name.clone(), listed.iter().map(|certificate| certificate.expires).min()?))
+        });
+        expiries.collect()
     }
 
     /// Whether a connection that was opened for the name `opened` may carry requests for `host`.
-    /// Browsers send them if the certificate has both names (RFC 9113 §9.1.1).
+    /// Browsers send them if the certificate has both names (RFC 9113 §9.1.1). Neither QUIC nor a resumed
+    /// session reports which key type was selected, so the certificate of any type is enough.
     pub fn covers(&self, opened: Option<&str>, host: &str) -> bool {
         if opened.is_some_and(|opened| opened.eq_ignore_ascii_case(host)) {
             return true;
         }
         let table = self.table.load();
-        // A host without a certificate cannot be asked for elsewhere: it is not turned away.
-        match (table.shown(opened), table.of(host)) {
-            (Some(shown), Some(own)) => {
-                Arc::ptr_eq(&shown.certified, &own.certified) || shown.chain() == own.chain()
-            }
-            _ => true,
-        }
+        let listed = table.shown(opened);
+        listed.is_empty()
+            || listed.iter().any(|certificate| certificate.covers(host))
+            // A host without a certificate cannot be asked for elsewhere: it is not turned away.
+            || table.of(host).is_empty()
     }
 
     /// Whether there is any certificate.
     pub fn is_empty(&self) -> bool {
-        self.table.load().first.is_none() && self.local.is_none()
+        self.table.load().without_name.is_empty() && self.local.is_none()
     }
 }
 
@@ -144,36 +188,60 @@ impl Sources {
         for (source, certificates) in &self.certificates {
             all.extend(certificates.iter().map(|certificate| (*source, certificate)));
         }
-        let first = all.first().map(|&(_, certificate)| certificate.clone());
+        let first = all.first().map(|&(_, certificate)| certificate);
         all.sort_by_key(|&(source, certificate)| {
-            Reverse((certificate.expires > self.now, source, certificate.expires))
+            let is_rsa = certificate.certified.key.algorithm() == SignatureAlgorithm::RSA;
+            Reverse((certificate.expires > self.now, source, !is_rsa, certificate.expires))
         });
-        let mut by_name = HashMap::new();
+        let mut exact: HashMap<&str, Vec<&Certificate>> = HashMap::new();
         for (_, certificate) in all {
             for name in &certificate.names {
-                by_name.entry(name.clone()).or_insert_with(|| certificate.clone());
+                exact.entry(name.as_str()).or_default().push(certificate);
             }
         }
-        Table { by_name, first }
+        let list = |name: &str| {
+            let wildcard = to_wildcard(name).and_then(|wildcard| exact.get(wildcard.as_str()));
+            keep_one_per_key_type(exact.get(name).into_iter().chain(wildcard).flatten().copied())
+        };
+        let by_name = exact.keys().map(|&name| (name.to_owned(), list(name))).collect();
+        let first_name = first.and_then(|certificate| certificate.names.first());
+        let alternatives = first_name.map(|name| list(name.as_str())).unwrap_or_default();
+        let without_name = keep_one_per_key_type(first.into_iter().chain(&alternatives));
+        Table { by_name, without_name }
     }
 }
 
+/// The first certificate of each key type: no client would get a later one.
+fn keep_one_per_key_type<'c>(all: impl Iterator<Item = &'c Certificate>) -> Vec<Certificate> {
+    let mut kept: Vec<Certificate> = Vec::new();
+    for certificate in all {
+        if kept.iter().all(|earlier| earlier.key_type != certificate.key_type) {
+            kept.push(certificate.clone());
+        }
+    }
+    kept
+}
+
+fn to_wildcard(host: &str) -> Option<String> {
+    Some(format!("*.{}", host.split_once('.')?.1))
+}
+
 impl Table {
-    /// What a client gets that asks for this name, or for none.
-    fn shown(&self, name: Option<&str>) -> Option<&Certificate> {
+    /// What a client may get that asks for this name, or for none.
+    fn shown(&self, name: Option<&str>) -> &[Certificate] {
         match name {
             Some(name) => self.of(name),
-            None => self.first.as_ref(),
+            None => &self.without_name,
         }
     }
 
-    fn of(&self, host: &str) -> Option<&Certificate> {
+    fn of(&self, host: &str) -> &[Certificate] {
         let mut host = Cow::Borrowed(host.strip_suffix('.').unwrap_or(host));
         if host.bytes().any(|byte| byte.is_ascii_uppercase()) {
             host.to_mut().make_ascii_lowercase();
         }
-        let wildcard = || self.by_name.get(&format!("*.{}", host.split_once('.')?.1));
-        self.by_name.get(&*host).or_else(wildcard)
+        let wildcard = || self.by_name.get(&to_wildcard(&host)?);
+        self.by_name.get(&*host).or_else(wildcard).map(Vec::as_slice).unwrap_or_default()
     }
 }
 
@@ -183,7 +251,8 @@ impl ResolvesServerCert for Names {
         if asks {
             return self.challenges.get()?.certificate(hello.server_name()?);
         }
-        Some(self.shown(hello.server_name())?.certified)
+        let support = KeySupport::of(&hello);
+        self.select(hello.server_name(), |certificate| support.accepts(certificate))
     }
 }
 
@@ -191,14 +260,24 @@ impl ResolvesServerCert for Names {
 mod tests {
     use std::time::Duration;
 
+    use rcgen::{KeyPair, PKCS_ECDSA_P384_SHA384, PKCS_RSA_SHA256};
+
     use super::*;
-    use crate::authority::{Authority, Scope};
+    use crate::authority::{Authority, Scope, new_key};
 
     const NOW: Duration = Duration::from_secs(1_800_000_000);
+    const DAY: Duration = Duration::from_secs(86_400);
+    const P256: SignatureScheme = SignatureScheme::ECDSA_NISTP256_SHA256;
+    const P384: SignatureScheme = SignatureScheme::ECDSA_NISTP384_SHA384;
+    const RSA: SignatureScheme = SignatureScheme::RSA_PKCS1_SHA256;
 
-    fn certificate(names: &[&str], days: u64) -> Certificate {
+    fn certificate(names: &[&str], days: u32) -> Certificate {
+        certify(&new_key().unwrap(), names, days)
+    }
+
+    fn certify(key: &KeyPair, names: &[&str], days: u32) -> Certificate {
         let authority = Authority::new("test", Scope::Everything, NOW).unwrap();
-        let made = authority.issue(names, Duration::from_secs(days * 86_400), NOW).unwrap();
+        let made = authority.issue_for_key(key, names, DAY * days, NOW).unwrap();
         Certificate::from_pem(made.chain.as_bytes(), made.key.as_bytes()).unwrap()
     }
 
@@ -264,5 +343,74 @@ mod tests {
         assert!(!names.covers(Some("a.example"), "c.example"));
         assert!(!names.covers(None, "c.example"));
         assert!(names.covers(Some("a.example"), "unknown.example"));
+    }
+
+    #[test]
+    fn a_connection_carries_covered_hosts_that_have_a_certificate_of_their_own() {
+        let names = Names::default();
+        names.replace([
+            certificate(&["a.example", "b.example", "*.a.example"], 9),
+            certificate(&["b.example"], 90),
+            certificate(&["img.a.example"], 90),
+            certificate(&["x.img.a.example"], 90),
+        ]);
+        let rows = [
+            (Some("a.example"), "B.example.", true),
+            (Some("a.example"), "img.a.example", true),
+            (None, "img.a.example", true),
+            (Some("a.example"), "x.img.a.example", false),
+            (Some("b.example"), "a.example", false),
+            (Some("img.a.example"), "www.a.example", false),
+        ];
+        for (opened, host, want) in rows {
+            assert_eq!(names.covers(opened, host), want, "{opened:?}, {host}");
+        }
+    }
+
+    fn assert_selected(
+        names: &Names,
+        name: Option<&str>,
+        support: &KeySupport<'_>,
+        want: &Certificate,
+    ) {
+        let selected = names.select(name, |certificate| support.accepts(certificate)).unwrap();
+        assert!(Arc::ptr_eq(&selected, &want.certified), "{name:?}, {:?}", support.schemes);
+    }
+
+    #[test]
+    fn selects_by_signature_scheme() {
+        let key = KeyPair::generate_for(&PKCS_RSA_SHA256).unwrap();
+        let rsa = certify(&key, &["a.example", "*.a.example"], 90);
+        let ecdsa = certificate(&["a.example", "www.a.example"], 9);
+        let names = Names::default();
+        names.replace([rsa.clone(), ecdsa.clone()]);
+        let rows: [(_, &[SignatureScheme], _); 7] = [
+            (Some("a.example"), &[RSA, P256], &ecdsa),
+            (Some("a.example"), &[RSA], &rsa),
+            (Some("a.example"), &[P384], &ecdsa), // none is usable
+            (Some("www.a.example"), &[RSA, P256], &ecdsa),
+            (Some("www.a.example"), &[RSA], &rsa),
+            (None, &[RSA, P256], &rsa),
+            (None, &[P256], &ecdsa),
+        ];
+        for (name, schemes, want) in rows {
+            assert_selected(&names, name, &KeySupport { schemes, curves: None }, want);
+        }
+        assert_eq!(names.expiries()["a.example"], ecdsa.expires);
+        names.look(NOW + DAY * 10);
+        let support = KeySupport { schemes: &[RSA, P256], curves: None };
+        assert_selected(&names, Some("a.example"), &support, &rsa);
+    }
+
+    #[test]
+    fn selects_by_curve_before_tls13() {
+        let key = KeyPair::generate_for(&PKCS_ECDSA_P384_SHA384).unwrap();
+        let (p384, p256) = (certify(&key, &["a.example"], 90), certificate(&["a.example"], 9));
+        let names = Names::default();
+        names.replace([p256.clone(), p384.clone()]);
+        for (curves, want) in [(None, &p384), (Some(&[NamedGroup::secp256r1][..]), &p256)] {
+            let support = KeySupport { schemes: &[P256, P384], curves };
+            assert_selected(&names, Some("a.example"), &support, want);
+        }
     }
 }

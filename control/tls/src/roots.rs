@@ -1,9 +1,12 @@
 //! Which authorities count for a connection that this process opens.
 
+use std::env;
 use std::path::Path;
 use std::sync::{Arc, OnceLock};
 
 use rustls::RootCertStore;
+use rustls::pki_types::CertificateDer;
+use tracing::warn;
 
 use crate::certificate::{chain_of, read};
 use crate::error::TlsError;
@@ -19,7 +22,7 @@ pub fn system() -> Result<Arc<RootCertStore>, TlsError> {
         return Ok(Arc::clone(roots));
     }
     let mut roots = RootCertStore::empty();
-    roots.add_parsable_certificates(rustls_native_certs::load_native_certs().certs);
+    roots.add_parsable_certificates(load_system_certificates());
     if roots.is_empty() {
         roots.add_parsable_certificates(webpki_root_certs::TLS_SERVER_ROOT_CERTS.iter().cloned());
     }
@@ -27,6 +30,22 @@ pub fn system() -> Result<Arc<RootCertStore>, TlsError> {
         return Err(TlsError::NoRoots);
     }
     Ok(Arc::clone(SYSTEM.get_or_init(|| Arc::new(roots))))
+}
+
+fn load_system_certificates() -> Vec<CertificateDer<'static>> {
+    let mut all = rustls_native_certs::load_native_certs().certs;
+    // The library reads this file too, but skips blocks after a byte order mark or a missing newline.
+    let Some(file) = env::var_os("SSL_CERT_FILE").filter(|file| !file.is_empty()) else {
+        return all;
+    };
+    match read(Path::new(&file)).and_then(|pem| chain_of(&pem)) {
+        Ok(mut more) => {
+            more.retain(|certificate| !all.contains(certificate));
+            all.append(&mut more);
+        }
+        Err(problem) => warn!(%problem, "CAs in SSL_CERT_FILE may be missing"),
+    }
+    all
 }
 
 /// Only the authorities in a PEM file.

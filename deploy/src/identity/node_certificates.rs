@@ -98,7 +98,7 @@ impl Folder {
     /// The authority that was created here.
     pub(crate) fn open(&self) -> Result<Authority, IssueError> {
         let (certificate, key) = self.authority();
-        let read = |path: &Path| match fs::read_to_string(path) {
+        let read = |path: &Path| match fs::read(path) {
             Err(error) if error.kind() == io::ErrorKind::NotFound => {
                 Err(IssueError::NoAuthority { dir: self.0.clone() })
             }

@@ -49,7 +49,7 @@ impl Secured {
         Self { tls: Box::new(tls), begins: true, _open: open }
     }
 
-    /// Whether the client has chosen HTTP/2 or HTTP/1.1 in its handshake; `None`: neither.
+    /// Whether the client has chosen HTTP/2 or HTTP/1 in its handshake; `None`: neither.
     pub(super) fn speaks_http2(&self) -> Option<bool> {
         self.tls.get_ref().1.alpn_protocol().map(|protocol| protocol == H2)
     }
