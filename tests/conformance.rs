@@ -26,7 +26,7 @@
 //!   [`leading`] redirects and rewritten paths · [`guarding`] who may ask, and what responses say
 //! - [`functions`] code that handles requests
 //! - [`explaining`] predictions of `explain` · [`access_log`] lines for tools
-//! - [`limits`], [`idle`], [`least_rate`], [`uploading`] limits for clients
+//! - [`limits`], [`idle`], [`least_rate`], [`uploading`] limits for clients · [`limit_keys`] how they are reported
 //! - [`resilience`], [`resilience::patience`], [`covered`] slow, failing, flapping and dead origins ·
 //!   [`dripping`] their bodies · [`adaptive`] the adaptive limit
 //!
@@ -55,6 +55,7 @@ mod invalidating;
 mod large;
 mod leading;
 mod least_rate;
+mod limit_keys;
 mod limits;
 mod message;
 mod naming;

@@ -70,7 +70,7 @@ fn settings(origin: &Address, listen: &str, admin: &str) -> Result<Edge, Command
     peers.insert("origin".to_owned(), origin.as_str().into());
     let mut edge: Table = toml::from_str(
         "name = \"edge\"\nregion = \"local\"\n[[origin]]\nname = \"origin\"\n\
-         [[site]]\nname = \"site\"\ndefault = true\norigins = [\"origin\"]\nupgrade = [\"websocket\"]",
+         [[site]]\nname = \"site\"\ndefault = true\norigins = [\"origin\"]",
     )
     .expect("it is valid TOML");
     edge.insert("listen".to_owned(), listen.into());

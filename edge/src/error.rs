@@ -42,10 +42,14 @@ pub(crate) enum FetchError {
     #[error("{upstream} sent an incomplete response: {source}")]
     HttpResponseIncomplete { upstream: String, source: BodyError },
     /// The response head exceeds the limits.
-    #[error("{upstream} sent more than {fields} headers, or more than {bytes} bytes of headers")]
+    #[error(
+        "{upstream} sent more than origin.max_headers ({fields}) or origin.max_header_size ({bytes} bytes)"
+    )]
     HttpResponseHeaderSectionSize { upstream: String, fields: usize, bytes: usize },
     /// All connections to this origin are in use, and its queue is full.
-    #[error("{upstream} has {limit} requests in flight and its queue is full")]
+    #[error(
+        "{upstream} has no free slot: see origin.max_requests ({limit}), max_queue and upload_share"
+    )]
     ConnectionLimitReached { upstream: String, limit: u32 },
     /// Its breaker is open after too many failures.
     #[error("{upstream} is unavailable: its breaker is open")]
@@ -215,15 +219,15 @@ impl FetchError {
                 Some(format!("no response within {limit:?}"))
             }
             Self::HttpResponseHeaderSectionSize { fields, bytes, .. } => {
-                Some(format!("a head has at most {fields} fields and {bytes} bytes"))
+                Some(format!("over origin.max_headers ({fields}) or max_header_size ({bytes})"))
             }
             Self::ConnectionLimitReached { limit, .. } => {
-                Some(format!("{limit} requests are in flight and the queue is full"))
+                Some(format!("see origin.max_requests ({limit}), max_queue and upload_share"))
             }
             Self::HttpProtocolError { reason, .. } | Self::HttpRequestError { reason } => {
                 Some((*reason).to_owned())
             }
-            Self::RequestTooLarge { limit } => Some(format!("a body is at most {limit} bytes")),
+            Self::RequestTooLarge { limit } => Some(format!("over accept.body_size ({limit})")),
             Self::DestinationUnavailable { .. } => Some("its breaker is open".to_owned()),
             Self::SharedFailure { .. } => {
                 Some("the request that this one waited for failed".to_owned())

@@ -63,6 +63,7 @@ use crate::request::handler::Clients;
 use crate::run::names::{authorities, https_port};
 use crate::site::purge_selectors::Purges;
 use crate::site::settings::Settings;
+use crate::state::limit_log::LimitLog;
 use crate::state::password_checks::PasswordChecks;
 use crate::state::seed_queue::Pulls;
 use crate::state::{Core, Edge};
@@ -268,6 +269,7 @@ pub(crate) fn build(
         compressor: Compressor::new(&config.compression),
         settings: Arc::new(ArcSwap::from_pointee(settings)),
         counters: EdgeCounters::default(),
+        limit_log: LimitLog::default(),
         staleness: Mutex::new(Staleness::new(Arc::clone(&lag))),
         lag,
         began: clock.mono(),

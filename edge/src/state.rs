@@ -1,5 +1,6 @@
 //! The state that all cores share ([`Edge`]) and the state of each core ([`Core`]).
 
+pub(crate) mod limit_log;
 pub(crate) mod password_checks;
 pub(crate) mod request_context;
 pub(crate) mod seed_queue;
@@ -50,6 +51,7 @@ use crate::site::outcome::Outcome;
 use crate::site::purge_selectors::Purges;
 use crate::site::settings::{Settings, SharedSettings};
 use crate::site::{Site, Sites};
+use crate::state::limit_log::LimitLog;
 use crate::state::password_checks::PasswordChecks;
 use crate::state::seed_queue::Pulls;
 use crate::store::Store;
@@ -117,6 +119,7 @@ pub(crate) struct Edge {
     pub(crate) tunnels: Arc<Tunnels>,
     pub(crate) compressor: Compressor,
     pub(crate) counters: EdgeCounters,
+    pub(crate) limit_log: LimitLog,
     pub(crate) staleness: Mutex<Staleness>,
     /// The consequence of the staleness, for the hit path.
     pub(crate) lag: Arc<ControlLag>,
@@ -136,6 +139,12 @@ impl Edge {
     /// What a reload replaces. A hit asks once.
     pub(crate) fn settings(&self) -> Guard<Arc<Settings>> {
         self.settings.load()
+    }
+
+    /// Logs that `key` has refused a request, or made the edge ignore a part of it.
+    pub(crate) fn log_limit(&self, key: &'static str, site: Option<&Site>, detail: &str) {
+        let site = site.map(|site| site.name.as_str());
+        self.limit_log.report(key, site, detail, self.clock.mono());
     }
 
     /// The age of its purge state.

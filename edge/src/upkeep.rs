@@ -49,7 +49,7 @@ pub(crate) async fn upkeep(edge: Arc<Edge>, stop: CancellationToken) -> Result<(
         checks.spawn(stop.clone().run_until_cancelled_owned(keep_popular(Arc::clone(&edge))));
     }
     let mut is_watching = false;
-    of_origins.follow(&edge.settings().upstreams);
+    of_origins.follow(&edge, &edge.settings().upstreams);
     while stop.run_until_cancelled(sleep(PAUSE)).await.is_some() {
         let now = edge.clock.mono();
         edge.store.unpin(now);
@@ -66,7 +66,7 @@ pub(crate) async fn upkeep(edge: Arc<Edge>, stop: CancellationToken) -> Result<(
             upstream.guard.tick(now);
             upstream.bulkhead.relieve(now);
         }
-        of_origins.follow(&settings.upstreams);
+        of_origins.follow(&edge, &settings.upstreams);
         let functions = &edge.functions;
         if !is_watching && !functions.shelf.files().is_empty() {
             let watching = watch(Arc::clone(&functions.shelf), Arc::clone(&functions.loading));

@@ -53,7 +53,7 @@ async fn large_response_heads_cause_a_clear_error() {
     let many = (0..257).fold(ok("a"), |answer, n| answer.header(&format!("x-{n}"), "y"));
     let large = ok("a").header("x", &"y".repeat(64 << 10));
     let reported = "fra-1; error=http_response_header_section_size; next-hop=origin-1; \
-                details=\"a head has at most 256 fields and 65536 bytes\"";
+                details=\"over origin.max_headers (256) or max_header_size (65536)\"";
     let edge = EdgeProcess::start(&origin, |edge| edge.site[0].resilience = Some(false)).await;
     for (path, answer) in [("/many", many), ("/large", large)] {
         origin.script(path, answer);

@@ -8,6 +8,7 @@
 )]
 
 mod broken_pages;
+mod health_checks;
 mod patience;
 
 use std::sync::Arc;

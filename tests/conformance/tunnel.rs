@@ -22,6 +22,7 @@ use tokio::task::JoinSet;
 use tokio::time::timeout;
 
 use crate::conformance::access_log;
+use crate::conformance::limit_keys::wait_for_key;
 use crate::conformance::site_rules::rules;
 
 const ASK: &str = "GET /chat HTTP/1.1\r\nHost: h\r\nConnection: Upgrade\r\nUpgrade: WebSocket\r\n\
@@ -66,7 +67,6 @@ async fn edge(origin: SocketAddr, change: impl FnOnce(&mut Edge)) -> EdgeProcess
     let unused = ScriptedOrigin::start().await;
     EdgeProcess::start(&unused, |edge| {
         edge.peers.insert("origin-1".parse().unwrap(), origin.to_string().parse().unwrap());
-        edge.site[0].upgrade = vec!["websocket".parse().unwrap()];
         change(edge);
     })
     .await
@@ -185,7 +185,7 @@ async fn unrequested_upgrades_are_origin_errors() {
 #[tokio::test]
 async fn limits_number_and_idle_time_of_tunnels() {
     let (origin, _heard, _serving) = echoing(SWITCHED).await;
-    let edge = edge(origin, |edge| {
+    let mut edge = edge(origin, |edge| {
         edge.accept.max_tunnels = 1.try_into().unwrap();
         edge.accept.tunnel_idle_timeout = timer(1_000);
     })
@@ -201,6 +201,24 @@ async fn limits_number_and_idle_time_of_tunnels() {
     })
     .await;
     drop(third);
+    wait_for_key(&mut edge, "accept.max_tunnels").await;
+    wait_for_key(&mut edge, "accept.tunnel_idle_timeout").await;
+}
+
+#[tokio::test]
+async fn open_tunnels_leave_the_slots_of_the_origin_free() {
+    let (origin, _heard, _serving) = echoing(SWITCHED).await;
+    let edge = edge(origin, |edge| edge.origin[0].max_requests = 1.try_into().unwrap()).await;
+    let mut tunnels = Vec::new();
+    for _ in 0..3 {
+        let (mut stream, head) = open(&edge).await;
+        assert!(head.starts_with("HTTP/1.1 101 "), "{head}");
+        stream.write_all(b"abc").await.unwrap();
+        read_to(&mut stream, ">abc").await;
+        tunnels.push(stream);
+    }
+    assert_eq!(edge.metric("edge_tunnels").await, 3.0);
+    assert_eq!(edge.metric("edge_upstream_in_flight").await, 0.0);
 }
 
 #[tokio::test]

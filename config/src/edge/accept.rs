@@ -55,7 +55,9 @@ pub struct Accept {
     /// The period over which `min_rate` is averaged.
     /// Range: 10ms to 1h.
     pub rate_grace: HumanDuration,
-    /// Maximum size of a request body.
+    /// Maximum size of a request body. A larger one gets a 413. Bodies are streamed to the origin,
+    /// so this does not affect the memory of the edge. Lower it for an origin without a limit of
+    /// its own.
     pub body_size: ByteSize,
     /// Memory for buffered request bodies (see `origin.retry_buffer`). When it is used up, bodies
     /// are streamed to the origin.
@@ -66,7 +68,8 @@ pub struct Accept {
     pub drain_timeout: HumanDuration,
     /// Networks or addresses of proxies and load balancers in front of the edge. Their
     /// `X-Forwarded-For`, `X-Forwarded-Proto`, `X-Forwarded-Host` and `Forwarded` headers are kept
-    /// and extended, and their `X-Forwarded-Proto` becomes part of the cache key. They may start a
+    /// and extended, and `X-Forwarded-Port`, `X-Forwarded-Prefix` and `X-Real-IP` are forwarded.
+    /// Their scheme, port and prefix become part of the cache key. They may start a
     /// connection with a PROXY protocol header (version 1 or 2). The headers are dropped from
     /// such a connection, and from requests of other clients.
     /// Example: `["10.0.0.0/8"]`
@@ -77,7 +80,7 @@ pub struct Accept {
     #[serde(skip_serializing_if = "ProxyProtocol::is_default")]
     pub proxy_protocol: ProxyProtocol,
     /// Maximum number of upgraded connections, such as WebSockets (see `site.upgrade`). Further
-    /// upgrades get a 503.
+    /// upgrades get a 503. Open ones do not use a slot of `origin.max_requests`.
     /// Range: 1 to 1000000.
     pub max_tunnels: NonZeroU32,
     /// Timeout for an upgraded connection with no traffic in either direction.
@@ -107,12 +110,12 @@ impl Default for Accept {
             send_timeout: HumanDuration::secs(30),   // a stalled reader occupies memory
             min_rate: ByteSize::bytes(256),          // a tenth of the slowest mobile networks
             rate_grace: HumanDuration::secs(60),     // a train in a tunnel
-            body_size: ByteSize::mib(64),            // the origin limits uploads itself
+            body_size: ByteSize::tib(1),             // streamed; image layers take gigabytes
             body_memory: ByteSize::mib(64),          // a thousand bodies of the maximum size
             drain_timeout: HumanDuration::secs(10),  // below the 30 s that orchestrators allow
             trusted_proxies: Vec::new(),             // any client can send these fields
             proxy_protocol: ProxyProtocol::Optional,
-            max_tunnels: some(1_024), // each needs two connections and a slot at its origin
+            max_tunnels: some(1_024), // each needs two connections
             tunnel_idle_timeout: HumanDuration::secs(120), // twice the interval of browsers' pings
             trace: false,             // it reveals fields that proxies have added
         }

@@ -10,7 +10,7 @@ use std::str::FromStr;
 use serde::{Deserialize, Deserializer, Serialize, Serializer, de};
 
 use crate::limits::{time_limit, within};
-use crate::units::{HumanDuration, Ratio};
+use crate::units::{Host, HumanDuration, Ratio};
 use crate::violation::{KeyPath, Violation};
 
 const MINUTE: HumanDuration = HumanDuration::secs(60);
@@ -273,6 +273,12 @@ pub struct Health {
     /// client requests show the origin's health.
     /// Example: `"/healthz"`
     pub path: Option<String>,
+    /// The `Host` header of the checks. Set it if the origin rejects the default, as it may for a
+    /// site with `preserve_host` and no `hosts`.
+    /// Default: the host of cacheable requests. That is `origin.authority` if any site sends it, or
+    /// else `default_host` or the first of `hosts` of the first site with this origin.
+    /// Example: `"shop.example"`
+    pub host: Option<Host>,
     /// Time between checks.
     /// Range: 10ms to 1h.
     pub interval: HumanDuration,
@@ -297,6 +303,7 @@ impl Default for Health {
     fn default() -> Self {
         Self {
             path: None,
+            host: None,
             interval: HumanDuration::secs(5),
             jitter: Ratio::new(0.2),
             timeout: HumanDuration::secs(2),

@@ -202,9 +202,10 @@ pub struct Site {
     #[serde(default)]
     pub negative: Option<BTreeMap<Statuses, HumanDuration>>,
     /// The protocols that HTTP/1.1 clients may upgrade to (RFC 9110 §7.8). For others the edge
-    /// ignores the `Upgrade` header. HTTP itself (`h2c`) is not allowed.
-    /// Example: `["websocket"]`
-    #[serde(default)]
+    /// ignores the `Upgrade` header. HTTP itself (`h2c`) is not allowed. The default applies only
+    /// in the file of an edge: a site in the control plane allows no protocol unless it has this
+    /// key.
+    #[serde(default = "default_upgrade")]
     pub upgrade: Vec<Protocol>,
     /// Forwards interim responses (1xx), such as 103 Early Hints, to HTTP/1.1 clients. RFC 9110
     /// §15.2 requires this, but some clients mistake them for the final response. HTTP/2 clients
@@ -278,6 +279,10 @@ fn default_cache_status() -> bool {
 
 fn default_hsts() -> HumanDuration {
     HumanDuration::secs(0) // browsers cannot be told to forget it
+}
+
+fn default_upgrade() -> Vec<Protocol> {
+    "websocket".parse::<Protocol>().into_iter().collect() // the origin still decides where
 }
 
 fn default_shielded() -> bool {

@@ -73,6 +73,8 @@ fn read(name: &str, value: &Value, source: Source) -> Result<Site, Violations> {
     let (mut found, mut misnamed) = (Vec::new(), None);
     let mut fields = fields.clone();
     without_nulls(&mut fields);
+    // Stored sites without the key have never allowed WebSocket, and older edges read them that way.
+    fields.entry("upgrade").or_insert_with(|| Value::Array(Vec::new()));
     let said = fields.entry("name").or_insert_with(|| Value::from(name.as_str())).clone();
     if said.as_str() != Some(name.as_str()) {
         misnamed = Some(at.key("name").breaks(&said, format!("must be {name}, or be omitted")));
@@ -131,7 +133,7 @@ mod tests {
     use serde_json::{Value, json};
 
     use super::{is_site, site_from_json, stored_site_from_json};
-    use crate::edge::Profile;
+    use crate::edge::{Profile, Site};
 
     fn rules(name: &str, value: &Value) -> Vec<String> {
         let found = site_from_json(name, value).unwrap_err();
@@ -156,6 +158,15 @@ mod tests {
         assert_eq!(site.rule[1].when.header[0].name, "X-Beta");
         let again = serde_json::to_value(&site).unwrap();
         assert_eq!(site_from_json("shop", &again).unwrap(), site);
+    }
+
+    #[test]
+    fn websocket_is_the_default_only_in_files() {
+        let file: Site = toml::from_str("name = 's'\ndefault = true\norigins = ['o']").unwrap();
+        assert_eq!(json!(file.upgrade), json!(["websocket"]));
+        assert_eq!(stored_site_from_json("s", &json!(file)).unwrap(), file);
+        let stored = json!({"default": true, "origins": ["o"]});
+        assert!(stored_site_from_json("s", &stored).unwrap().upgrade.is_empty());
     }
 
     #[test]

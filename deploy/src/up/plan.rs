@@ -34,7 +34,7 @@ use meridian_config::role::Role;
 use meridian_config::shared::traces::Traces;
 use meridian_config::shared::{Log, Peers, Scope, Token};
 use meridian_config::tls::Tls;
-use meridian_config::units::{ByteSize, HumanDuration, NodeName};
+use meridian_config::units::{HumanDuration, NodeName};
 use meridian_control_tls::node_role::NodeRole;
 use meridian_links::net::Spec;
 use serde::de::DeserializeOwned;
@@ -390,7 +390,6 @@ impl Planner<'_> {
             certificate: Vec::new(),
             accept: Accept {
                 drain_timeout: EDGE_DRAIN,
-                body_size: ByteSize::tib(1), // uploads pass through; layers of images take gigabytes
                 trusted_proxies: self.options.trusted_proxies.clone(),
                 ..Accept::default()
             },

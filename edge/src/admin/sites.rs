@@ -37,10 +37,10 @@ impl Admin {
     }
 }
 
-/// The keys of `site` that differ from their defaults, and those without a default.
+/// The keys of `site` that differ from their defaults in the control plane, and those without a default.
 fn without_defaults(site: &SiteConfig) -> Value {
     let mut value = json!(site);
-    let plain = json!({"name": site.name, "origins": []});
+    let plain = json!({"name": site.name, "origins": [], "upgrade": []});
     let plain = serde_json::from_value::<SiteConfig>(plain).map(|plain| json!(plain));
     if let (Some(keys), Ok(plain)) = (value.as_object_mut(), plain) {
         keys.retain(|key, value| {
@@ -68,5 +68,14 @@ mod tests {
             "preserve_host": true, "stale_patience": "2s", "upgrade": ["websocket"]});
         assert_eq!(shown, want);
         assert_eq!(site_from_json("shop", &shown).unwrap(), site);
+    }
+
+    #[test]
+    fn a_site_keeps_its_upgrades_when_it_moves_to_the_control_plane() {
+        for more in ["", "upgrade = []"] {
+            let text = format!("name = 'shop'\ndefault = true\norigins = ['o']\n{more}");
+            let site: SiteConfig = toml::from_str(&text).unwrap();
+            assert_eq!(site_from_json("shop", &without_defaults(&site)).unwrap(), site, "{more}");
+        }
     }
 }

@@ -2,7 +2,8 @@
 //! may request, and copies bytes in both directions.
 //!
 //! A tunnel starts when the origin answers 101 to a request for one of the site's protocols. It
-//! runs in the task of the client connection and keeps its permit, and the one at the origin. It
+//! runs in the task of the client connection and keeps its permit. It returns the one at the origin:
+//! tunnels last for hours and would starve requests, so `accept.max_tunnels` bounds them instead. It
 //! ends when either side closes, after `accept.tunnel_idle_timeout` without a byte, or when the
 //! edge drains: a drain has to end, and a tunnel may not. Purges do not affect tunnels.
 //!
@@ -26,7 +27,7 @@ use tokio::io::{AsyncRead, AsyncWrite, ReadBuf, copy_bidirectional};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio::time::sleep;
 use tokio_util::sync::CancellationToken;
-use tracing::debug;
+use tracing::{debug, info};
 
 use crate::downstream::record::Record;
 use crate::http::request_body::ClientBody;
@@ -63,19 +64,22 @@ impl Tunnels {
     }
 }
 
-/// The protocol of the site that this request wants to switch to, if any.
-pub(crate) fn wanted<'s>(offered: &'s [String], request: &Request<ClientBody>) -> Option<&'s str> {
+/// The one of the `offered` protocols that this request wants to switch to, if any.
+pub(crate) fn wanted<'s>(
+    offered: &'s [impl AsRef<str>],
+    request: &Request<ClientBody>,
+) -> Option<&'s str> {
     let asks = *request.method() == Method::GET
         && request.version() == Version::HTTP_11
         && request.body().is_end_stream()
         && names(request.headers(), &header::CONNECTION).any(|o| o.eq_ignore_ascii_case("upgrade"));
     // In the client's order of preference.
     asks.then(|| {
-        names(request.headers(), &header::UPGRADE)
-            .find_map(|name| offered.iter().find(|offer| offer.eq_ignore_ascii_case(name)))
+        names(request.headers(), &header::UPGRADE).find_map(|name| {
+            offered.iter().map(AsRef::<str>::as_ref).find(|offer| offer.eq_ignore_ascii_case(name))
+        })
     })
     .flatten()
-    .map(String::as_str)
 }
 
 /// Whether a response switches the connection to `protocol`.
@@ -187,12 +191,12 @@ impl Drop for Moved {
     }
 }
 
-async fn carry(near: OnUpgrade, mut far: Lease, tunnels: &Tunnels, moved: &Moved) {
+async fn carry(near: OnUpgrade, far: Lease, tunnels: &Tunnels, moved: &Moved) {
+    let Some(far) = far.into_wire() else { return };
     let near = match near.await {
         Ok(near) => near,
         Err(error) => return debug!(%error, "tunnel setup failed"),
     };
-    let Some(far) = far.wire_mut() else { return };
     let ([up, down], [moved_up, moved_down]) = (&tunnels.bytes, &moved.bytes);
     let mut near = Counted { io: TokioIo::new(near), total: up, moved: moved_up };
     let mut far = Counted { io: far, total: down, moved: moved_down };
@@ -202,7 +206,9 @@ async fn carry(near: OnUpgrade, mut far: Lease, tunnels: &Tunnels, moved: &Moved
                 debug!(%error, "tunnel failed");
             }
         }
-        () = silence(moved, tunnels.idle) => debug!("tunnel closed: idle timeout"),
+        () = silence(moved, tunnels.idle) => {
+            info!(key = "accept.tunnel_idle_timeout", "idle tunnel closed");
+        }
     }
 }
 

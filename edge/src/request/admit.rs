@@ -28,6 +28,7 @@ use meridian_edge_rules::exchange::RequestView;
 use crate::access_rules::error_pages::ErrorPages;
 use crate::access_rules::function;
 use crate::access_rules::function::subrequest::Answering;
+use crate::access_rules::link_map::LinkMap;
 use crate::access_rules::passage::{Passage, Waiting};
 use crate::access_rules::progress::{Clearance, Progress};
 use crate::access_rules::{self, Halt};
@@ -42,7 +43,7 @@ use crate::http::signed::is_signed;
 use crate::http::unkeyed_input::is_ambiguous;
 use crate::http::withheld::remove_connection_options;
 use crate::request::serve::{self, Admitted, Answer, Answered};
-use crate::request::upgrade::upgrade;
+use crate::request::upgrade::{self, Obstacle};
 use crate::request::{ambiguous_request, https, purge_method, reject};
 use crate::respond;
 use crate::site::outcome::Outcome;
@@ -67,7 +68,7 @@ pub(crate) fn admit<R: Answered>(
     if let Some(refusal) = ambiguous_request::refused(request, peer.connection) {
         return Answer::ready(refusal).into();
     }
-    if let Some(refusal) = reject::refusal(request, &settings.accept) {
+    if let Some(refusal) = reject::refusal(edge, request, &settings.accept) {
         return Answer::ready(respond::with_proxy_status(&edge.name, refusal)).into();
     }
     if let Some(proof) = proof(edge, request) {
@@ -172,7 +173,9 @@ fn at_gate<R: Answered>(
             let Progress { matched, clearance, seen_as, .. } = &progress;
             let (limited_by, seen_as) = (clearance.passed.limits, seen_as.as_ref());
             let peer = Peer { is_plain, matched: *matched, limited_by, seen_as, ..peer };
+            let links = LinkMap::of(site, request, peer, &progress);
             behind_gate(core, site, request, peer, extra, Some(clearance), answer)
+                .map_links(site, links)
                 .with_pages(pages)
                 .with(extra)
                 .holding(places)
@@ -236,11 +239,17 @@ fn behind_gate<R: Answered>(
     if purge_method::is_order(&core.edge, request) {
         return serve::pass(core, site, mem::take(request), Fwd::Method, peer).into();
     }
-    if site.function.is_some()
-        && let Some(answering) =
+    if site.function.is_some() {
+        let is_websocket = !peer.is_plain && upgrade::is_websocket(request);
+        if let Some(answering) =
             function::handle(core, site, request, peer, clearance, handle_subrequest)
-    {
-        return Answer::Later(answering).into();
+        {
+            let mut handled = Answer::Later(answering);
+            if is_websocket {
+                handled = upgrade::report_ignored(core, site, Obstacle::Function, handled);
+            }
+            return handled.into();
+        }
     }
     at_cache(core, site, request, peer, extra, answer)
 }
@@ -256,12 +265,17 @@ fn at_cache<R: Answered>(
 ) -> R {
     let matched = peer.matched;
     let withheld = site.rules.withhold_headers(matched, request.headers_mut());
-    if !site.upgrade.is_empty()
-        && let Some(protocol) = wanted(&site.upgrade, request)
-    {
-        let protocol = protocol.to_owned();
-        withheld.attach(request.extensions_mut());
-        return upgrade(core, site, mem::take(request), protocol, peer).into();
+    if !peer.is_plain && request.headers().contains_key(header::UPGRADE) {
+        if let Some(protocol) = wanted(site.upgrade.as_slice(), request) {
+            let protocol = protocol.to_owned();
+            withheld.attach(request.extensions_mut());
+            return upgrade::upgrade(core, site, mem::take(request), protocol, peer).into();
+        }
+        if upgrade::is_websocket(request) {
+            withheld.attach(request.extensions_mut());
+            let passed = serve::pass(core, site, mem::take(request), Fwd::Bypass, peer);
+            return upgrade::report_ignored(core, site, Obstacle::NotListed, passed).into();
+        }
     }
     if !may_use_store(request, peer) {
         let why = if is_cacheable(request.method()) { Fwd::Bypass } else { Fwd::Method };
@@ -271,13 +285,18 @@ fn at_cache<R: Answered>(
     if !peer.is_plain && has_more_ranges(request.headers(), core.edge.settings().accept.max_ranges)
     {
         request.headers_mut().remove(header::RANGE); // RFC 9110 §14.2 allows ignoring it
+        core.edge.log_limit("accept.max_ranges", Some(site), "Range ignored: too many ranges");
     }
     key::with_room(|key| {
         let (target, fields) = (request.uri(), request.headers());
         evaluate::write_key(key, site, peer.scheme(fields), target, fields, matched);
         key::add_seen(key, peer.seen_as.map(|seen| &**seen));
-        if let Some(said) = peer.said() {
-            key::add_said(key, said);
+        // Other edges are trusted, so a direct client skips both.
+        if peer.trusted || peer.inner.is_some() {
+            key::add_public_url(key, &peer.read_public_url(fields));
+            if let Some(said) = peer.said() {
+                key::add_said(key, said);
+            }
         }
         let view = RequestView { method: request.method(), headers: fields };
         let now = core.now();

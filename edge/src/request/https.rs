@@ -56,7 +56,8 @@ pub(crate) fn refusal(
     {
         return Some(redirect(method, location));
     }
-    let (status, detail) = (StatusCode::FORBIDDEN, "this site requires https");
+    let (status, detail) = (StatusCode::FORBIDDEN, "site.https allows only HTTPS");
+    edge.log_limit("site.https", Some(site), detail);
     let error = "http_request_denied";
     Some(respond::own_error(&edge.name, error, method, status, "https_only", detail))
 }

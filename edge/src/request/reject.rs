@@ -19,6 +19,7 @@ use crate::http::message_writer::write_field;
 use crate::http::unkeyed_input::SENSITIVE;
 use crate::request::ambiguous_request::ending;
 use crate::respond::problem;
+use crate::state::Edge;
 use crate::upstream::peer_edges::is_internal;
 
 const ALLOW: HeaderValue = HeaderValue::from_static("GET, HEAD, POST, PUT, PATCH, DELETE, OPTIONS");
@@ -27,6 +28,7 @@ const ALLOW_WITH_TRACE: HeaderValue =
 
 /// The response, if the edge itself has to give it.
 pub(crate) fn refusal<B: HttpBody>(
+    edge: &Edge,
     request: &Request<B>,
     limits: &Accept,
 ) -> Option<Response<Body>> {
@@ -44,16 +46,19 @@ pub(crate) fn refusal<B: HttpBody>(
     let target = request.uri().path_and_query().map_or(0, |target| target.as_str().len());
     if target as u64 > limits.target_size.get() {
         let detail = "the target is longer than accept.target_size";
+        edge.log_limit("accept.target_size", None, detail);
         return refuse(StatusCode::URI_TOO_LONG, "target_too_long", detail);
     }
     if request.version() >= Version::HTTP_2
         && request.headers().len() > usize::from(limits.max_headers.get())
     {
         let status = StatusCode::REQUEST_HEADER_FIELDS_TOO_LARGE;
-        return refuse(status, "head_too_large", "more headers than accept.max_headers");
+        let detail = "more headers than accept.max_headers";
+        edge.log_limit("accept.max_headers", None, detail);
+        return refuse(status, "head_too_large", detail);
     }
     match *method {
-        Method::TRACE => trace(request, limits),
+        Method::TRACE => trace(edge, request, limits),
         Method::OPTIONS => options(request, limits),
         _ => None,
     }
@@ -88,10 +93,15 @@ fn options<B>(request: &Request<B>, limits: &Accept) -> Option<Response<Body>> {
 }
 
 /// Off by default: `TRACE` would show a client the fields that proxies have added.
-fn trace<B: HttpBody>(request: &Request<B>, limits: &Accept) -> Option<Response<Body>> {
+fn trace<B: HttpBody>(
+    edge: &Edge,
+    request: &Request<B>,
+    limits: &Accept,
+) -> Option<Response<Body>> {
     let method = request.method();
     if !limits.trace {
-        let (status, detail) = (StatusCode::METHOD_NOT_ALLOWED, "TRACE is disabled");
+        let (status, detail) = (StatusCode::METHOD_NOT_ALLOWED, "accept.trace is off");
+        edge.log_limit("accept.trace", None, detail);
         let mut response = problem(method, status, "method_not_allowed", detail);
         response.headers_mut().insert(header::ALLOW, ALLOW);
         return Some(response);

@@ -20,6 +20,7 @@ use meridian_edge_rules::time::Now;
 
 use crate::access_rules::error_pages::ErrorPages;
 use crate::access_rules::limits;
+use crate::access_rules::link_map::LinkMap;
 use crate::collapse::flight::WaiterGuard;
 use crate::collapse::shared_fetch::{Found, SharedFetch, join_or_lead};
 use crate::collapse::{Lead, Role};
@@ -34,6 +35,7 @@ use crate::fetch::request_head::Purpose;
 use crate::fetch::task::FetchTask;
 use crate::fetch::waiting_request::Waiter;
 use crate::http::extra_fields::{self, Extra, ExtraFields};
+use crate::http::host;
 use crate::http::request_body::{ClientBody, RequestBody};
 use crate::http::withheld::Withheld;
 use crate::purge::epochs::Demand;
@@ -48,6 +50,7 @@ use crate::respond;
 use crate::respond::control_lag_policy::{Closed, ControlLagPolicy};
 use crate::respond::from_store::{StoredAnswer, find_again, hit, missing, unsatisfiable};
 use crate::respond::range_outcome::RangeOutcome;
+use crate::site::origin_links::restore_query;
 use crate::site::outcome::Outcome;
 use crate::site::{Site, evaluate};
 use crate::state::Core;
@@ -98,6 +101,9 @@ pub(crate) trait Answered: From<Answer> {
     /// Puts a page of the site in place of an error.
     fn with_pages(self, pages: Option<ErrorPages>) -> Self;
 
+    /// Undoes a rewrite in the links of the response.
+    fn map_links(self, site: &Arc<Site>, links: Option<LinkMap>) -> Self;
+
     /// Sets `Alt-Svc`. That of an origin would lead clients past this edge.
     fn announcing(self, alternative: &HeaderValue) -> Self;
 }
@@ -128,6 +134,12 @@ impl Answered for Answer {
             Some(pages) => self.changed(move |response| pages.put(response)),
             None => self,
         }
+    }
+
+    fn map_links(self, site: &Arc<Site>, links: Option<LinkMap>) -> Self {
+        let Some(links) = links else { return self };
+        let site = Arc::clone(site);
+        self.changed(move |response| links.apply(&site, response))
     }
 
     fn announcing(self, alternative: &HeaderValue) -> Self {
@@ -262,6 +274,10 @@ fn decided(core: &Arc<Core>, admitted: Admitted<'_>) -> Answer {
             let (matched, child) = (peer.matched, peer.child.map(|child| &**child));
             let answer = StoredAnswer { key, stored: &stored, age, ttl, matched, child };
             let mut response = hit(core, site, &view, &answer, now.mono);
+            if response.status().is_redirection() {
+                let own = host::authority(request.uri(), view.headers);
+                restore_query(site, matched, request.uri().query(), own, &mut response);
+            }
             if stored.body().source().is_some()
                 && !response.body().is_end_stream()
                 && let Some(rest) = after_disk::elsewhere(core, site, key, &request, &stored, peer)
@@ -372,7 +388,7 @@ pub(crate) fn pass(
     };
     let limit = core.edge.settings().accept.body_size.get();
     if request.body().size_hint().lower() > limit {
-        let response = too_large(&core.edge.name, request.method(), limit);
+        let response = too_large(core, site, request.method(), limit);
         return Answer::ready(core.counted(site, Outcome::Refused, response));
     }
     let (context, body) = outbound(core, site, request, peer);
@@ -400,10 +416,11 @@ fn pass_or_stale(
 }
 
 /// The request body exceeds `accept.body_size`.
-fn too_large(edge: &str, method: &Method, limit: u64) -> Response<Body> {
-    let detail = format!("the request body is larger than {limit} bytes");
+fn too_large(core: &Core, site: &Site, method: &Method, limit: u64) -> Response<Body> {
+    let detail = format!("the request body is larger than accept.body_size ({limit} bytes)");
+    core.edge.log_limit("accept.body_size", Some(site), &detail);
     let (error, status) = ("http_request_error", StatusCode::PAYLOAD_TOO_LARGE);
-    respond::own_error(edge, error, method, status, "too_large", &detail)
+    respond::own_error(&core.edge.name, error, method, status, "too_large", &detail)
 }
 
 /// Asks upstream for one client. `stale`: the same request, if a stale response may replace a
@@ -461,9 +478,7 @@ pub(super) async fn forward_to(
                 }
             }
         }
-        Err(FetchError::RequestTooLarge { limit }) => {
-            too_large(&core.edge.name, &client.method, limit)
-        }
+        Err(FetchError::RequestTooLarge { limit }) => too_large(core, site, &client.method, limit),
         Err(error) => closed
             .refused(core, site, client, &error, &status)
             .unwrap_or_else(|| respond::upstream_error(&core.edge.name, client, &error, &status)),

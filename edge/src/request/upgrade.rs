@@ -2,12 +2,14 @@
 
 use std::sync::Arc;
 
-use http::{Request, StatusCode};
+use http::{HeaderValue, Request, StatusCode};
 use meridian_edge_rules::decide::Fwd;
+use meridian_edge_rules::proxy_status::{PROXY_STATUS, ProxyStatus};
 
 use crate::downstream::client_request::{ClientRequest, Peer};
-use crate::downstream::tunnel::Far;
+use crate::downstream::tunnel::{Far, wanted};
 use crate::fetch::request_head::Purpose;
+use crate::http::extra_fields::{Change, Extra};
 use crate::http::request_body::{ClientBody, RequestBody};
 use crate::http::withheld::Withheld;
 use crate::request::serve::{Answer, forward_to, leave};
@@ -16,6 +18,43 @@ use crate::site::Site;
 use crate::site::outcome::Outcome;
 use crate::state::Core;
 use crate::state::request_context::RequestContext;
+
+/// Why a WebSocket request is handled as a normal one.
+#[derive(Debug, Clone, Copy)]
+pub(crate) enum Obstacle {
+    NotListed,
+    Function,
+}
+
+/// Whether a request is a WebSocket handshake. Other protocols are ignored silently, because some
+/// HTTP libraries offer `h2c` or TLS with every request.
+pub(crate) fn is_websocket(request: &Request<ClientBody>) -> bool {
+    wanted(&["websocket"], request).is_some()
+}
+
+/// Names the key that prevents a WebSocket, in the log and in `Proxy-Status`. The client would
+/// otherwise only see the origin's response to a request without `Upgrade`.
+pub(crate) fn report_ignored(
+    core: &Core,
+    site: &Site,
+    obstacle: Obstacle,
+    answer: Answer,
+) -> Answer {
+    let (key, detail) = match obstacle {
+        Obstacle::NotListed => ("site.upgrade", "Upgrade ignored: add websocket to site.upgrade"),
+        Obstacle::Function => {
+            ("site.function.when", "Upgrade ignored: exclude this path with site.function.when")
+        }
+    };
+    core.edge.log_limit(key, Some(site), detail);
+    let proxy = core.edge.name.as_str();
+    let member = ProxyStatus { proxy, details: Some(detail), ..ProxyStatus::default() };
+    let mut extra = Extra::default();
+    if let Ok(value) = HeaderValue::from_str(&member.to_string()) {
+        extra.push(PROXY_STATUS, Change::Add(value));
+    }
+    answer.within(extra)
+}
 
 /// Forwards a request that wants to switch to `protocol`. If the origin does not switch, the client
 /// gets a normal response.
@@ -33,6 +72,7 @@ pub(crate) fn upgrade(
     let Some(place) = core.edge.tunnels.place() else {
         let (status, detail) =
             (StatusCode::SERVICE_UNAVAILABLE, "limit of accept.max_tunnels reached");
+        core.edge.log_limit("accept.max_tunnels", Some(site), detail);
         let response = respond::problem(request.method(), status, "too_many_tunnels", detail);
         return Answer::ready(core.counted(site, Outcome::Refused, response));
     };

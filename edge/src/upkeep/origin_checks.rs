@@ -3,8 +3,10 @@
 use std::convert::Infallible;
 use std::sync::Arc;
 
+use meridian_config::edge::Site as SiteConfig;
 use tokio::task::{AbortHandle, JoinSet};
 
+use crate::state::Edge;
 use crate::upstream::Upstream;
 use crate::upstream::checks::check;
 
@@ -17,7 +19,7 @@ pub(super) struct OriginChecks {
 
 impl OriginChecks {
     /// Begins and ends checks, so that they are those of `upstreams`.
-    pub(super) fn follow(&mut self, upstreams: &[Arc<Upstream>]) {
+    pub(super) fn follow(&mut self, edge: &Arc<Edge>, upstreams: &[Arc<Upstream>]) {
         self.running.retain(|(known, task)| {
             let stays = upstreams.iter().any(|upstream| Arc::ptr_eq(upstream, known));
             if !stays {
@@ -28,9 +30,96 @@ impl OriginChecks {
         while self.tasks.try_join_next().is_some() {}
         for upstream in upstreams.iter().filter(|upstream| upstream.checks.path.is_some()) {
             if !self.running.iter().any(|(known, _)| Arc::ptr_eq(known, upstream)) {
-                let task = self.tasks.spawn(check(Arc::clone(upstream)));
+                let edge = Arc::clone(edge);
+                let host = move |upstream: &Upstream| find_host(&edge, upstream);
+                let task = self.tasks.spawn(check(Arc::clone(upstream), host));
                 self.running.push((Arc::clone(upstream), task));
             }
         }
+    }
+}
+
+/// Runs for each check, because sites change while their origins stay.
+fn find_host(edge: &Edge, upstream: &Upstream) -> Option<String> {
+    let sites = edge.sites.load();
+    let configs = sites.all().iter().map(|site| &*site.config);
+    let host = if upstream.is_shield {
+        select_shield_host(configs)
+    } else {
+        select_origin_host(configs, &upstream.name)
+    };
+    host.map(str::to_owned)
+}
+
+/// A `Host` that cacheable requests of `sites` send to `origin`; `None`: its own authority. If any
+/// site sends that, it wins: the health of an origin should not depend on a single site.
+fn select_origin_host<'s>(
+    sites: impl Iterator<Item = &'s SiteConfig>,
+    origin: &str,
+) -> Option<&'s str> {
+    let mut first = None;
+    for site in sites {
+        if !site.origins.iter().chain(&site.backup_origins).any(|name| name.as_str() == origin) {
+            continue;
+        }
+        let host = match &site.default_host {
+            Some(host) => Some(host.as_str()),
+            None if site.preserve_host => site.hosts.first().map(|host| host.as_str()),
+            None => return None,
+        };
+        first = first.or(host);
+    }
+    first
+}
+
+/// The same for a shield, which routes by `Host` and answers 421 to its own address, unless it has
+/// a default site.
+fn select_shield_host<'s>(sites: impl Iterator<Item = &'s SiteConfig>) -> Option<&'s str> {
+    let mut first = None;
+    for site in sites.filter(|site| site.shielded) {
+        if site.default {
+            return None;
+        }
+        first = first.or(site.hosts.first());
+    }
+    first.map(|host| host.as_str())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn parse_sites(keys: &[&str]) -> Vec<SiteConfig> {
+        keys.iter().map(|keys| toml::from_str(&format!("name = 's'\n{keys}")).unwrap()).collect()
+    }
+
+    #[test]
+    fn origins_get_the_host_of_cacheable_requests() {
+        let plain = "origins = ['o']\nhosts = ['plain.example']";
+        let fixed = "origins = ['o']\nhosts = ['a.example']\ndefault_host = 'fixed.example:81'";
+        let preserved = "origins = ['o']\nhosts = ['a.example', 'b.example']\npreserve_host = true";
+        let any_host = "origins = ['o']\ndefault = true\npreserve_host = true";
+        let backup = "origins = ['p']\nbackup_origins = ['o']\ndefault_host = 'backup.example:81'";
+        let rows: [(&[&str], _); 7] = [
+            (&[plain], None),
+            (&[fixed, preserved], Some("fixed.example:81")),
+            (&[preserved], Some("a.example")),
+            (&[any_host], None),
+            (&[any_host, preserved], Some("a.example")),
+            (&[fixed, plain], None),
+            (&["origins = ['p']", backup], Some("backup.example:81")),
+        ];
+        for (keys, want) in rows {
+            assert_eq!(select_origin_host(parse_sites(keys).iter(), "o"), want, "{keys:?}");
+        }
+    }
+
+    #[test]
+    fn shields_get_a_host_that_they_serve() {
+        let direct = "origins = ['o']\nhosts = ['direct.example']\nshielded = false";
+        let named = "origins = ['o']\nhosts = ['a.example']";
+        assert_eq!(select_shield_host(parse_sites(&[direct, named]).iter()), Some("a.example"));
+        let default = "origins = ['o']\ndefault = true";
+        assert_eq!(select_shield_host(parse_sites(&[named, default]).iter()), None);
     }
 }

@@ -10,8 +10,9 @@ use http::uri::PathAndQuery;
 use http::{HeaderValue, Response, header};
 use meridian_config::edge::resilience::Health;
 use tokio::time::sleep;
-use tracing::debug;
+use tracing::{debug, warn};
 
+use crate::http::host::folded;
 use crate::upstream::Upstream;
 use crate::upstream::connect::{Connected, Offer, connect};
 use crate::upstream::exchange::{failure, unanswered};
@@ -20,14 +21,32 @@ use crate::upstream::request::OriginRequest;
 use crate::upstream::resilience::deadline::Deadline;
 use crate::upstream::resilience::health::Sign;
 
-/// Checks `upstream` regularly, forever, if configured.
+/// Checks `upstream` regularly, forever, if configured. `find_host` returns the `Host` that sites send
+/// to it now, unless that is its own authority.
 ///
 /// Cancel-safe.
-pub(crate) async fn check(upstream: Arc<Upstream>) -> Option<Infallible> {
+pub(crate) async fn check(
+    upstream: Arc<Upstream>,
+    find_host: impl Fn(&Upstream) -> Option<String>,
+) -> Option<Infallible> {
     let path = upstream.checks.path.clone()?;
+    let mut was_good = true;
     loop {
-        let is_good = is_good(&upstream, &path).await;
-        let sign = if is_good { Sign::CheckGood } else { Sign::CheckFailed };
+        let host = upstream.checks.host.as_ref().map(ToString::to_string);
+        let host = host.or_else(|| find_host(&upstream));
+        let host = host.and_then(|host| HeaderValue::from_str(&folded(&host)).ok());
+        let host = host.unwrap_or_else(|| upstream.authority.clone());
+        let result = run_check(&upstream, &path, &host).await;
+        if let Err(error) = &result {
+            let origin = upstream.name.as_str();
+            if was_good {
+                warn!(origin, ?host, error, "health checks started to fail");
+            } else {
+                debug!(origin, error, "health check failed");
+            }
+        }
+        was_good = result.is_ok();
+        let sign = if was_good { Sign::CheckGood } else { Sign::CheckFailed };
         upstream.guard.see(sign, upstream.clock.mono());
         sleep(pause(&upstream.checks, rand::random())).await;
     }
@@ -38,30 +57,27 @@ fn pause(checks: &Health, chance: f64) -> Duration {
     checks.interval.get().mul_f64(1.0 + checks.jitter.get() * (chance - 0.5))
 }
 
-async fn is_good(upstream: &Arc<Upstream>, path: &str) -> bool {
+async fn run_check(upstream: &Arc<Upstream>, path: &str, host: &HeaderValue) -> Result<(), String> {
     let (now, timeout) = (upstream.clock.mono(), upstream.checks.timeout.get());
     let deadline = Deadline::after(now, timeout);
-    match deadline.bound(now, timeout, ask(upstream, path, deadline)).await {
-        Ok(Ok(answer)) => answer.status().as_u16() < 400,
-        Ok(Err(error)) => {
-            debug!(origin = upstream.name, error, "health check failed");
-            false
-        }
-        Err(limit) => {
-            debug!(origin = upstream.name, ?limit, "health check timed out");
-            false
-        }
+    let answer = deadline.bound(now, timeout, ask(upstream, path, host, deadline)).await;
+    let late = |_limit| format!("no response within origin.health.timeout ({timeout:?})");
+    match answer.map_err(late)??.status().as_u16() {
+        0..400 => Ok(()),
+        status @ 400..500 => Err(format!("status {status}: see origin.health.path and host")),
+        status => Err(format!("status {status}")),
     }
 }
 
 async fn ask(
     upstream: &Arc<Upstream>,
     path: &str,
+    host: &HeaderValue,
     deadline: Deadline,
 ) -> Result<Response<()>, String> {
     let target: PathAndQuery = path.parse().map_err(|error| format!("{error}"))?;
     let fields = vec![
-        (header::HOST, upstream.authority.clone()),
+        (header::HOST, host.clone()),
         (header::USER_AGENT, HeaderValue::from_static("Meridian-check")),
         (header::CONNECTION, HeaderValue::from_static("close")),
     ];

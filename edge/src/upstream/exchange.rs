@@ -107,9 +107,9 @@ impl Lease {
         }
     }
 
-    /// The bytes after a response that ends HTTP on its connection. There is none in HTTP/2.
-    pub(crate) fn wire_mut(&mut self) -> Option<&mut Wire> {
-        match &mut self.line {
+    /// The connection after a response that ends HTTP on it; `None` for HTTP/2. Releases the permit.
+    pub(crate) fn into_wire(self) -> Option<Box<Wire>> {
+        match self.line {
             Line::Http1(wire) => Some(wire),
             Line::Http2(_) => None,
         }

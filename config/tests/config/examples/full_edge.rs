@@ -144,7 +144,11 @@ pub(crate) fn full_upstream() -> Upstream {
         adaptive: Adaptive::default(),
         retry: Retry { enabled: Some(true), ..Retry::default() },
         breaker: Breaker { enabled: Some(true), ..Breaker::default() },
-        health: resilience::Health { path: Some("/".to_owned()), ..resilience::Health::default() },
+        health: resilience::Health {
+            path: Some("/".to_owned()),
+            host: Some("h".parse().unwrap()),
+            ..resilience::Health::default()
+        },
         tls: Some(OriginTls {
             name: Some("o".parse().unwrap()),
             identity: Some("i".into()),

@@ -3,11 +3,9 @@
 use meridian_config::edge::Site as EdgeSite;
 use meridian_config::site_function::Function;
 use meridian_config::site_rule::SiteRule;
-use meridian_config::units::Protocol;
 
 use crate::reachable::reachable;
 use crate::up::addresses::address;
-use crate::up::options::Site;
 use crate::up::plan::{Planner, table};
 
 impl Planner<'_> {
@@ -16,7 +14,6 @@ impl Planner<'_> {
             default: true,
             profile: self.options.profile,
             default_host: self.options.preserve_host.then(|| address(reachable(self.ground.site))),
-            upgrade: self.upgrade(),
             rule: self.site_rules(),
             function: self.function(),
             ..table("name = \"default\"\norigins = [\"origin-1\"]")
@@ -34,11 +31,5 @@ impl Planner<'_> {
     fn function(&self) -> Option<Function> {
         let file = self.options.function.clone()?;
         Some(Function { file: Some(file), ..table("") })
-    }
-
-    /// Protocols that clients may change to: what applications use, where there may be one.
-    fn upgrade(&self) -> Vec<Protocol> {
-        let protocol = || "websocket".parse().expect("it is a token");
-        if matches!(self.options.site, Site::Server(_)) { vec![protocol()] } else { Vec::new() }
     }
 }
