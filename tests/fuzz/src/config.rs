@@ -1,0 +1,28 @@
+//! Replaces the parts of `meridian_config` that the included files use.
+
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct Value<T>(pub(crate) T);
+
+impl<T> Value<T> {
+    pub(crate) fn get(self) -> T {
+        self.0
+    }
+}
+
+pub(crate) mod edge {
+    pub(crate) struct Accept {
+        pub(crate) max_header_size: crate::config::Value<u64>,
+        pub(crate) max_headers: crate::config::Value<u16>,
+    }
+}
+
+pub(crate) mod control {
+    pub(crate) mod steering {
+        pub(crate) struct Dns {
+            pub(crate) zone: String,
+            pub(crate) server: String,
+            pub(crate) ttl: crate::config::Value<std::time::Duration>,
+            pub(crate) answers: crate::config::Value<u32>,
+        }
+    }
+}

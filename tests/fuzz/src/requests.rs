@@ -1,0 +1,160 @@
+//! HTTP/1 requests: the fast path and the search for message ends, compared with hyper's server.
+//!
+//! An input is the bytes of a connection.
+
+use std::cell::Cell;
+use std::convert::Infallible;
+use std::future::pending;
+use std::pin::Pin;
+
+use http::header::CONNECTION;
+use http::{Request, Response};
+use hyper::body::{Body as _, Incoming};
+use hyper::server::conn::http1::Builder;
+use hyper::service::service_fn;
+use meridian_config::edge::Accept;
+
+use crate::config::Value;
+use crate::fast_path;
+use crate::finding::{Checked, Finding, require, require_equal};
+use crate::http::http1_framing::{Follows, Framing};
+use crate::message::{End, Message, has_bare_cr, has_bare_lf};
+use crate::pipe::{Pipe, poll_until_idle};
+
+pub(crate) const SEEDS: &[&[u8]] = &[
+    b"GET /a?b=c HTTP/1.1\r\nHost: a\r\nAccept: */*\r\nX: 1\r\nX:\r\n\r\n",
+    b"GET /%7e/{a}\"\xc3\xa4#b HTTP/1.1\r\nConnection: keep-alive\r\nCookie: \ta=\xff \r\n\r\n",
+    b"\r\nGET http://a:80/ HTTP/1.0\nRange: bytes=0-1\n\n",
+    b"POST / HTTP/1.1\r\nContent-Length: 2\r\nExpect: 100-continue\r\n\r\nabGET / HTTP/1.1\r\n\r\n",
+    b"PUT / HTTP/1.1\r\nTransfer-Encoding: chunked\r\n\r\n2;a=\"b\"\r\nab\r\nA \r\n0123456789\r\n\
+      00\r\nX: y\r\n\r\nOPTIONS * HTTP/1.1\r\n\r\n",
+    b"GET / HTTP/1.1\r\nContent-Length: 1\r\nTransfer-Encoding: gzip, chunked\r\n\r\n0\r\n\r\n",
+    b"CONNECT a:1 HTTP/1.1\r\nConnection: close, upgrade\r\nUpgrade: a\r\n\r\n",
+];
+
+const LIMITS: Accept = Accept { max_header_size: Value(1 << 16), max_headers: Value(100) };
+
+/// The first request of a connection, according to hyper.
+struct Parsed {
+    message: Message,
+    follows: Follows,
+    length: usize,
+}
+
+/// How far [`Framing`] gets with a head or a body.
+#[derive(Debug, PartialEq)]
+struct Scanned {
+    end: End,
+    /// Zero unless complete.
+    length: usize,
+    bare_lf: bool,
+}
+
+pub(crate) fn check_input(mut input: &[u8]) -> Checked {
+    while !input.is_empty() {
+        let parsed = parse_with_hyper(input);
+        let head = scan_whole_and_split(input, Follows::Nothing)?;
+        check_fast_path(input, parsed.as_ref())?;
+        let Some(parsed) = parsed else { return Ok(()) };
+
+        // hyper does not report the length of a head, but uses this parser.
+        let length = httparse::Request::new(&mut [httparse::EMPTY_HEADER; 100]).parse(input);
+        let length = length.unwrap().unwrap();
+        let bare_lf = has_bare_lf(&input[..length]);
+        require_equal(head, Scanned { end: End::Complete, length, bare_lf }, "head end differs")?;
+        check_fast_path(&input[..length], Some(&parsed))?;
+
+        if parsed.follows != Follows::Nothing {
+            check_body(&input[length..], &parsed, parsed.length - length)?;
+        }
+        if parsed.message.end != End::Complete {
+            return Ok(());
+        }
+        input = &input[parsed.length..];
+    }
+    Ok(())
+}
+
+fn check_fast_path(bytes: &[u8], parsed: Option<&Parsed>) -> Checked {
+    let Some(request) = fast_path::read(bytes, &LIMITS) else { return Ok(()) };
+    let ours = Message { end: End::Complete, ..Message::from_request(&request) };
+    let parsed = parsed.ok_or_else(|| Finding::new("fast path accepts, hyper rejects", &ours))?;
+    require_equal(&ours, &parsed.message, "fast path request differs")?;
+    require_equal(bytes.len(), parsed.length, "fast path length differs")?;
+    require(!has_bare_lf(bytes), "fast path accepts a bare LF", &ours)?;
+    let mut options = ours.headers.get_all(CONNECTION).iter();
+    let stays_open = options.all(|value| value.as_bytes().eq_ignore_ascii_case(b"keep-alive"));
+    require(stays_open, "fast path ignores a connection option", &ours)
+}
+
+/// `length`: how many of `bytes` hyper has consumed.
+fn check_body(bytes: &[u8], parsed: &Parsed, length: usize) -> Checked {
+    let ours = scan_whole_and_split(bytes, parsed.follows)?;
+    match (ours.end, parsed.message.end) {
+        (_, End::Invalid) | (End::Invalid | End::Incomplete, End::Incomplete) => Ok(()),
+        (End::Invalid, End::Complete) => {
+            let body = &bytes[..length];
+            require(has_bare_lf(body) || has_bare_cr(body), "valid body rejected", &parsed.message)
+        }
+        (end, reference) => {
+            require_equal((end, ours.length), (reference, length), "body end differs")
+        }
+    }
+}
+
+fn scan_whole_and_split(bytes: &[u8], follows: Follows) -> Result<Scanned, Finding> {
+    let whole = scan_parts(bytes, follows, usize::MAX);
+    for size in [1, 2 + bytes.len() % 7] {
+        require_equal(&scan_parts(bytes, follows, size), &whole, "result depends on read sizes")?;
+    }
+    Ok(whole)
+}
+
+/// Scans a body, or a head if nothing follows.
+fn scan_parts(bytes: &[u8], follows: Follows, size: usize) -> Scanned {
+    let mut framing = Framing::new();
+    framing.set_body(follows);
+    let (mut length, mut bare_lf) = (0, false);
+    for part in bytes.chunks(size) {
+        let Ok(passed) = framing.pass(part) else {
+            return Scanned { end: End::Invalid, length: 0, bare_lf };
+        };
+        length += passed.bytes;
+        bare_lf |= passed.bare_lf;
+        let is_body_over = follows != Follows::Nothing && framing.is_between();
+        if is_body_over || matches!(framing, Framing::HeadDone) {
+            return Scanned { end: End::Complete, length, bare_lf };
+        }
+    }
+    Scanned { end: End::Incomplete, length: 0, bare_lf }
+}
+
+/// `None`: the head is incomplete or invalid.
+fn parse_with_hyper(bytes: &[u8]) -> Option<Parsed> {
+    let (pipe, received) = (Pipe::default(), Cell::new(None));
+    pipe.push_bytes(bytes);
+    // Without a response, hyper does not go on to the next request.
+    let service = service_fn(|request: Request<Incoming>| {
+        received.set(Some(request));
+        pending::<Result<Response<String>, Infallible>>()
+    });
+    let mut connection = Builder::new().serve_connection(pipe.clone(), service);
+    let (mut request, mut is_over) = (None, false);
+    poll_until_idle(|context| {
+        is_over = is_over || Pin::new(&mut connection).poll(context).is_ready();
+        if let Some(head) = received.take() {
+            let follows = match head.body().size_hint().exact() {
+                Some(0) => Follows::Nothing,
+                Some(length) => Follows::Length(length),
+                None => Follows::Chunks,
+            };
+            request = Some((Message::from_request(&head), follows, head.into_body()));
+        }
+        if let Some((message, _, body)) = &mut request {
+            message.poll_body(body, context);
+        }
+    });
+    let (message, follows, _body) = request?;
+    let length = bytes.len() - pipe.count_unread() - connection.into_parts().read_buf.len();
+    Some(Parsed { message, follows, length })
+}
