@@ -3,6 +3,8 @@
 
 #![expect(clippy::indexing_slicing, reason = "a panic is a test's verdict")]
 
+mod conditions;
+
 use bytes::Bytes;
 use http::Method;
 use meridian_config::edge::{Edge, Profile, RangeFill};
