@@ -163,7 +163,8 @@ pub struct SiteRule {
     pub redirect: Option<Redirect>,
     /// Rewrites the path for the cache key and the origin, with the variables of `redirect.to`.
     /// Clients do not see it. The response is cached under the rules for the new path, and a purge
-    /// of either path removes it. `""` cancels an earlier rule.
+    /// of either path removes it. The origin's redirects are mapped back to the client's paths.
+    /// `""` cancels an earlier rule.
     /// Example: `"/img/$1"`
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub rewrite: Option<String>,

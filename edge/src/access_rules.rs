@@ -19,6 +19,7 @@ pub(crate) mod error_pages;
 pub(crate) mod function;
 pub(crate) mod in_words;
 pub(crate) mod limits;
+pub(crate) mod link_map;
 mod networks;
 pub(crate) mod passage;
 pub(crate) mod passwords;

@@ -2,6 +2,7 @@
 //!
 //! - [`host`], [`via`], [`signed`], [`unkeyed_input`], [`links`], [`event_stream`] single header fields
 //! - [`extra_fields`] fields that the edge adds to a response · [`withheld`] client headers that no origin gets
+//! - [`proxy_headers`] port, path prefix and client address from a trusted proxy
 //! - [`http1_framing`] message boundaries · [`interim`] responses before the final one
 //! - [`request_line`] targets · [`request_body`], [`request_body_memory`], [`least_rate`] request
 //!   bodies
@@ -18,6 +19,7 @@ pub(crate) mod interim;
 pub(crate) mod least_rate;
 pub(crate) mod links;
 pub(crate) mod message_writer;
+pub(crate) mod proxy_headers;
 pub(crate) mod request_body;
 pub(crate) mod request_body_memory;
 pub(crate) mod request_line;

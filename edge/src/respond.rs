@@ -190,13 +190,14 @@ pub(crate) fn from_partial(
 /// client gets a different head than the stored one.
 pub(crate) fn kept_head(
     partial: &Partial,
+    client: &ClientRequest,
     age: Duration,
     status: &CacheStatus<'_>,
 ) -> Option<BytesMut> {
     let lines = partial.lines.as_ref()?;
     // The edge may replace `Alt-Svc`, which it cannot in a head that is written.
     let is_final = !partial.has_forms && !lines.has(&header::ALT_SVC);
-    if !is_final || !lines.suffice(&partial.head, status) {
+    if !is_final || !lines.suffice(&partial.head, status, || client.seen_as.is_some()) {
         return None;
     }
     let length = partial.length.and_then(|length| usize::try_from(length).ok());

@@ -1,6 +1,8 @@
 //! Fields between client, edge and origin (RFC 9110 §7, RFC 8586, RFC 7239), and requests that must
 //! not reach an origin.
 
+mod proxies;
+
 use bytes::Bytes;
 use http::{Method, Request, StatusCode};
 use meridian_config::units::Host;

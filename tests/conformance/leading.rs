@@ -1,5 +1,7 @@
 //! Redirects, and paths that rules rewrite: what clients and the origin see, and purges of either path.
 
+mod origin_links;
+
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 

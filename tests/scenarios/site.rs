@@ -63,6 +63,33 @@ async fn a_login_stays_where_it_was_made_and_the_origin_knows_its_client() {
 }
 
 #[tokio::test]
+async fn only_a_trusted_proxy_reports_port_prefix_and_real_ip() {
+    let origin = ScriptedOrigin::start().await;
+    let claims = [
+        ("x-forwarded-port", "8443"),
+        ("x-forwarded-prefix", "/shop"),
+        ("x-real-ip", "198.51.100.1"),
+    ];
+    origin.script_fn("/a", move |seen: &Seen| {
+        let values = claims.map(|(name, _)| seen.header(name).unwrap_or("-"));
+        ok(format!("{} end", values.join(" ")))
+    });
+    let url = origin.url();
+    let cluster =
+        Cluster::start(&[&url, "--regions", "fra", "--trust-proxy", "127.0.0.2/32"]).await;
+    let site = cluster.file().site;
+    let lines = claims.map(|(name, value)| format!("{name}: {value}\r\n")).concat();
+    for (from, want) in [("127.0.0.2", "8443 /shop 198.51.100.1 end"), ("127.0.0.3", "- - - end")] {
+        let socket = TcpSocket::new_v4().unwrap();
+        socket.bind(format!("{from}:0").parse().unwrap()).unwrap();
+        let mut client = socket.connect(address(&site).parse().unwrap()).await.unwrap();
+        let request = format!("GET /a HTTP/1.1\r\nHost: a\r\n{lines}\r\n");
+        client.write_all(request.as_bytes()).await.unwrap();
+        read_until(&mut client, want).await;
+    }
+}
+
+#[tokio::test]
 async fn uploads_and_event_streams_pass_as_they_come() {
     let (origin, gate) = (ScriptedOrigin::start().await, Gate::closed());
     origin.script_fn("/upload", |seen: &Seen| ok(seen.body.len().to_string()));

@@ -2,7 +2,7 @@
 
 use meridian_config::pattern::PathPattern;
 
-use crate::target::{Asked, Template};
+use crate::target::{Asked, Template, join_query, split_query};
 
 /// The rewrite of a rule.
 #[derive(Debug)]
@@ -17,5 +17,56 @@ impl Rewrite {
     /// The path with its query.
     pub fn target(&self, asked: &Asked<'_>) -> String {
         self.0.fill(asked)
+    }
+
+    /// Client targets that may lead to `target`, a link in the response to `asked`; the best one
+    /// first. Other rules may apply to them, so the caller has to check each.
+    pub fn guess_sources(&self, asked: &Asked<'_>, target: &str) -> Vec<String> {
+        let own = self.target(asked);
+        let ((own_path, _), (path, query)) = (split_query(&own), split_query(target));
+        // `/docs` and `/docs/*` are often two rules, and origins redirect from one to the other.
+        let sibling = if path.strip_suffix('/') == Some(own_path) {
+            Some(join_query(&format!("{}/", asked.path), query))
+        } else if own_path.strip_suffix('/') == Some(path) {
+            asked.path.strip_suffix('/').map(|path| join_query(path, query))
+        } else {
+            None
+        };
+        let sources = sibling.into_iter().chain(self.0.invert(asked, target));
+        sources.filter(|source| source.starts_with('/')).collect()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn guesses_the_client_target_of_a_link() {
+        let rows = [
+            // pattern, rewrite, the client's path, link, first guess
+            ("/a/*", "/b/$1", "/a/x", "/b/y/z?q", Some("/a/y/z?q")),
+            ("/a/*", "/b/$1", "/a/x", "/c/y", None),
+            ("/api/*", "/$1", "/api/x", "/login", Some("/api/login")),
+            ("/api/*", "/$1", "/api/x", "/api/login", None),
+            ("/api/*", "/$1", "/api/api", "/api/", Some("/api/api/")),
+            ("/*", "/site/$1", "/x", "/site/y", Some("/y")),
+            ("/*", "/$1.html", "/x", "/y.html", Some("/y")),
+            ("/*/*", "/$2/$1", "/a/b", "/c/d", Some("/d/c")),
+            ("/*/p/*", "/p/$2", "/de/p/x", "/p/y", Some("/de/p/y")),
+            ("*.html", "/$host$path", "/x.html", "/h/y.html", Some("/y.html")),
+            ("/app/*", "/index.html", "/app/x", "/index.html?q", Some("/app/x?q")),
+            ("/docs", "/manual", "/docs", "/manual/", Some("/docs/")),
+            ("/docs/", "/manual/", "/docs/", "/manual?q", Some("/docs?q")),
+            ("/p/*", "/i.php?p=$1&$query", "/p/x", "/i.php?p=y&q=1", Some("/p/y?q=1")),
+            ("/p/*", "/i.php?p=$1&$query", "/p/x", "/i.php?p=y", Some("/p/y")),
+            ("*", "/v2$path", "/x", "/v20", None),
+        ];
+        for (pattern, to, path, link, want) in rows {
+            let rewrite = Rewrite::new(to, &[pattern.parse().unwrap()]).unwrap();
+            let asked = Asked { scheme: "http", host: "h", path, query: None };
+            let sources = rewrite.guess_sources(&asked, link);
+            assert_eq!(sources.first().map(String::as_str), want, "{pattern} to {to}: {link}");
+        }
     }
 }

@@ -60,6 +60,64 @@ impl Template {
         }
         within_host(text)
     }
+
+    /// A target from which [`Self::fill`] may make `target`. Stars that the text omits are those of
+    /// `asked`.
+    pub(crate) fn invert(&self, asked: &Asked<'_>, target: &str) -> Option<String> {
+        let (mut shape, mut variables) = (String::new(), Vec::new());
+        for piece in &self.pieces {
+            match piece {
+                Piece::Text(text) => shape.push_str(text),
+                Piece::Host => shape.push_str(asked.host),
+                Piece::Star(_) | Piece::Path | Piece::Query => {
+                    shape.push('*');
+                    variables.push(piece);
+                }
+            }
+        }
+        let shape: PathPattern = shape.parse().ok()?;
+        let (path, query) = split_query(target);
+        // An origin that knows its public URL already writes `/api/a` for `/api/*` -> `/$1`.
+        let fixed = |pattern: &PathPattern| pattern.as_str().split('*').next().map_or(0, str::len);
+        if self.paths.iter().any(|own| fixed(own) > fixed(&shape) && own.matches(path)) {
+            return None;
+        }
+        let whole = format!("{path}?{}", query.unwrap_or_default());
+        let padded = format!("{whole}&"); // for an empty `$query` after other parameters
+        let captures = if self.has_query {
+            shape.captures(&whole).or_else(|| shape.captures(&padded))?
+        } else {
+            shape.captures(path)?
+        };
+        let find = |wanted: Piece| {
+            let at = variables.iter().position(|piece| **piece == wanted)?;
+            captures.get(at).copied()
+        };
+        let source = match find(Piece::Path) {
+            Some(path) => path.to_owned(),
+            None => {
+                let (pattern, stars) =
+                    self.paths.iter().find_map(|own| Some((own, own.captures(asked.path)?)))?;
+                let mut parts = pattern.as_str().split('*');
+                let mut source = parts.next()?.to_owned();
+                for (index, (star, part)) in stars.into_iter().zip(parts).enumerate() {
+                    source.push_str(find(Piece::Star(index)).unwrap_or(star));
+                    source.push_str(part);
+                }
+                source
+            }
+        };
+        let own_query = find(Piece::Query).filter(|query| !query.is_empty());
+        Some(join_query(&source, if self.has_query { own_query } else { query }))
+    }
+}
+
+pub(crate) fn split_query(target: &str) -> (&str, Option<&str>) {
+    target.split_once('?').map_or((target, None), |(path, query)| (path, Some(query)))
+}
+
+pub(crate) fn join_query(path: &str, query: Option<&str>) -> String {
+    query.map_or_else(|| path.to_owned(), |query| format!("{path}?{query}"))
 }
 
 /// A path with one slash at its start: browsers take what follows two, or behind a backslash, for a host.

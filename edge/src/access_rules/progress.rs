@@ -63,6 +63,8 @@ pub(crate) struct Progress {
     pub(crate) extra: Extra,
     /// Where the client sees the response, if that is not the current URL.
     pub(crate) seen_as: Option<Arc<SeenAs>>,
+    /// The rules that matched the URL before the rewrite. None without a rewrite.
+    pub(super) rewritten_by: Matched,
 }
 
 impl Progress {
@@ -107,6 +109,7 @@ impl Progress {
         self.required = (self.clearance.check == AccessCheck::Skipped).then(AccessRules::default);
         self.stage = Stage::Effective;
         self.done = 0;
+        self.rewritten_by = self.matched;
         self.matched = matched;
         self.seen_as = Some(seen_as);
     }

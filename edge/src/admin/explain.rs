@@ -27,6 +27,7 @@ use crate::access_rules::{self, limits};
 use crate::disk::{Back, Disk};
 use crate::functions::last_fetches::Fetched;
 use crate::http::host;
+use crate::http::proxy_headers::PublicUrl;
 use crate::http::signed::is_signed;
 use crate::purge::epochs::PurgeState;
 use crate::purge::seen_as::SeenAs;
@@ -42,7 +43,7 @@ use crate::state::Edge;
 use crate::store::Stored;
 use crate::store::body::StoredBody;
 use crate::store::header_lines::Fields as _;
-use crate::store::key::{CacheKey, add_said, add_seen, resource, spelled};
+use crate::store::key::{CacheKey, add_public_url, add_said, add_seen, resource, spelled};
 use crate::upstream::Upstream;
 
 /// Only this many characters are shown of an invalid tag.
@@ -252,6 +253,7 @@ fn stored(
         let mut key = String::new();
         evaluate::write_key_at(&mut key, site, scheme, host, target, headers, matched);
         add_seen(&mut key, seen_as);
+        add_public_url(&mut key, &PublicUrl::read(headers, scheme));
         if let Some(said) = said {
             add_said(&mut key, said);
         }

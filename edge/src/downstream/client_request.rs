@@ -4,7 +4,7 @@ use std::net::{IpAddr, Ipv6Addr, SocketAddr};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use http::header::HeaderName;
+use http::header::{HeaderName, HeaderValue};
 use http::request::Parts;
 use http::{HeaderMap, Method, Version, header};
 use meridian_control_node::forwarded::client_before;
@@ -16,6 +16,7 @@ use crate::downstream::connection::Connection;
 use crate::downstream::inner::Inner;
 use crate::downstream::login::{Login, Sender};
 use crate::http::host;
+use crate::http::proxy_headers::{PublicUrl, find_real_ip};
 use crate::http::unkeyed_input::is_override;
 use crate::purge::seen_as::SeenAs;
 use crate::site::Site;
@@ -115,6 +116,15 @@ impl<'c> Peer<'c> {
         };
         if is_https { "https" } else { "http" }
     }
+
+    /// The port and path prefix that a trusted proxy reports. They are part of the cache key, too.
+    pub(crate) fn read_public_url(&self, headers: &HeaderMap) -> PublicUrl {
+        if self.trusted {
+            PublicUrl::read(headers, self.scheme(headers))
+        } else {
+            PublicUrl::default()
+        }
+    }
 }
 
 /// A [`Peer`] whose request waits.
@@ -167,6 +177,7 @@ pub(crate) struct ClientRequest {
     /// Whether the client accepts trailers (RFC 9110 §10.1.4).
     pub(crate) takes_trailers: bool,
     pub(crate) scheme: &'static str,
+    pub(crate) public_url: PublicUrl,
     pub(crate) address: IpAddr,
     /// Whether the edge trusts its forwarding fields.
     pub(crate) trusted: bool,
@@ -195,6 +206,8 @@ impl ClientRequest {
         let Parts { method, uri, version, mut headers, .. } = head;
         let authority = host::authority(&uri, &headers).map(str::to_owned);
         let scheme = peer.scheme(&headers);
+        // Read as for the cache key, before `Connection` can remove a header.
+        let public_url = peer.read_public_url(&headers);
         let takes_trailers = takes_trailers(&headers);
         let login = peer.connection.logins.join(peer.sender(), version, &headers);
         remove_hop_by_hop(&mut headers);
@@ -208,6 +221,7 @@ impl ClientRequest {
             version,
             takes_trailers,
             scheme,
+            public_url,
             address: peer.address.ip(),
             trusted: peer.trusted,
             interim: None,
@@ -256,6 +270,16 @@ impl ClientRequest {
             }
             address => address,
         }
+    }
+
+    /// The `X-Real-IP` of a trusted proxy.
+    pub(crate) fn real_ip(&self) -> Option<&HeaderValue> {
+        self.trusted.then(|| find_real_ip(&self.headers)).flatten()
+    }
+
+    /// The query, with the parameters that are not in the cache key.
+    pub(crate) fn query(&self) -> Option<&str> {
+        self.target.split_once('?').map(|(_, query)| query)
     }
 
     /// The host that the client used, as far as this edge knows.

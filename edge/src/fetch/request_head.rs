@@ -19,6 +19,7 @@ use meridian_edge_rules::vary::Codings;
 use crate::downstream::client_request::{ClientRequest, is_own};
 use crate::error::FetchError;
 use crate::http::host::folded;
+use crate::http::proxy_headers::X_REAL_IP;
 use crate::http::request_body::RequestBody;
 use crate::http::signed::{is_signed, keeps_codings};
 use crate::http::unkeyed_input::SENSITIVE;
@@ -36,7 +37,7 @@ const X_FORWARDED_HOST: HeaderName = HeaderName::from_static("x-forwarded-host")
 
 /// Request fields that the edge itself writes. Fields of clients cannot select a response that
 /// varies by one of these.
-const EDGE_MADE: [HeaderName; 10] = [
+const EDGE_MADE: [HeaderName; 11] = [
     header::HOST,
     header::TE,
     header::VIA,
@@ -45,6 +46,7 @@ const EDGE_MADE: [HeaderName; 10] = [
     X_FORWARDED_FOR,
     X_FORWARDED_PROTO,
     X_FORWARDED_HOST,
+    X_REAL_IP,
     TRACEPARENT,
     TRACESTATE,
 ];
@@ -169,6 +171,8 @@ pub(crate) fn request_head(
     }
     let scheme = upstream.client_scheme.unwrap_or(client.scheme);
     introduce(&mut fields, client, sender, scheme);
+    // The default port is not in the cache key, and is wrong for another scheme.
+    fields.extend(client.public_url.to_headers(!is_shared && scheme == client.scheme));
     connect(&mut fields, client, purpose)?;
     count_down(&mut fields, client);
     fields.extend(body.announced(client.headers.contains_key(header::CONTENT_LENGTH)));
@@ -234,6 +238,7 @@ fn introduce(
     let addresses = said_before(client, X_FORWARDED_FOR);
     fields.extend(appended(forwarded, element).map(|list| (FORWARDED, list)));
     fields.extend(appended(addresses, member).map(|list| (X_FORWARDED_FOR, list)));
+    fields.extend(client.real_ip().map(|address| (X_REAL_IP, address.clone())));
     let host = host.and_then(|host| HeaderValue::from_str(host).ok());
     fields.extend(host.map(|host| (X_FORWARDED_HOST, host)));
     fields.push((X_FORWARDED_PROTO, HeaderValue::from_static(scheme)));

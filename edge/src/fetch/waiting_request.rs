@@ -203,9 +203,10 @@ impl Waiter<'_> {
                     ..self.status()
                 };
                 let age = partial.head.current_age(now);
-                let (request, is_plain) = (self.context.view(), self.context.client.is_plain);
-                let head = if is_plain { respond::kept_head(&partial, age, &status) } else { None };
-                let mut response = match head {
+                let (request, client) = (self.context.view(), &*self.context.client);
+                let head =
+                    client.is_plain.then(|| respond::kept_head(&partial, client, age, &status));
+                let mut response = match head.flatten() {
                     Some(head) => {
                         Response::new(Body::arriving(reader, partial.length, None).behind(head))
                     }
@@ -269,7 +270,7 @@ impl Waiter<'_> {
     }
 
     fn counted(&self, mut response: Response<Body>) -> Response<Body> {
-        self.context.lead_back(&mut response);
+        self.context.lead_back_shared(&mut response);
         let outcome =
             if self.leads { Outcome::Forwarded(self.forward.why) } else { Outcome::Collapsed };
         self.context.counted(outcome, response)
@@ -343,7 +344,7 @@ impl Waiter<'_> {
             let status = site.cache_status(&core.edge.name, Some(self.key.as_str()));
             let status = CacheStatus { hit: true, ttl, detail, ..status };
             let mut response = self.reused(stored, now, &status);
-            self.context.lead_back(&mut response);
+            self.context.lead_back_shared(&mut response);
             return Some(core.counted(site, Outcome::HitStale, response));
         }
         let detail = self.lag_policy.detail().or(detail);

@@ -1,15 +1,137 @@
-//! Links in header fields: where they stand, and the path that one leads to.
+//! Links in headers: where they are, their parts, and the path that one leads to.
 //!
 //! # Invariants
 //! - The path of a link never begins like an authority (`//host`), whatever the link was.
 
-use http::header;
+use http::header::{self, HeaderName, HeaderValue};
+use meridian_edge_rules::authority::is_authority;
+use meridian_edge_rules::target::write_target;
 
-/// Whether this field has a link that may have to be changed.
-pub(crate) fn is_link(name: &[u8], value: &[u8]) -> bool {
-    let may_have = [header::LOCATION, header::CONTENT_LOCATION, header::REFRESH];
-    may_have.iter().any(|known| known.as_str().as_bytes() == name)
-        && value.windows(3).any(|part| part == b"://")
+/// The headers whose links the edge adjusts for clients.
+pub(crate) const LINK_HEADERS: [HeaderName; 3] =
+    [header::LOCATION, header::CONTENT_LOCATION, header::REFRESH];
+
+/// Which clients may need other links than the origin sent.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
+pub(crate) enum LinkKind {
+    #[default]
+    None,
+    /// Those whose request was rewritten.
+    Relative,
+    /// All, if the link names the origin.
+    Absolute,
+}
+
+impl LinkKind {
+    /// The kind of link in this header.
+    pub(crate) fn of(name: &[u8], value: &[u8]) -> Self {
+        if !LINK_HEADERS.iter().any(|known| known.as_str().as_bytes() == name) {
+            Self::None
+        } else if value.windows(3).any(|part| part == b"://") {
+            Self::Absolute
+        } else {
+            Self::Relative
+        }
+    }
+}
+
+/// A reference to an `http` or `https` URL (RFC 3986 §4.1).
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct Link<'a> {
+    /// Scheme and authority as written; may be empty.
+    start: &'a str,
+    pub(crate) authority: Option<&'a str>,
+    path: &'a str,
+    pub(crate) query: Option<&'a str>,
+    /// With its `#`; may be empty.
+    fragment: &'a str,
+}
+
+impl<'a> Link<'a> {
+    /// `None` for other schemes, and if browsers may find another host in `text` than RFC 3986 does.
+    pub(crate) fn parse(text: &'a str) -> Option<Self> {
+        let (rest, fragment) = text.split_at(text.find('#').unwrap_or(text.len()));
+        let (rest, query) = split_query(rest);
+        if rest.contains(['\\', '\t', ' ']) {
+            return None;
+        }
+        let scheme = rest.split('/').next().filter(|first| first.contains(':')).unwrap_or_default();
+        let Some(after) = rest.get(scheme.len()..)?.strip_prefix("//") else {
+            let link = Self { start: "", authority: None, path: rest, query, fragment };
+            return scheme.is_empty().then_some(link);
+        };
+        let (authority, path) = after.split_at(after.find('/').unwrap_or(after.len()));
+        let is_http = ["", "http:", "https:"].iter().any(|one| scheme.eq_ignore_ascii_case(one));
+        let start = rest.strip_suffix(path)?;
+        let link = Self { start, authority: Some(authority), path, query, fragment };
+        (is_http && is_authority(authority.as_bytes())).then_some(link)
+    }
+
+    /// The normalised path and query that it means in a response for `base` (RFC 3986 §5.2).
+    pub(crate) fn resolve(&self, base: &str) -> String {
+        let (base_path, base_query) = split_query(base);
+        let directory = base_path.rsplit_once('/').map_or("", |(directory, _)| directory);
+        let (path, query) = match self.path {
+            "" if self.authority.is_some() => ("/".to_owned(), self.query),
+            "" => (base_path.to_owned(), self.query.or(base_query)),
+            path if path.starts_with('/') => (path.to_owned(), self.query),
+            path => (format!("{directory}/{path}"), self.query),
+        };
+        let mut target = String::new();
+        write_target(&mut target, &path, query);
+        target
+    }
+
+    /// The link with another path and query.
+    pub(crate) fn replace_target(&self, target: &str) -> String {
+        let start = if self.authority.is_some() { self.start } else { guard_path(target) };
+        [start, target, self.fragment].concat()
+    }
+
+    /// The link with more query parameters. `None` if it is only a fragment, which keeps the
+    /// client's query.
+    pub(crate) fn add_parameters(&self, parameters: &str) -> Option<String> {
+        let Self { start, path, query, fragment, .. } = *self;
+        if start.is_empty() && path.is_empty() && query.is_none() {
+            return None;
+        }
+        let query = query.unwrap_or_default();
+        let separator = if query.is_empty() || query.ends_with('&') { "" } else { "&" };
+        Some([start, path, "?", query, separator, parameters, fragment].concat())
+    }
+}
+
+fn split_query(target: &str) -> (&str, Option<&str>) {
+    target.split_once('?').map_or((target, None), |(path, query)| (path, Some(query)))
+}
+
+/// A path and query, spelled as upstream gets them.
+pub(crate) fn normalise_target(target: &str) -> String {
+    let (path, query) = split_query(target);
+    let mut normalised = String::with_capacity(target.len());
+    write_target(&mut normalised, path, query);
+    normalised
+}
+
+/// The text before the link, the link, and the text after it, in one of [`LINK_HEADERS`].
+pub(crate) fn split_link<'v>(name: &HeaderName, value: &'v HeaderValue) -> Option<[&'v str; 3]> {
+    let text = str::from_utf8(value.as_bytes()).ok()?;
+    let start = if *name == header::REFRESH { link_of_refresh(text)? } else { 0 };
+    let (before, rest) = text.split_at_checked(start)?;
+    let quote = before.chars().next_back().filter(|last| matches!(last, '"' | '\''));
+    let (link, after) =
+        rest.split_at(quote.and_then(|quote| rest.find(quote)).unwrap_or(rest.len()));
+    Some([before, link, after])
+}
+
+/// What must precede `path` so that it is read as an absolute path.
+fn guard_path(path: &str) -> &'static str {
+    match path.as_bytes() {
+        // Browsers read a backslash as a slash, and no tab at all.
+        [b'/', b'/' | b'\\' | b'\t', ..] => "/.",
+        [b'/', ..] => "",
+        _ => "/",
+    }
 }
 
 /// `link` without scheme and host, if these are an origin's. `is_origin` gets whether the scheme is `https`,
@@ -25,17 +147,11 @@ pub(crate) fn path_of(link: &str, is_origin: impl Fn(bool, &str) -> bool) -> Opt
     if !is_origin(is_https, authority) {
         return None;
     }
-    let start = match path.as_bytes() {
-        // Browsers read a backslash as a slash, and no tab at all.
-        [b'/', b'/' | b'\\' | b'\t', ..] => "/.",
-        [b'/', ..] => "",
-        _ => "/",
-    };
-    Some([start, path].concat())
+    Some([guard_path(path), path].concat())
 }
 
 /// Where the URL of a `Refresh` field begins: `5; url=http://...`, perhaps in quotes.
-pub(crate) fn link_of_refresh(text: &str) -> Option<usize> {
+fn link_of_refresh(text: &str) -> Option<usize> {
     let after = text.find([';', ','])? + 1;
     let rest = text.get(after..)?.trim_start();
     let (name, rest) = rest.split_at_checked("url".len())?;
@@ -49,7 +165,46 @@ pub(crate) fn link_of_refresh(text: &str) -> Option<usize> {
 
 #[cfg(test)]
 mod tests {
-    use super::{link_of_refresh, path_of};
+    use super::{Link, link_of_refresh, path_of};
+
+    #[test]
+    fn links_resolve_against_the_request() {
+        let rows = [
+            // link, its authority, its target
+            ("/x?y#z", None, "/x?y"),
+            ("x", None, "/a/x"),
+            ("../x/%7e", None, "/x/~"),
+            ("x/y:z", None, "/a/x/y:z"),
+            ("?y", None, "/a/b?y"),
+            ("#z", None, "/a/b?c"),
+            ("/x?to=http://h/", None, "/x?to=http://h/"),
+            ("HTTPS://h:1", Some("h:1"), "/"),
+            ("//h/x", Some("h"), "/x"),
+        ];
+        for (text, authority, target) in rows {
+            let link = Link::parse(text).unwrap();
+            assert_eq!((link.authority, &*link.resolve("/a/b?c")), (authority, target), "{text}");
+        }
+        for text in ["mailto:a", "ftp://h/", "http:h", "///h", "/\\h", "/\t/h", "//h:1@other/"] {
+            assert!(Link::parse(text).is_none(), "{text}");
+        }
+    }
+
+    #[test]
+    fn changed_links_keep_host_and_fragment() {
+        let rows = [
+            // link, with the target //t, with the parameter p
+            ("/x", "/.//t", Some("/x?p")),
+            ("x?#z", "/.//t#z", Some("x?p#z")),
+            ("https://h?y#z", "https://h//t#z", Some("https://h?y&p#z")),
+            ("#z", "/.//t#z", None),
+        ];
+        for (text, replaced, added) in rows {
+            let link = Link::parse(text).unwrap();
+            assert_eq!(link.replace_target("//t"), replaced);
+            assert_eq!(link.add_parameters("p").as_deref(), added);
+        }
+    }
 
     #[test]
     fn only_links_to_exactly_the_origin_lose_their_host() {

@@ -3,8 +3,9 @@
 //!
 //! Fields that override the target, host or method are removed if the answer may be shared, in
 //! every spelling that a gateway folds into the same variable. Fields in which proxies describe the
-//! client are always removed, as the edge sets them itself. An answer that allows one web origin is
-//! shared only with requests of that origin. Answers to ambiguous paths are not stored.
+//! client are always removed, as the edge sets them itself, from what it sees or a trusted proxy
+//! reports. An answer that allows one web origin is shared only with requests of that origin.
+//! Answers to ambiguous paths are not stored.
 //!
 //! Not covered: fields that many applications need, and that only `Vary` can declare (`Cookie`,
 //! `Accept-Language`, `User-Agent`, custom fields).

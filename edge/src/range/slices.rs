@@ -37,7 +37,7 @@ use crate::range::slice_body::{Assembly, Broken, Object};
 use crate::range::slice_fetch::{SliceFetch, Slicing};
 use crate::respond;
 use crate::respond::control_lag_policy::UNRESTRICTED;
-use crate::respond::from_store::{StoredAnswer, hit, missing, outcome};
+use crate::respond::from_store::{missing, outcome, serve_late_hit};
 use crate::respond::range_outcome::RangeOutcome;
 use crate::respond::shield_headers;
 use crate::site::evaluate;
@@ -243,10 +243,7 @@ impl<'a> SlicedRequest<'a> {
         let found = core.edge.store.lookup(self.key.as_str(), &client.headers, now);
         match evaluate::decision(site, client.matched, &view, found, now) {
             Decision::Serve { stored, age, ttl, .. } if respond::suffices(&view, &stored) => {
-                let (key, stored) = (self.key.as_str(), &stored);
-                let (matched, child) = (client.matched, client.child.as_deref());
-                let answer = StoredAnswer { key, stored, age, ttl, matched, child };
-                Stock::Answer(hit(core, site, &view, &answer, now.mono))
+                Stock::Answer(serve_late_hit(self.context, self.key, &stored, age, ttl, now.mono))
             }
             Decision::Serve { stored, revalidate: None, .. } if is_sliced(&stored) => {
                 Stock::Head(stored)
@@ -342,6 +339,7 @@ impl<'a> SlicedRequest<'a> {
         };
         let age = head.current_age(now);
         let mut response = respond::from_slices(&view, stored, &assemble, age, &status);
+        self.context.lead_back(&mut response);
         let (child, key) = (client.child.as_deref(), self.key.as_str());
         shield_headers::of_stored(core, child, key, stored, &mut response);
         Some(match status.fwd {

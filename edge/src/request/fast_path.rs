@@ -25,6 +25,7 @@ use meridian_edge_rules::cache_status::CacheStatus;
 use meridian_edge_rules::decide::Decision;
 
 use crate::access_rules::error_pages::ErrorPages;
+use crate::access_rules::link_map::LinkMap;
 use crate::downstream::access_log::line::Line;
 use crate::downstream::body::Body;
 use crate::downstream::client_request::Peer;
@@ -39,6 +40,7 @@ use crate::request::https;
 use crate::request::serve::{self, Admitted, Answer, Answered};
 use crate::respond::from_store::outcome;
 use crate::respond::negotiate::{self, Form};
+use crate::site::Site;
 use crate::site::outcome::Outcome;
 use crate::site::settings::Settings;
 use crate::state::Core;
@@ -89,6 +91,13 @@ impl Answered for PlainAnswer {
         match self {
             Self::Hit(hit) => Self::Hit(hit), // no error
             Self::Other(answer) => Self::Other(answer.with_pages(pages)),
+        }
+    }
+
+    fn map_links(self, site: &Arc<Site>, links: Option<LinkMap>) -> Self {
+        match self {
+            Self::Hit(hit) => Self::Hit(hit), // it has no links
+            Self::Other(answer) => Self::Other(answer.map_links(site, links)),
         }
     }
 
@@ -191,7 +200,9 @@ fn unchanged<'a>(core: &'a Core, admitted: &'a Admitted<'_>) -> Option<Unchanged
     let has = |name: &HeaderName| head.headers.has(name);
     let loses_a_field = !admitted.extra.only_adds(has)
         || (https::alternative(&core.edge, *peer).is_some() && has(&header::ALT_SVC));
-    if loses_a_field || !stored.says_length() || !head.headers.suffice(head, &status) {
+    let is_rewritten = || peer.seen_as.is_some();
+    if loses_a_field || !stored.says_length() || !head.headers.suffice(head, &status, is_rewritten)
+    {
         return None;
     }
     Some(Unchanged { stored, form, age: age.as_secs(), status, outcome: outcome(*ttl) })

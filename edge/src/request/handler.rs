@@ -17,6 +17,7 @@ use crate::downstream::record::Record;
 use crate::downstream::socket::Reply;
 use crate::downstream::tunnel::Tunnel;
 use crate::http::event_stream::is_event_stream;
+use crate::http::proxy_headers::remove_untrusted_real_ip;
 use crate::http::request_body::ClientBody;
 use crate::request::admit::admit;
 use crate::request::fast_path::{self, PlainAnswer};
@@ -42,6 +43,7 @@ impl Clients {
         let nodes = edge.nodes.as_ref().filter(|_| is_front());
         match nodes.and_then(|nodes| nodes.client_of_front(request.headers_mut())) {
             Some(client) => {
+                remove_untrusted_real_ip(request.headers_mut());
                 if client.is_dedicated {
                     connection.logins.dedicate();
                 }

@@ -34,7 +34,7 @@ use crate::site::rules::Matched;
 use crate::state::Core;
 use crate::state::request_context::RequestContext;
 use crate::store::Fate;
-use crate::store::key::{CacheKey, add_said, add_seen};
+use crate::store::key::{CacheKey, add_public_url, add_said, add_seen};
 use crate::upstream::body::UpstreamBody;
 use crate::upstream::shield_response::Fill;
 
@@ -87,7 +87,10 @@ fn is_shareable(core: &Core, site: &Site, client: &ClientRequest) -> bool {
     let host = client.effective_host();
     let is_known = host.is_none_or(|host| core.edge.knows(site, host))
         || (site.preserve_host && host == client.authority.as_deref());
-    is_known && client.login.is_none() && !says_more(site, client)
+    is_known
+        && client.login.is_none()
+        && !client.public_url.has_default_port
+        && !says_more(site, client)
 }
 
 /// The target as the client named it and as the origin knows it. An origin that gets its own
@@ -112,6 +115,7 @@ fn key(context: &RequestContext, target: &Uri) -> (CacheKey, Matched) {
     let (scheme, host) = (client.scheme, client.authority.as_deref());
     let mut key = String::new();
     rules::write_key_at(&mut key, site, scheme, host, target, &client.headers, matched);
+    add_public_url(&mut key, &client.public_url);
     if let Some(said) = &client.said {
         add_said(&mut key, said);
     }

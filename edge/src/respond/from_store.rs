@@ -66,6 +66,23 @@ pub(crate) fn hit(
     response
 }
 
+/// The same for a request that was about to go upstream.
+pub(crate) fn serve_late_hit(
+    context: &RequestContext,
+    key: &CacheKey,
+    stored: &Stored,
+    age: Duration,
+    ttl: i64,
+    now: Instant,
+) -> Response<Body> {
+    let RequestContext { core, site, client, .. } = context;
+    let (key, matched, child) = (key.as_str(), client.matched, client.child.as_deref());
+    let answer = StoredAnswer { key, stored, age, ttl, matched, child };
+    let mut response = hit(core, site, &context.view(), &answer, now);
+    context.restore_query(&mut response);
+    response
+}
+
 /// The error for `only-if-cached` without a usable stored response (RFC 9111 §5.2.1.7).
 pub(crate) fn unsatisfiable(core: &Core, site: &Site, request: &RequestView<'_>) -> Response<Body> {
     let detail = "only-if-cached is set, but no usable response is cached";
@@ -100,10 +117,7 @@ pub(crate) fn stored_meanwhile(
     let found = core.edge.store.lookup(key.as_str(), &client.headers, now);
     match evaluate::decision(site, client.matched, &view, found, now) {
         Decision::Serve { stored, age, ttl, .. } if respond::suffices(&view, &stored) => {
-            let (key, stored) = (key.as_str(), &stored);
-            let (matched, child) = (client.matched, client.child.as_deref());
-            let answer = StoredAnswer { key, stored, age, ttl, matched, child };
-            Ok(hit(core, site, &view, &answer, now.mono))
+            Ok(serve_late_hit(context, key, &stored, age, ttl, now.mono))
         }
         Decision::Serve { revalidate, .. } => Err(Some(missing(revalidate))),
         Decision::Forward(again) => Err(Some(again)),

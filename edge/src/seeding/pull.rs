@@ -40,7 +40,7 @@ use crate::state::request_context::RequestContext;
 use crate::state::{Asker, Core};
 use crate::store::Stored;
 use crate::store::body::StoredBody;
-use crate::store::key::{CacheKey, add_seen};
+use crate::store::key::{CacheKey, add_public_url, add_seen};
 use crate::store::not_stored::Reason;
 
 /// Typical values of `Accept-Encoding`: tools that send none, old browsers, current ones. The hash
@@ -369,6 +369,7 @@ impl Puller<'_> {
             client.matched,
         );
         add_seen(&mut key, client.seen_as.as_deref());
+        add_public_url(&mut key, &client.public_url);
         CacheKey::from(key.as_str())
     }
 }

@@ -2,16 +2,19 @@
 //!
 //! An application that gets another `Host` than its clients use writes that into its redirects: they
 //! would leave the CDN. Only what names exactly the origin is changed, and only in an answer: stored
-//! responses have what the origin said.
+//! responses have what the origin said. The same holds for the query parameters that a redirect
+//! gets back.
 
 use std::sync::Arc;
 
-use http::Method;
 use http::header::{self, HeaderMap, HeaderValue};
+use http::{Method, Response};
 
-use crate::http::host::{folded, folded_https};
-use crate::http::links::{link_of_refresh, path_of};
-use crate::site::Site;
+use crate::http::host::{folded, folded_https, without_port};
+use crate::http::links::{LINK_HEADERS, Link, path_of, split_link};
+use crate::site::rules::Matched;
+use crate::site::{Site, evaluate};
+use crate::store::key::list_dropped;
 use crate::upstream::Upstream;
 
 /// Makes the links in the answer to `asked` lead back, as far as they name an origin of `site`. `scheme`: that
@@ -40,22 +43,67 @@ pub(crate) fn lead_back(
         is_told && (!is_https || origins.peek().is_some())
             || origins.any(|origin| names(origin).any(is_named))
     };
-    for name in [header::LOCATION, header::CONTENT_LOCATION, header::REFRESH] {
-        let text = fields.get(&name).and_then(|value| value.to_str().ok());
-        let Some(text) = text else { continue };
-        let link = if name == header::REFRESH { link_of_refresh(text) } else { Some(0) };
+    for name in LINK_HEADERS {
+        let parts = fields.get(&name).and_then(|value| split_link(&name, value));
+        let Some([before, link, after]) = parts else { continue };
         // An origin that insists on its own host would send the client in a circle.
         let is_first = matches!(*method, Method::GET | Method::HEAD)
+            && name != header::CONTENT_LOCATION
             && !fields.contains_key(header::SET_COOKIE);
-        let back = link.and_then(|link| {
-            let (before, link) = text.split_at_checked(link)?;
-            let path = path_of(link, is_origin).filter(|path| !is_first || path != asked)?;
-            Some([before, &path].concat())
-        });
+        let path = path_of(link, is_origin).filter(|path| !is_first || path != asked);
+        let back = path.map(|path| format!("{before}{path}{after}"));
         if let Some(Ok(back)) = back.map(HeaderValue::try_from) {
             fields.insert(name, back);
         }
     }
+}
+
+/// Adds the parameters of `query` that are not in the cache key to a redirect that the origin made
+/// without them. Other hosts do not get them: they may be private, or break a signed URL.
+/// `own`: the host that the client used.
+pub(crate) fn restore_query<B>(
+    site: &Site,
+    matched: Matched,
+    query: Option<&str>,
+    own: Option<&str>,
+    response: &mut Response<B>,
+) {
+    let is_redirect = matches!(response.status().as_u16(), 301..=303 | 307 | 308);
+    let Some(query) = query.filter(|_| is_redirect) else { return };
+    let is_internal = |authority: &str| {
+        let origins = site.origins.iter().filter(|origin| !origin.is_shield);
+        let mut known = origins.flat_map(|origin| names(origin));
+        is_site_host(site, authority, own)
+            || known.any(|name| folded_https(&folded(name)) == folded_https(&folded(authority)))
+    };
+    let restored = response.headers().get(header::LOCATION).and_then(|value| {
+        let link = Link::parse(str::from_utf8(value.as_bytes()).ok()?)?;
+        let present = link.query.unwrap_or_default();
+        let dropped = list_dropped(query, evaluate::query(site, matched), present);
+        if dropped.is_empty() || !link.authority.is_none_or(is_internal) {
+            return None;
+        }
+        HeaderValue::try_from(link.add_parameters(&dropped)?).ok()
+    });
+    if let Some(restored) = restored {
+        response.headers_mut().insert(header::LOCATION, restored);
+    }
+}
+
+/// Whether the `authority` of a link belongs to `site`, for a client that used the host `own`. An
+/// unknown port may be another server.
+pub(crate) fn is_site_host(site: &Site, authority: &str, own: Option<&str>) -> bool {
+    let (name, port) = split_port(authority);
+    let is_usual = ["", ":80", ":443", split_port(own.unwrap_or_default()).1].contains(&port);
+    let hosts = site.hosts.iter().map(String::as_str).chain(site.default_host.as_deref());
+    hosts.chain(own).map(split_port).any(|(known, known_port)| {
+        folded(known) == folded(name) && (is_usual || known_port == port)
+    })
+}
+
+/// The host, and the port with its colon.
+fn split_port(authority: &str) -> (&str, &str) {
+    authority.split_at(without_port(authority).map_or(0, str::len))
 }
 
 /// The hosts by which an origin may name itself.

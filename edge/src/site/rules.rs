@@ -25,6 +25,7 @@ use http::header::{COOKIE, HeaderName, SET_COOKIE};
 use http::{HeaderMap, HeaderValue, StatusCode};
 use meridian_config::control_loss::ControlLoss;
 use meridian_config::query::Query;
+use meridian_config::site_rule::condition::Condition;
 use meridian_config::site_rule::{SetCookie, SiteRule, field_line};
 use meridian_config::units::NodeName;
 use meridian_edge_access::readings::Readings;
@@ -108,6 +109,7 @@ pub(crate) struct SiteRules {
     set: u64,
     /// Whether any rule sets the behaviour without the control plane.
     has_control: bool,
+    rewrites_by_header: bool,
 }
 
 #[derive(Debug)]
@@ -122,7 +124,7 @@ struct Rule {
     query: Option<Query>,
     key_headers: Box<[HeaderName]>,
     key_cookies: Box<[Box<str>]>,
-    /// See [`meridian_config::site_rule::condition::Condition::affects_key`].
+    /// See [`Condition::affects_key`].
     affects_key: bool,
     /// Whether the key contains its name.
     in_key: bool,
@@ -212,7 +214,23 @@ impl SiteRules {
         format!("{config:?}").hash(&mut hasher);
         let has_control =
             config.iter().any(|rule| rule.control_loss.is_some() || rule.max_control_lag.is_some());
-        Self { rules: config.iter().map(rule).collect(), set: hasher.finish(), has_control }
+        let rewrites = config.iter().filter(|rule| rule.rewrite.is_some());
+        let rewrites_by_header = rewrites.flat_map(|rule| rule.when.conditions()).any(|one| {
+            !matches!(
+                one,
+                Condition::Path(_)
+                    | Condition::Host(_)
+                    | Condition::Method(_)
+                    | Condition::Query(_)
+            )
+        });
+        let rules = config.iter().map(rule).collect();
+        Self { rules, set: hasher.finish(), has_control, rewrites_by_header }
+    }
+
+    /// Whether a rewrite may depend on more than method and URL.
+    pub(crate) fn rewrites_by_header(&self) -> bool {
+        self.rewrites_by_header
     }
 
     pub(crate) fn is_empty(&self) -> bool {

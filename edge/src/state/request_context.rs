@@ -8,11 +8,12 @@ use meridian_edge_rules::exchange::RequestView;
 use crate::downstream::body::Body;
 use crate::downstream::client_request::ClientRequest;
 use crate::http::withheld::Withheld;
-use crate::site::origin_links::lead_back;
+use crate::site::origin_links::{lead_back, restore_query};
 use crate::site::outcome::Outcome;
 use crate::site::rules::Matched;
 use crate::site::{Site, evaluate};
 use crate::state::Core;
+use crate::store::key::counted;
 
 /// Cheap to clone: a fetch keeps one, and may run longer than its client stays.
 #[derive(Clone)]
@@ -37,10 +38,32 @@ impl RequestContext {
     /// Makes links of the origin to itself lead back to where the client came in. Other edges do that
     /// for their own clients.
     pub(crate) fn lead_back<B>(&self, response: &mut Response<B>) {
+        self.lead_back_from(&self.client.target, response);
+    }
+
+    /// The same for a cached response, or that of a shared fetch, which lacked dropped parameters.
+    pub(crate) fn lead_back_shared<B>(&self, response: &mut Response<B>) {
+        let Self { site, client, .. } = self;
+        let is_redirect = response.status().is_redirection();
+        let sent =
+            is_redirect.then(|| counted(&client.target, evaluate::query(site, client.matched)));
+        self.lead_back_from(sent.flatten().as_deref().unwrap_or(&client.target), response);
+        self.restore_query(response);
+    }
+
+    /// Adds the dropped parameters to a redirect. A shield does that, too: the other edge sends
+    /// them only if it does not share the response.
+    pub(crate) fn restore_query<B>(&self, response: &mut Response<B>) {
+        let Self { site, client, .. } = self;
+        restore_query(site, client.matched, client.query(), client.authority.as_deref(), response);
+    }
+
+    /// `sent`: the target that the origin got.
+    fn lead_back_from<B>(&self, sent: &str, response: &mut Response<B>) {
         let Self { site, client, .. } = self;
         if client.child.is_none() {
             let (scheme, own) = (client.scheme, client.authority.as_deref());
-            lead_back(site, &client.method, &client.target, scheme, own, response.headers_mut());
+            lead_back(site, &client.method, sent, scheme, own, response.headers_mut());
         }
     }
 

@@ -9,7 +9,7 @@ use memchr::{memchr, memchr2};
 use meridian_edge_rules::date;
 
 use crate::http::header_value_cache::put_date;
-use crate::http::links::is_link;
+use crate::http::links::LinkKind;
 use crate::store::interner::Common;
 
 /// Marks the place of an own value that is text up to a line feed. No field has such a byte in its value.
@@ -29,8 +29,8 @@ pub(super) struct Frame {
     pub(super) lines: Box<[u8]>,
     /// Bytes of the dates that it has marks for.
     dates: usize,
-    /// Whether a link may have to be changed for clients.
-    pub(super) has_links: bool,
+    /// The links that may have to be changed for clients.
+    pub(super) links: LinkKind,
 }
 
 impl Common for Frame {
@@ -47,9 +47,9 @@ impl Frame {
         lines: &mut Vec<u8>,
     ) -> Self {
         lines.clear();
-        let (mut dates, mut has_links) = (0, false);
+        let (mut dates, mut links) = (0, LinkKind::None);
         for (name, value) in fields {
-            has_links |= is_link(name, value);
+            links = links.max(LinkKind::of(name, value));
             lines.extend_from_slice(name);
             lines.extend_from_slice(b": ");
             if !is_own(name) {
@@ -66,7 +66,7 @@ impl Frame {
             }
             lines.extend_from_slice(b"\r\n");
         }
-        Self { lines: lines.as_slice().into(), dates, has_links }
+        Self { lines: lines.as_slice().into(), dates, links }
     }
 
     /// Upper bound for the bytes of its lines with these values.

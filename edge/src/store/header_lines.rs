@@ -18,6 +18,7 @@ use meridian_edge_rules::stored::StoredHead;
 use meridian_edge_rules::terms::Terms;
 
 use crate::http::header_value_cache::{with_age, with_cache_status};
+use crate::http::links::LinkKind;
 use crate::http::message_writer::{length, write_field};
 use crate::store::frame::Frame;
 use crate::store::interner::{Common, Interner};
@@ -145,10 +146,16 @@ impl HeaderLines {
     }
 
     /// Whether [`HeaderLines::begin`] can write the complete head of this response.
-    pub(crate) fn suffice<F>(&self, head: &StoredHead<F>, status: &CacheStatus<'_>) -> bool {
+    pub(crate) fn suffice<F>(
+        &self,
+        head: &StoredHead<F>,
+        status: &CacheStatus<'_>,
+        is_rewritten: impl FnOnce() -> bool,
+    ) -> bool {
+        let links = self.frame.links;
         head.status == StatusCode::OK
             && head.amended.is_none()
-            && !self.frame.has_links
+            && (links == LinkKind::None || links == LinkKind::Relative && !is_rewritten())
             && !(status.hidden && self.has(&CACHE_STATUS))
     }
 

@@ -10,6 +10,7 @@
 
 use std::borrow::{Borrow, Cow};
 use std::cell::RefCell;
+use std::collections::HashSet;
 use std::fmt;
 use std::sync::Arc;
 
@@ -19,6 +20,7 @@ use meridian_edge_rules::target::{normalise, write_path};
 use percent_encoding::percent_decode_str;
 
 use crate::http::host::folded;
+use crate::http::proxy_headers::PublicUrl;
 use crate::purge::seen_as::SeenAs;
 use crate::purge::selector::{BETWEEN, Resource};
 
@@ -157,9 +159,24 @@ pub(crate) fn add_seen(into: &mut String, seen: Option<&SeenAs>) {
 
 /// Adds what a function has said of the request, where purges do not look.
 pub(crate) fn add_said(key: &mut String, said: &str) {
+    add_to_scheme(key, ";function=", said);
+}
+
+/// Adds a trusted proxy's port and prefix in the same way. Call it before [`add_said`].
+pub(crate) fn add_public_url(key: &mut String, url: &PublicUrl) {
+    if let Some(port) = url.custom_port() {
+        add_to_scheme(key, ";port=", &port.to_string());
+    }
+    if let Some(prefix) = url.prefix() {
+        add_to_scheme(key, ";prefix=", prefix);
+    }
+}
+
+fn add_to_scheme(key: &mut String, label: &str, value: &str) {
     let behind_scheme = key.match_indices(' ').nth(1).map(|(at, _)| at);
     if let Some(at) = behind_scheme {
-        key.insert_str(at, &format!(";function={said}"));
+        key.insert_str(at, value);
+        key.insert_str(at, label);
     }
 }
 
@@ -213,6 +230,24 @@ pub(crate) fn counted(target: &str, rules: &Query) -> Option<String> {
         into.push_str(parameter);
     }
     Some(into)
+}
+
+/// The normalised parameters of `query` that the site excludes from the key, apart from those whose
+/// name is in the query `present`.
+pub(crate) fn list_dropped(query: &str, rules: &Query, present: &str) -> String {
+    if rules.keep.is_none() && rules.drop.is_empty() {
+        return String::new();
+    }
+    let present: HashSet<_> = present.split('&').map(name).collect();
+    let mut dropped = String::new();
+    for parameter in query.split('&').filter(|parameter| !parameter.is_empty()) {
+        let decoded = name(parameter);
+        if !counts(rules, &decoded, parameter) && !present.contains(&decoded) {
+            dropped.push_str(if dropped.is_empty() { "" } else { "&" });
+            normalise(&mut dropped, parameter);
+        }
+    }
+    dropped
 }
 
 /// The decoded name of a parameter.
@@ -307,6 +342,22 @@ mod tests {
         ];
         for (rules, query, want) in rows {
             assert_eq!(key("/", Some(query), &rules), format!("s http  /{want}"), "{query}");
+        }
+    }
+
+    #[test]
+    fn lists_dropped_parameters_that_a_link_lacks() {
+        let drop = Query { drop: vec!["utm_*".to_owned()], ..Query::default() };
+        let keep = Query { keep: Some(vec!["id".to_owned()]), ..Query::default() };
+        let rows = [
+            (&drop, "utm_a=1&id=2&utm_a=%7e&utm_b", "", "utm_a=1&utm_a=~&utm_b"),
+            (&drop, "utm_a=1&utm_b=2", "%75tm_a=0", "utm_b=2"),
+            (&drop, "utm_a=1;id=2", "", ""), // it is in the key
+            (&keep, "id=1&&x=2", "id=3", "x=2"),
+            (&Query::default(), "utm_a=1", "", ""),
+        ];
+        for (rules, query, present, want) in rows {
+            assert_eq!(list_dropped(query, rules, present), want, "{query}");
         }
     }
 

@@ -1,8 +1,8 @@
 //! The header fields of a request on its way to an edge, and of an answer on its way back.
 //!
 //! # Invariants
-//! - What a client says of itself (`X-Forwarded-*`, `Forwarded`) goes no further, unless it is a trusted
-//!   proxy, and no field of Meridian's own nodes does.
+//! - What a client says of itself (`X-Forwarded-*`, `Forwarded`, `X-Real-IP`) goes no further, unless it is a
+//!   trusted proxy, and no field of Meridian's own nodes does.
 
 use http::header::{self, HeaderMap, HeaderName};
 use http::request::Parts;
@@ -18,6 +18,11 @@ const SECRET: HeaderName = HeaderName::from_static("meridian-secret");
 
 /// Where the client finds this front door over HTTPS, for sites that send it there.
 const HTTPS_PORT: HeaderName = HeaderName::from_static("meridian-https-port");
+
+const X_REAL_IP: HeaderName = HeaderName::from_static("x-real-ip");
+
+/// `X-Real-IP` is from a trusted proxy. Edges need this, as older front doors forward that of any client.
+const TRUSTED_PROXY: HeaderName = HeaderName::from_static("meridian-trusted-proxy");
 
 /// Fields for the next node alone (RFC 9110 §7.6.1). `Connection` may name more.
 const HOP_BY_HOP: [HeaderName; 6] = [
@@ -73,6 +78,9 @@ impl Sender {
         fields.remove(header::EXPECT); // this node has said 100 by the time the body goes on
         join_cookies(fields);
         drop_claims(fields, client.is_trusted);
+        if fields.contains_key(X_REAL_IP) {
+            fields.insert(TRUSTED_PROXY, HeaderValue::from_static("yes"));
+        }
         let reported = [
             (header::HOST, client.host.as_ref()),
             (X_FORWARDED_HOST, client.first_host.as_ref()),
@@ -135,7 +143,8 @@ fn join_cookies(fields: &mut HeaderMap) {
 fn drop_claims(fields: &mut HeaderMap, is_trusted: bool) {
     let is_claim = |name: &&HeaderName| {
         let name = name.as_str();
-        let by_proxies = name == "forwarded" || name.starts_with("x-forwarded");
+        let by_proxies =
+            matches!(name, "forwarded" | "x-real-ip") || name.starts_with("x-forwarded");
         name.starts_with("meridian-") || by_proxies && !is_trusted
     };
     let claims: Vec<HeaderName> = fields.keys().filter(is_claim).cloned().collect();
@@ -189,6 +198,8 @@ mod tests {
             ("x-forwarded-for", "198.51.100.1"),
             ("x-forwarded-proto", "https"),
             ("x-forwarded-port", "444"),
+            ("x-real-ip", "198.51.100.1"),
+            ("meridian-trusted-proxy", "forged"),
             ("forwarded", "for=198.51.100.1"),
             ("meridian-secret", "guessed"),
             ("meridian-node", "fra-1"),
@@ -216,9 +227,10 @@ mod tests {
             "x-forwarded-host: shop.example",
             "x-forwarded-port: 444",
             "x-forwarded-proto: https",
+            "x-real-ip: 198.51.100.1",
         ];
         let forwarded = ["forwarded: for=198.51.100.1"];
-        let own = ["host: shop.example", secret, "te: trailers"];
+        let own = ["host: shop.example", secret, "meridian-trusted-proxy: yes", "te: trailers"];
         let want = [&common[..], &forwarded, &own, &trusted].concat();
         assert_eq!(introduced(&said, "192.0.2.0/24", false), want);
     }
