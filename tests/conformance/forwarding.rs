@@ -1,6 +1,8 @@
 //! Fields between client, edge and origin (RFC 9110 §7, RFC 8586, RFC 7239), and requests that must
 //! not reach an origin.
 
+mod proxies;
+
 use bytes::Bytes;
 use http::{Method, Request, StatusCode};
 use meridian_config::units::Host;
@@ -73,7 +75,7 @@ async fn shared_fetches_use_no_private_fields() {
     ];
     // First without a stored validator, then with one.
     for ours in [None, Some("\"ours\"")] {
-        assert_eq!(Client::get_with(&format!("{}/a", edge.url()), &fields).await.status, 200);
+        assert_eq!(Client::get_with(&format!("{}/a", edge.url()), &fields).await.status, 412);
         let seen = origin.requests("/a").pop().unwrap();
         assert_eq!(seen.header("if-none-match"), ours);
         for (name, _) in &fields[1..7] {

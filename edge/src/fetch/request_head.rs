@@ -13,12 +13,13 @@ use meridian_edge_rules::derived::{in_own_tags, names_derived};
 use meridian_edge_rules::forwarded::{Hop, appended};
 use meridian_edge_rules::hop_by_hop::max_forwards;
 use meridian_edge_rules::partial::if_range;
-use meridian_edge_rules::validate::Validators;
+use meridian_edge_rules::validate::{Validators, has_range_condition};
 use meridian_edge_rules::vary::Codings;
 
 use crate::downstream::client_request::{ClientRequest, is_own};
 use crate::error::FetchError;
 use crate::http::host::folded;
+use crate::http::proxy_headers::X_REAL_IP;
 use crate::http::request_body::RequestBody;
 use crate::http::signed::{is_signed, keeps_codings};
 use crate::http::unkeyed_input::SENSITIVE;
@@ -36,7 +37,7 @@ const X_FORWARDED_HOST: HeaderName = HeaderName::from_static("x-forwarded-host")
 
 /// Request fields that the edge itself writes. Fields of clients cannot select a response that
 /// varies by one of these.
-const EDGE_MADE: [HeaderName; 10] = [
+const EDGE_MADE: [HeaderName; 11] = [
     header::HOST,
     header::TE,
     header::VIA,
@@ -45,6 +46,7 @@ const EDGE_MADE: [HeaderName; 10] = [
     X_FORWARDED_FOR,
     X_FORWARDED_PROTO,
     X_FORWARDED_HOST,
+    X_REAL_IP,
     TRACEPARENT,
     TRACESTATE,
 ];
@@ -151,7 +153,7 @@ pub(crate) fn request_head(
         set(&mut fields, &header::ACCEPT_ENCODING, HeaderValue::from_static(codings));
     }
     if !is_shared && !is_signed(&client.headers) {
-        name_forms(&mut fields, &client.headers);
+        name_forms(&mut fields, &client.method, &client.headers);
     }
     match purpose {
         Purpose::Pass | Purpose::Upgrade(_) | Purpose::Store => {}
@@ -169,6 +171,8 @@ pub(crate) fn request_head(
     }
     let scheme = upstream.client_scheme.unwrap_or(client.scheme);
     introduce(&mut fields, client, sender, scheme);
+    // The default port is not in the cache key, and is wrong for another scheme.
+    fields.extend(client.public_url.to_headers(!is_shared && scheme == client.scheme));
     connect(&mut fields, client, purpose)?;
     count_down(&mut fields, client);
     fields.extend(body.announced(client.headers.contains_key(header::CONTENT_LENGTH)));
@@ -201,16 +205,21 @@ fn is_left_out(name: &HeaderName) -> bool {
 }
 
 /// Replaces the tags of encodings that edges created by the origin's own tags. The origin has no
-/// ranges of these encodings, so a client that wants to continue one gets the whole response.
-fn name_forms(fields: &mut FieldLines, client: &HeaderMap) {
-    for name in [header::IF_MATCH, header::IF_NONE_MATCH] {
-        if let Some(tags) = in_own_tags(client, &name) {
-            set(fields, &name, tags);
-        }
-    }
-    if names_derived(client, &header::IF_RANGE) {
+/// ranges of these encodings, so a client that wants to continue one gets the whole response with
+/// `If-Range`, and 412 with `If-Match`.
+fn name_forms(fields: &mut FieldLines, method: &Method, client: &HeaderMap) {
+    let drops_range = names_derived(client, &header::IF_RANGE);
+    if drops_range {
         remove(fields, &header::IF_RANGE);
         remove(fields, &header::RANGE);
+    }
+    if let Some(tags) = in_own_tags(client, &header::IF_MATCH)
+        && (drops_range || !has_range_condition(method, client))
+    {
+        set(fields, &header::IF_MATCH, tags);
+    }
+    if let Some(tags) = in_own_tags(client, &header::IF_NONE_MATCH) {
+        set(fields, &header::IF_NONE_MATCH, tags);
     }
 }
 
@@ -229,6 +238,7 @@ fn introduce(
     let addresses = said_before(client, X_FORWARDED_FOR);
     fields.extend(appended(forwarded, element).map(|list| (FORWARDED, list)));
     fields.extend(appended(addresses, member).map(|list| (X_FORWARDED_FOR, list)));
+    fields.extend(client.real_ip().map(|address| (X_REAL_IP, address.clone())));
     let host = host.and_then(|host| HeaderValue::from_str(host).ok());
     fields.extend(host.map(|host| (X_FORWARDED_HOST, host)));
     fields.push((X_FORWARDED_PROTO, HeaderValue::from_static(scheme)));

@@ -12,6 +12,7 @@ use meridian_edge_rules::reusable::{
     may_serve_when_disconnected,
 };
 use meridian_edge_rules::time::Now;
+use meridian_edge_rules::validate::has_range_condition;
 use tokio::time::timeout;
 
 use crate::collapse::flight::{FetchResult, Flight, WaiterGuard};
@@ -202,9 +203,10 @@ impl Waiter<'_> {
                     ..self.status()
                 };
                 let age = partial.head.current_age(now);
-                let (request, is_plain) = (self.context.view(), self.context.client.is_plain);
-                let head = if is_plain { respond::kept_head(&partial, age, &status) } else { None };
-                let mut response = match head {
+                let (request, client) = (self.context.view(), &*self.context.client);
+                let head =
+                    client.is_plain.then(|| respond::kept_head(&partial, client, age, &status));
+                let mut response = match head.flatten() {
                     Some(head) => {
                         Response::new(Body::arriving(reader, partial.length, None).behind(head))
                     }
@@ -268,7 +270,7 @@ impl Waiter<'_> {
     }
 
     fn counted(&self, mut response: Response<Body>) -> Response<Body> {
-        self.context.lead_back(&mut response);
+        self.context.lead_back_shared(&mut response);
         let outcome =
             if self.leads { Outcome::Forwarded(self.forward.why) } else { Outcome::Collapsed };
         self.context.counted(outcome, response)
@@ -286,6 +288,12 @@ impl Waiter<'_> {
             // The fetch was for the whole response, which turned out not to be shareable. The range
             // for this client needs its own fetch.
             return None;
+        }
+        let is_of_range = [StatusCode::PARTIAL_CONTENT, StatusCode::RANGE_NOT_SATISFIABLE]
+            .contains(&response.status());
+        let request = self.context.view();
+        if is_of_range && has_range_condition(request.method, request.headers) {
+            return None; // the origin has not seen the client's conditions
         }
         let why = response.extensions().get::<Reason>().map(|why| why.0);
         let code = Some(response.status());
@@ -336,7 +344,7 @@ impl Waiter<'_> {
             let status = site.cache_status(&core.edge.name, Some(self.key.as_str()));
             let status = CacheStatus { hit: true, ttl, detail, ..status };
             let mut response = self.reused(stored, now, &status);
-            self.context.lead_back(&mut response);
+            self.context.lead_back_shared(&mut response);
             return Some(core.counted(site, Outcome::HitStale, response));
         }
         let detail = self.lag_policy.detail().or(detail);
