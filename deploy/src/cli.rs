@@ -251,6 +251,9 @@ pub(crate) struct UpArgs {
     /// A TOML file with `[[origin]]` keys, such as timeouts and retries, for all edges
     #[arg(long, value_name = "FILE")]
     pub(crate) origin_settings: Option<PathBuf>,
+    /// A TOML file with tables such as `[raft]`, `[health]` and `[limits]`, for all control replicas
+    #[arg(long, value_name = "FILE")]
+    pub(crate) control_settings: Option<PathBuf>,
     /// PEM file with the CA of an https:// origin, or its self-signed certificate [default: the
     /// system's CAs]
     #[arg(long, value_name = "FILE", requires = "site")]

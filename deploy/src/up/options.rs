@@ -8,16 +8,13 @@ use std::net::IpAddr;
 use std::path::{Path, PathBuf};
 
 use meridian_config::control::consistency::Consistency;
-use meridian_config::edge::{Edge, Profile};
-use meridian_config::load::parse;
+use meridian_config::edge::Profile;
 use meridian_config::loopback::is_address;
 use meridian_config::network::Network;
 use meridian_config::places::{Place, named_place, places};
 use meridian_config::shared::Level;
-use meridian_config::text::text_in;
 use meridian_config::units::{ByteSize, HumanDuration};
-use meridian_config::violation::{Violation, Violations};
-use toml::{Table, Value};
+use toml::Table;
 
 use crate::cli::console::ConsoleAt;
 use crate::cli::{DiskArg, ProfileArg, RttArg, UpArgs, YesNo};
@@ -25,14 +22,12 @@ use crate::error::CommandError;
 use crate::function::module::loadable;
 use crate::output::Format;
 use crate::up::error::UpError;
+use crate::up::options::settings::{ControlSettings, read_origin_settings};
 use crate::up::remembered::Remembered;
 use crate::up::web_server::WebServer;
 
 /// More control replicas would only make commits slower.
 const MAX_REPLICAS: u16 = 7;
-
-/// Size limit of a file with settings of the origin, as of configuration files.
-const LONGEST_SETTINGS: u64 = 1 << 20;
 
 #[derive(Debug, Clone)]
 pub(crate) struct Options {
@@ -68,6 +63,8 @@ pub(crate) struct Options {
     pub(crate) function: Option<PathBuf>,
     /// Settings of the origin in the configuration of every edge, without its name and address.
     pub(crate) origin_settings: Table,
+    /// Overrides for the configuration of every control replica.
+    pub(crate) control_settings: Option<ControlSettings>,
     /// Whether the origin gets the host that clients ask for.
     pub(crate) preserve_host: bool,
     /// Proxies before the CDN, which are believed what they say of clients.
@@ -135,8 +132,9 @@ impl Options {
         };
         refuse_inside(&args.dir, &site)?;
         let mut origin_settings =
-            args.origin_settings.as_deref().map_or(Ok(Table::new()), settings)?;
+            args.origin_settings.as_deref().map_or(Ok(Table::new()), read_origin_settings)?;
         secure(&mut site, &mut origin_settings, args.origin_ca.as_deref())?;
+        let control_settings = args.control_settings.as_deref().map(ControlSettings::read);
         let shield = args.shield.as_deref().map(|code| shield(code, &regions)).transpose()?;
         Ok(Self {
             preserve_host: match (args.preserve_host, &site) {
@@ -173,6 +171,7 @@ impl Options {
             },
             function: args.function.as_deref().map(loadable).transpose()?,
             origin_settings,
+            control_settings: control_settings.transpose()?,
             links: links(args)?,
             level: args.log.level(),
             format: Format::of(args.json),
@@ -201,37 +200,6 @@ impl Options {
     }
 }
 
-/// Reads the origin settings in `file`, and checks them as a part of an edge's configuration. `up`
-/// itself sets the name and the address.
-fn settings(file: &Path) -> Result<Table, CommandError> {
-    let wrong = |rule: String| UpError::Option(format!("{}: {rule}", file.display()));
-    let text = text_in(file, LONGEST_SETTINGS).map_err(|error| wrong(error.to_string()))?;
-    let mut table: Table = toml::from_str(&text).map_err(|error| wrong(error.to_string()))?;
-    if let Some(key) = ["name", "authority"].iter().find(|key| table.contains_key(**key)) {
-        return Err(wrong(format!("{key} cannot be set here")).into());
-    }
-    table.insert("name".to_owned(), "origin-1".into());
-    let mut edge: Table = toml::from_str(ANY_EDGE).map_err(|error| wrong(error.to_string()))?;
-    edge.insert("origin".to_owned(), vec![table.clone()].into());
-    let edge = parse::<Edge>(&edge.to_string(), file).map_err(|found| {
-        let without_line = |mut violation: Violation| {
-            violation.line = None; // it is a line of the edge's configuration, not of the file
-            violation
-        };
-        let found = found.into_iter().map(without_line).collect();
-        Violations::none_of(found).map_or_else(CommandError::from, |()| {
-            wrong("cannot be read".to_owned()).into() // there was a violation
-        })
-    })?;
-    // Its paths start at the folder of this file now, and not at that of the nodes.
-    if let Some(mut tls) = edge.origin.into_iter().find_map(|origin| origin.tls) {
-        tls.resolve(&std::env::current_dir().map_err(|error| wrong(error.to_string()))?);
-        let tls = Value::try_from(&tls).map_err(|error| wrong(error.to_string()))?;
-        table.insert("tls".to_owned(), tls);
-    }
-    Ok(table)
-}
-
 /// Moves what the options say of TLS to the site that is reached over it.
 fn secure(site: &mut Site, settings: &mut Table, ca: Option<&Path>) -> Result<(), UpError> {
     let said = settings.remove("tls");
@@ -248,16 +216,6 @@ fn secure(site: &mut Site, settings: &mut Table, ca: Option<&Path>) -> Result<()
     }
     ca.map_or(Ok(()), |file| server.trust(file)).map_err(UpError::Option)
 }
-
-/// A valid edge configuration except for the origin.
-const ANY_EDGE: &str = r#"
-name = "any-1"
-region = "any"
-listen = "127.0.0.1:1"
-admin = "127.0.0.1:2"
-peers = { origin-1 = "127.0.0.1:3" }
-site = [{ name = "default", default = true, origins = ["origin-1"] }]
-"#;
 
 fn links(args: &UpArgs) -> Result<Links, UpError> {
     match (args.direct, args.rtt) {
@@ -387,5 +345,6 @@ fn trace(file: &Path) -> Result<PathBuf, UpError> {
     Ok(path)
 }
 
+pub(crate) mod settings;
 #[cfg(test)]
 mod tests;

@@ -309,6 +309,10 @@ impl Planner<'_> {
             log: self.log(),
             telemetry: Traces::default(),
         };
+        let config = match &self.options.control_settings {
+            Some(settings) => settings.apply_to(&config)?,
+            None => config,
+        };
         node(Kind::Control, name, Some(home), listen, listen, OTHER_DRAIN, &config)
     }
 

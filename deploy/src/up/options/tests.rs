@@ -76,6 +76,25 @@ fn edges_have_a_disk_unless_their_memory_is_measured() {
 }
 
 #[test]
+fn rejects_control_settings_that_up_owns() {
+    let home = tempfile::tempdir().unwrap();
+    let file = home.path().join("control.toml");
+    let rows = [
+        ("name = 'mine'", "name cannot be set here"),
+        ("[consistency]\npurges = 'ap'", "consistency cannot be set here"),
+        ("[raft]\nsecret = 'mine'", "raft.secret cannot be set here"),
+        ("limits.drain_timeout = '1m'", "limits.drain_timeout cannot be set here"),
+        ("[", "control.toml"),
+    ];
+    for (text, want) in rows {
+        std::fs::write(&file, text).unwrap();
+        let (error, code) = refusal(&["--control-settings", file.to_str().unwrap()]);
+        assert!(error.contains(want) && error.contains("control.toml"), "{text}: {error}");
+        assert_eq!(code, 2.into(), "{text}");
+    }
+}
+
+#[test]
 fn checks_settings_of_the_origin() {
     let home = tempfile::tempdir().unwrap();
     let file = home.path().join("origin.toml");

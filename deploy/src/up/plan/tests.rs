@@ -258,3 +258,29 @@ fn the_description_matches_the_nodes() {
         plan.nodes.iter().flat_map(|node| [node.listen, node.health]).collect();
     assert_eq!(all.len(), 2 * plan.nodes.len() - 3, "every listener has a port of its own");
 }
+
+#[test]
+fn merges_control_settings_into_every_replica() {
+    let home = tempfile::tempdir().unwrap();
+    let file = home.path().join("control.toml");
+    let words = ["--rtt", "real", "--control-settings", file.to_str().unwrap()];
+    std::fs::write(&file, "raft.quorum_timeout = '4s'\nlimits.call_timeout = '8s'").unwrap();
+    let (planned, dir, _temp) = plan(&words).unwrap();
+    for name in ["control-1", "control-2", "control-3"] {
+        let Control { raft, limits, .. } = read(&planned, &dir, name);
+        assert_eq!(raft.quorum_timeout.get(), Duration::from_secs(4));
+        assert_eq!(limits.call_timeout.get(), Duration::from_secs(8));
+        assert_eq!(raft.secret, Some(dir.replica_secret_file()));
+        assert!(raft.heartbeat.get() > Duration::from_millis(150), "--rtt real still applies");
+    }
+    let rows = [
+        ("raft.quorum_timeout = '4s'", "must be below limits.call_timeout"),
+        ("raft.quorum_timeot = '1s'", "quorum_timeot"),
+        ("health = 1", "health"),
+    ];
+    for (text, want) in rows {
+        std::fs::write(&file, text).unwrap();
+        let error = plan(&words).err().unwrap().to_string();
+        assert!(error.contains(want) && error.contains("control.toml"), "{text}: {error}");
+    }
+}
