@@ -301,12 +301,13 @@ impl Running {
             signal
         } else {
             self.tidy_register(dir).await;
+            let listener = Orders::at(dir.path())?; // commands connect once cluster.json exists
             self.describe(dir)?;
             dir.remember(&options.remembered())?;
             self.tell_addresses(options, dir, started.elapsed()).await?;
             warn_of_silence(&options.site).await;
             function::warn_if_replaced(options.function.as_deref(), &self.cluster, dir).await;
-            self.watch(&mut yard, &mut signals).await?
+            self.watch(listener, &mut yard, &mut signals).await?
         };
         report::event("up", &format!("{signal}: draining (repeat to stop at once)"));
         self.drain(dir, &mut signals).await
@@ -395,12 +396,13 @@ impl Running {
     /// Reports events of the nodes and executes orders, until a signal.
     async fn watch(
         &mut self,
+        listener: Orders,
         yard: &mut Yard<'_>,
         signals: &mut Signals,
     ) -> Result<&'static str, UpError> {
         let (sender, mut orders): (_, mpsc::Receiver<Waiting>) = mpsc::channel(1);
         let mut hearing = JoinSet::new(); // stops the listener for orders when this function returns
-        hearing.spawn(Orders::at(yard.dir.path())?.serve(sender));
+        hearing.spawn(listener.serve(sender));
         loop {
             tokio::select! { // all of these are cancel-safe
                 signal = signals.next() => return Ok(signal),
