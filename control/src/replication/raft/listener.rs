@@ -41,7 +41,7 @@ use crate::replication::raft::rpc::{
     self, Freshness, Identity, Install, ReadAnswer, ReadQuestion, Rpc, hex, node_in,
 };
 use crate::replication::raft::snapshot::SnapshotFile;
-use crate::replication::raft::state::Raft;
+use crate::replication::raft::state::{Raft, is_initialized, read_raft_state};
 use crate::replication::raft::types::TypeConfig;
 use crate::replication::version;
 
@@ -254,10 +254,10 @@ impl Listener {
     }
 
     async fn identity(&self) -> Result<Answer, Refusal> {
-        let pristine = !self.raft.is_initialized().await.map_err(fatal)?;
+        let pristine = !is_initialized(&self.raft).await.map_err(fatal)?;
         let leader = self.raft.current_leader().await;
         let forgetful = self.speaker.doubts.is_forgetful();
-        let held = self.raft.with_raft_state(move |state| Held {
+        let held = read_raft_state(&self.raft, move |state| Held {
             vote: *state.vote_ref(),
             last: state.log_ids.last().copied(),
             committed: state.cluster_committed().max(state.local_committed()).copied(),

@@ -25,7 +25,7 @@ use tokio_util::sync::CancellationToken;
 
 use crate::replication::raft::network::PeerClient;
 use crate::replication::raft::rpc::{Identity, Rpc};
-use crate::replication::raft::state::Raft;
+use crate::replication::raft::state::{Raft, is_initialized};
 use crate::replication::raft::types::{Replica, TypeConfig};
 
 /// Pause between attempts to found the cluster.
@@ -90,7 +90,7 @@ pub(crate) async fn found(
     let mut reported = false;
     let founding = async {
         loop {
-            match raft.is_initialized().await {
+            match is_initialized(&raft).await {
                 Ok(true) | Err(_) => return,
                 Ok(false) => {}
             }

@@ -18,7 +18,7 @@ use crate::replication::raft::doubt::{Answers, Doubt, Memory};
 use crate::replication::raft::log::RaftLog;
 use crate::replication::raft::members::identity_of;
 use crate::replication::raft::network::PeerClient;
-use crate::replication::raft::state::Raft;
+use crate::replication::raft::state::{Raft, read_raft_state};
 use crate::replication::raft::types::TypeConfig;
 
 /// Pause between two rounds of questions.
@@ -134,7 +134,7 @@ async fn others(
     speaker: &PeerClient,
 ) -> Result<BTreeSet<NodeName>, Fatal<TypeConfig>> {
     let node = speaker.node;
-    let members = raft.with_raft_state(|state| state.membership_state.effective().clone()).await?;
+    let members = read_raft_state(raft, |state| state.membership_state.effective().clone()).await?;
     let voters = members.voter_ids().filter(|voter| *voter != node);
     Ok(voters.filter_map(|voter| Some(members.get_node(&voter)?.name.clone())).collect())
 }

@@ -17,11 +17,13 @@ use std::sync::Arc;
 use futures_util::{FutureExt, Stream, StreamExt};
 use meridian_control_node::sys;
 use openraft::alias::{EntryOf, LogIdOf, SnapshotMetaOf, SnapshotOf, StoredMembershipOf};
+use openraft::errors::Fatal;
 use openraft::storage::{ApplyResponder, EntryResponder, RaftStateMachine};
-use openraft::{EntryPayload, OptionalSend, RaftSnapshotBuilder};
+use openraft::{EntryPayload, OptionalSend, RaftSnapshotBuilder, RaftState};
 use parking_lot::{Mutex, MutexGuard};
 use redb::Durability;
 use serde::{Deserialize, Serialize};
+use tokio::sync::oneshot;
 
 use crate::error::StoreError;
 use crate::replication::command::{Batch, Outcome};
@@ -34,6 +36,25 @@ use crate::replication::raft::types::TypeConfig;
 
 /// openraft with this state machine.
 pub(crate) type Raft = openraft::Raft<TypeConfig, StateMachine>;
+
+/// Reads from the state of openraft. Unlike `Raft::with_raft_state` and `Raft::is_initialized`, it
+/// logs no error if the caller is cancelled.
+pub(crate) async fn read_raft_state<V: Send + 'static>(
+    raft: &Raft,
+    read: impl FnOnce(&RaftState<TypeConfig>) -> V + Send + 'static,
+) -> Result<V, Fatal<TypeConfig>> {
+    let (sender, receiver) = oneshot::channel();
+    raft.external_request(move |state| drop(sender.send(read(state)))).await?;
+    receiver.await.map_err(|_closed| Fatal::Stopped)
+}
+
+/// Whether this replica has voted or has a log, as `Raft::is_initialized` reports it.
+pub(crate) async fn is_initialized(raft: &Raft) -> Result<bool, Fatal<TypeConfig>> {
+    read_raft_state(raft, |state| {
+        state.log_ids.last().is_some() || state.vote_ref().leader_id.term != 0
+    })
+    .await
+}
 
 type LogId = LogIdOf<TypeConfig>;
 type Membership = StoredMembershipOf<TypeConfig>;
