@@ -32,6 +32,9 @@ const LONGEST: usize = 4_096;
 /// left.
 const PAUSE: Duration = Duration::from_millis(10);
 
+/// How many other ports to try for port 0: a free TCP port may be in use for UDP.
+const MAX_PORT_RETRIES: u8 = 16;
+
 /// A DNS server with open sockets that does not answer yet.
 pub(super) struct Nameserver {
     zone: Zone,
@@ -50,10 +53,17 @@ impl Nameserver {
     /// Binds the sockets from `dns`. Port 0 selects a free port, the same for UDP and TCP.
     pub(super) async fn bind(dns: &Dns, sockets: &mut Sockets) -> Result<Self, RunError> {
         let zone = Zone::of(dns).map_err(|why| RunError::Zone { why })?;
-        let (streams, address) = sockets.listen("dns.listen", dns.listen).await?;
-        let broken = |source| RunError::Listen { key: "dns.listen", address, source };
-        let datagrams = sockets.datagrams(address).await.map_err(broken)?;
-        Ok(Self { zone, datagrams, streams, address })
+        let mut retries = if dns.listen.port() == 0 { MAX_PORT_RETRIES } else { 0 };
+        loop {
+            let (streams, address) = sockets.listen("dns.listen", dns.listen).await?;
+            match sockets.datagrams(address).await {
+                Ok(datagrams) => return Ok(Self { zone, datagrams, streams, address }),
+                Err(error) if error.kind() == io::ErrorKind::AddrInUse && retries > 0 => {
+                    retries -= 1;
+                }
+                Err(source) => return Err(RunError::Listen { key: "dns.listen", address, source }),
+            }
+        }
     }
 
     /// Answers from the state of `door`, until `stop`.
