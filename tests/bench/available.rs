@@ -33,8 +33,15 @@ const EACH: usize = 400;
 const APART: usize = 10_240;
 
 pub(crate) async fn run() -> std::io::Result<()> {
-    let cluster =
-        Cluster::start(&["--regions", "fra", "--consistency", "ap", "--replicas", "3"]).await;
+    let cluster = Cluster::with_default_timeouts(&[
+        "--regions",
+        "fra",
+        "--consistency",
+        "ap",
+        "--replicas",
+        "3",
+    ])
+    .await;
     let controls = Control::all(&cluster);
     let mut out = std::io::stdout();
     writeln!(out, "{:<40}{:>10}{:>10}{:>12}", "", "p50 ms", "p99 ms", "per second")?;

@@ -38,9 +38,16 @@ const EDGES: &str = "20";
 const SYNCS: usize = 500;
 
 pub(crate) async fn run() -> std::io::Result<()> {
-    let cluster =
-        Cluster::start(&["--regions", "fra", "--edges", EDGES, "--direct", "--replicas", "3"])
-            .await;
+    let cluster = Cluster::with_default_timeouts(&[
+        "--regions",
+        "fra",
+        "--edges",
+        EDGES,
+        "--direct",
+        "--replicas",
+        "3",
+    ])
+    .await;
     let mut out = std::io::stdout();
     writeln!(
         out,

@@ -36,6 +36,8 @@ async fn edge(origin: &ScriptedOrigin, has_rate: bool) -> EdgeProcess {
         if has_rate {
             edge.site[0].serve_stale_after = Some(HumanDuration::secs(600)); // the rate ends the wait
             edge.site[0].failure_ttl = Some(timer(1_000));
+        } else {
+            edge.site[0].serve_stale_after = None; // the default of the profile ends the wait
         }
     })
     .await

@@ -3,12 +3,13 @@
 use std::fmt::Display;
 use std::path::{Path, PathBuf};
 
+use meridian_config::units::HumanDuration;
 use serde::Deserialize;
 use tempfile::TempDir;
 
 use crate::client::{Client, Reply};
 use crate::process::{Ended, Process, Signal, all_gone, children, runs_meridian, send};
-use crate::wait::{PATIENCE, eventually, soon};
+use crate::wait::{PATIENCE, eventually, soon, timer};
 
 /// A running cluster. Dropping it stops it; the test fails if a process remains.
 #[derive(Debug)]
@@ -18,6 +19,16 @@ pub struct Cluster {
     /// Every child process of `up` that the harness has seen.
     seen: Vec<u32>,
     home: TempDir,
+    timeouts: Timeouts,
+}
+
+/// The timeouts of the control replicas.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Timeouts {
+    /// Long enough for a stall of the machine.
+    Generous,
+    /// The defaults of `meridian up`.
+    Default,
 }
 
 /// `cluster.json`.
@@ -103,18 +114,27 @@ impl Node {
 impl Cluster {
     /// Starts `meridian up --port 0` in a temporary folder with additional `arguments`, and waits
     /// until it is ready. It has one region (`fra`) and one replica unless `arguments` say otherwise.
+    /// Its replicas wait for a quorum and for heartbeats longer than a stall lasts.
     pub async fn start(arguments: &[&str]) -> Self {
         Self::start_in(tempfile::tempdir().unwrap(), arguments).await
     }
 
+    /// Like [`Self::start`], for tests that wait until a replica misses its quorum or an edge's
+    /// heartbeats: the replicas have their default timeouts.
+    pub async fn with_default_timeouts(arguments: &[&str]) -> Self {
+        let home = tempfile::tempdir().unwrap();
+        Self::begin(&[], home, Timeouts::Default, &add_smallest_size(arguments)).await
+    }
+
     /// Starts the cluster that a user gets from `meridian up` without options.
     pub async fn with_defaults_of_up() -> Self {
-        Self::begin(&[], tempfile::tempdir().unwrap(), &[]).await
+        Self::begin(&[], tempfile::tempdir().unwrap(), Timeouts::Default, &[]).await
     }
 
     /// Like [`Self::start`], with these variables in the environment of all nodes.
     pub async fn with_variables(variables: &[(&str, &str)], arguments: &[&str]) -> Self {
-        Self::begin(variables, tempfile::tempdir().unwrap(), &add_smallest_size(arguments)).await
+        let home = tempfile::tempdir().unwrap();
+        Self::begin(variables, home, Timeouts::Generous, &add_smallest_size(arguments)).await
     }
 
     /// The same with keys of `[[origin]]` for all edges.
@@ -129,13 +149,18 @@ impl Cluster {
 
     /// The same with the folder `meridian` in `home`, whose data is used if there is any.
     pub async fn start_in(home: TempDir, arguments: &[&str]) -> Self {
-        Self::begin(&[], home, &add_smallest_size(arguments)).await
+        Self::begin(&[], home, Timeouts::Generous, &add_smallest_size(arguments)).await
     }
 
-    async fn begin(variables: &[(&str, &str)], home: TempDir, arguments: &[&str]) -> Self {
+    async fn begin(
+        variables: &[(&str, &str)],
+        home: TempDir,
+        timeouts: Timeouts,
+        arguments: &[&str],
+    ) -> Self {
         let dir = home.path().join("meridian");
-        let up = up(variables, home.path(), &dir, arguments);
-        let mut cluster = Self { up, dir, seen: Vec::new(), home };
+        let up = up(variables, home.path(), &dir, timeouts, arguments);
+        let mut cluster = Self { up, dir, seen: Vec::new(), home, timeouts };
         cluster.ready().await;
         cluster
     }
@@ -143,7 +168,7 @@ impl Cluster {
     async fn ready(&mut self) {
         let file = eventually("`up` is ready", PATIENCE, async || {
             assert!(self.up.runs(), "`meridian up` has ended:\n{}", self.up.stderr());
-            // It writes the file first, and only then prints its addresses and accepts orders.
+            // It writes the file first, and only then prints its addresses.
             read(&self.dir.join("cluster.json")).filter(|_| self.up.stdout().contains("\nReady "))
         })
         .await;
@@ -288,7 +313,8 @@ impl Cluster {
         self.up.end().await;
         all_gone(&self.seen).await;
         std::fs::remove_file(self.dir.join("cluster.json")).unwrap(); // so that only a new one counts
-        self.up = up(&[], self.home.path(), &self.dir, &add_smallest_size(arguments));
+        self.up =
+            up(&[], self.home.path(), &self.dir, self.timeouts, &add_smallest_size(arguments));
         self.ready().await;
     }
 
@@ -312,10 +338,32 @@ fn add_smallest_size<'a>(arguments: &[&'a str]) -> Vec<&'a str> {
 }
 
 /// Starts `up` with files in `home`.
-fn up(variables: &[(&str, &str)], home: &Path, dir: &Path, arguments: &[&str]) -> Process {
+fn up(
+    variables: &[(&str, &str)],
+    home: &Path,
+    dir: &Path,
+    timeouts: Timeouts,
+    arguments: &[&str],
+) -> Process {
+    let settings = home.join("control-settings.toml");
     let mut all = vec!["up", "--port", "0", "--dir", dir.to_str().unwrap()];
+    if timeouts == Timeouts::Generous {
+        std::fs::write(&settings, format_generous_timeouts()).unwrap();
+        all.extend(["--control-settings", settings.to_str().unwrap()]);
+    }
     all.extend(arguments);
     Process::start_with(variables, home, &all)
+}
+
+/// The file for `--control-settings`. Each value stays within its range at any time scale.
+fn format_generous_timeouts() -> String {
+    let quorum = timer(4_000).min(HumanDuration::secs(60));
+    let call = timer(8_000).min(HumanDuration::secs(120));
+    let heartbeat = timer(5_000).min(HumanDuration::secs(60));
+    format!(
+        "raft.quorum_timeout = '{quorum}'\nap.quorum_timeout = '{quorum}'\n\
+         limits.call_timeout = '{call}'\nhealth.heartbeat_timeout = '{heartbeat}'\n"
+    )
 }
 
 impl ClusterFile {

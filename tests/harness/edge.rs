@@ -1,13 +1,14 @@
 //! A single edge in front of a scripted origin, without a control plane.
 
-use std::net::{Ipv4Addr, SocketAddr, UdpSocket};
+use std::net::SocketAddr;
 use std::path::Path;
 
 use meridian_config::edge::origin_tls::OriginTls;
-use meridian_config::edge::{Edge, Site, Upstream};
+use meridian_config::edge::{Edge, Profile, Site, Upstream};
 use meridian_config::tls::CertificateFiles;
+use meridian_config::units::HumanDuration;
 use rustix::process::Signal;
-use socket2::{Domain, Socket, Type};
+use socket2::Socket;
 use tempfile::TempDir;
 
 use crate::binary::meridian;
@@ -17,6 +18,8 @@ use crate::process::Process;
 use crate::tls;
 use crate::tls_relay::{Ending, TestAuthority, TlsRelay, with_http2};
 use crate::wait::{PATIENCE, eventually, timer};
+
+pub use crate::ports::{bound, port};
 
 /// If this variable is set, clients of tests that name no [`Way`] use HTTPS.
 const OVER_TLS: &str = "MERIDIAN_TEST_HTTPS";
@@ -110,6 +113,10 @@ impl EdgeProcess {
             config.certificate.push(CertificateFiles { chain, key });
         }
         change(&mut config);
+        for site in config.site.iter_mut().filter(|site| site.profile == Profile::Rfc) {
+            // This profile has no such timer by default.
+            site.serve_stale_after.take_if(|time| *time == outlast_stall());
+        }
         let origins = if std::env::var_os(ORIGINS_OVER_TLS).is_some() {
             Some(secure(&mut config).await)
         } else {
@@ -225,41 +232,27 @@ async fn secure(config: &mut Edge) -> (TestAuthority, Vec<TlsRelay>) {
     (authority, relays)
 }
 
-/// The configuration of a single edge, with defaults.
+/// A timeout that a stall of the machine does not reach, up to the max of `connect_timeout`.
+fn outlast_stall() -> HumanDuration {
+    timer(5_000).min(HumanDuration::secs(60))
+}
+
+/// The configuration of a single edge: the defaults, except for timeouts that a stall would reach.
 fn configuration(listen: SocketAddr, admin: SocketAddr, origin: &str) -> Edge {
     let text = format!(
         "name = \"fra-1\"\nregion = \"fra\"\nlisten = \"{listen}\"\nadmin = \"{admin}\"\ncores = 1\n\
          [peers]\norigin-1 = \"{origin}\"\n"
     );
     let mut edge: Edge = toml::from_str(&text).unwrap();
-    edge.origin.push(toml::from_str::<Upstream>("name = \"origin-1\"").unwrap());
+    edge.origin.push(Upstream {
+        connect_timeout: outlast_stall(),
+        queue_timeout: outlast_stall(),
+        ..toml::from_str("name = \"origin-1\"").unwrap()
+    });
     let site = "name = \"default\"\ndefault = true\norigins = [\"origin-1\"]";
-    edge.site.push(toml::from_str::<Site>(site).unwrap());
+    edge.site
+        .push(Site { serve_stale_after: Some(outlast_stall()), ..toml::from_str(site).unwrap() });
     // A test that waits for the end of its edge does not drive its HTTP/2 connections meanwhile.
     edge.accept.drain_timeout = timer(1_000);
     edge
-}
-
-/// Reserves a port while the socket lives. It never listens, so a process that binds the port with
-/// `SO_REUSEPORT` gets all connections. The port is free for datagrams, too.
-pub fn port() -> Socket {
-    loop {
-        let socket = reserved();
-        if UdpSocket::bind(bound(&socket)).is_ok() {
-            return socket;
-        }
-    }
-}
-
-fn reserved() -> Socket {
-    let socket = Socket::new(Domain::IPV4, Type::STREAM, None).unwrap();
-    socket.set_reuse_address(true).unwrap();
-    socket.set_reuse_port(true).unwrap();
-    socket.bind(&SocketAddr::from((Ipv4Addr::LOCALHOST, 0)).into()).unwrap();
-    socket
-}
-
-/// Its address.
-pub fn bound(socket: &Socket) -> SocketAddr {
-    socket.local_addr().unwrap().as_socket().unwrap()
 }

@@ -1,7 +1,7 @@
 //! Real processes, scripted origins and clients for tests.
 //!
 //! - [`wait`] waits for conditions, the only place that polls
-//! - [`binary`] finds the program; [`process`] a child process
+//! - [`binary`] finds the program; [`process`] a child process; [`ports`] reserved ports
 //! - [`cluster`] a complete `meridian up`; [`control`] its control API; [`writers`] persistent
 //!   writers of purges; [`edge`] a single edge without a control plane
 //! - [`origin`] a scripted origin that records requests · [`tls_relay`] TLS before any server
@@ -31,6 +31,7 @@
 pub mod wait;
 
 pub mod binary;
+pub mod ports;
 pub mod process;
 
 pub mod capture;

@@ -1,6 +1,6 @@
 //! A scripted origin that records requests.
 
-use std::collections::HashMap;
+use std::collections::{HashMap, VecDeque};
 use std::convert::Infallible;
 use std::io;
 use std::net::SocketAddr;
@@ -16,14 +16,23 @@ use hyper::body::{Body, Frame, Incoming, SizeHint};
 use hyper::server::conn::http1;
 use hyper::service::service_fn;
 use hyper_util::rt::TokioIo;
+use socket2::Socket;
 use tokio::net::TcpListener;
 use tokio::sync::watch;
 use tokio::task::JoinSet;
 use tokio_util::sync::{CancellationToken, DropGuard};
 
+use crate::ports::{bound, port};
 use crate::wait::pause;
 
-/// An origin on a free local port; it stops when dropped.
+/// Bounds the file descriptors of a process that starts many origins.
+const MAX_RESERVED_PORTS: usize = 128;
+
+/// The ports of the latest origins. Without a reservation, another test could get the port of a
+/// dropped origin and accept connections that must be refused.
+static RESERVED_PORTS: Mutex<VecDeque<Socket>> = Mutex::new(VecDeque::new());
+
+/// An origin on a free local port. When dropped, it stops and its port refuses connections.
 #[derive(Debug)]
 pub struct ScriptedOrigin {
     address: SocketAddr,
@@ -188,8 +197,8 @@ impl Script {
 impl ScriptedOrigin {
     /// Starts an origin that answers 404 to everything.
     pub async fn start() -> Self {
-        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
-        let address = listener.local_addr().unwrap();
+        let address = reserve_address();
+        let listener = TcpListener::bind(address).await.unwrap();
         let state = Arc::new(State::default());
         let stop = CancellationToken::new();
         let accepting = accept(listener, Arc::clone(&state), stop.clone());
@@ -238,6 +247,15 @@ impl ScriptedOrigin {
     pub fn count(&self, path: &str) -> usize {
         self.requests(path).len()
     }
+}
+
+fn reserve_address() -> SocketAddr {
+    let socket = port();
+    let address = bound(&socket);
+    let mut reserved = RESERVED_PORTS.lock().unwrap();
+    reserved.push_front(socket);
+    reserved.truncate(MAX_RESERVED_PORTS);
+    address
 }
 
 async fn accept(listener: TcpListener, state: Arc<State>, stop: CancellationToken) {

@@ -9,6 +9,7 @@
 //! - `<!-- not run: REASON -->` before a block of commands
 //! - `<!-- file: NAME -->` before a block that is written to a file, for the commands after it
 //! - `<!-- cluster: OPTIONS -->` anywhere: a `meridian up` with these options runs meanwhile
+//! - `<!-- cluster with default timeouts: OPTIONS -->`: the same, for a page that waits for failures
 
 #![expect(clippy::unwrap_used, clippy::panic, reason = "a panic is a test's verdict")]
 

@@ -13,6 +13,8 @@ pub(crate) struct Page {
     pub(crate) prose: Vec<(usize, String)>,
     /// The options of the cluster that its commands talk to.
     pub(crate) cluster: Option<Vec<String>>,
+    /// Whether the replicas of that cluster keep their default timeouts.
+    pub(crate) has_default_timeouts: bool,
 }
 
 /// A heading; its anchor is what a link to it ends with.
@@ -58,6 +60,7 @@ impl Page {
             blocks: Vec::new(),
             prose: Vec::new(),
             cluster: None,
+            has_default_timeouts: false,
         };
         let mut open: Option<Block> = None;
         let mut mark = Mark::None;
@@ -88,7 +91,8 @@ impl Page {
         match comment.split_once(": ") {
             Some(("not run", reason)) => Mark::NotRun(reason.to_owned()),
             Some(("file", name)) => Mark::File(name.to_owned()),
-            Some(("cluster", options)) => {
+            Some((kind @ ("cluster" | "cluster with default timeouts"), options)) => {
+                self.has_default_timeouts = kind != "cluster";
                 self.cluster = Some(options.split_whitespace().map(str::to_owned).collect());
                 Mark::None
             }

@@ -60,10 +60,12 @@ pub(crate) async fn faults(page: &Page) -> Vec<String> {
     let home = tempfile::tempdir().unwrap();
     let origin = ScriptedOrigin::start().await;
     origin.script("/", ok("It works.\n").header("cache-control", "max-age=60"));
+    let options: Vec<&str> = page.cluster.iter().flatten().map(String::as_str).collect();
     let cluster = match &page.cluster {
-        Some(options) => {
-            Some(Cluster::start(&options.iter().map(String::as_str).collect::<Vec<_>>()).await)
+        Some(_) if page.has_default_timeouts => {
+            Some(Cluster::with_default_timeouts(&options).await)
         }
+        Some(_) => Some(Cluster::start(&options).await),
         None => None,
     };
     let mut ports = Ports::default();

@@ -36,7 +36,15 @@ async fn put(control: &Control, key: &str, value: &str, headers: &[(&str, &str)]
 
 /// Persistent writers at any reachable replica, during many kinds of faults.
 async fn start_available(regions: &str) -> Cluster {
-    Cluster::start(&["--regions", regions, "--consistency", "ap", "--replicas", "3"]).await
+    Cluster::with_default_timeouts(&[
+        "--regions",
+        regions,
+        "--consistency",
+        "ap",
+        "--replicas",
+        "3",
+    ])
+    .await
 }
 
 #[tokio::test]

@@ -46,9 +46,15 @@ async fn obeyed(cluster: &Cluster, setting: &str) {
 #[tokio::test]
 async fn isolated_replicas_accept_purges_and_refuse_configuration() {
     let classes = "purges=ap,config=cp";
-    let cluster =
-        Cluster::start(&["--regions", "iad,fra,nrt", "--consistency", classes, "--replicas", "3"])
-            .await;
+    let cluster = Cluster::with_default_timeouts(&[
+        "--regions",
+        "iad,fra,nrt",
+        "--consistency",
+        classes,
+        "--replicas",
+        "3",
+    ])
+    .await;
     assert_eq!(cluster.file().consistency, "purges=ap,config=cp,health=cp");
     let controls = Control::all(&cluster);
     let (other, alone) = (&controls[0], &controls[2]);

@@ -203,9 +203,15 @@ async fn demo_outage_reports_failures_and_heals_a_running_cluster() {
         "first_byte_timeout = \"4s\"\n[breaker]\ncool_down_max = \"2s\"\nramp_up = \"2s\"\n";
     std::fs::write(&settings, quick).unwrap();
     let settings = settings.to_str().unwrap();
-    let cluster =
-        Cluster::start(&["--regions", "fra", "--replicas", "1", "--origin-settings", settings])
-            .await;
+    let cluster = Cluster::with_default_timeouts(&[
+        "--regions",
+        "fra",
+        "--replicas",
+        "1",
+        "--origin-settings",
+        settings,
+    ])
+    .await;
     without_stale(&cluster).await;
 
     let (dir, file) = (cluster.dir().to_str().unwrap(), report.to_str().unwrap());

@@ -113,7 +113,7 @@ async fn edges_without_an_origin_serve_stored_responses_and_fail_in_time() {
 #[tokio::test]
 async fn edges_without_control_lose_their_clients_but_still_serve() {
     let site = Site::small();
-    let cluster = Cluster::start(&[site.argument(), "--regions", "iad,fra"]).await;
+    let cluster = Cluster::with_default_timeouts(&[site.argument(), "--regions", "iad,fra"]).await;
     is_steered_to(&cluster, "fra", "fra", PATIENCE).await;
     let edge = cluster.edge("fra");
     // Both directions, and each alone: lost heartbeats, and lost answers.
@@ -128,7 +128,7 @@ async fn edges_without_control_lose_their_clients_but_still_serve() {
 
 #[tokio::test]
 async fn front_doors_continue_without_control() {
-    let cluster = Cluster::start(&["--regions", "iad,fra"]).await;
+    let cluster = Cluster::with_default_timeouts(&["--regions", "iad,fra"]).await;
     let cut = async || {
         order(&cluster, "cut front control").await;
         for region in ["iad", "fra"] {
@@ -167,8 +167,14 @@ async fn slow_origin_links_delay_only_misses() {
 #[tokio::test]
 async fn isolated_regions_serve_stored_responses() {
     let site = Site::small();
-    let cluster =
-        Cluster::start(&[site.argument(), "--regions", "iad,fra", "--replicas", "3"]).await;
+    let cluster = Cluster::with_default_timeouts(&[
+        site.argument(),
+        "--regions",
+        "iad,fra",
+        "--replicas",
+        "3",
+    ])
+    .await;
     let edge = cluster.edge("fra");
     assert_eq!(get(&edge, "/style.css").await.status, 200);
     let cut = order(&cluster, "cut fra rest --json").await;

@@ -23,7 +23,7 @@ async fn row(control: &Control, operation: &str, condition: &str) -> Option<Valu
 
 #[tokio::test]
 async fn partitions_have_their_own_rows() {
-    let cluster = Cluster::start(&["--regions", "iad", "--replicas", "3"]).await;
+    let cluster = Cluster::with_default_timeouts(&["--regions", "iad", "--replicas", "3"]).await;
     let controls = Control::all(&cluster);
     let third = controls.get(2).unwrap();
     let tag = json!({ "tag": "a" });

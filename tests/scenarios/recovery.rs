@@ -13,7 +13,8 @@ async fn get(edge: &Node, path: &str) -> meridian_tests::client::Reply {
 #[tokio::test]
 async fn killed_edges_are_restarted() {
     let site = Site::small();
-    let mut cluster = Cluster::start(&[site.argument(), "--regions", "fra,iad"]).await;
+    let mut cluster =
+        Cluster::with_default_timeouts(&[site.argument(), "--regions", "fra,iad"]).await;
     let other = cluster.edge("iad");
     assert_eq!(get(&other, "/style.css").await.status, 200);
 
@@ -37,8 +38,14 @@ async fn killed_edges_are_restarted() {
 #[tokio::test]
 async fn edges_and_front_door_continue_without_control() {
     let site = Site::small();
-    let mut cluster =
-        Cluster::start(&[site.argument(), "--regions", "fra,iad", "--replicas", "3"]).await;
+    let mut cluster = Cluster::with_default_timeouts(&[
+        site.argument(),
+        "--regions",
+        "fra,iad",
+        "--replicas",
+        "3",
+    ])
+    .await;
     let edge = cluster.edge("fra");
     assert_eq!(get(&edge, "/style.css").await.status, 200);
 

@@ -62,7 +62,8 @@ async fn repeated_leader_failures_execute_each_purge_once() {
 async fn dying() {
     const DEATHS: usize = 6;
     const WRITERS: usize = 6;
-    let mut cluster = Cluster::start(&["--regions", "fra", "--replicas", "3"]).await;
+    let mut cluster =
+        Cluster::with_default_timeouts(&["--regions", "fra", "--replicas", "3"]).await;
     let controls = Control::all(&cluster);
     let writers = Writers::start(&controls, WRITERS);
     for death in 0..DEATHS {
@@ -94,7 +95,8 @@ async fn all_replicas_recover_from_a_common_failure() {
 }
 
 async fn dying_together() {
-    let mut cluster = Cluster::start(&["--regions", "fra,nrt", "--replicas", "3"]).await;
+    let mut cluster =
+        Cluster::with_default_timeouts(&["--regions", "fra,nrt", "--replicas", "3"]).await;
     let controls = Control::all(&cluster);
     let writers = Writers::start(&controls, 4);
     for round in 0..3 {
@@ -120,7 +122,8 @@ async fn dying_together() {
 
 #[tokio::test]
 async fn minorities_refuse_in_time_and_catch_up() {
-    let cluster = Cluster::start(&["--regions", "iad,fra,nrt", "--replicas", "3"]).await;
+    let cluster =
+        Cluster::with_default_timeouts(&["--regions", "iad,fra,nrt", "--replicas", "3"]).await;
     let controls = Control::all(&cluster);
     let first = controls.first().unwrap();
     first.call(Method::PUT, "/v1/config/a", &[], r#"{"value":1}"#).await;
@@ -175,7 +178,7 @@ async fn minorities_refuse_in_time_and_catch_up() {
 /// three.
 #[tokio::test]
 async fn five_replicas_tolerate_two_failures_and_one_way_links() {
-    let cluster = Cluster::start(&["--regions", "fra", "--replicas", "5"]).await;
+    let cluster = Cluster::with_default_timeouts(&["--regions", "fra", "--replicas", "5"]).await;
     let controls = Control::all(&cluster);
     let first = leader(&controls).await;
     let names: Vec<String> = (1..=5).map(|n| format!("control-{n}")).collect();
@@ -247,7 +250,8 @@ async fn registers_stay_linearizable_during_failures() {
 
 async fn judged() {
     const ROUNDS: usize = 4;
-    let mut cluster = Cluster::start(&["--regions", "iad,fra,nrt", "--replicas", "3"]).await;
+    let mut cluster =
+        Cluster::with_default_timeouts(&["--regions", "iad,fra,nrt", "--replicas", "3"]).await;
     let controls = Control::all(&cluster);
     leader(&controls).await;
     let (begun, enough) = (Instant::now(), CancellationToken::new());

@@ -101,7 +101,8 @@ async fn seeds_survive_the_failure_of_an_edge_and_the_leader() {
     let last = ok(format!("object {}", OBJECTS - 1)).header("cache-control", "max-age=3600");
     origin.script(&path(OBJECTS - 1), last.behind(&gate)); // it cannot end before they fail
     let mut cluster =
-        Cluster::start(&[&origin.url(), "--regions", "fra,nrt", "--replicas", "3"]).await;
+        Cluster::with_default_timeouts(&[&origin.url(), "--regions", "fra,nrt", "--replicas", "3"])
+            .await;
     let controls = Control::all(&cluster);
     let urls: Vec<String> = (0..OBJECTS).map(path).collect();
     let (status, receipt) = order(&controls[0], &json!({ "urls": urls }), "release-7").await;

@@ -170,7 +170,7 @@ async fn a_websocket_goes_through_to_the_origin() {
 
 #[tokio::test]
 async fn clients_notice_nothing_of_an_edge_that_is_killed() {
-    let mut cluster = Cluster::start(&["--regions", "fra", "--edges", "2"]).await;
+    let mut cluster = Cluster::with_default_timeouts(&["--regions", "fra", "--edges", "2"]).await;
     let (site, ends) = (cluster.file().site, Arc::new(AtomicBool::new(false)));
     let (served, failures) = (Arc::new(AtomicUsize::new(0)), Arc::new(Mutex::new(Vec::new())));
     let mut clients = JoinSet::new();

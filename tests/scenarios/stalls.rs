@@ -14,7 +14,8 @@ use serde_json::Value;
 const STALL: Duration = Duration::from_secs(2);
 
 async fn start() -> Cluster {
-    Cluster::start(&["--regions", "fra", "--replicas", "3", "--console", "off"]).await
+    Cluster::with_default_timeouts(&["--regions", "fra", "--replicas", "3", "--console", "off"])
+        .await
 }
 
 fn freeze_replica(cluster: &Cluster, control: &Control) -> Frozen {

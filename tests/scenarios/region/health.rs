@@ -75,8 +75,14 @@ async fn lead(cluster: &Cluster, name: &str) {
 #[tokio::test]
 async fn losing_a_region_with_the_leader_moves_its_clients() {
     let site = Site::small();
-    let cluster =
-        Cluster::start(&[site.argument(), "--regions", "iad,fra", "--replicas", "3"]).await;
+    let cluster = Cluster::with_default_timeouts(&[
+        site.argument(),
+        "--regions",
+        "iad,fra",
+        "--replicas",
+        "3",
+    ])
+    .await;
     lead(&cluster, "control-2").await; // which is in fra
     is_steered_to(&cluster, "fra", "fra").await;
     let stored = format!("{}/style.css", cluster.edge("fra").url);
@@ -90,7 +96,8 @@ async fn losing_a_region_with_the_leader_moves_its_clients() {
 
 #[tokio::test]
 async fn one_replica_cannot_mark_an_edge_as_down() {
-    let cluster = Cluster::start(&["--regions", "iad,fra", "--replicas", "3"]).await;
+    let cluster =
+        Cluster::with_default_timeouts(&["--regions", "iad,fra", "--replicas", "3"]).await;
     is_steered_to(&cluster, "fra", "fra").await;
     net(&cluster, &["cut", "fra-1", "control-1"]).await;
     let first = Control::of(&cluster);
@@ -106,7 +113,7 @@ async fn one_replica_cannot_mark_an_edge_as_down() {
 
 #[tokio::test]
 async fn clients_are_steered_while_replicas_have_lost_all_edges() {
-    let cluster = Cluster::start(&["--regions", "iad,fra,nrt"]).await;
+    let cluster = Cluster::with_default_timeouts(&["--regions", "iad,fra,nrt"]).await;
     let region = async |region: &str, to: &str| {
         let dir = cluster.dir().to_str().unwrap();
         let ended = Process::run(&["region", region, to, "--dir", dir]).await;
@@ -136,7 +143,8 @@ async fn clients_are_steered_while_replicas_have_lost_all_edges() {
 #[tokio::test]
 async fn killed_edges_fail_only_requests_in_flight() {
     let site = Site::small();
-    let mut cluster = Cluster::start(&[site.argument(), "--regions", "iad,fra"]).await;
+    let mut cluster =
+        Cluster::with_default_timeouts(&[site.argument(), "--regions", "iad,fra"]).await;
     is_steered_to(&cluster, "fra", "fra").await;
     let front = cluster.file().front;
     let (served, failed) = (Arc::new(AtomicUsize::new(0)), Arc::new(AtomicUsize::new(0)));
