@@ -43,8 +43,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use http::{Method, Request};
-use hyper::body::Incoming;
 use meridian_config::control::consistency::Class;
+use meridian_control_node::client_body::ClientBody;
 use meridian_control_node::listener::answers::Answers;
 use meridian_control_node::listener::connection::Connection;
 use meridian_control_node::response::{Answer, Body, without_body};
@@ -70,7 +70,7 @@ impl Answers for Api {
 
     fn answer(
         self,
-        mut request: Request<Incoming>,
+        mut request: Request<ClientBody>,
         connection: Arc<Connection>,
     ) -> impl Future<Output = Answer> + Send + 'static {
         let Self(context) = self;
@@ -122,7 +122,7 @@ fn overdue(limit: Duration) -> Refusal {
 async fn answered(
     context: &Context,
     found: Found<'_, '_, Route>,
-    request: Request<Incoming>,
+    request: Request<ClientBody>,
     connection: &Connection,
     wait: Duration,
 ) -> Result<Answer, Refusal> {

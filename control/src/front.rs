@@ -45,17 +45,16 @@ use std::time::Duration;
 
 use arc_swap::ArcSwap;
 use http::Request;
-use hyper::body::Incoming;
 use meridian_config::control::Front;
 use meridian_config::loopback::Guard;
-use meridian_control_node::http3::content::Content;
+use meridian_control_node::client_body::ClientBody;
 use meridian_control_node::http3::offer::Http3;
 use meridian_control_node::identity::Identity;
 use meridian_control_node::listener;
 use meridian_control_node::listener::answers::Answers;
 use meridian_control_node::listener::connection::Connection;
 use meridian_control_node::listener::limits::Limits;
-use meridian_control_node::listener::quic::{self, AnswersHttp3, Conveyed};
+use meridian_control_node::listener::quic;
 use meridian_control_node::loopback::Guarded;
 use meridian_control_node::response::{Answer, Body};
 use meridian_control_node::sys::{self, TcpListener, handover};
@@ -303,7 +302,7 @@ impl Opening {
         &self,
         https: Https,
         limits: Limits,
-        service: &impl AnswersHttp3,
+        service: &impl Answers,
         stop: &CancellationToken,
         tasks: &mut JoinSet<()>,
     ) {
@@ -341,21 +340,13 @@ impl Opening {
 struct Entrance(Arc<Door>);
 
 impl Answers for Entrance {
+    const IS_PUBLIC: bool = true;
+
     type Body = Body;
 
     fn answer(
         self,
-        request: Request<Incoming>,
-        connection: Arc<Connection>,
-    ) -> impl Future<Output = Answer> + Send + 'static {
-        self.respond(&request, &connection)
-    }
-}
-
-impl AnswersHttp3 for Entrance {
-    fn answer_http3(
-        self,
-        request: Request<Option<Content<Conveyed>>>,
+        request: Request<ClientBody>,
         connection: Arc<Connection>,
     ) -> impl Future<Output = Answer> + Send + 'static {
         self.respond(&request, &connection)

@@ -186,7 +186,8 @@ Examples:
 
 Ctrl-C stops all nodes gracefully; a second Ctrl-C stops them immediately.")]
 pub(crate) struct UpArgs {
-    /// A directory to serve, or the URL of an origin server [default: a sample site]
+    /// A directory to serve, or the URL of an origin server: http://, https:// or h2c://
+    /// [default: a sample site]
     pub(crate) site: Option<String>,
     /// Regions to run edges in, as three-letter codes
     #[arg(long, value_name = "CODES", value_delimiter = ',', default_value = "iad,fra,nrt")]

@@ -34,6 +34,7 @@ pub(crate) fn edge(origin: &str, args: &SiteArgs) -> Result<Edge, CommandError> 
     let mut edge = settings(&server.address, &listen, &admin)?;
     if let Some(origin) = edge.origin.first_mut() {
         origin.tls.clone_from(&server.tls);
+        origin.h2c = server.h2c;
     }
     if let Some(capacity) = args.capacity {
         edge.cache = Cache::of(capacity);

@@ -31,6 +31,7 @@ pub(crate) mod signed;
 use std::sync::Arc;
 
 use http::{Request, Response};
+use meridian_control_node::client_body::ClientBody;
 use meridian_edge_access::layers::Layers;
 use meridian_edge_access::redirect::Redirect;
 
@@ -39,7 +40,6 @@ use crate::access_rules::progress::{Progress, Stage};
 use crate::downstream::body::Body;
 use crate::downstream::client_request::Peer;
 use crate::http::extra_fields::Extra;
-use crate::http::request_body::ClientBody;
 use crate::site::Site;
 use crate::site::access_rules::AccessRules;
 use crate::site::rules::Matched;

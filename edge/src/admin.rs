@@ -32,7 +32,9 @@ use std::sync::Arc;
 
 use http::{HeaderMap, HeaderValue, Method, Request, Response, StatusCode, header};
 use meridian_config::shared::Scope;
+use meridian_control_node::client_body::ClientBody;
 use meridian_control_node::identity::IN_CLEAR_TEXT;
+use meridian_control_node::interim::Interims;
 use meridian_control_node::loopback;
 use meridian_control_node::tokens::Denied;
 use meridian_control_tls::node_role::NodeRole;
@@ -43,7 +45,6 @@ use crate::admin::routes::{Handler as RouteHandler, ROUTES};
 use crate::downstream::body::Body;
 use crate::downstream::connection::Connection;
 use crate::downstream::conversation::Handler;
-use crate::http::request_body::ClientBody;
 use crate::request::serve::Answer;
 use crate::respond::problem;
 
@@ -57,6 +58,7 @@ impl Handler for Admin {
         request: Request<ClientBody>,
         connection: &Arc<Connection>,
         peer: SocketAddr,
+        _interims: Option<&Arc<Interims>>,
     ) -> Self::Answer {
         let busy = connection.begin();
         let takes_tokens = self.edge.certificate.takes_tokens(connection.node(), peer.ip());

@@ -21,7 +21,7 @@ pub(crate) mod counters;
 pub(crate) mod from_disk;
 pub(crate) mod handshake;
 pub(crate) mod http1_response;
-mod http2;
+pub(crate) mod http2;
 mod http_library;
 mod idle;
 pub(crate) mod inner;

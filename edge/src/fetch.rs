@@ -340,7 +340,7 @@ pub(crate) struct Leftover {
     bytes: u64,
     /// The time limit for a response head.
     time: Duration,
-    /// How long an event stream may be silent without clients.
+    /// How long a stream may be silent without clients.
     silence: Duration,
 }
 
@@ -387,10 +387,16 @@ pub(crate) async fn receive_and_store(
     site: &Site,
     goal: Goal<'_>,
     mut head: StoredHead,
-    body: UpstreamBody,
+    mut body: UpstreamBody,
     times: &Exchange,
 ) -> Option<Stored> {
     let Goal { lead, key, request, upstream, .. } = goal;
+    // Without a TTL and a validator it is only kept in case of an outage; cameras and logs send `no-cache`.
+    if body.is_stream()
+        && (head.ttl(times.received) > 0 || head.validators.conditions().next().is_some())
+    {
+        body.expect_end(upstream, &head.headers);
+    }
     let (edge, leftover) = (&core.edge, Leftover::of(core, upstream));
     let surrogate = prepare(site, &mut head, times);
     let (length, max_body) = (body.size_hint().exact(), edge.settings().cache.max_body.get());
@@ -514,14 +520,14 @@ pub(crate) async fn pump(
     Ok(())
 }
 
-/// The next part of a body. An event stream may be silent for long, unless its last client has left.
+/// The next part of a body. A stream may be silent for long, unless its last client has left.
 async fn next_frame(
     lead: &Lead,
     body: &mut UpstreamBody,
     flow: &Flow,
     leftover: Leftover,
 ) -> Result<Option<Frame<Bytes>>, BodyError> {
-    if !body.is_event_stream() {
+    if !body.is_stream() {
         return body.frame().await.transpose();
     }
     loop {

@@ -3,9 +3,7 @@
 //! - [`host`], [`via`], [`signed`], [`unkeyed_input`], [`links`], [`event_stream`] single header fields
 //! - [`extra_fields`] fields that the edge adds to a response · [`withheld`] client headers that no origin gets
 //! - [`proxy_headers`] port, path prefix and client address from a trusted proxy
-//! - [`http1_framing`] message boundaries · [`interim`] responses before the final one
-//! - [`request_line`] targets · [`request_body`], [`request_body_memory`], [`least_rate`] request
-//!   bodies
+//! - [`request_body`], [`request_body_memory`], [`least_rate`] request bodies
 //! - [`message_writer`], [`header_value_cache`] writing messages · [`field_limits`] limits for
 //!   response heads
 
@@ -14,15 +12,12 @@ pub(crate) mod extra_fields;
 pub(crate) mod field_limits;
 pub(crate) mod header_value_cache;
 pub(crate) mod host;
-pub(crate) mod http1_framing;
-pub(crate) mod interim;
 pub(crate) mod least_rate;
 pub(crate) mod links;
 pub(crate) mod message_writer;
 pub(crate) mod proxy_headers;
 pub(crate) mod request_body;
 pub(crate) mod request_body_memory;
-pub(crate) mod request_line;
 pub(crate) mod signed;
 pub(crate) mod unkeyed_input;
 pub(crate) mod via;

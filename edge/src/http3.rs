@@ -6,16 +6,15 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::task::Poll;
 
 use http::{Request, Response};
-use http_body_util::BodyExt as _;
-use http_body_util::combinators::BoxBody;
 use meridian_config::network::ProxyProtocol;
+use meridian_control_node::client_body::ClientBody;
 use meridian_control_node::http2_frames::Motion;
 use meridian_control_node::http3::Server;
 use meridian_control_node::http3::connection::Connection as QuicConnection;
-use meridian_control_node::http3::content::Content;
 use meridian_control_node::http3::offer::Http3;
 use meridian_control_node::http3::served::{self, Entered, Limits};
 use meridian_control_node::http3::strays::Strays;
+use meridian_control_node::interim::Interims;
 use meridian_control_node::listener::limits::Overdue as Late;
 use tokio::sync::OwnedSemaphorePermit;
 
@@ -23,8 +22,7 @@ use crate::downstream::accept::{Entry, Listener, Open, retire};
 use crate::downstream::body::Body;
 use crate::downstream::connection::{Connection, Overdue};
 use crate::downstream::conversation::Handler;
-use crate::error::BodyError;
-use crate::http::request_body::ClientBody;
+use crate::downstream::http2::header_limits;
 
 /// The connections of one core over HTTP/3.
 pub(crate) struct OverQuic<H> {
@@ -45,7 +43,7 @@ pub(crate) fn server<H: Handler>(
 ) -> Server<OverQuic<H>> {
     let accept = listener.limits();
     let limits = Limits {
-        head_size: accept.max_header_size.get(),
+        headers: header_limits(&accept),
         head_timeout: accept.header_timeout.get(),
         send_timeout: accept.send_timeout.get(),
         streams: accept.max_streams.get(),
@@ -123,18 +121,12 @@ impl<H: Handler> served::Handler for Answering<H> {
 
     fn answer(
         &self,
-        request: Request<Option<Content<Connection>>>,
+        request: Request<ClientBody>,
         connection: &Arc<Connection>,
         peer: SocketAddr,
+        interims: &Arc<Interims>,
     ) -> impl Future<Output = Response<Body>> + Send {
-        let request = request.map(|content| match content {
-            Some(content) => {
-                let content = content.map_err(|_gone| BodyError::ClientGone);
-                ClientBody::Streamed(BoxBody::new(content))
-            }
-            None => ClientBody::None,
-        });
-        self.0.answer(request, connection, peer)
+        self.0.answer(request, connection, peer, Some(interims))
     }
 
     fn overdue(&self, limit: Late) {

@@ -1,7 +1,7 @@
 //! The steps of a request: admit it, then answer from the store or fetch.
 //!
 //! - [`handler`] takes requests from a connection
-//! - [`admit`] all steps before the lookup in the store: [`reject`], [`ambiguous_request`], site,
+//! - [`admit`] all steps before the lookup in the store: [`reject`], site,
 //!   rules, key
 //! - [`https`] which clients have to use HTTPS, or another connection
 //! - [`fast_path`] writes hits without hyper · [`serve`] answers everything else
@@ -10,7 +10,6 @@
 //! - [`side_effects`] changes of the store by uncached responses · [`span`] what traces record
 
 mod admit;
-mod ambiguous_request;
 pub(crate) mod fast_path;
 pub(crate) mod handler;
 mod https;

@@ -54,6 +54,7 @@ use crate::upstream::peer_edges::TIME;
 use crate::upstream::pinned::PinnedConnections;
 use crate::upstream::pool::Pools;
 use crate::upstream::resilience::bulkhead::{Bulkhead, Size};
+use crate::upstream::resilience::deadline::Deadline;
 use crate::upstream::resilience::guard::Guard;
 use crate::upstream::resilience::silence::Silence;
 
@@ -82,7 +83,7 @@ pub(crate) struct Upstream {
     pub(crate) deadline_header: Option<HeaderName>,
     pub(crate) pools: Pools,
     pub(crate) pinned: PinnedConnections,
-    /// Set if it may choose HTTP/2.
+    /// Set if it may choose HTTP/2, or speaks it in clear text.
     pub(crate) http2: Option<Connections>,
     /// The longest request body that is buffered.
     pub(crate) retry_buffer: u64,
@@ -104,7 +105,7 @@ pub(crate) struct Limits {
     pub(crate) connect: Duration,
     pub(crate) queue: Duration,
     pub(crate) between_bytes: Duration,
-    /// The same for an event stream.
+    /// The same for a stream.
     pub(crate) between_events: Duration,
     pub(crate) total: Duration,
     pub(crate) head: HeadLimits,
@@ -256,6 +257,18 @@ impl Upstream {
         }))
     }
 
+    /// The deadline and the timeout for the response headers. A gRPC server sends them with its first message.
+    pub(crate) fn limit_response(
+        &self,
+        deadline: Deadline,
+        is_grpc_call: bool,
+        now: Instant,
+    ) -> (Deadline, Duration) {
+        let first_byte = self.guard.first_byte(now);
+        let of_call = self.limits.between_events.max(first_byte);
+        if is_grpc_call { (Deadline::after(now, of_call), of_call) } else { (deadline, first_byte) }
+    }
+
     /// Closes connections that were idle for too long.
     pub(crate) fn reap(&self, now: Instant) {
         self.pools.reap(now);
@@ -302,6 +315,6 @@ impl Upstream {
 
 /// Connections for an origin that may choose HTTP/2.
 fn http2(config: &UpstreamConfig, cores: usize) -> Option<Connections> {
-    config.secured().filter(|tls| tls.http2)?;
-    Some(Connections::new(cores, config.max_idle.get(), config.idle_timeout.get()))
+    let has_http2 = config.h2c || config.secured().is_some_and(|tls| tls.http2);
+    has_http2.then(|| Connections::new(cores, config.max_idle.get(), config.idle_timeout.get()))
 }

@@ -10,11 +10,11 @@ use std::sync::Arc;
 use bytes::Bytes;
 use http::header::{AUTHORIZATION, CACHE_CONTROL, CONTENT_TYPE, HeaderValue, SERVER};
 use http::{Method, Request, Response};
-use hyper::body::Incoming;
 use meridian_config::loopback::Guard;
 use meridian_config::origin::Origin;
 use meridian_config::shared::Scope;
 use meridian_config::units::{ByteSize, HumanDuration};
+use meridian_control_node::client_body::ClientBody;
 use meridian_control_node::identity::IN_CLEAR_TEXT;
 use meridian_control_node::listener::answers::Answers;
 use meridian_control_node::listener::connection::Connection;
@@ -57,7 +57,7 @@ impl Answers for Operators {
 
     async fn answer(
         self,
-        request: Request<Incoming>,
+        request: Request<ClientBody>,
         connection: Arc<Connection>,
     ) -> Response<Body> {
         let identity = &self.0.site.identity;
@@ -82,7 +82,7 @@ impl Answers for Operators {
 }
 
 impl Admin {
-    async fn answer(&self, request: Request<Incoming>) -> Result<Response<Body>, Problem> {
+    async fn answer(&self, request: Request<ClientBody>) -> Result<Response<Body>, Problem> {
         let checked = loopback::check(&self.guard, &request);
         checked.map_err(|why| Problem::new(Code::ForeignRequest, why))?;
         let (path, method) = (request.uri().path().to_owned(), request.method().clone());
@@ -124,7 +124,7 @@ impl Admin {
         }
     }
 
-    fn metrics(&self, request: &Request<Incoming>) -> Result<Response<Body>, Problem> {
+    fn metrics(&self, request: &Request<ClientBody>) -> Result<Response<Body>, Problem> {
         let mut text = String::new();
         encode(&mut text, self.site.metrics.registry()).map_err(|error| {
             tracing::error!(%error, "could not write metrics");
@@ -155,7 +155,7 @@ impl Admin {
     }
 
     /// Releases need a token even on loopback.
-    async fn releases(&self, request: Request<Incoming>) -> Result<Response<Body>, Problem> {
+    async fn releases(&self, request: Request<ClientBody>) -> Result<Response<Body>, Problem> {
         let releases = self.site.releases.as_ref().ok_or_else(|| {
             let detail = "nothing can be published here: releases.folder is not set";
             Problem::new(Code::NotOffered, detail)
@@ -173,7 +173,7 @@ impl Admin {
         json(&releases.change(request, who).await?)
     }
 
-    async fn put_faults(&self, request: Request<Incoming>) -> Result<Response<Body>, Problem> {
+    async fn put_faults(&self, request: Request<ClientBody>) -> Result<Response<Body>, Problem> {
         let by = self.authorize(&request)?;
         let body =
             whole(request.into_body(), "limits.body_size", self.body_size, self.body_timeout)
@@ -190,7 +190,7 @@ impl Admin {
         json(&list)
     }
 
-    fn delete_faults(&self, request: &Request<Incoming>) -> Result<Response<Body>, Problem> {
+    fn delete_faults(&self, request: &Request<ClientBody>) -> Result<Response<Body>, Problem> {
         let by = self.authorize(request)?;
         self.site.faults.replace(&FaultList::default());
         tracing::info!(by, "faults removed");
@@ -198,7 +198,7 @@ impl Admin {
     }
 
     /// The name of the token for a change; not required on loopback.
-    fn authorize(&self, request: &Request<Incoming>) -> Result<String, Problem> {
+    fn authorize(&self, request: &Request<ClientBody>) -> Result<String, Problem> {
         if self.guard.is_loopback() {
             return Ok("loopback".to_owned());
         }

@@ -25,8 +25,8 @@ use bytes::Bytes;
 use http::header::{CACHE_CONTROL, CONTENT_TYPE, HeaderValue, LOCATION, RETRY_AFTER};
 use http::request::Parts;
 use http::{Method, Response, StatusCode};
-use hyper::body::Incoming;
 use meridian_config::origin::{Duplicates, Limits, Orders as OrdersConfig};
+use meridian_control_node::client_body::ClientBody;
 use meridian_control_node::problem::{Code, Problem};
 use serde::Serialize;
 use serde_json::Value;
@@ -102,7 +102,7 @@ impl Orders {
     }
 
     /// Answers a request to the order book.
-    pub(crate) async fn answer(&self, head: &Parts, body: Incoming) -> Response<Body> {
+    pub(crate) async fn answer(&self, head: &Parts, body: ClientBody) -> Response<Body> {
         let path = head.uri.path().strip_prefix(PATH).unwrap_or_default();
         let answer = match (&head.method, path.strip_prefix('/')) {
             (&Method::POST, None) => self.post(head, body).await,
@@ -119,7 +119,7 @@ impl Orders {
         })
     }
 
-    async fn post(&self, head: &Parts, body: Incoming) -> Result<Response<Body>, Problem> {
+    async fn post(&self, head: &Parts, body: ClientBody) -> Result<Response<Body>, Problem> {
         let key = key(&head.headers)?;
         let body =
             whole(body, "limits.body_size", self.limits.body_size, self.limits.header_timeout)

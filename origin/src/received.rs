@@ -2,14 +2,14 @@
 
 use bytes::Bytes;
 use http_body_util::{BodyExt, LengthLimitError, Limited};
-use hyper::body::Incoming;
 use meridian_config::units::{ByteSize, HumanDuration};
+use meridian_control_node::client_body::ClientBody;
 use meridian_control_node::problem::{Code, Problem};
 use tokio::time::timeout;
 
 /// Reads all of `body`. `limit` is the configuration key of `size`.
 pub(crate) async fn whole(
-    body: Incoming,
+    body: ClientBody,
     limit: &'static str,
     size: ByteSize,
     within: HumanDuration,

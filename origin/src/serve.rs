@@ -9,7 +9,7 @@ use std::time::{Duration, SystemTime};
 
 use http::header::{CACHE_CONTROL, HeaderMap, HeaderValue, LOCATION, SERVER};
 use http::{Method, Request, Response, StatusCode};
-use hyper::body::Incoming;
+use meridian_control_node::client_body::ClientBody;
 use meridian_control_node::identity::Identity;
 use meridian_control_node::listener::answers::Answers;
 use meridian_control_node::listener::connection::Connection;
@@ -67,7 +67,7 @@ impl Answers for Data {
 
     async fn answer(
         self,
-        request: Request<Incoming>,
+        request: Request<ClientBody>,
         connection: Arc<Connection>,
     ) -> Response<Body> {
         let admitted = self.0.identity.admit(connection.handshake(), &[NodeRole::Edge]);
@@ -87,7 +87,7 @@ impl Answers for Data {
 }
 
 /// Begins the span of a request, if its trace is recorded. Requests come from edges, which are believed.
-fn span_of(request: &mut Request<Incoming>, connection: &Connection) -> Option<Span> {
+fn span_of(request: &mut Request<ClientBody>, connection: &Connection) -> Option<Span> {
     let mut span = tracer()?.serve(request.headers_mut(), |_| true)?;
     let scheme = if connection.handshake().is_some() { "https" } else { "http" };
     span.request(request.method(), request.uri(), request.version(), scheme);
@@ -97,7 +97,7 @@ fn span_of(request: &mut Request<Incoming>, connection: &Connection) -> Option<S
 impl Site {
     async fn serve(
         &self,
-        mut request: Request<Incoming>,
+        mut request: Request<ClientBody>,
         connection: Arc<Connection>,
     ) -> Response<Body> {
         let target = Target::of(request.uri());
@@ -125,7 +125,7 @@ impl Site {
 
     fn open(
         &self,
-        request: &Request<Incoming>,
+        request: &Request<ClientBody>,
         target: &Target,
         connection: &Arc<Connection>,
         span: Option<Span>,
@@ -143,7 +143,7 @@ impl Site {
     async fn harm(
         &self,
         fault: &Fault,
-        request: Request<Incoming>,
+        request: Request<ClientBody>,
         target: &Target,
         connection: &Connection,
     ) -> Result<Response<Body>, Ended> {
@@ -196,7 +196,7 @@ impl Site {
         }
     }
 
-    async fn answer(&self, request: Request<Incoming>, target: &Target) -> Response<Body> {
+    async fn answer(&self, request: Request<ClientBody>, target: &Target) -> Response<Body> {
         let (head, body) = request.into_parts();
         match &self.orders {
             Some(orders) if Orders::has(head.uri.path()) => {

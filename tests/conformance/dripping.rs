@@ -1,5 +1,5 @@
 //! Bodies that arrive too slowly from the origin, or are cut off: they are ended and not stored,
-//! and slow clients do not count against the origin. Quiet event streams: [`long_answers`].
+//! and slow clients do not count against the origin. Quiet streams: [`long_answers`].
 
 #![expect(clippy::unwrap_used, clippy::indexing_slicing, reason = "a panic is a verdict")]
 
@@ -59,7 +59,10 @@ async fn ends_slow_bodies_and_serves_the_stale_response() {
     for path in ["/a", "/b", "/unstored"] {
         origin.script(path, drip());
     }
-    origin.script("/unstored", drip().header("cache-control", "no-store"));
+    origin.script(
+        "/unstored",
+        drip().header("cache-control", "no-store").header("content-length", "9999"),
+    );
     for (number, path) in ["/a", "/b", "/unstored"].into_iter().enumerate() {
         if path == "/a" {
             for which in ["the one who fetches", "the next"] {

@@ -359,15 +359,17 @@ async fn accepts_heads_up_to_their_limits() {
         assert_eq!(raw::status(&text), status, "{target} {head} {fields}: {text}");
     }
     let mut client = Client::http2(edge.url()).await.unwrap();
-    // In HTTP/2 the size counts names, values and 32 bytes per field (RFC 9113 §6.5.2).
-    let pseudo: usize = [":method", "GET", ":scheme", "http", ":path", "/", ":authority"]
-        .iter()
-        .map(|part| part.len())
-        .sum::<usize>()
-        + edge.url().len()
-        - "http://".len()
-        + 4 * 32;
-    let room = 8192 - pseudo - 32 - "z".len();
+    // The size is that of the same head in HTTP/1.1.
+    let host = edge.url().split_once("://").unwrap().1;
+    let room = 8192
+        - format!(
+            "GET / HTTP/1.1
+host: {host}
+z: 
+
+"
+        )
+        .len();
     for (target, size, fields, status) in [
         (1024, 0, 1, 404),
         (1025, 0, 1, 414),

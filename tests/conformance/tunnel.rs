@@ -1,6 +1,6 @@
 //! Protocol upgrades (RFC 9110 §7.8, RFC 6455), where a site allows them.
 
-#![expect(clippy::unwrap_used, clippy::indexing_slicing, reason = "a panic is a test's verdict")]
+#![expect(clippy::unwrap_used, reason = "a panic is a test's verdict")]
 
 use std::net::SocketAddr;
 use std::time::Duration;

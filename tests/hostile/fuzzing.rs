@@ -334,6 +334,7 @@ async fn random_origins_never_mix_up_answers(way: Way) {
         edge.site[0].resilience = Some(false); // each request shows the effect of its own answer
         edge.origin[0].first_byte_timeout = Some(FirstByte::Fixed(HumanDuration::millis(500)));
         edge.origin[0].between_bytes_timeout = HumanDuration::millis(500);
+        edge.origin[0].event_stream_timeout = HumanDuration::millis(500);
     })
     .await;
     let mut tasks = JoinSet::new();

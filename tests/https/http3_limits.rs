@@ -63,8 +63,9 @@ async fn the_limits_of_heads_are_those_of_http2() {
     origin.script("/a", ok("a"));
     let edge = edge(&origin, |edge| edge.accept.max_header_size = ByteSize::kib(8)).await;
     let client = RawH3::connect(edge.https(), "localhost").await;
+    let room = 8192 - "GET /a HTTP/1.1\r\nhost: localhost\r\nx-0: \r\n\r\n".len();
     for (fields, length, status) in
-        [(90, 10, 200), (101, 10, 431), (50, 100, 200), (60, 120, 431), (90, 120, 431)]
+        [(90, 10, 200), (101, 10, 431), (1, room, 200), (1, room + 1, 431), (90, 120, 431)]
     {
         let names: Vec<String> = (0..fields).map(|number| format!("x-{number}")).collect();
         let value = "a".repeat(length);

@@ -377,6 +377,9 @@ impl Upstream {
         if let Some(tls) = &self.tls {
             tls.check(&at.key("tls"), found);
         }
+        if self.h2c && self.secured().is_some() {
+            found.push(at.key("h2c").breaks(&true, "must be false with TLS: use tls.http2"));
+        }
         time_limit(&at.key("queue_timeout"), self.queue_timeout, hour, found);
         if let Some(name) = &self.deadline_header
             && (name.is_empty() || !name.bytes().all(|b| b.is_ascii_alphanumeric() || b == b'-'))

@@ -39,6 +39,10 @@ impl Shield {
                 let rule = "has [origin.tls], which is for origins: edges use [identity] for TLS";
                 found.push(place.breaks(name, rule).with(&at.key("origin")));
             }
+            if edge.origin.iter().any(|origin| origin.name == *name && origin.h2c) {
+                let rule = "has h2c, which is for origins: edges use HTTP/1.1 between each other";
+                found.push(place.breaks(name, rule).with(&at.key("origin")));
+            }
             self.check_apart(edge, name, &place, at, found);
         }
     }

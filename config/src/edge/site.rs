@@ -207,9 +207,9 @@ pub struct Site {
     /// key.
     #[serde(default = "default_upgrade")]
     pub upgrade: Vec<Protocol>,
-    /// Forwards interim responses (1xx), such as 103 Early Hints, to HTTP/1.1 clients. RFC 9110
-    /// §15.2 requires this, but some clients mistake them for the final response. HTTP/2 clients
-    /// never get them.
+    /// Forwards interim responses (1xx), such as 103 Early Hints, to clients. RFC 9110
+    /// §15.2 requires this, but some clients mistake them for the final response. Those of an
+    /// HTTP/2 origin are not forwarded.
     /// Default: `false` with profile `cdn`, `true` with `rfc`.
     #[serde(default)]
     pub interim_responses: Option<bool>,

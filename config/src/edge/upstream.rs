@@ -39,8 +39,9 @@ pub struct Upstream {
     /// Range: 10ms to 1h.
     #[serde(default = "default_between_bytes")]
     pub between_bytes_timeout: HumanDuration,
-    /// Timeout between two reads of an event stream (`text/event-stream`, `application/x-ndjson`).
-    /// The longer of this and `between_bytes_timeout` applies.
+    /// Timeout between two reads of a stream: a response without `Content-Length` that is not being
+    /// cached, such as gRPC, Server-Sent Events or a followed log. It also limits the wait for the
+    /// response headers of a gRPC call. The longer of this and `between_bytes_timeout` applies.
     /// Range: 10ms to 1d.
     #[serde(default = "default_event_stream")]
     pub event_stream_timeout: HumanDuration,
@@ -54,7 +55,7 @@ pub struct Upstream {
     /// Minimum rate of a response body in bytes per second, averaged over each `rate_grace` that
     /// the edge spends waiting for the origin rather than for a client. A slower body is aborted as
     /// incomplete. So the origin's time for a body is bounded by its length, however slowly clients
-    /// read. Event streams are exempt. `"0B"` means no minimum.
+    /// read. Streams are exempt. `"0B"` means no minimum.
     /// Range: 0B to 1MiB.
     #[serde(default = "default_min_rate", alias = "least_rate")]
     pub min_rate: ByteSize,
@@ -62,7 +63,7 @@ pub struct Upstream {
     /// Range: 10ms to 1h.
     #[serde(default = "default_rate_grace")]
     pub rate_grace: HumanDuration,
-    /// Maximum number of concurrent requests from this edge. Event streams, and requests that wait
+    /// Maximum number of concurrent requests from this edge. Streams, and requests that wait
     /// for a client that reads a large body slowly, release their slot. There may be as many again
     /// of those.
     /// Range: 1 to 65536.
@@ -116,6 +117,10 @@ pub struct Upstream {
     /// Example: `"request-timeout"`
     #[serde(default, alias = "deadline_field")]
     pub deadline_header: Option<String>,
+    /// Speaks HTTP/2 in clear text (h2c with prior knowledge), as gRPC servers without TLS do.
+    /// WebSocket, NTLM and Negotiate still use HTTP/1.1. With TLS, use `tls.http2` instead.
+    #[serde(default)]
+    pub h2c: bool,
     /// See [`Adaptive`].
     #[serde(default)]
     pub adaptive: Adaptive,

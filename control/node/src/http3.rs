@@ -15,7 +15,7 @@
 //! Absent on purpose: early data (0-RTT), since requests in it can be repeated; tunnels and server push.
 
 pub mod connection;
-pub mod content;
+mod content;
 mod conversation;
 mod fault;
 mod field_section;
@@ -33,6 +33,7 @@ use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
 use std::time::Duration;
 
 use h3::error::Code;
+use meridian_edge_http2::window::{CONNECTION_WINDOW, STREAM_WINDOW};
 use quinn::crypto::rustls::HandshakeData;
 use quinn::{
     ConnectionError, Endpoint, EndpointConfig, IdleTimeout, Incoming, Runtime as _, ServerConfig,
@@ -56,9 +57,7 @@ use crate::sys::handover::{self, Offer, Step};
 /// Streams that a client may open besides its requests. It needs three, and some send more to see that they are
 /// ignored.
 const OTHER_STREAMS: u32 = 8;
-/// Bytes of a connection that no request has read yet; as over HTTP/2.
-const UNREAD: u32 = 1 << 20;
-/// The same before the handshake.
+/// Bytes of a connection that are kept before the handshake.
 const UNREAD_EARLY: u64 = 64 << 10;
 /// First datagrams that wait until the node looks at them.
 const FIRST_DATAGRAMS: usize = 4_096;
@@ -285,8 +284,8 @@ fn transport(limits: &Limits) -> TransportConfig {
     transport
         .max_concurrent_bidi_streams(limits.streams.into())
         .max_concurrent_uni_streams(OTHER_STREAMS.into())
-        .stream_receive_window(UNREAD.into())
-        .receive_window(UNREAD.into())
+        .stream_receive_window(STREAM_WINDOW.into())
+        .receive_window(CONNECTION_WINDOW.into())
         .send_window(MIN_UNSENT)
         .max_idle_timeout(IdleTimeout::try_from(silence).ok())
         .keep_alive_interval(Some(silence / 3))

@@ -2,7 +2,11 @@
 //! client.
 //!
 //! - [`listener`] accepts connections, detects their protocol, bounds them and drains them
-//! - [`http3`] HTTP/3, for edges and front doors
+//! - [`http2`] HTTP/2, for all listeners; [`http3`] HTTP/3, for edges and front doors
+//! - [`http1_framing`] where HTTP/1 requests end; [`ambiguous_request`] those that two parsers could read differently
+//! - [`client_body`] the body of a request, [`interim`] responses before the final one, and [`head`] the final one, in
+//!   every HTTP version
+//! - [`trailers`] trailers between nodes; [`linger`] closing a connection without losing its last response
 //! - [`http2_frames`] which frames of HTTP/2 belong to messages, and a limit for the others
 //! - [`forwarded`] the client behind trusted proxies · [`connection_auth`] NTLM and Negotiate
 //! - [`loopback`] refuses requests that a web page may have sent
@@ -19,12 +23,19 @@
 //! Absent on purpose: application logic. This crate knows nothing about edges, caching, purges or
 //! storage.
 
+pub mod ambiguous_request;
 pub mod client;
+pub mod client_body;
 pub mod connection_auth;
 pub mod forwarded;
+pub mod head;
+pub mod http1_framing;
+pub mod http2;
 pub mod http2_frames;
 pub mod http3;
 pub mod identity;
+pub mod interim;
+pub mod linger;
 pub mod listener;
 pub mod loopback;
 pub mod metrics_format;
@@ -36,4 +47,5 @@ pub mod sys;
 pub mod tokens;
 pub mod trace_context;
 pub mod traces;
+pub mod trailers;
 pub mod upgrade;

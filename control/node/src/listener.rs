@@ -5,7 +5,7 @@
 //! - [`proxy_header`] who the client behind a load balancer is · [`tls`] TLS at the same port
 //! - `conversation`: one connection, from its first byte to its end · `detect`: TLS, HTTP/1.1 or HTTP/2
 //! - [`connection`] what a connection is doing, and its deadlines · `idle`: connections without a request
-//! - `in_flight`: one request, until its response is sent · `socket`: bytes, and how a connection ends
+//! - `in_flight`: one request in any HTTP version, until its response is sent · `socket`: bytes, and how a connection ends
 //!
 //! # Invariants
 //! - A permit is taken before a connection is accepted: connections beyond [`Limits::connections`]

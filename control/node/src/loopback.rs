@@ -5,9 +5,9 @@ use std::sync::Arc;
 use bytes::Bytes;
 use http::uri::Authority;
 use http::{HeaderValue, Method, Request, Response};
-use hyper::body::Incoming;
 use meridian_config::loopback::Guard;
 
+use crate::client_body::ClientBody;
 use crate::listener::answers::Answers;
 use crate::listener::connection::Connection;
 use crate::listener::limits::Overdue;
@@ -49,7 +49,7 @@ impl<S: Answers<Body: From<Bytes>>> Answers for Guarded<S> {
 
     async fn answer(
         self,
-        request: Request<Incoming>,
+        request: Request<ClientBody>,
         connection: Arc<Connection>,
     ) -> Response<S::Body> {
         let Err(why) = check(&self.guard, &request) else {

@@ -308,6 +308,18 @@ pub fn keep_alive(_: &TcpStream, _: Duration) -> io::Result<()> {
     Ok(())
 }
 
+/// Limits the unsent bytes in the kernel, so that an urgent response does not wait behind megabytes of others.
+#[cfg(all(not(feature = "simulation"), target_os = "linux"))]
+pub fn limit_unsent(stream: &TcpStream, bytes: u32) -> io::Result<()> {
+    socket2::SockRef::from(stream).set_tcp_notsent_lowat(bytes)
+}
+
+/// Only Linux offers that limit.
+#[cfg(not(all(not(feature = "simulation"), target_os = "linux")))]
+pub fn limit_unsent(_: &TcpStream, _: u32) -> io::Result<()> {
+    Ok(())
+}
+
 /// Makes `stream` close with RST instead of FIN.
 #[cfg(not(feature = "simulation"))]
 pub fn reset_when_closed(stream: &TcpStream) -> io::Result<()> {

@@ -11,8 +11,8 @@ use bytes::Bytes;
 use http::header::{CONNECTION, CONTENT_LENGTH, DATE, EXPECT, HOST, TRANSFER_ENCODING};
 use http::{HeaderName, HeaderValue, Method, Request, Response, StatusCode};
 use http_body_util::Full;
-use hyper::body::Incoming;
 use meridian_config::units::NodeName;
+use meridian_control_node::client_body::ClientBody;
 use meridian_control_node::response::{Answer, Body};
 use meridian_control_node::{sys, traces};
 
@@ -35,7 +35,7 @@ const PAUSE: Duration = Duration::from_millis(15);
 /// The result of an attempt to forward.
 pub(super) enum Passed {
     /// This replica must answer.
-    Here(Request<Incoming>),
+    Here(Request<ClientBody>),
     /// The leader has answered.
     There(Answer),
 }
@@ -45,7 +45,7 @@ pub(super) enum Passed {
 pub(super) async fn pass(
     context: &Context,
     store: &dyn ControlStore,
-    request: Request<Incoming>,
+    request: Request<ClientBody>,
     wait: Duration,
 ) -> Result<Passed, Refusal> {
     let lead = store.lead().await;
@@ -64,7 +64,7 @@ async fn pass_on(
     context: &Context,
     store: &dyn ControlStore,
     leader: NodeName,
-    request: Request<Incoming>,
+    request: Request<ClientBody>,
     deadline: Instant,
 ) -> Result<Passed, Refusal> {
     let (head, body) = request.into_parts();

@@ -3,7 +3,7 @@
 use bytes::Bytes;
 use http::Request;
 use http_body_util::{BodyExt, Limited};
-use hyper::body::Incoming;
+use meridian_control_node::client_body::ClientBody;
 use meridian_control_wire::problem::ErrorCode;
 use serde::de::DeserializeOwned;
 
@@ -13,7 +13,7 @@ use crate::net::refusal::Refusal;
 /// The JSON body of `request`, with limits for size and time.
 pub(super) async fn body_of<T: DeserializeOwned>(
     context: &Context,
-    request: Request<Incoming>,
+    request: Request<ClientBody>,
 ) -> Result<T, Refusal> {
     let bytes = whole_body(context, request.into_body()).await?;
     serde_json::from_slice(&bytes)
@@ -21,7 +21,7 @@ pub(super) async fn body_of<T: DeserializeOwned>(
 }
 
 /// The raw body of a request that is forwarded, with the same limits.
-pub(super) async fn whole_body(context: &Context, body: Incoming) -> Result<Bytes, Refusal> {
+pub(super) async fn whole_body(context: &Context, body: ClientBody) -> Result<Bytes, Refusal> {
     let limits = &context.config.limits;
     // Less than the limit of the call, so that the client gets this reason.
     let patience = limits.call_timeout.get().mul_f64(0.9);
@@ -34,7 +34,7 @@ pub(super) async fn whole_body(context: &Context, body: Incoming) -> Result<Byte
     })?
 }
 
-async fn whole(body: Incoming, limit: usize) -> Result<Bytes, Refusal> {
+async fn whole(body: ClientBody, limit: usize) -> Result<Bytes, Refusal> {
     match Limited::new(body, limit).collect().await {
         Ok(collected) => Ok(collected.to_bytes()),
         Err(error) if error.is::<http_body_util::LengthLimitError>() => {

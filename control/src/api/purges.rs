@@ -4,10 +4,10 @@ use std::collections::BTreeSet;
 use std::time::{Duration, UNIX_EPOCH};
 
 use http::{HeaderName, HeaderValue, Request, StatusCode};
-use hyper::body::Incoming;
 use meridian_config::control::consistency::Class;
 use meridian_config::shared::Scope;
 use meridian_config::units::{HumanDuration, NodeName};
+use meridian_control_node::client_body::ClientBody;
 use meridian_control_node::response::{Answer, json};
 use meridian_control_node::sys;
 use meridian_control_node::trace_context::TraceContext;
@@ -51,7 +51,7 @@ struct Acknowledgement {
 }
 
 /// Additional time limit of a purge, since it waits for edges.
-pub(super) fn wait_of(context: &Context, request: &Request<Incoming>) -> Duration {
+pub(super) fn wait_of(context: &Context, request: &Request<ClientBody>) -> Duration {
     let asked = acknowledgement(context, request.uri().query());
     asked.map_or(Duration::ZERO, |asked| match asked.wait {
         Wait::None => Duration::ZERO,

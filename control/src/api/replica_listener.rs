@@ -4,7 +4,7 @@
 use std::sync::Arc;
 
 use http::Request;
-use hyper::body::Incoming;
+use meridian_control_node::client_body::ClientBody;
 use meridian_control_node::listener::answers::Answers;
 use meridian_control_node::listener::connection::Connection;
 use meridian_control_node::response::{Answer, Body};
@@ -22,7 +22,7 @@ impl Answers for ForReplicas {
 
     fn answer(
         self,
-        request: Request<Incoming>,
+        request: Request<ClientBody>,
         connection: Arc<Connection>,
     ) -> impl Future<Output = Answer> + Send + 'static {
         let Self(api) = self;

@@ -6,9 +6,9 @@ use std::time::{Duration, Instant};
 
 use http::header::ALLOW;
 use http::{HeaderValue, Method, Request};
-use hyper::body::Incoming;
 use meridian_config::control::Control;
 use meridian_config::control::consistency::{Class, Consistency, Engine};
+use meridian_control_node::client_body::ClientBody;
 use meridian_control_node::response::Answer;
 use meridian_control_wire::endpoint::Endpoint;
 use meridian_control_wire::problem::ErrorCode;
@@ -41,7 +41,7 @@ pub(super) struct Call<'c> {
     pub(super) context: &'c Context,
     /// The value of the path parameter, or empty.
     pub(super) name: &'c str,
-    pub(super) request: Request<Incoming>,
+    pub(super) request: Request<ClientBody>,
     /// The address of the client.
     pub(super) from: IpAddr,
     /// Time of its arrival.

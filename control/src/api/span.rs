@@ -2,8 +2,8 @@
 //! the time, would hide them.
 
 use http::{HeaderMap, Method, Request};
-use hyper::body::Incoming;
 use meridian_config::shared::Scope;
+use meridian_control_node::client_body::ClientBody;
 use meridian_control_node::listener::connection::Connection;
 use meridian_control_node::trace_context::TRACEPARENT;
 use meridian_control_node::traces::span::Span;
@@ -17,7 +17,7 @@ use crate::context::Context;
 pub(super) fn begin(
     context: &Context,
     found: &Found<'_, '_, Route>,
-    request: &mut Request<Incoming>,
+    request: &mut Request<ClientBody>,
     connection: &Connection,
 ) -> Option<Span> {
     let tracer = tracer()?;

@@ -6,8 +6,8 @@ use std::sync::Arc;
 
 use http::header::AUTHORIZATION;
 use http::{Method, Request, StatusCode};
-use hyper::body::Incoming;
 use meridian_config::shared::Scope;
+use meridian_control_node::client_body::ClientBody;
 use meridian_control_node::identity::IN_CLEAR_TEXT;
 use meridian_control_node::listener::answers::Answers;
 use meridian_control_node::listener::connection::Connection;
@@ -32,7 +32,7 @@ impl Answers for Admin {
 
     fn answer(
         self,
-        request: Request<Incoming>,
+        request: Request<ClientBody>,
         connection: Arc<Connection>,
     ) -> impl Future<Output = Answer> + Send + 'static {
         let request = request.map(drop);

@@ -26,9 +26,11 @@ use http::header::{
 use http::uri::Authority;
 use http::{HeaderMap, HeaderName, HeaderValue, Request, StatusCode, Uri, Version};
 use meridian_config::units::Region;
+use meridian_control_node::ambiguous_request::Ambiguity;
 use meridian_control_node::response::{Answer, empty};
 use meridian_control_wire::base_url::BaseUrl;
 use meridian_control_wire::problem::ErrorCode;
+use meridian_edge_http2::request::TooManyHeaders;
 use percent_encoding::{AsciiSet, CONTROLS, percent_decode_str, utf8_percent_encode};
 
 use crate::front::door::{Door, View};
@@ -74,8 +76,15 @@ impl Asked {
     /// Takes `request` apart, of a client at `from`.
     pub(super) fn of<B>(door: &Door, request: &Request<B>, from: IpAddr) -> Result<Self, Refusal> {
         let fields = request.headers();
-        // Over HTTP/1.1 the listener has looked.
-        if fields.len() > usize::from(door.config.limits.max_headers.get()) {
+        if let Some(Ambiguity { status, rule, .. }) = request.extensions().get() {
+            let code = if status.is_client_error() {
+                ErrorCode::BadRequest
+            } else {
+                ErrorCode::NotOffered
+            };
+            return Err(Refusal::new(code, *rule));
+        }
+        if request.extensions().get::<TooManyHeaders>().is_some() {
             let detail = "more headers than limits.max_headers";
             return Err(Refusal::new(ErrorCode::HeadTooLarge, detail));
         }

@@ -7,8 +7,7 @@
 //!
 //! Requests come over TCP, or over HTTP/3 at the address for HTTPS.
 //!
-//! A WebSocket becomes a tunnel, in place of the client's connection. Interim responses other than 100
-//! end here: the HTTP library has no way to send them.
+//! A WebSocket becomes a tunnel, in place of the client's connection.
 //!
 //! # Invariants
 //! - No more requests are passed on at one time than there may be connections of clients.
@@ -29,21 +28,20 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use http::{HeaderMap, Method, Request, Response, StatusCode};
-use http_body_util::{Either, Empty};
 use hyper::body::{Frame, Incoming, SizeHint};
 use hyper::upgrade::OnUpgrade;
 use hyper_util::rt::TokioIo;
 use meridian_config::control::Front;
 use meridian_config::network::ProxyProtocol;
+use meridian_control_node::client_body::ClientBody;
 use meridian_control_node::connection_auth::is_single_client;
-use meridian_control_node::http3::content::Content;
 use meridian_control_node::listener::answers::Answers;
 use meridian_control_node::listener::connection::Connection;
 use meridian_control_node::listener::limits::Limits;
-use meridian_control_node::listener::quic::{AnswersHttp3, Conveyed};
 use meridian_control_node::response::{self, without_body};
 use meridian_control_node::traces::span::Span;
 use meridian_control_node::traces::{decline, tracer};
+use meridian_control_node::trailers::{remove_announcement, unpack};
 use meridian_control_wire::problem::ErrorCode;
 use tokio::io::copy_bidirectional;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
@@ -54,7 +52,7 @@ use crate::front::redirect::{Asked, named};
 use crate::front::site::client::{Client, wants_upgrade};
 use crate::front::site::fields::Sender;
 use crate::front::site::tries::Tries;
-use crate::front::site::upload::{Received, Upload};
+use crate::front::site::upload::Upload;
 use crate::metrics::SiteOutcome;
 use crate::net::refusal::Refusal;
 use crate::net::start::limits_of;
@@ -98,6 +96,8 @@ impl Site {
 }
 
 impl Answers for Site {
+    const IS_PUBLIC: bool = true;
+
     type Body = Passed;
 
     fn trusts_proxy(&self, address: IpAddr) -> bool {
@@ -110,33 +110,8 @@ impl Answers for Site {
 
     async fn answer(
         self,
-        request: Request<Incoming>,
+        mut request: Request<ClientBody>,
         connection: Arc<Connection>,
-    ) -> Response<Passed> {
-        self.respond(request, connection, Either::Left).await
-    }
-}
-
-impl AnswersHttp3 for Site {
-    async fn answer_http3(
-        self,
-        request: Request<Option<Content<Conveyed>>>,
-        connection: Arc<Connection>,
-    ) -> Response<Passed> {
-        let received = |content: Option<_>| {
-            Either::Right(content.map_or_else(|| Either::Right(Empty::new()), Either::Left))
-        };
-        self.respond(request, connection, received).await
-    }
-}
-
-impl Site {
-    /// `received` is the body of the request in the form that edges get.
-    async fn respond<B>(
-        self,
-        mut request: Request<B>,
-        connection: Arc<Connection>,
-        received: impl FnOnce(B) -> Received,
     ) -> Response<Passed> {
         if let Some(ordered) = &self.0.door.ordered
             && let Some(path) = Ordered::question(&request)
@@ -146,7 +121,7 @@ impl Site {
         }
         let is_head = *request.method() == Method::HEAD;
         let span = self.span(&mut request, &connection);
-        let passed = self.0.pass(request, &connection, received).await;
+        let passed = self.0.pass(request, &connection).await;
         let outcome = match &passed {
             Ok(_) => SiteOutcome::Passed,
             Err(refusal) => SiteOutcome::of(refusal.code()),
@@ -163,7 +138,9 @@ impl Site {
         }
         answer
     }
+}
 
+impl Site {
     /// Begins the span of a request, if its trace is recorded. Edges follow the decision.
     fn span<B>(&self, request: &mut Request<B>, connection: &Connection) -> Option<Span> {
         let is_trusted = |_fields: &HeaderMap| self.trusts_proxy(connection.from());
@@ -179,11 +156,10 @@ impl Site {
 
 impl Parts {
     /// Passes a request on, and its answer back.
-    async fn pass<B>(
+    async fn pass(
         &self,
-        mut request: Request<B>,
+        mut request: Request<ClientBody>,
         connection: &Connection,
-        received: impl FnOnce(B) -> Received,
     ) -> Result<Response<Passed>, Refusal> {
         let place = Arc::clone(&self.places).try_acquire_owned().map_err(|_none| {
             Refusal::new(
@@ -205,7 +181,7 @@ impl Parts {
         let (mut head, body) = request.into_parts();
         let is_single = !client.is_trusted && is_single_client(head.version, &head.headers);
         self.sender.introduce(&mut head, &client, near.is_some());
-        let upload = Upload::new(received(body));
+        let upload = Upload::new(body);
         let single = is_single.then_some(connection);
         let mut answer = self.tries.exchange(&self.door, &asked, &head, &upload, single).await?;
         if answer.status() == StatusCode::SWITCHING_PROTOCOLS {
@@ -218,6 +194,7 @@ impl Parts {
             return Ok(answer.map(|_none| Passed::Own(response::Body::default())));
         }
         fields::end_hop(answer.headers_mut());
+        remove_announcement(answer.headers_mut());
         Ok(answer.map(|body| Passed::Edge { body, _place: place }))
     }
 }
@@ -253,7 +230,10 @@ impl hyper::body::Body for Passed {
     ) -> Poll<Option<Result<Frame<Bytes>, hyper::Error>>> {
         match self.get_mut() {
             Self::Own(body) => Pin::new(body).poll_frame(context).map_err(|never| match never {}),
-            Self::Edge { body, .. } => Pin::new(body).poll_frame(context),
+            Self::Edge { body, .. } => Pin::new(body).poll_frame(context).map_ok(|mut frame| {
+                frame.trailers_mut().into_iter().for_each(unpack);
+                frame
+            }),
         }
     }
 

@@ -14,7 +14,7 @@ use http::header::{
 use http::request::Parts;
 use http::{HeaderName, Method, Request, StatusCode, Uri};
 use http_body_util::{BodyExt, Collected, LengthLimitError, Limited};
-use hyper::body::Incoming;
+use meridian_control_node::client_body::ClientBody;
 use meridian_control_node::listener::answers::Answers;
 use meridian_control_node::listener::connection::Connection;
 use meridian_control_node::problem::{Code, Problem};
@@ -58,7 +58,7 @@ pub(crate) struct Service(pub(crate) Arc<Console>);
 impl Answers for Service {
     type Body = Body;
 
-    async fn answer(self, request: Request<Incoming>, _connection: Arc<Connection>) -> Answer {
+    async fn answer(self, request: Request<ClientBody>, _connection: Arc<Connection>) -> Answer {
         let is_head = *request.method() == Method::HEAD;
         let answer = self.0.answer(request).await.unwrap_or_else(|problem| problem.response());
         let mut answer = if is_head { without_body(answer) } else { answer };
@@ -75,7 +75,7 @@ fn protect(fields: &mut HeaderMap) {
 }
 
 impl Console {
-    async fn answer(self: &Arc<Self>, request: Request<Incoming>) -> Result<Answer, Problem> {
+    async fn answer(self: &Arc<Self>, request: Request<ClientBody>) -> Result<Answer, Problem> {
         let (head, body) = request.into_parts();
         self.access.check_host(&head)?;
         if !head.uri.path().starts_with("/v1/") {
@@ -194,7 +194,7 @@ fn found(head: &Parts) -> Result<(&'static Route, &str), Problem> {
 }
 
 /// Reads a body.
-async fn read(body: Incoming) -> Result<Bytes, Problem> {
+async fn read(body: ClientBody) -> Result<Bytes, Problem> {
     match timeout(PATIENCE, Limited::new(body, LARGEST_BODY).collect()).await {
         Ok(Ok(body)) => Ok(body.to_bytes()),
         Ok(Err(error)) if error.is::<LengthLimitError>() => {

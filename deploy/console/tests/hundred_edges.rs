@@ -9,11 +9,11 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use http::{Request, StatusCode};
-use hyper::body::Incoming;
 use meridian_config::control::consistency::Consistency;
 use meridian_console::cluster::{Cluster, Node, Role};
 use meridian_console::loads::LoadCommand;
 use meridian_console::{Settings, bind};
+use meridian_control_node::client_body::ClientBody;
 use meridian_control_node::listener;
 use meridian_control_node::listener::answers::Answers;
 use meridian_control_node::listener::connection::Connection;
@@ -81,7 +81,7 @@ impl Answers for Replica {
 
     fn answer(
         self,
-        request: Request<Incoming>,
+        request: Request<ClientBody>,
         _connection: Arc<Connection>,
     ) -> impl Future<Output = Answer> + Send + 'static {
         ready(match request.uri().path() {
@@ -101,7 +101,7 @@ impl Answers for Edges {
 
     fn answer(
         self,
-        _request: Request<Incoming>,
+        _request: Request<ClientBody>,
         _connection: Arc<Connection>,
     ) -> impl Future<Output = Answer> + Send + 'static {
         self.0.fetch_add(1, Ordering::Relaxed);

@@ -13,9 +13,9 @@ use bytes::Bytes;
 use http::header::{CACHE_CONTROL, CONTENT_TYPE, HeaderValue};
 use http::{Method, Request, Response};
 use http_body_util::{BodyExt, Full, LengthLimitError, Limited};
-use hyper::body::Incoming;
 use meridian_config::loopback::Guard;
 use meridian_config::shared::Scope;
+use meridian_control_node::client_body::ClientBody;
 use meridian_control_node::listener::answers::Answers;
 use meridian_control_node::listener::connection::Connection;
 use meridian_control_node::listener::limits::Limits;
@@ -81,7 +81,7 @@ impl Answers for Service {
 
     async fn answer(
         self,
-        request: Request<Incoming>,
+        request: Request<ClientBody>,
         _connection: Arc<Connection>,
     ) -> Response<Full<Bytes>> {
         self.0.answer(request).await.unwrap_or_else(|problem| problem.response())
@@ -89,7 +89,7 @@ impl Answers for Service {
 }
 
 impl Api {
-    async fn answer(&self, request: Request<Incoming>) -> Result<Response<Full<Bytes>>, Problem> {
+    async fn answer(&self, request: Request<ClientBody>) -> Result<Response<Full<Bytes>>, Problem> {
         let checked = loopback::check(&self.guard, &request);
         checked.map_err(|why| Problem::new(Code::ForeignRequest, why))?;
         let (path, method) = (request.uri().path().to_owned(), request.method().clone());
@@ -104,7 +104,7 @@ impl Api {
         }
     }
 
-    async fn change(&self, request: Request<Incoming>) -> Result<Response<Full<Bytes>>, Problem> {
+    async fn change(&self, request: Request<ClientBody>) -> Result<Response<Full<Bytes>>, Problem> {
         self.tokens.authorize(request.headers(), Scope::Operate)?;
         let body = read(request).await?;
         let order: LinkChange = serde_json::from_slice(&body)
@@ -113,7 +113,7 @@ impl Api {
     }
 }
 
-async fn read(request: Request<Incoming>) -> Result<Bytes, Problem> {
+async fn read(request: Request<ClientBody>) -> Result<Bytes, Problem> {
     let body = Limited::new(request.into_body(), LARGEST_BODY);
     match timeout(PATIENCE, body.collect()).await {
         Ok(Ok(body)) => Ok(body.to_bytes()),

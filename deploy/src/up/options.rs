@@ -202,6 +202,9 @@ impl Options {
 
 /// Moves what the options say of TLS to the site that is reached over it.
 fn secure(site: &mut Site, settings: &mut Table, ca: Option<&Path>) -> Result<(), UpError> {
+    if matches!(site, Site::Server(server) if server.h2c) {
+        settings.insert("h2c".to_owned(), true.into());
+    }
     let said = settings.remove("tls");
     let server = match site {
         Site::Server(server) if server.tls.is_some() => server,

@@ -25,6 +25,8 @@ pub(crate) struct WebServer {
     pub(crate) address: Address,
     /// For `https://`.
     pub(crate) tls: Option<OriginTls>,
+    /// For `h2c://`.
+    pub(crate) h2c: bool,
 }
 
 impl WebServer {
@@ -33,10 +35,12 @@ impl WebServer {
     /// # Errors
     /// The rule that it breaks.
     pub(crate) fn parse(url: &str) -> Result<Self, String> {
-        let base = Base::parse(url).map_err(|rule| format!("the URL of a site {rule}"))?;
-        let mut server = Self { address: base.address().parse()?, tls: None };
+        let h2c = url.split_once("://").filter(|(scheme, _)| scheme.eq_ignore_ascii_case("h2c"));
+        let url = h2c.map_or_else(|| url.to_owned(), |(_, rest)| format!("http://{rest}"));
+        let base = Base::parse(&url).map_err(|rule| format!("the URL of a site {rule}"))?;
+        let mut server = Self { address: base.address().parse()?, tls: None, h2c: h2c.is_some() };
         if base.is_https() {
-            server.secure(OriginTls::default());
+            server.secure(OriginTls { http2: true, ..OriginTls::default() });
         }
         Ok(server)
     }
@@ -117,6 +121,7 @@ impl fmt::Display for WebServer {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let address = self.address.as_str();
         match &self.tls {
+            None if self.h2c => write!(f, "h2c://{address}"),
             None => write!(f, "http://{address}"),
             Some(_) => write!(f, "https://{}", address.strip_suffix(":443").unwrap_or(address)),
         }
@@ -152,6 +157,7 @@ mod tests {
             ("https://shop.example", Ok(("shop.example:443", "https://shop.example"))),
             ("HTTPS://shop.example/", Ok(("shop.example:443", "https://shop.example"))),
             ("https://localhost:5173", Ok(("localhost:5173", "https://localhost:5173"))),
+            ("H2C://localhost:50051", Ok(("localhost:50051", "h2c://localhost:50051"))),
             ("https://[::1]", Ok(("[::1]:443", "https://[::1]"))),
             ("https://a/index.html", Err("without a path")),
             ("https://", Err("is not a URL")),

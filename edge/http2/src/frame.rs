@@ -7,7 +7,7 @@ pub(crate) const HEAD: usize = 9;
 /// The longest payload that every client takes.
 pub(crate) const MAX_SENT: usize = 16 << 10;
 /// The longest payload that a client may send.
-pub(crate) const MAX_READ: u32 = 64 << 10;
+pub(crate) const MAX_READ: u32 = 16 << 10;
 /// The highest number of a stream, and the largest window.
 pub(crate) const LARGEST: u32 = u32::MAX >> 1;
 
@@ -20,6 +20,7 @@ pub(crate) const PING: u8 = 6;
 pub(crate) const GOAWAY: u8 = 7;
 pub(crate) const WINDOW_UPDATE: u8 = 8;
 pub(crate) const CONTINUATION: u8 = 9;
+pub(crate) const PRIORITY_UPDATE: u8 = 0x10;
 
 pub(crate) const END_STREAM: u8 = 0x01;
 pub(crate) const ACK: u8 = 0x01;
@@ -33,6 +34,7 @@ pub(crate) const MAX_CONCURRENT_STREAMS: u16 = 3;
 pub(crate) const INITIAL_WINDOW_SIZE: u16 = 4;
 pub(crate) const MAX_FRAME_SIZE: u16 = 5;
 pub(crate) const MAX_HEADER_LIST_SIZE: u16 = 6;
+pub(crate) const NO_RFC7540_PRIORITIES: u16 = 9;
 
 /// Why a stream or a connection ends.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

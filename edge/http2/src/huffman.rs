@@ -38,7 +38,7 @@ const CODES: [(u32, &[u8]); 21] = [
 ];
 
 /// Appends the text. `None`: it has the code for the end, or is not padded with up to seven ones.
-pub(crate) fn decode(coded: &[u8], into: &mut Vec<u8>) -> Option<()> {
+pub fn decode(coded: &[u8], into: &mut Vec<u8>) -> Option<()> {
     // The next bits from the highest one on, and their number.
     let (mut bits, mut known) = (0_u64, 0);
     let mut bytes = coded.iter();

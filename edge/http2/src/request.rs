@@ -1,10 +1,13 @@
 //! The fields of a header block as a request or as trailers, unless they are malformed (RFC 9113 §8.2, §8.3).
 
-use http::header::CONTENT_LENGTH;
+use std::mem::{swap, take};
+
+use http::header::{CONTENT_LENGTH, COOKIE};
 use http::uri::{Authority, Parts, PathAndQuery, Scheme};
 use http::{HeaderMap, HeaderName, HeaderValue, Method, Request, Uri, Version};
 
-use crate::table::size;
+use crate::priority::Priority;
+use crate::target::{escape_target, is_path};
 
 /// Whether a field is about a connection, which HTTP/2 does not allow (§8.2.2). `TE` may be `trailers` in requests.
 pub(crate) const fn is_of_connection(name: &[u8]) -> bool {
@@ -19,59 +22,148 @@ pub(crate) const fn is_of_connection(name: &[u8]) -> bool {
     )
 }
 
+/// Limits of the headers of a request. They are measured as in HTTP/1.1, where all cookies are one header, so that a
+/// request passes them in every version or in none.
+#[derive(Debug, Clone, Copy, Default)]
+pub struct HeaderLimits {
+    /// Their total size; more gets 431.
+    pub size: usize,
+    /// Their number; more gets [`TooManyHeaders`].
+    pub count: usize,
+}
+
+/// Extension of a request whose headers exceed [`HeaderLimits::count`]. The rest was dropped, so it must be refused.
+#[derive(Debug, Clone, Copy)]
+pub struct TooManyHeaders;
+
+/// Why there is no request.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Invalid {
+    /// It breaks a rule of the protocol.
+    Malformed,
+    /// It exceeds [`HeaderLimits::size`].
+    TooLarge,
+}
+
+/// What a header line adds to its name and value in HTTP/1.1.
+const LINE: usize = ": \r\n".len();
+const COOKIE_SEPARATOR: &[u8] = b"; ";
+/// Memory for a header, apart from its text.
+const ENTRY: usize = 128;
+
+/// Applies the rules and limits of HTTP/2 to a request of HTTP/3, which has the same ones (RFC 9114 §4.2). Returns
+/// the length of its content, if it states one.
+///
+/// # Errors
+/// If it has to be refused.
+pub fn check_request(
+    request: &mut Request<()>,
+    limits: HeaderLimits,
+) -> Result<Option<u64>, Invalid> {
+    let mut fields = Fields::up_to(limits);
+    let (uri, method) = (request.uri(), request.method().as_str());
+    let pseudo = [
+        (":method", Some(method)),
+        (":scheme", uri.scheme_str()),
+        (":path", uri.path_and_query().map(PathAndQuery::as_str)),
+        (":authority", uri.authority().map(Authority::as_str)),
+    ];
+    let measure = |(name, value): (&str, Option<&str>)| {
+        Some(measure_pseudo(name.as_bytes(), value?.as_bytes()))
+    };
+    fields.size = pseudo.into_iter().filter_map(measure).sum();
+    for (name, value) in request.headers() {
+        fields.add(name.as_str().as_bytes(), value.as_bytes());
+    }
+    if fields.is_too_large() {
+        return Err(Invalid::TooLarge);
+    }
+    fields.move_into(request)
+}
+
 /// The fields of one block.
 #[derive(Debug, Default)]
 pub(crate) struct Fields {
     method: Option<Method>,
     target: Parts,
     usual: HeaderMap,
+    /// All cookies: clients send each in a header of its own (§8.2.3).
+    cookies: Option<Vec<u8>>,
+    pub(crate) priority: Option<Priority>,
     /// Whether there is any pseudo-field.
     pub(crate) is_of_request: bool,
     is_malformed: bool,
-    /// The size that they may have, and the one that they have.
-    most: usize,
+    limits: HeaderLimits,
     size: usize,
+    /// Of regular headers.
+    count: usize,
 }
 
 impl Fields {
-    pub(crate) fn up_to(most: usize) -> Self {
-        Self { most, ..Self::default() }
+    pub(crate) fn up_to(limits: HeaderLimits) -> Self {
+        Self { limits, ..Self::default() }
     }
 
     pub(crate) fn add(&mut self, name: &[u8], value: &[u8]) {
-        self.size += size(name, value);
-        self.is_of_request |= name.starts_with(b":");
+        self.size += match name {
+            [b':', ..] => {
+                self.is_of_request = true;
+                measure_pseudo(name, value)
+            }
+            b"cookie" if self.cookies.is_some() => COOKIE_SEPARATOR.len() + value.len(),
+            _ => name.len() + value.len() + LINE,
+        };
         if !self.is_too_large() && !self.is_malformed {
             self.is_malformed = self.take(name, value).is_none();
         }
     }
 
     pub(crate) const fn is_too_large(&self) -> bool {
-        self.size > self.most
+        self.size > self.limits.size
+    }
+
+    /// Roughly the memory of its request.
+    pub(crate) fn weight(&self) -> usize {
+        self.size + ENTRY * self.usual.len()
     }
 
     fn take(&mut self, name: &[u8], value: &[u8]) -> Option<()> {
         match name {
-            [b':', ..] if !self.usual.is_empty() => None,
+            [b':', ..] if self.count > 0 => None,
             b":method" => once(&mut self.method, Method::from_bytes(value).ok()?),
             b":scheme" => once(&mut self.target.scheme, Scheme::try_from(value).ok()?),
             b":authority" => once(&mut self.target.authority, Authority::try_from(value).ok()?),
-            b":path" if !value.is_empty() => {
-                once(&mut self.target.path_and_query, PathAndQuery::try_from(value).ok()?)
+            b":path" if is_path(value) => once(&mut self.target.path_and_query, parse_path(value)?),
+            _ if is_of_connection(name) && !(name == b"te" && is_trailers(value)) => None,
+            // An HTTP/1.1 origin would read such a value without its white space (§8.2.1).
+            _ if matches!(value, [b' ' | b'\t', ..] | [.., b' ' | b'\t']) => None,
+            b"cookie" => {
+                match &mut self.cookies {
+                    Some(cookies) => cookies.extend(COOKIE_SEPARATOR.iter().chain(value)),
+                    None => (self.cookies, self.count) = (Some(value.to_vec()), self.count + 1),
+                }
+                Some(())
             }
-            _ if is_of_connection(name) && (name, value) != (b"te", b"trailers") => None,
-            _ => {
-                // Neither takes a colon in a name, a capital there, or a line break.
-                let name = HeaderName::from_lowercase(name).ok()?;
-                self.usual.try_append(name, HeaderValue::from_bytes(value).ok()?).ok().map(drop)
-            }
+            _ => self.take_regular(name, value),
         }
     }
 
+    fn take_regular(&mut self, name: &[u8], value: &[u8]) -> Option<()> {
+        self.count += 1;
+        if self.count > self.limits.count {
+            return Some(());
+        }
+        if name == b"priority" {
+            self.priority = Some(Priority::parse(value));
+        }
+        // These refuse a colon or a capital in a name, and a line break, but not a quote in a name.
+        let name = HeaderName::from_lowercase(name).ok().filter(|_| !name.contains(&b'"'))?;
+        self.usual.try_append(name, HeaderValue::from_bytes(value).ok()?).ok().map(drop)
+    }
+
     /// The request, and the length of its content if it says one.
-    pub(crate) fn request(self) -> Option<(Request<()>, Option<u64>)> {
-        let Self { method, mut target, usual, is_malformed, .. } = self;
-        let method = method.filter(|_| !is_malformed)?;
+    pub(crate) fn request(mut self) -> Option<(Request<()>, Option<u64>)> {
+        let (method, mut target) = (self.method.take()?, take(&mut self.target));
         let has_path = method != Method::CONNECT;
         if [target.scheme.is_some(), target.path_and_query.is_some()] != [has_path; 2] {
             return None;
@@ -79,22 +171,57 @@ impl Fields {
         if target.authority.is_none() {
             target.scheme.take()?; // `Host` has to name the site then
         }
-        let mut lengths = usual.get_all(CONTENT_LENGTH).iter().map(decimal);
-        let length = match lengths.next() {
-            Some(first) => Some(first.filter(|_| lengths.all(|other| other == first))?),
-            None => None,
-        };
         let mut request = Request::new(());
         *request.method_mut() = method;
         *request.uri_mut() = Uri::from_parts(target).ok()?;
         *request.version_mut() = Version::HTTP_2;
-        *request.headers_mut() = usual;
+        let length = self.move_into(&mut request).ok()?;
         Some((request, length))
     }
 
-    pub(crate) fn trailers(self) -> Option<HeaderMap> {
-        (!self.is_malformed && !self.is_of_request && !self.is_too_large()).then_some(self.usual)
+    /// Gives the regular headers to `request`, and returns the length that they state.
+    fn move_into(&mut self, request: &mut Request<()>) -> Result<Option<u64>, Invalid> {
+        if self.is_malformed {
+            return Err(Invalid::Malformed);
+        }
+        if let Some(cookies) = self.cookies.take() {
+            let cookies = HeaderValue::try_from(cookies).map_err(|_byte| Invalid::Malformed)?;
+            self.usual.try_insert(COOKIE, cookies).map_err(|_full| Invalid::Malformed)?;
+        }
+        if self.count > self.limits.count {
+            request.extensions_mut().insert(TooManyHeaders);
+        }
+        swap(request.headers_mut(), &mut self.usual);
+        let mut lengths = request.headers().get_all(CONTENT_LENGTH).iter().map(decimal);
+        let Some(first) = lengths.next() else { return Ok(None) };
+        first.filter(|_| lengths.all(|other| other == first)).map(Some).ok_or(Invalid::Malformed)
     }
+
+    /// Without cookies, which trailers must not have (RFC 9110 §6.5.1).
+    pub(crate) fn trailers(self) -> Option<HeaderMap> {
+        let fits = !self.is_too_large() && self.count <= self.limits.count;
+        (fits && !self.is_malformed && !self.is_of_request).then_some(self.usual)
+    }
+}
+
+/// The share of a pseudo-field in a head of HTTP/1.1.
+const fn measure_pseudo(name: &[u8], value: &[u8]) -> usize {
+    match name {
+        b":method" => value.len() + " ".len(),
+        b":path" => value.len() + " HTTP/1.1\r\n".len(),
+        b":authority" => value.len() + "host".len() + LINE,
+        _ => "\r\n".len(), // the empty line
+    }
+}
+
+fn parse_path(value: &[u8]) -> Option<PathAndQuery> {
+    PathAndQuery::try_from(value)
+        .ok()
+        .or_else(|| PathAndQuery::try_from(escape_target(value)?).ok())
+}
+
+const fn is_trailers(value: &[u8]) -> bool {
+    value.eq_ignore_ascii_case(b"trailers")
 }
 
 /// `None`: there is one already.
@@ -111,9 +238,11 @@ fn decimal(value: &HeaderValue) -> Option<u64> {
 mod tests {
     use super::*;
 
+    const LIMITS: HeaderLimits = HeaderLimits { size: 1_000, count: 3 };
+
     /// The target and the length of a request with these fields.
     fn read(lines: &str) -> Option<(String, Option<u64>)> {
-        let mut fields = Fields::up_to(1_000);
+        let mut fields = Fields::up_to(LIMITS);
         for (name, value) in lines.split(' ').filter_map(|line| line.split_once('=')) {
             fields.add(name.as_bytes(), value.as_bytes());
         }
@@ -125,6 +254,7 @@ mod tests {
         let rows = [
             (":method=GET :scheme=https :authority=h :path=/a?b", "https://h/a?b", None),
             (":path=/a :scheme=http :method=GET host=h te=trailers", "/a", None),
+            (":method=GET :scheme=http :path=/?f={\"a\":1}", "/?f={%22a%22:1}", None),
             (":method=CONNECT :authority=h:443", "h:443", None),
             (":method=PUT :scheme=http :path=/ content-length=5 content-length=5", "/", Some(5)),
         ];
@@ -140,14 +270,47 @@ mod tests {
             ":method=GET :path=/",
             ":method=GET :scheme=http",
             ":method=CONNECT",
+            ":method=GET :scheme=http :path=?a",
+            ":method=GET :scheme=http :path=#",
+            ":method=GET :scheme=http :path=/a#\r\n",
         ];
         let whole = whole.into_iter().chain([":method=CONNECT :authority=h :scheme=http :path=/"]);
-        let more = ":path=/b :status=200 :protocol=websocket :authority= X=a =a x=\r te=gzip upgrade=a \
+        let more = ":path=/b :status=200 :protocol=websocket :authority= X=a =a x=\r x\"a=b x=\ta x=a\t cookie=\n te=gzip upgrade=a \
                     connection=close content-length=+5 content-length= content-length=18446744073709551616";
-        let more = more.split(' ').chain(["x=a :authority=h", "content-length=5 content-length=6"]);
+        let more = more.split(' ').chain([
+            "x=a :authority=h",
+            "cookie=a :authority=h",
+            "content-length=5 content-length=6",
+        ]);
         let more = more.map(|lines| format!(":method=GET :scheme=http :path=/ {lines}"));
         for lines in whole.map(str::to_owned).chain(more) {
             assert_eq!(read(&lines), None, "{lines}");
         }
+    }
+
+    /// The result for a request of HTTP/3 with these headers.
+    fn check(headers: &[(&'static str, &str)]) -> Result<Request<()>, Invalid> {
+        let mut request = Request::new(());
+        for (name, value) in headers {
+            request.headers_mut().append(*name, value.parse().unwrap());
+        }
+        check_request(&mut request, LIMITS).map(|_length| request)
+    }
+
+    #[test]
+    fn cookies_are_joined_before_the_limits_apply() {
+        let cookies = [("cookie", "a=b"); 150];
+        let request = check(&[&cookies[..], &[("x", "1"), ("y", "2")]].concat()).unwrap();
+        assert!(request.extensions().get::<TooManyHeaders>().is_none());
+        assert_eq!(request.headers().len(), 3);
+        assert_eq!(request.headers()["cookie"], ["a=b"; 150].join("; "));
+        assert_eq!(check(&[("cookie", "a=b"); 200]).unwrap_err(), Invalid::TooLarge);
+    }
+
+    #[test]
+    fn headers_beyond_the_limit_are_not_kept() {
+        let request = check(&[("x", "1"); 100]).unwrap();
+        assert!(request.extensions().get::<TooManyHeaders>().is_some());
+        assert_eq!(request.headers().len(), LIMITS.count);
     }
 }

@@ -9,16 +9,16 @@ pub(crate) mod reading;
 #[cfg(test)]
 mod tests;
 
-use std::collections::HashMap;
+use std::collections::{HashMap, VecDeque};
 
 use foldhash::fast::RandomState;
 use http::StatusCode;
 
 use crate::encoder::Encoder;
 use crate::frame::{self, Code, Frame};
-use crate::request::is_of_connection;
+use crate::request::{HeaderLimits, is_of_connection};
 use crate::table::{Field, Table};
-use crate::window::{WINDOW, Window};
+use crate::window::{CONNECTION_WINDOW, STREAM_WINDOW, Window};
 
 /// Each window before the first settings.
 const FIRST_WINDOW: u32 = 65_535;
@@ -30,8 +30,8 @@ const LAST_PING: [u8; 8] = *b"goodbye!";
 pub struct Limits {
     /// Requests at a time.
     pub streams: u32,
-    /// The size of a head; a larger one gets 431.
-    pub head_size: u32,
+    /// Those of each request.
+    pub headers: HeaderLimits,
 }
 
 /// See the module.
@@ -49,7 +49,9 @@ pub struct Session {
     /// Content that the server may send on the connection, and on a new stream.
     room: i64,
     first_room: i64,
-    window: Window,
+    window: Window<CONNECTION_WINDOW>,
+    /// The last streams that the server reset: what was under way is ignored (§5.1).
+    interrupted: VecDeque<u32>,
     end: End,
     /// Requests that were cancelled or refused, less those that were answered since.
     wasted: u32,
@@ -59,7 +61,7 @@ pub struct Session {
 struct Stream {
     /// Content that the server may send. Settings can make it negative.
     room: i64,
-    window: Window,
+    window: Window<STREAM_WINDOW>,
     /// Announced content that has not come yet.
     left: Option<u64>,
     receives: bool,
@@ -109,21 +111,22 @@ impl Session {
             room: FIRST_WINDOW.into(),
             first_room: FIRST_WINDOW.into(),
             window: Window::new(),
+            interrupted: VecDeque::new(),
             end: End::Far,
             wasted: 0,
         };
         let settings = [
             (frame::MAX_CONCURRENT_STREAMS, limits.streams),
-            (frame::INITIAL_WINDOW_SIZE, WINDOW),
-            (frame::MAX_FRAME_SIZE, frame::MAX_READ),
-            (frame::MAX_HEADER_LIST_SIZE, limits.head_size),
+            (frame::INITIAL_WINDOW_SIZE, STREAM_WINDOW),
+            (frame::MAX_HEADER_LIST_SIZE, u32::try_from(limits.headers.size).unwrap_or(u32::MAX)),
+            (frame::NO_RFC7540_PRIORITIES, 1),
         ];
         let settings = settings.map(|(name, value)| {
             let ([a, b], [w, x, y, z]) = (name.to_be_bytes(), value.to_be_bytes());
             [a, b, w, x, y, z]
         });
         session.write(frame::SETTINGS, 0, 0, settings.as_flattened());
-        session.enlarge(0, Some(WINDOW - FIRST_WINDOW));
+        session.enlarge(0, Some(CONNECTION_WINDOW - FIRST_WINDOW));
         session
     }
 
@@ -136,7 +139,7 @@ impl Session {
         Frame { kind, flags, id, payload }.write(&mut self.output);
     }
 
-    /// Sends the head of a response, without the fields that HTTP/2 does not allow. Names are in lower case.
+    /// Sends the head of a response, interim or final, without the fields that HTTP/2 does not allow. Names are in lower case.
     pub fn head<'f>(
         &mut self,
         id: u32,
@@ -231,8 +234,14 @@ impl Session {
     /// Ends a stream, if it is still open.
     pub fn reset(&mut self, id: u32, code: Code) {
         if self.close(id) {
+            self.ignore_content(id);
             self.write(frame::RST_STREAM, 0, id, &(code as u32).to_be_bytes());
         }
+    }
+
+    fn ignore_content(&mut self, id: u32) {
+        self.interrupted.truncate(self.limits.streams as usize);
+        self.interrupted.push_front(id);
     }
 
     /// Forgets a stream, and returns whether it was open.

@@ -1,20 +1,22 @@
 //! What a client may send on its connection, or on one stream (RFC 9113 §5.2).
 
-/// Bytes of request bodies that may wait in memory, for a connection as for a stream.
-pub(crate) const WINDOW: u32 = 1 << 20;
+/// Bytes of one request body that may wait in memory.
+pub const STREAM_WINDOW: u32 = 512 << 10;
+/// The same for a connection. It is larger, so that an upload whose origin stalls does not block the others.
+pub const CONNECTION_WINDOW: u32 = 4 * STREAM_WINDOW;
 
 /// One window.
 #[derive(Debug)]
-pub(crate) struct Window {
+pub(crate) struct Window<const SIZE: u32> {
     /// What the client knows that it may send.
     allowed: u32,
     /// What it may send in addition, and does not know yet.
     owed: u32,
 }
 
-impl Window {
+impl<const SIZE: u32> Window<SIZE> {
     pub(crate) const fn new() -> Self {
-        Self { allowed: WINDOW, owed: 0 }
+        Self { allowed: SIZE, owed: 0 }
     }
 
     /// Counts bytes that have come. `false`: they exceed the window.
@@ -24,7 +26,7 @@ impl Window {
 
     /// Bytes that have come, and were not given back.
     pub(crate) const fn held(&self) -> u32 {
-        WINDOW - self.allowed - self.owed
+        SIZE - self.allowed - self.owed
     }
 
     /// Gives bytes back. Returns the increment, if it is time to tell the client.

@@ -348,7 +348,7 @@ proptest! {
         };
         let once = spelled(&path, query);
         let most = |text: &str| -> usize {
-            text.bytes().map(|byte| if byte.is_ascii() { 1 } else { 3 }).sum()
+            text.bytes().map(|byte| if byte.is_ascii() && byte != b'"' { 1 } else { 3 }).sum()
         };
         prop_assert!(once.len() <= most(&path) + query.map_or(0, |query| most(query) + 1));
         let (path, query) = once.split_once('?').map_or((&*once, None), |(p, q)| (p, Some(q)));

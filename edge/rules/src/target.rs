@@ -4,14 +4,14 @@
 //! the same to the origin, and no client can store one target's answer under another.
 //!
 //! - Percent-encodings of unreserved characters are decoded, others are written in upper case;
-//!   non-ASCII text is encoded (RFC 3987 §3.1).
+//!   non-ASCII text is encoded (RFC 3987 §3.1), and so is `"`, which some routes to an edge escape already.
 //! - `.` and `..` segments are resolved, even if they were encoded.
 //! - Everything else is kept: encoded and plain reserved characters, empty segments, an empty
 //!   query, and incomplete encodings.
 
 use std::fmt::Write as _;
 
-use memchr::{memchr, memchr_iter};
+use memchr::{memchr_iter, memchr2};
 
 /// Appends `path` with `query` to `into`.
 pub fn write_target(into: &mut String, path: &str, query: Option<&str>) {
@@ -71,12 +71,16 @@ pub fn normalise(into: &mut String, text: &str) {
     // Position of a percent sign that begins no encoding: decoding the characters after it must not
     // turn it into one.
     let mut stray: Option<usize> = None;
-    while let Some(at) = memchr(b'%', rest.as_bytes())
+    while let Some(at) = memchr2(b'%', b'"', rest.as_bytes())
         && let (Some(before), Some(after)) = (rest.get(..at), rest.get(at + 1..))
     {
         push(into, before);
         let is_clear = stray.is_none_or(|at| into.len() - at > 2);
         match after.get(..2).and_then(encoded) {
+            _ if rest.as_bytes().get(at) == Some(&b'"') => {
+                into.push_str("%22");
+                rest = after;
+            }
             Some(byte) if is_clear && is_unreserved(byte) => {
                 into.push(char::from(byte));
                 rest = after.get(2..).unwrap_or_default();

@@ -3,12 +3,12 @@
 use std::sync::Arc;
 
 use http::{Method, Request, Response, StatusCode, header};
+use meridian_control_node::client_body::ClientBody;
 use meridian_edge_access::cors::{Cors, Fields};
 
 use crate::access_rules::passage::Passage;
 use crate::downstream::body::Body;
 use crate::http::extra_fields::{Change, Extra};
-use crate::http::request_body::ClientBody;
 use crate::respond;
 use crate::site::Site;
 use crate::site::outcome::Outcome;

@@ -23,6 +23,7 @@ mod visit;
 use std::sync::Arc;
 
 use http::{HeaderMap, Method, Request, Response, StatusCode, Uri};
+use meridian_control_node::client_body::ClientBody;
 use meridian_edge_function::call::{Call, CallBody, Failure, FetchOptions, Outcome as Ended};
 use parking_lot::Mutex;
 
@@ -38,7 +39,6 @@ use crate::downstream::inner::{Fetches, Inner};
 use crate::functions::record::Ending;
 use crate::functions::version::Version;
 use crate::http::host;
-use crate::http::request_body::ClientBody;
 use crate::respond;
 use crate::site::Site;
 use crate::site::function::SiteFunction;

@@ -6,6 +6,7 @@
 use std::borrow::Cow;
 
 use http::{HeaderValue, Request, Response, StatusCode, header};
+use meridian_control_node::client_body::ClientBody;
 use meridian_edge_access::limit::decide::{Limit, Limits, Reason, Refusal, Seen, admit};
 use meridian_edge_access::limit::fields::{of_passed, of_refused, retry_after};
 
@@ -13,7 +14,6 @@ use crate::access_rules::passage::client;
 use crate::downstream::body::Body;
 use crate::downstream::client_request::Peer;
 use crate::http::extra_fields::{Change, Extra};
-use crate::http::request_body::ClientBody;
 use crate::http::unkeyed_input::is_ambiguous;
 use crate::http::withheld::Withheld;
 use crate::respond;

@@ -3,12 +3,12 @@
 use std::sync::Arc;
 
 use http::{Request, StatusCode};
+use meridian_control_node::client_body::ClientBody;
 use meridian_edge_access::networks::{Denial, Networks};
 
 use crate::access_rules::credentials::Credentials;
 use crate::access_rules::passage::{Passage, client};
 use crate::downstream::client_request::Peer;
-use crate::http::request_body::ClientBody;
 use crate::respond;
 use crate::site::Site;
 use crate::site::outcome::Outcome;

@@ -3,11 +3,11 @@
 use std::sync::Arc;
 
 use http::{Request, StatusCode, header};
+use meridian_control_node::client_body::ClientBody;
 use meridian_edge_access::redirect::Redirect;
 
 use crate::access_rules::passage::Passage;
 use crate::downstream::client_request::Peer;
-use crate::http::request_body::ClientBody;
 use crate::respond;
 use crate::site::outcome::Outcome;
 use crate::site::{Site, evaluate};

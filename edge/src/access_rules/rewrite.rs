@@ -3,11 +3,11 @@
 use std::mem;
 
 use http::Request;
+use meridian_control_node::client_body::ClientBody;
 
 use crate::access_rules::function::select_function;
 use crate::access_rules::progress::{Progress, Stage};
 use crate::downstream::client_request::Peer;
-use crate::http::request_body::ClientBody;
 use crate::site::{Site, evaluate};
 
 /// Rewrites the target if a rule says so, and returns whether it did.

@@ -7,6 +7,7 @@ use std::time::UNIX_EPOCH;
 use http::header::COOKIE;
 use http::{HeaderValue, Request, StatusCode, Uri};
 use meridian_config::site_rule::SiteRule;
+use meridian_control_node::client_body::ClientBody;
 use meridian_edge_access::signature::{
     Asked, Refusal, Signed, taken_from_cookies, taken_from_query,
 };
@@ -15,7 +16,6 @@ use crate::access_rules::credentials::Credentials;
 use crate::access_rules::passage::{Passage, client};
 use crate::access_rules::progress::Progress;
 use crate::downstream::client_request::Peer;
-use crate::http::request_body::ClientBody;
 use crate::http::unkeyed_input::Replaced;
 use crate::respond;
 use crate::site::Site;

@@ -5,6 +5,7 @@ use std::sync::atomic::Ordering;
 use http::{Response, StatusCode};
 use http_body_util::{BodyExt, Limited};
 use meridian_config::shared::Scope;
+use meridian_control_node::client_body::ClientBody;
 use meridian_control_wire::edge_admin::SweepReceipt;
 use meridian_control_wire::purge::PurgeOrder;
 use serde::de::DeserializeOwned;
@@ -12,7 +13,6 @@ use tokio::time::timeout;
 
 use crate::admin::handlers::{Admin, BODY_TIMEOUT, Change, as_json, denied};
 use crate::downstream::body::Body;
-use crate::http::request_body::ClientBody;
 use crate::respond::problem;
 
 /// The longest purge: the selectors that the format allows, with every character escaped.

@@ -6,7 +6,8 @@
 //!
 //! Trailers follow a forwarded or arriving body if the client accepts them. hyper 1.12 sends them
 //! over HTTP/1.1 if the request has `TE: trailers`, the response is chunked, and its `Trailer`
-//! field names them; over HTTP/2 they always go. Stored responses have a length instead of trailers
+//! header names them; other nodes get them packed, and over HTTP/2 and HTTP/3 they always go.
+//! Stored responses have a length instead of trailers
 //! (RFC 9110 §6.5.2 allows to discard them).
 
 use std::collections::VecDeque;

@@ -6,8 +6,10 @@ use std::time::{Duration, Instant};
 
 use http::header::{HeaderName, HeaderValue};
 use http::request::Parts;
-use http::{HeaderMap, Method, Version, header};
+use http::{HeaderMap, Method, StatusCode, Version, header};
 use meridian_control_node::forwarded::client_before;
+use meridian_control_node::interim::Interims;
+use meridian_control_node::trailers::accepts_trailers;
 use meridian_edge_rules::authority::is_authority;
 use meridian_edge_rules::hop_by_hop::remove_hop_by_hop;
 use meridian_edge_rules::target::write_target;
@@ -47,6 +49,8 @@ pub(crate) struct Peer<'c> {
     pub(crate) seen_as: Option<&'c Arc<SeenAs>>,
     /// Set if a function makes the request for its client.
     pub(crate) inner: Option<&'c Arc<Inner>>,
+    /// Its interim responses. `None`: those of the current request of its HTTP/1 connection.
+    pub(crate) interims: Option<&'c Arc<Interims>>,
 }
 
 impl<'c> Peer<'c> {
@@ -64,6 +68,7 @@ impl<'c> Peer<'c> {
             https_port: None,
             seen_as: None,
             inner: None,
+            interims: None,
         }
     }
 
@@ -83,7 +88,13 @@ impl<'c> Peer<'c> {
             https_port,
             seen_as,
             inner,
+            // Now: a function may fetch after its response, when the connection serves another request.
+            interims: self.open_interims(),
         }
+    }
+
+    fn open_interims(&self) -> Arc<Interims> {
+        self.interims.map_or_else(|| self.connection.interims.open(), Arc::clone)
     }
 
     /// What the key has to say of fields that a function has set or changed, here or at the edge that asks.
@@ -140,6 +151,7 @@ pub(crate) struct KeptPeer {
     https_port: Option<u16>,
     seen_as: Option<Arc<SeenAs>>,
     inner: Option<Arc<Inner>>,
+    interims: Arc<Interims>,
 }
 
 impl KeptPeer {
@@ -158,6 +170,7 @@ impl KeptPeer {
             https_port,
             seen_as,
             inner,
+            interims: Some(&self.interims),
         }
     }
 }
@@ -181,9 +194,8 @@ pub(crate) struct ClientRequest {
     pub(crate) address: IpAddr,
     /// Whether the edge trusts its forwarding fields.
     pub(crate) trusted: bool,
-    /// Destination of interim responses, if any: the connection and the number of the request on
-    /// it.
-    pub(crate) interim: Option<(Arc<Connection>, u64)>,
+    /// Destination of interim responses, if any.
+    pub(crate) interims: Option<Arc<Interims>>,
     /// The rules of its site that match it.
     pub(crate) matched: Matched,
     /// Time of its arrival.
@@ -208,7 +220,7 @@ impl ClientRequest {
         let scheme = peer.scheme(&headers);
         // Read as for the cache key, before `Connection` can remove a header.
         let public_url = peer.read_public_url(&headers);
-        let takes_trailers = takes_trailers(&headers);
+        let takes_trailers = accepts_trailers(&headers);
         let login = peer.connection.logins.join(peer.sender(), version, &headers);
         remove_hop_by_hop(&mut headers);
         let mut target = String::with_capacity(64);
@@ -224,7 +236,7 @@ impl ClientRequest {
             public_url,
             address: peer.address.ip(),
             trusted: peer.trusted,
-            interim: None,
+            interims: None,
             matched: peer.matched,
             since: peer.connection.now(),
             child: peer.child.cloned(),
@@ -238,10 +250,24 @@ impl ClientRequest {
     /// Forwards interim responses to the client, if `site` allows it and the client accepts them.
     pub(crate) fn interim(mut self, site: &Site, peer: Peer<'_>) -> Self {
         let is_of_site = peer.inner.is_none_or(|inner| inner.is_of(&site.name));
-        if site.interim && is_of_site && self.version == Version::HTTP_11 {
-            self.interim = Some((Arc::clone(peer.connection), peer.connection.interim.open()));
+        if site.interim && is_of_site && self.version >= Version::HTTP_11 {
+            self.interims = Some(peer.open_interims());
         }
         self
+    }
+
+    /// Forwards an interim response of upstream, without the headers that are for this edge.
+    pub(crate) fn forward_interim(&self, status: StatusCode, headers: &HeaderMap) {
+        let Some(interims) = &self.interims else { return };
+        let is_ours = |name: &HeaderName| {
+            ["meridian-", "surrogate-", "cache-tag"]
+                .iter()
+                .any(|start| name.as_str().starts_with(start))
+        };
+        let kept = headers.iter().filter(|(name, _)| !is_ours(name));
+        let mut kept = kept.map(|(name, value)| (name.clone(), value.clone())).collect();
+        remove_hop_by_hop(&mut kept);
+        interims.forward(status, kept);
     }
 
     /// Whether the request is conditional, for a range, or overrides something in the key. An
@@ -303,10 +329,4 @@ pub(crate) fn is_own(name: &HeaderName) -> bool {
             | header::IF_MODIFIED_SINCE
             | header::IF_UNMODIFIED_SINCE
     )
-}
-
-fn takes_trailers(headers: &HeaderMap) -> bool {
-    let lines = headers.get_all(header::TE).iter().filter_map(|line| line.to_str().ok());
-    let mut codings = lines.flat_map(|line| line.split(','));
-    codings.any(|coding| coding.trim().eq_ignore_ascii_case("trailers"))
 }

@@ -17,7 +17,9 @@ use std::sync::{Arc, OnceLock};
 use std::task::Poll;
 use std::time::{Duration, Instant, SystemTime};
 
+use meridian_control_node::http1_framing::Follows;
 use meridian_control_node::http2_frames::Motion;
+use meridian_control_node::interim::Http1Interims;
 use meridian_control_node::stream::Handshake;
 use meridian_edge_access::limit::in_flight::Places;
 use parking_lot::Mutex;
@@ -25,8 +27,6 @@ use rustls::ProtocolVersion;
 
 use crate::downstream::login::Logins;
 use crate::downstream::tunnel::Tunnel;
-use crate::http::http1_framing::Follows;
-use crate::http::interim::Interim;
 use crate::http::least_rate::{LeastRate, Paced, Waits};
 use crate::site::settings::Silence;
 use crate::sys::clock::SharedClock;
@@ -84,13 +84,13 @@ pub(crate) struct Connection {
     /// The client's transfer rate while the edge waits for it.
     pub(crate) paced: Arc<Paced>,
     in_flight: AtomicU32,
-    /// Event streams in flight.
-    event_streams: AtomicU32,
     served: AtomicU32,
     max_requests: u32,
     retiring: AtomicBool,
     /// Whether bytes between requests may be something else than a request head.
     is_http2: AtomicBool,
+    /// The client is an edge or a front door, which closes its side only to cancel a request.
+    pub(crate) is_from_node: AtomicBool,
     /// A response has ended, but part of it may not have reached the socket yet.
     unsent: AtomicBool,
     /// hyper waits for the first byte of a request.
@@ -102,7 +102,7 @@ pub(crate) struct Connection {
     /// Set over TLS with another node.
     node: OnceLock<Box<Handshake>>,
     /// Interim responses to send before the current response.
-    pub(crate) interim: Interim,
+    pub(crate) interims: Http1Interims,
     pub(crate) logins: Logins,
     /// The tunnel that starts after the last response.
     tunnel: Mutex<Option<Tunnel>>,
@@ -132,17 +132,17 @@ impl Connection {
             write_blocked: AtomicU64::new(0),
             last_byte: AtomicU64::new(opened),
             in_flight: AtomicU32::new(0),
-            event_streams: AtomicU32::new(0),
             served: AtomicU32::new(0),
             max_requests,
             retiring: AtomicBool::new(false),
             is_http2: AtomicBool::new(false),
+            is_from_node: AtomicBool::new(false),
             unsent: AtomicBool::new(false),
             awaits: AtomicBool::new(false),
             opened_for: OnceLock::new(),
             tls: AtomicU8::new(0),
             node: OnceLock::new(),
-            interim: Interim::default(),
+            interims: Http1Interims::default(),
             logins: Logins::default(),
             tunnel: Mutex::default(),
             places: Mutex::default(),
@@ -177,7 +177,7 @@ impl Connection {
         if self.served.fetch_add(1, Ordering::Relaxed) + 1 >= self.max_requests {
             self.shutdown_gracefully();
         }
-        Busy { connection: Arc::clone(self), is_event_stream: false, places: Places::NONE }
+        Busy { connection: Arc::clone(self), is_stream: false, places: Places::NONE }
     }
 
     /// Records whether hyper waits for the first byte of a request.
@@ -279,11 +279,6 @@ impl Connection {
     /// Whether the client has not yet taken all that was sent.
     pub(crate) fn is_blocked(&self) -> bool {
         self.write_blocked.load(Ordering::Relaxed) > 0
-    }
-
-    /// Whether an event stream is being sent.
-    pub(crate) fn sends_events(&self) -> bool {
-        self.event_streams.load(Ordering::Relaxed) > 0
     }
 
     /// Asks for a graceful close.
@@ -493,7 +488,8 @@ impl Connection {
     }
 
     fn silence(&self, patience: &Patience) -> Duration {
-        if self.sends_events() { patience.silence.of_events } else { patience.silence.usual }
+        let has_streams = self.paced.streams.load(Ordering::Relaxed) > 0;
+        if has_streams { patience.silence.of_streams } else { patience.silence.usual }
     }
 }
 
@@ -527,7 +523,7 @@ impl Overdue {
 #[derive(Debug)]
 pub(crate) struct Busy {
     connection: Arc<Connection>,
-    is_event_stream: bool,
+    is_stream: bool,
     /// Its places in limits of requests in flight.
     pub(crate) places: Places,
 }
@@ -537,8 +533,8 @@ impl Drop for Busy {
         let connection = &self.connection;
         connection.load.0.fetch_sub(1, Ordering::Relaxed);
         connection.unsent.store(true, Ordering::Relaxed);
-        if self.is_event_stream {
-            connection.event_streams.fetch_sub(1, Ordering::Relaxed);
+        if self.is_stream {
+            connection.paced.streams.fetch_sub(1, Ordering::Relaxed);
         }
         // Over HTTP/1 a response may have ended long before a slow client has got it.
         if !self.places.is_empty() && !connection.is_http2() {
@@ -560,11 +556,11 @@ impl Busy {
         connection.is_http2.load(Ordering::Relaxed).then(|| connection.paced.waits())
     }
 
-    /// Reports that the answer is an event stream, which may be silent.
-    pub(crate) fn sends_events(&mut self) {
-        if !self.is_event_stream {
-            self.is_event_stream = true;
-            self.connection.event_streams.fetch_add(1, Ordering::Relaxed);
+    /// Reports that the answer is a stream, which may be silent.
+    pub(crate) fn mark_stream(&mut self) {
+        if !self.is_stream {
+            self.is_stream = true;
+            self.connection.paced.streams.fetch_add(1, Ordering::Relaxed);
         }
     }
 }

@@ -13,23 +13,25 @@ use std::task::Poll;
 
 use bytes::{Bytes, BytesMut};
 use http::{Request, Response};
-use hyper::body::{Body as _, Incoming};
+use hyper::body::Incoming;
 use hyper::server::conn::http1;
 use hyper::service::Service;
 use hyper_util::rt::TokioIo;
 use meridian_config::edge::Accept;
+use meridian_control_node::client_body::ClientBody;
+use meridian_control_node::http1_framing::Follows;
+use meridian_control_node::http2::Protocol;
+use meridian_control_node::interim::Interims;
+use meridian_control_node::trailers::{Packing, wants_packed};
 use tokio::io::{AsyncRead, AsyncReadExt};
 use tracing::debug;
 
 use crate::downstream::body::Body;
 use crate::downstream::connection::{Connection, Overdue};
 use crate::downstream::http_library::Sure;
-use crate::downstream::http1_response;
-use crate::downstream::http2::{Http2, Protocol};
 use crate::downstream::secured::Secured;
 use crate::downstream::socket::{AtOnce, Next, Reply, Watched, announce_end};
-use crate::http::http1_framing::Follows;
-use crate::http::request_body::ClientBody;
+use crate::downstream::{http1_response, http2};
 use crate::sys::net::Socket;
 
 /// The client connection preface of HTTP/2 (RFC 9113 §3.4).
@@ -46,12 +48,13 @@ pub(crate) trait Handler: Clone + Send + Sync + Unpin + 'static {
     /// The future of the response.
     type Answer: Future<Output = Response<Body>> + Send + Unpin + 'static;
 
-    /// Starts to answer `request`, which came over `connection` from `peer`.
+    /// Starts to answer `request`, which came over `connection` from `peer`. `interims`: set over HTTP/2 and HTTP/3.
     fn answer(
         &self,
         request: Request<ClientBody>,
         connection: &Arc<Connection>,
         peer: SocketAddr,
+        interims: Option<&Arc<Interims>>,
     ) -> Self::Answer;
 
     /// Starts to answer the request with this head, if that is possible without hyper.
@@ -142,9 +145,12 @@ pub(super) async fn converse<S: Socket + Send + 'static, H: Handler>(
         }
     };
     let ended = if let Speaks::Http2(protocol) = speaks {
-        let protocol = protocol.unwrap_or_else(|| Protocol::new(limits, connection));
-        let answer = |request| service.handler.answer(request, connection, service.peer);
-        let silent = Http2::new(stream, protocol, connection, answer).serve(ahead).await;
+        let answer = |request, interims: &_| {
+            service.handler.answer(request, connection, service.peer, Some(interims))
+        };
+        let serving = http2::serve(stream, protocol, &ahead, limits, connection, answer);
+        drop(ahead);
+        let silent = serving.await;
         silent.map(|silent| silent.map(|(stream, protocol)| (stream, Some(protocol))))
     } else {
         // Boxed, as each function that it passes would need memory for a copy of its own.
@@ -261,14 +267,16 @@ pub(super) struct Answering<H> {
 }
 
 impl<H: Handler> Service<Request<Incoming>> for Answering<H> {
-    type Response = Response<Body>;
+    type Response = Response<Packing<Body>>;
     type Error = Infallible;
     type Future = Sure<H::Answer>;
 
     fn call(&self, request: Request<Incoming>) -> Self::Future {
-        self.connection.is_followed_by(follows(&request));
-        let answer = self.handler.answer(ClientBody::of(request), &self.connection, self.peer);
-        Sure(answer, Arc::clone(&self.connection))
+        self.connection.is_followed_by(Follows::of(request.body()));
+        let packs_trailers = wants_packed(request.headers());
+        let request = request.map(ClientBody::of_http1);
+        let answer = self.handler.answer(request, &self.connection, self.peer, None);
+        Sure { answer, connection: Arc::clone(&self.connection), packs_trailers }
     }
 }
 
@@ -277,14 +285,5 @@ impl<H: Handler> AtOnce for Answering<H> {
 
     fn at_once(&self, head: &[u8]) -> Reply<H::Answer> {
         self.handler.at_once(head, &self.connection, self.peer)
-    }
-}
-
-/// What follows the head of a request. hyper has decided this, and it is not decided again.
-fn follows(request: &Request<Incoming>) -> Follows {
-    match request.body().size_hint().exact() {
-        Some(0) => Follows::Nothing,
-        Some(length) => Follows::Length(length),
-        None => Follows::Chunks,
     }
 }

@@ -6,10 +6,9 @@
 
 use std::net::SocketAddr;
 
+use meridian_control_node::http2::Protocol;
 use meridian_control_node::sys::TcpStream;
 use tokio::sync::OwnedSemaphorePermit;
-
-use crate::downstream::http2::Protocol;
 
 /// A connection that no task serves.
 pub(super) struct Waiting {

@@ -12,6 +12,7 @@ use std::sync::Arc;
 use std::task::{Context, Poll, ready};
 
 use bytes::Bytes;
+use meridian_control_node::http2::service::Transport;
 use meridian_control_node::sys::TcpStream;
 use meridian_control_tls::config::H2;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
@@ -136,9 +137,15 @@ impl AsyncWrite for Secured {
     }
 }
 
-impl Socket for Secured {
+impl Transport for Secured {
     const HOLDS: bool = true;
 
+    fn tcp(&self) -> Option<&TcpStream> {
+        Some(&self.tls.get_ref().0.stream)
+    }
+}
+
+impl Socket for Secured {
     /// Encrypts the mapped bytes of the file: the kernel cannot send it as it is.
     fn poll_send(
         &mut self,

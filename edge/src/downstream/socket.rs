@@ -13,12 +13,15 @@ use std::io::{self, Cursor, IoSlice};
 use std::mem::MaybeUninit;
 use std::pin::Pin;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::task::{Context, Poll, ready};
 use std::time::{Duration, Instant};
 
 use bytes::{Buf as _, Bytes};
 use http::Response;
+use meridian_control_node::http1_framing::{Follows, Framing};
 use meridian_control_node::http2_frames::Motion;
+use meridian_control_node::linger::{Linger, LingerLimits};
 use meridian_edge_access::limit::in_flight::Places;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::time::{Sleep, sleep};
@@ -28,8 +31,6 @@ use crate::downstream::body::Body;
 use crate::downstream::connection::Connection;
 use crate::downstream::from_disk::DiskRest;
 use crate::downstream::record::Record;
-use crate::http::http1_framing::{Follows, Framing};
-use crate::http::request_line::with_escaped_target;
 use crate::sys::memory_file::MemoryFile;
 use crate::sys::net::Socket;
 
@@ -128,6 +129,8 @@ pub(crate) struct Watched<S, A> {
     has_ended: bool,
     /// The next check of a client that has closed its side.
     look: Option<Pin<Box<Sleep>>>,
+    /// Set after the last response, if the client may still be sending.
+    linger: Option<Box<Linger>>,
 }
 
 impl<S, A: AtOnce> Watched<S, A> {
@@ -145,6 +148,7 @@ impl<S, A: AtOnce> Watched<S, A> {
             holds: false,
             has_ended: false,
             look: None,
+            linger: None,
         }
     }
 
@@ -171,16 +175,15 @@ impl<S, A: AtOnce> Watched<S, A> {
         Ok(true)
     }
 
-    /// How many of `bytes` may be passed on.
-    fn pass(&mut self, bytes: &[u8]) -> io::Result<usize> {
-        let passed = self.framing.pass(bytes)?;
-        if passed.bare_lf {
+    /// Records that hyper has got bytes.
+    fn note_passed(&mut self, has_bare_lf: bool) {
+        if has_bare_lf {
             self.connection.note_bare_lf();
         }
         self.is_between = false;
         self.has_begun = false;
         self.connection.awaits(false);
-        Ok(passed.bytes)
+        self.connection.read_some(true);
     }
 
     /// Answers the request in `came` if `came` is exactly one head, and hyper is not needed. Returns
@@ -364,16 +367,14 @@ impl<S: Socket, A: AtOnce> Watched<S, A> {
                 self.connection.read_some(true);
                 let next = self.answer(into.filled());
                 if let Some(Next::Library) = next {
-                    let came = into.filled();
-                    let escaped = with_escaped_target(came).map(Bytes::from);
-                    self.ahead = escaped.unwrap_or_else(|| Bytes::copy_from_slice(came));
+                    self.ahead = Bytes::copy_from_slice(into.filled());
                 }
                 next
             } else {
                 self.connection.read_some(true);
                 let next = self.answer(&ahead);
                 if let Some(Next::Library) = next {
-                    self.ahead = with_escaped_target(&ahead).map_or(ahead, Bytes::from);
+                    self.ahead = ahead;
                 }
                 next
             };
@@ -383,10 +384,9 @@ impl<S: Socket, A: AtOnce> Watched<S, A> {
         }
     }
 
-    /// After the client has closed its side: ready when it has left. Clients of event streams keep their side
-    /// open.
+    /// After the client has closed its side: ready when it has left.
     fn poll_gone(&mut self, context: &mut Context<'_>) -> Poll<io::Error> {
-        if self.connection.sends_events() || self.socket.news().is_none() {
+        if self.connection.is_from_node.load(Ordering::Relaxed) || self.socket.news().is_none() {
             return Poll::Ready(io::ErrorKind::UnexpectedEof.into());
         }
         // During a response only unsent bytes show whether the client still reads.
@@ -409,6 +409,15 @@ impl<S: Socket, A: AtOnce> Watched<S, A> {
             ready!(self.look.get_or_insert_with(|| Box::pin(sleep(LOOK))).as_mut().poll(context));
             self.look = None;
         }
+    }
+
+    /// Whether the client has sent more than the requests that were answered, or has yet to finish one.
+    fn has_unread(&mut self, context: &mut Context<'_>) -> bool {
+        let is_between = self.note_what_follows().is_ok() && self.framing.is_between();
+        let mut room = [MaybeUninit::uninit()];
+        let mut into = ReadBuf::uninit(&mut room);
+        drop(Pin::new(&mut self.socket).poll_read(context, &mut into));
+        !is_between || !self.ahead.is_empty() || !into.filled().is_empty()
     }
 
     /// Ready when the client leaves during its request. Bytes of further requests are kept, and
@@ -440,12 +449,9 @@ impl<S: Socket, A: AtOnce> AsyncRead for Watched<S, A> {
             return Poll::Pending; // hyper reads on after the handler has set what follows
         }
         if !self.ahead.is_empty() {
-            let n = self.ahead.len().min(into.remaining());
-            let now = self.ahead.slice(..n);
-            let passed = self.pass(&now)?;
-            let ahead = self.ahead.split_to(passed);
-            into.put_slice(&ahead);
-            self.connection.read_some(!ahead.is_empty());
+            let Self { framing, ahead, .. } = &mut *self;
+            let has_bare_lf = framing.pass_ahead(ahead, into)?;
+            self.note_passed(has_bare_lf);
             return Poll::Ready(Ok(()));
         }
         let before = into.filled().len();
@@ -459,12 +465,9 @@ impl<S: Socket, A: AtOnce> AsyncRead for Watched<S, A> {
             self.connection.awaits(self.is_between && read.is_pending());
             return read;
         }
-        self.connection.read_some(true);
-        let passed = self.pass(came)?;
-        if let Some(rest @ [_, ..]) = came.get(passed..) {
-            self.ahead = Bytes::copy_from_slice(rest);
-            into.set_filled(before + passed);
-        }
+        let Self { framing, ahead, .. } = &mut *self;
+        let has_bare_lf = framing.pass_read(ahead, into, before)?;
+        self.note_passed(has_bare_lf);
         read
     }
 }
@@ -515,7 +518,7 @@ impl<S: Socket, A: AtOnce> AsyncWrite for Watched<S, A> {
     /// hyper flushes when it has nothing left to write: then interim responses are sent.
     fn poll_flush(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
         ready!(self.poll_own(context))?;
-        self.own = Written::new(self.connection.interim.take(), Rest::default());
+        self.own = Written::new(self.connection.interims.take(), Rest::default());
         if self.is_ahead && !self.own.is_over() {
             self.own.advance(FIRST.len());
             self.is_ahead = false;
@@ -527,7 +530,17 @@ impl<S: Socket, A: AtOnce> AsyncWrite for Watched<S, A> {
     }
 
     fn poll_shutdown(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
-        ready!(self.poll_own(context))?;
-        Pin::new(&mut self.socket).poll_shutdown(context)
+        if self.linger.is_none() {
+            ready!(self.poll_own(context))?;
+            ready!(Pin::new(&mut self.socket).poll_shutdown(context))?;
+            if !self.has_unread(context) {
+                return Poll::Ready(Ok(()));
+            }
+        }
+        let Self { socket, linger, .. } = &mut *self;
+        linger
+            .get_or_insert_with(|| Linger::begin(LingerLimits::UPLOAD))
+            .poll(socket, context)
+            .map(Ok)
     }
 }

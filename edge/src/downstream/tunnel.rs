@@ -21,6 +21,7 @@ use http::{HeaderMap, Method, Request, Version, header};
 use http_body::Body as _;
 use hyper::upgrade::OnUpgrade;
 use hyper_util::rt::TokioIo;
+use meridian_control_node::client_body::ClientBody;
 use meridian_edge_access::limit::in_flight::Places;
 use parking_lot::Mutex;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf, copy_bidirectional};
@@ -30,7 +31,6 @@ use tokio_util::sync::CancellationToken;
 use tracing::{debug, info};
 
 use crate::downstream::record::Record;
-use crate::http::request_body::ClientBody;
 use crate::upstream::exchange::Lease;
 
 /// Checks for idleness per idle timeout.

@@ -408,11 +408,10 @@ impl Attempts<'_> {
             }
         };
         let began = core.mono();
-        let interims = |status: StatusCode, fields: &HeaderMap| {
-            if let Some((connection, number)) = &self.client.interim {
-                connection.interim.push(*number, status, fields);
-            }
-        };
+        let interims =
+            |status: StatusCode, fields: &HeaderMap| self.client.forward_interim(status, fields);
+        // Held until the response: a gRPC call stays a stream after its request has ended.
+        let (upload, upload_failed) = (request.body.open_ended(), request.body.watch_failure());
         let (index, tasks) = (core.index, &core.tasks);
         upstream.counters.requests.fetch_add(core.is_counted().into(), Ordering::Relaxed);
         let mut exchanging =
@@ -429,7 +428,11 @@ impl Attempts<'_> {
         };
         let now = core.mono();
         let took = now.saturating_duration_since(began);
-        let response = self.received(upstream, response, lease, need.as_ref())?;
+        let mut response = self.received(upstream, response, lease, need.as_ref())?;
+        response.body_mut().upload_failed = upload_failed;
+        if let Some(upload) = upload.filter(|_| response.body().is_stream()) {
+            upload.make_stream();
+        }
         Ok((response, is_timed.then_some(took), now))
     }
 
@@ -470,7 +473,7 @@ impl Attempts<'_> {
         if let Some(fill) = fill {
             head.extensions.insert(fill);
         }
-        let body = UpstreamBody::new(lease, upstream, &head.headers);
+        let body = UpstreamBody::new(lease, upstream, &mut head.headers);
         Ok(Response::from_parts(head, body))
     }
 

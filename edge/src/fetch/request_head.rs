@@ -8,6 +8,7 @@
 use http::header::{self, HeaderName};
 use http::{HeaderMap, HeaderValue, Method};
 use meridian_control_node::trace_context::{TRACEPARENT, TRACESTATE};
+use meridian_control_node::trailers::TE_PACKED;
 use meridian_edge_rules::cdn_loop::CDN_LOOP;
 use meridian_edge_rules::derived::{in_own_tags, names_derived};
 use meridian_edge_rules::forwarded::{Hop, appended};
@@ -173,14 +174,13 @@ pub(crate) fn request_head(
     introduce(&mut fields, client, sender, scheme);
     // The default port is not in the cache key, and is wrong for another scheme.
     fields.extend(client.public_url.to_headers(!is_shared && scheme == client.scheme));
-    connect(&mut fields, client, purpose)?;
+    connect(&mut fields, client, upstream, purpose)?;
     count_down(&mut fields, client);
     fields.extend(body.announced(client.headers.contains_key(header::CONTENT_LENGTH)));
     Ok(OriginRequest { method: client.method.clone(), target, fields, body, pin: None })
 }
 
-/// HTTP/2 clients may send each cookie in a separate field, but HTTP/1.1 allows only one field (RFC
-/// 9113 §8.2.3).
+/// Origins expect one `Cookie` header (RFC 6265 §5.4), but HTTP/1.1 clients and withheld cookies may add more.
 fn join_cookies(fields: &mut FieldLines) {
     let crumbs = fields.iter().filter(|(name, _)| *name == header::COOKIE);
     let crumbs: Vec<&[u8]> = crumbs.map(|(_, value)| value.as_bytes()).collect();
@@ -278,6 +278,7 @@ fn said_before(client: &ClientRequest, name: HeaderName) -> impl Iterator<Item =
 fn connect(
     fields: &mut FieldLines,
     client: &ClientRequest,
+    upstream: &Upstream,
     purpose: Purpose<'_>,
 ) -> Result<(), FetchError> {
     let takes_trailers = match purpose {
@@ -294,7 +295,9 @@ fn connect(
         Purpose::Part(..) => false, // trailers of the whole response do not belong to a range
     };
     if takes_trailers {
-        fields.push((header::TE, HeaderValue::from_static("trailers")));
+        let codings =
+            if upstream.is_shield { TE_PACKED } else { HeaderValue::from_static("trailers") };
+        fields.push((header::TE, codings));
         fields.push((header::CONNECTION, HeaderValue::from_static("te")));
     }
     Ok(())

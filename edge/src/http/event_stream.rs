@@ -1,5 +1,5 @@
-//! Recognises event streams. They are silent while there are no events, so only
-//! `event_stream_timeout` applies to them, and no minimum rate.
+//! Recognises event streams by their type. Unlike other responses without a length, they are streams even while they
+//! are being cached ([`crate::upstream::body`]), and their duration says nothing about latency.
 
 use http::header::{CONTENT_LENGTH, CONTENT_TYPE};
 use http::{HeaderMap, HeaderValue};

@@ -12,6 +12,8 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
+use parking_lot::Mutex;
+
 use crate::sys::clock::SharedClock;
 
 /// The minimum rate of a client.
@@ -100,12 +102,14 @@ impl Pace {
 #[derive(Debug)]
 pub(crate) struct Paced {
     pub(crate) pace: Pace,
+    /// Requests and responses in flight that are streams, and may be silent for long.
+    pub(crate) streams: AtomicU32,
     clock: SharedClock,
 }
 
 impl Paced {
     pub(crate) fn new(clock: SharedClock) -> Arc<Self> {
-        Arc::new(Self { pace: Pace::default(), clock })
+        Arc::new(Self { pace: Pace::default(), streams: AtomicU32::new(0), clock })
     }
 
     pub(crate) fn now(&self) -> Instant {
@@ -126,6 +130,58 @@ pub(crate) struct Waits(Arc<Paced>);
 impl Drop for Waits {
     fn drop(&mut self) {
         self.0.pace.go_on(self.0.clock.millis());
+    }
+}
+
+/// The pace of one request body.
+#[derive(Debug)]
+pub(crate) struct UploadPace {
+    paced: Arc<Paced>,
+    state: Mutex<Upload>,
+}
+
+#[derive(Debug)]
+enum Upload {
+    Flowing,
+    Waiting {
+        _waits: Waits,
+    },
+    /// It may pause between messages, so it has no minimum rate.
+    Stream,
+}
+
+impl UploadPace {
+    pub(crate) fn new(paced: &Arc<Paced>) -> Arc<Self> {
+        Arc::new(Self { paced: Arc::clone(paced), state: Mutex::new(Upload::Flowing) })
+    }
+
+    /// Records whether the edge waits for the client.
+    pub(crate) fn set_waiting(&self, is_waiting: bool) {
+        let mut state = self.state.lock();
+        match (&*state, is_waiting) {
+            (Upload::Flowing, true) => *state = Upload::Waiting { _waits: self.paced.waits() },
+            (Upload::Waiting { .. }, false) => *state = Upload::Flowing,
+            (Upload::Flowing | Upload::Waiting { .. } | Upload::Stream, _) => {}
+        }
+    }
+
+    pub(crate) fn count(&self, bytes: usize) {
+        self.paced.pace.count(bytes);
+    }
+
+    /// Exempts the rest of the body from the minimum rate. Its connection may be silent until this is dropped.
+    pub(crate) fn make_stream(&self) {
+        if !matches!(std::mem::replace(&mut *self.state.lock(), Upload::Stream), Upload::Stream) {
+            self.paced.streams.fetch_add(1, Ordering::Relaxed);
+        }
+    }
+}
+
+impl Drop for UploadPace {
+    fn drop(&mut self) {
+        if let Upload::Stream = self.state.get_mut() {
+            self.paced.streams.fetch_sub(1, Ordering::Relaxed);
+        }
     }
 }
 

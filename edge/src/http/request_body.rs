@@ -3,71 +3,19 @@
 
 use std::pin::Pin;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::task::{Context, Poll, ready};
 
 use bytes::Bytes;
-use http::Request;
 use http::header::{self, HeaderName, HeaderValue};
 use http_body::{Body, Frame, SizeHint};
 use http_body_util::BodyExt;
-use http_body_util::combinators::BoxBody;
-use hyper::body::Incoming;
+use meridian_control_node::client_body::ClientBody;
 use meridian_edge_rules::trailers::remove_forbidden;
 
 use crate::error::BodyError;
-use crate::http::least_rate::{Paced, Waits};
+use crate::http::least_rate::{Paced, UploadPace};
 use crate::http::request_body_memory::{BodyMemory, Reserved};
-
-/// The body that a client sends.
-#[derive(Debug, Default)]
-pub(crate) enum ClientBody {
-    #[default]
-    None,
-    /// Over HTTP/1, read by hyper.
-    Read(Incoming),
-    /// Over HTTP/2 or HTTP/3.
-    Streamed(BoxBody<Bytes, BodyError>),
-}
-
-impl ClientBody {
-    pub(crate) fn of(request: Request<Incoming>) -> Request<Self> {
-        request.map(|body| if body.is_end_stream() { Self::None } else { Self::Read(body) })
-    }
-}
-
-impl Body for ClientBody {
-    type Data = Bytes;
-    type Error = BodyError;
-
-    fn poll_frame(
-        mut self: Pin<&mut Self>,
-        context: &mut Context<'_>,
-    ) -> Poll<Option<Result<Frame<Bytes>, BodyError>>> {
-        match &mut *self {
-            Self::None => Poll::Ready(None),
-            Self::Read(body) => {
-                Pin::new(body).poll_frame(context).map_err(|_of_hyper| BodyError::ClientGone)
-            }
-            Self::Streamed(body) => Pin::new(body).poll_frame(context),
-        }
-    }
-
-    fn is_end_stream(&self) -> bool {
-        match self {
-            Self::None => true,
-            Self::Read(body) => body.is_end_stream(),
-            Self::Streamed(body) => body.is_end_stream(),
-        }
-    }
-
-    fn size_hint(&self) -> SizeHint {
-        match self {
-            Self::None => SizeHint::with_exact(0),
-            Self::Read(body) => body.size_hint(),
-            Self::Streamed(body) => body.size_hint(),
-        }
-    }
-}
 
 /// A request body.
 #[derive(Debug)]
@@ -84,10 +32,10 @@ pub(crate) enum RequestBody {
         left: u64,
         /// The limit (`accept.body_size`), for the error message.
         limit: u64,
-        /// The pace of its connection.
-        paced: Arc<Paced>,
-        /// Counts the time in which the edge waits for the client.
-        waits: Option<Waits>,
+        /// Measures the time in which the edge waits for the client.
+        pace: Arc<UploadPace>,
+        /// Set if it ends incomplete.
+        has_failed: Arc<AtomicBool>,
     },
 }
 
@@ -97,7 +45,13 @@ impl RequestBody {
         if let ClientBody::None = body {
             return Self::Empty;
         }
-        Self::Client { body, left: limit, limit, paced: Arc::clone(paced), waits: None }
+        Self::Client {
+            body,
+            left: limit,
+            limit,
+            pace: UploadPace::new(paced),
+            has_failed: Arc::default(),
+        }
     }
 
     /// Reads the body into memory, so that upstream does not wait for the client and the request
@@ -115,6 +69,18 @@ impl RequestBody {
     /// Whether it is forwarded as it arrives from the client.
     pub(crate) fn is_of_client(&self) -> bool {
         matches!(self, Self::Client { .. })
+    }
+
+    /// Its pace, if it still arrives and has no announced length: it may be one half of a stream in both directions.
+    pub(crate) fn open_ended(&self) -> Option<Arc<UploadPace>> {
+        let Self::Client { body, pace, .. } = self else { return None };
+        body.size_hint().exact().is_none().then(|| Arc::clone(pace))
+    }
+
+    /// If it still arrives: a flag that is set when it ends incomplete.
+    pub(crate) fn watch_failure(&self) -> Option<Arc<AtomicBool>> {
+        let Self::Client { has_failed, .. } = self else { return None };
+        Some(Arc::clone(has_failed))
     }
 
     /// A copy, if the body is in memory or empty.
@@ -146,28 +112,26 @@ impl Body for RequestBody {
         context: &mut Context<'_>,
     ) -> Poll<Option<Result<Frame<Bytes>, BodyError>>> {
         let this = self.get_mut();
-        let (body, left, limit, paced, waits) = match this {
+        let (body, left, limit, pace, has_failed) = match this {
             Self::Empty => return Poll::Ready(None),
             Self::Whole(bytes, _) => {
                 let bytes = std::mem::take(bytes);
                 *this = Self::Empty;
                 return Poll::Ready((!bytes.is_empty()).then(|| Ok(Frame::data(bytes))));
             }
-            Self::Client { body, left, limit, paced, waits } => (body, left, limit, paced, waits),
+            Self::Client { body, left, limit, pace, has_failed } => {
+                (body, left, limit, pace, has_failed)
+            }
         };
         let polled = Pin::new(&mut *body).poll_frame(context);
-        if polled.is_pending() {
-            waits.get_or_insert_with(|| paced.waits());
-        } else {
-            *waits = None;
-        }
+        pace.set_waiting(polled.is_pending());
         let next = match ready!(polled) {
             Some(Ok(mut frame)) => {
                 if let Some(trailers) = frame.trailers_mut() {
                     remove_forbidden(trailers);
                 }
                 let n = frame.data_ref().map_or(0, |data| data.len() as u64);
-                paced.pace.count(frame.data_ref().map_or(0, Bytes::len));
+                pace.count(frame.data_ref().map_or(0, Bytes::len));
                 match left.checked_sub(n) {
                     Some(less) => {
                         *left = less;
@@ -176,9 +140,12 @@ impl Body for RequestBody {
                     None => Some(Err(BodyError::TooLarge(*limit))),
                 }
             }
-            Some(Err(error)) => Some(Err(error)),
+            Some(Err(_gone)) => Some(Err(BodyError::ClientGone)),
             None => None,
         };
+        if let Some(Err(_)) = next {
+            has_failed.store(true, Ordering::Relaxed);
+        }
         if next.is_none() || body.is_end_stream() {
             *this = Self::Empty;
         }

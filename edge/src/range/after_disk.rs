@@ -7,13 +7,13 @@ use std::ptr;
 use std::sync::Arc;
 
 use http::{Method, Request, StatusCode};
+use meridian_control_node::client_body::ClientBody;
 use meridian_edge_rules::exchange::RequestView;
 use meridian_edge_rules::partial::if_range;
 use meridian_edge_rules::ranges::Piece;
 
 use crate::downstream::body::Elsewhere;
 use crate::downstream::client_request::{ClientRequest, Peer};
-use crate::http::request_body::ClientBody;
 use crate::http::signed::is_signed;
 use crate::http::withheld::Withheld;
 use crate::range::slice_body::{Assembly, Object};

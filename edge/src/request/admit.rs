@@ -19,6 +19,7 @@ use std::time::Duration;
 
 use http::{HeaderMap, HeaderName, HeaderValue, Method, Request, Response, StatusCode, header};
 use http_body::Body as _;
+use meridian_control_node::client_body::ClientBody;
 use meridian_control_tls::node_role::NodeRole;
 use meridian_control_wire::cursor::Cursor;
 use meridian_edge_access::limit::in_flight::Places;
@@ -38,13 +39,12 @@ use crate::downstream::tunnel::wanted;
 use crate::fetch::recall::{self, Recalled};
 use crate::http::extra_fields::{ExtraFields, FieldChange};
 use crate::http::host;
-use crate::http::request_body::ClientBody;
 use crate::http::signed::is_signed;
 use crate::http::unkeyed_input::is_ambiguous;
 use crate::http::withheld::remove_connection_options;
 use crate::request::serve::{self, Admitted, Answer, Answered};
 use crate::request::upgrade::{self, Obstacle};
-use crate::request::{ambiguous_request, https, purge_method, reject};
+use crate::request::{https, purge_method, reject};
 use crate::respond;
 use crate::site::outcome::Outcome;
 use crate::site::rules::Matched;
@@ -65,7 +65,7 @@ pub(crate) fn admit<R: Answered>(
     answer: impl FnOnce(Admitted<'_>) -> R,
 ) -> R {
     let edge = &core.edge;
-    if let Some(refusal) = ambiguous_request::refused(request, peer.connection) {
+    if let Some(refusal) = reject::refuse_ambiguous(request, peer.connection) {
         return Answer::ready(refusal).into();
     }
     if let Some(refusal) = reject::refusal(edge, request, &settings.accept) {
@@ -78,6 +78,7 @@ pub(crate) fn admit<R: Answered>(
         && edge.certificate.admits(peer.connection.node(), &[NodeRole::Edge])
         && let Some(child) = nodes.child(request.headers())
     {
+        peer.connection.is_from_node.store(true, Ordering::Relaxed);
         return from_peer_edge(core, nodes, mem::take(request), peer, child).into();
     }
     route(

@@ -2,8 +2,12 @@
 
 use std::net::SocketAddr;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 
 use http::{Request, Response};
+use http_body::Body as _;
+use meridian_control_node::client_body::ClientBody;
+use meridian_control_node::interim::Interims;
 use meridian_control_node::traces::span::Span;
 use meridian_control_tls::node_role::NodeRole;
 
@@ -18,7 +22,6 @@ use crate::downstream::socket::Reply;
 use crate::downstream::tunnel::Tunnel;
 use crate::http::event_stream::is_event_stream;
 use crate::http::proxy_headers::remove_untrusted_real_ip;
-use crate::http::request_body::ClientBody;
 use crate::request::admit::admit;
 use crate::request::fast_path::{self, PlainAnswer};
 use crate::request::serve::{self, Admitted, Answer};
@@ -43,6 +46,7 @@ impl Clients {
         let nodes = edge.nodes.as_ref().filter(|_| is_front());
         match nodes.and_then(|nodes| nodes.client_of_front(request.headers_mut())) {
             Some(client) => {
+                connection.is_from_node.store(true, Ordering::Relaxed);
                 remove_untrusted_real_ip(request.headers_mut());
                 if client.is_dedicated {
                     connection.logins.dedicate();
@@ -107,9 +111,10 @@ impl Handler for Clients {
         mut request: Request<ClientBody>,
         connection: &Arc<Connection>,
         address: SocketAddr,
+        interims: Option<&Arc<Interims>>,
     ) -> Answer {
         let busy = connection.begin();
-        let peer = self.client(&mut request, connection, address);
+        let peer = Peer { interims, ..self.client(&mut request, connection, address) };
         let span = span::begin(&self.0.edge, &mut request, &peer);
         self.admitted(&self.0.edge.settings(), &mut request, peer, busy, span)
     }
@@ -164,9 +169,11 @@ fn finished(
     record: Record,
 ) -> Answer {
     let finish = move |response: &mut Response<Body>| {
-        let (status, is_endless) = (response.status(), is_event_stream(response.headers()));
-        if is_endless {
-            busy.sends_events();
+        let (status, is_stream) =
+            (response.status(), response.body().size_hint().exact().is_none());
+        let is_endless = is_stream && is_event_stream(response.headers());
+        if is_stream {
+            busy.mark_stream(); // its upstream has the time limits
         }
         let body = response.body_mut();
         body.hold(busy);
@@ -185,7 +192,7 @@ fn finished(
         Answer::Later(later) => {
             let connection = Arc::clone(connection);
             Answer::Later(Box::pin(async move {
-                let mut response = connection.interim.until(later).await;
+                let mut response = connection.interims.await_response(later).await;
                 let tunnel = response.extensions_mut().remove::<Tunnel>();
                 if let Some(tunnel) = &tunnel {
                     tunnel.keep(response.body_mut().take_places());

@@ -6,12 +6,12 @@
 use http::{HeaderMap, HeaderValue, Method, Request, Response, StatusCode, Uri, header};
 use meridian_config::loopback::is_address;
 use meridian_config::tls::ClearText;
+use meridian_control_node::client_body::ClientBody;
 
 use crate::downstream::body::Body;
 use crate::downstream::client_request::Peer;
 use crate::http::extra_fields::FieldChange;
 use crate::http::host;
-use crate::http::request_body::ClientBody;
 use crate::request::purge_method;
 use crate::respond;
 use crate::site::Site;

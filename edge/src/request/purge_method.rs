@@ -5,6 +5,7 @@
 
 use http::{HeaderValue, Request, Response, StatusCode, header};
 use meridian_config::shared::Scope;
+use meridian_control_node::client_body::ClientBody;
 use meridian_control_node::tokens::Denied;
 use meridian_control_wire::purge::PurgeOrder;
 use meridian_control_wire::selector::Selector;
@@ -13,7 +14,6 @@ use serde_json::json;
 use crate::downstream::body::Body;
 use crate::downstream::client_request::Peer;
 use crate::http::host;
-use crate::http::request_body::ClientBody;
 use crate::respond::problem;
 use crate::state::Edge;
 

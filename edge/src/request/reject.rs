@@ -4,20 +4,22 @@
 //! hyper 1.12 answers some requests itself, before this edge sees them, and closes the connection.
 //! Over HTTP/1.1 it answers a malformed head with 400, and 431 if the head exceeds
 //! `accept.max_header_size` or `accept.max_headers`. Over HTTP/2 the connection answers 431 if a head
-//! exceeds `accept.max_header_size`, and resets the stream of a malformed one; it does not count fields, so
-//! this module does, for HTTP/3 as well ([`crate::http3`]). The parser of targets removes fragments,
+//! exceeds `accept.max_header_size`, and resets the stream of a malformed one; a request with too many
+//! headers is marked, and refused here. The same applies to HTTP/3 ([`crate::http3`]). The parser of targets removes fragments,
 //! so neither the cache key nor the origin contains one.
 
 use http::{HeaderValue, Method, Request, Response, StatusCode, Version, header};
 use http_body::Body as HttpBody;
 use meridian_config::edge::Accept;
+use meridian_control_node::ambiguous_request::find_ambiguity;
+use meridian_edge_http2::request::TooManyHeaders;
 use meridian_edge_rules::hop_by_hop::max_forwards;
 
 use crate::downstream::body::Body;
+use crate::downstream::connection::Connection;
 use crate::http::host;
 use crate::http::message_writer::write_field;
 use crate::http::unkeyed_input::SENSITIVE;
-use crate::request::ambiguous_request::ending;
 use crate::respond::problem;
 use crate::state::Edge;
 use crate::upstream::peer_edges::is_internal;
@@ -25,6 +27,23 @@ use crate::upstream::peer_edges::is_internal;
 const ALLOW: HeaderValue = HeaderValue::from_static("GET, HEAD, POST, PUT, PATCH, DELETE, OPTIONS");
 const ALLOW_WITH_TRACE: HeaderValue =
     HeaderValue::from_static("GET, HEAD, POST, PUT, PATCH, DELETE, OPTIONS, TRACE");
+
+/// The refusal of a request from `connection` that two parsers could read differently.
+pub(crate) fn refuse_ambiguous<B: HttpBody>(
+    request: &Request<B>,
+    connection: &Connection,
+) -> Option<Response<Body>> {
+    let found = find_ambiguity(request, connection.had_bare_lf())?;
+    Some(ending(request.version(), problem(request.method(), found.status, found.code, found.rule)))
+}
+
+/// Closes the connection after this response: the next bytes could belong to the refused request.
+fn ending(version: Version, mut response: Response<Body>) -> Response<Body> {
+    if version < Version::HTTP_2 {
+        response.headers_mut().insert(header::CONNECTION, HeaderValue::from_static("close"));
+    }
+    response
+}
 
 /// The response, if the edge itself has to give it.
 pub(crate) fn refusal<B: HttpBody>(
@@ -50,7 +69,7 @@ pub(crate) fn refusal<B: HttpBody>(
         return refuse(StatusCode::URI_TOO_LONG, "target_too_long", detail);
     }
     if request.version() >= Version::HTTP_2
-        && request.headers().len() > usize::from(limits.max_headers.get())
+        && request.extensions().get::<TooManyHeaders>().is_some()
     {
         let status = StatusCode::REQUEST_HEADER_FIELDS_TOO_LARGE;
         let detail = "more headers than accept.max_headers";

@@ -3,13 +3,13 @@
 use std::sync::Arc;
 
 use http::{Method, Request};
+use meridian_control_node::client_body::ClientBody;
 use meridian_edge_rules::decide::Decision;
 
 use crate::collapse::{Role, Wanted};
 use crate::downstream::client_request::{ClientRequest, Peer};
 use crate::fetch;
 use crate::fetch::task::FetchTask;
-use crate::http::request_body::ClientBody;
 use crate::http::signed::is_signed;
 use crate::http::withheld::Withheld;
 use crate::request::unchanged_request::says_more;

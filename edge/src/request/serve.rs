@@ -10,6 +10,7 @@ use std::task::{Context, Poll};
 
 use http::{HeaderName, HeaderValue, Method, Request, Response, StatusCode, header};
 use http_body::Body as _;
+use meridian_control_node::client_body::ClientBody;
 use meridian_edge_access::limit::in_flight::Places;
 use meridian_edge_rules::cache_control::RequestDirectives;
 use meridian_edge_rules::cache_status::CacheStatus;
@@ -36,7 +37,7 @@ use crate::fetch::task::FetchTask;
 use crate::fetch::waiting_request::Waiter;
 use crate::http::extra_fields::{self, Extra, ExtraFields};
 use crate::http::host;
-use crate::http::request_body::{ClientBody, RequestBody};
+use crate::http::request_body::RequestBody;
 use crate::http::withheld::Withheld;
 use crate::purge::epochs::Demand;
 use crate::range;

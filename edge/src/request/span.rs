@@ -4,6 +4,7 @@
 //! [record](crate::downstream::record) ends the span.
 
 use http::Request;
+use meridian_control_node::client_body::ClientBody;
 use meridian_control_node::trace_context::TRACEPARENT;
 use meridian_control_node::traces::span::Span;
 use meridian_control_node::traces::tracer;
@@ -11,7 +12,6 @@ use meridian_control_tls::node_role::NodeRole;
 
 use crate::downstream::client_request::Peer;
 use crate::http::host;
-use crate::http::request_body::ClientBody;
 use crate::http::signed::is_signed;
 use crate::state::Edge;
 

@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use http::{HeaderValue, Request, StatusCode};
+use meridian_control_node::client_body::ClientBody;
 use meridian_edge_rules::decide::Fwd;
 use meridian_edge_rules::proxy_status::{PROXY_STATUS, ProxyStatus};
 
@@ -10,7 +11,7 @@ use crate::downstream::client_request::{ClientRequest, Peer};
 use crate::downstream::tunnel::{Far, wanted};
 use crate::fetch::request_head::Purpose;
 use crate::http::extra_fields::{Change, Extra};
-use crate::http::request_body::{ClientBody, RequestBody};
+use crate::http::request_body::RequestBody;
 use crate::http::withheld::Withheld;
 use crate::request::serve::{Answer, forward_to, leave};
 use crate::respond;

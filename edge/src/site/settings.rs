@@ -46,14 +46,17 @@ pub(crate) struct Settings {
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Silence {
     pub(crate) usual: Duration,
-    /// While an event stream is sent.
-    pub(crate) of_events: Duration,
+    /// While a stream is in flight.
+    pub(crate) of_streams: Duration,
 }
 
 impl Silence {
     /// The longer limit of each kind.
     fn max(self, other: Self) -> Self {
-        Self { usual: self.usual.max(other.usual), of_events: self.of_events.max(other.of_events) }
+        Self {
+            usual: self.usual.max(other.usual),
+            of_streams: self.of_streams.max(other.of_streams),
+        }
     }
 }
 
@@ -128,6 +131,6 @@ fn silence(accept: &Accept, upstreams: &[Arc<Upstream>]) -> Silence {
     };
     Silence {
         usual: longest(|limits| limits.between_bytes),
-        of_events: longest(|limits| limits.between_events),
+        of_streams: longest(|limits| limits.between_events),
     }
 }

@@ -12,11 +12,11 @@ use std::os::fd::{AsFd as _, BorrowedFd};
 use std::task::{Context, Poll};
 use std::time::Duration;
 
+use meridian_control_node::http2::service::Transport;
 #[cfg(feature = "simulation")]
 use meridian_control_node::sys;
 use meridian_control_node::sys::TcpStream;
 use meridian_edge_disk::FileRange;
-use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::sync::oneshot;
 #[cfg(not(feature = "simulation"))]
 use tokio::task::JoinSet;
@@ -109,10 +109,7 @@ async fn connect_to(address: SocketAddr) -> io::Result<TcpStream> {
 }
 
 /// A client's socket.
-pub(crate) trait Socket: AsyncRead + AsyncWrite + Unpin {
-    /// Whether it accepts bytes before the kernel takes them: then they need a flush.
-    const HOLDS: bool = false;
-
+pub(crate) trait Socket: Transport {
     /// Sends `heads`, and then `file` without its first `from` bytes. Returns the number of bytes
     /// sent in total.
     fn poll_send(
@@ -243,7 +240,7 @@ impl Socket for TcpStream {
         } else {
             heads
         };
-        std::pin::Pin::new(self).poll_write(context, bytes)
+        tokio::io::AsyncWrite::poll_write(std::pin::Pin::new(self), context, bytes)
     }
 
     #[cfg(not(feature = "simulation"))]

@@ -1,12 +1,19 @@
 //! Response bodies from upstream.
+//!
+//! A body without a length is a stream, unless it is being cached: gRPC, a followed log, HTML that is rendered in parts. A
+//! stream is silent while its origin has nothing to send, so only `event_stream_timeout` applies to it, and no minimum
+//! rate.
 
 use std::pin::Pin;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::task::{Context, Poll, ready};
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use http::HeaderMap;
 use http_body::{Body as HttpBody, Frame, SizeHint};
+use meridian_control_node::trailers::{remove_announcement, unpack};
 use meridian_edge_rules::trailers::remove_forbidden;
 use tokio::time::{Sleep, sleep};
 
@@ -26,30 +33,49 @@ pub(crate) struct UpstreamBody {
     lease: Option<Lease>,
     /// How long it may be silent.
     between_parts: Duration,
-    is_event_stream: bool,
+    is_stream: bool,
+    /// It comes from a shield.
+    has_packed_trailers: bool,
+    /// Set when the client abandons its upload. That ends the response, too, and is not the fault of upstream.
+    pub(crate) upload_failed: Option<Arc<AtomicBool>>,
     drip: Option<Drip>,
     /// Runs while upstream is silent.
     silence: Option<Pin<Box<Sleep>>>,
 }
 
 impl UpstreamBody {
-    /// The body that follows a head with these fields.
-    pub(crate) fn new(lease: Lease, upstream: &Upstream, fields: &HeaderMap) -> Self {
-        let is_event_stream = is_event_stream(fields);
-        let (between_parts, drip) = if is_event_stream {
-            (upstream.limits.between_events, None)
-        } else {
-            (upstream.limits.between_bytes, Drip::of(upstream))
-        };
-        let lease = Some(lease);
-        let mut body = Self { lease, between_parts, is_event_stream, drip, silence: None };
+    /// The body that follows a head with these headers.
+    pub(crate) fn new(lease: Lease, upstream: &Upstream, headers: &mut HeaderMap) -> Self {
+        let has_length = lease.size_hint().exact().is_some();
+        let has_packed_trailers = upstream.is_shield && !has_length;
+        if has_packed_trailers {
+            remove_announcement(headers);
+        }
+        let (lease, between_parts) = (Some(lease), upstream.limits.between_events);
+        let mut body =
+            Self { lease, between_parts, is_stream: true, has_packed_trailers, ..Self::none() };
+        if has_length {
+            body.apply_file_limits(upstream);
+        }
         body.give_back_if_whole();
         body
     }
 
-    /// Whether it is an event stream, which may be silent for long.
-    pub(crate) fn is_event_stream(&self) -> bool {
-        self.is_event_stream
+    fn apply_file_limits(&mut self, upstream: &Upstream) {
+        self.is_stream = false;
+        (self.between_parts, self.drip) = (upstream.limits.between_bytes, Drip::of(upstream));
+    }
+
+    /// The response with these headers is being cached, so other clients wait for its end.
+    pub(crate) fn expect_end(&mut self, upstream: &Upstream, headers: &HeaderMap) {
+        if self.is_stream && !is_event_stream(headers) {
+            self.apply_file_limits(upstream);
+        }
+    }
+
+    /// Whether it is a stream, which may be silent for long.
+    pub(crate) fn is_stream(&self) -> bool {
+        self.is_stream
     }
 
     /// Reports the progress to `call`, now or at the end.
@@ -63,7 +89,15 @@ impl UpstreamBody {
     /// An empty body, after a head that ends HTTP on its connection.
     pub(crate) fn none() -> Self {
         let between_parts = Duration::ZERO;
-        Self { lease: None, between_parts, is_event_stream: false, drip: None, silence: None }
+        Self {
+            lease: None,
+            between_parts,
+            is_stream: false,
+            has_packed_trailers: false,
+            upload_failed: None,
+            drip: None,
+            silence: None,
+        }
     }
 
     /// The body is complete: its connection may be reused.
@@ -75,7 +109,9 @@ impl UpstreamBody {
 
     /// The body ended incomplete.
     fn break_off(&mut self, error: BodyError) -> Poll<Option<Result<Frame<Bytes>, BodyError>>> {
-        if let Some(lease) = self.lease.take() {
+        let is_of_client =
+            self.upload_failed.as_ref().is_some_and(|flag| flag.load(Ordering::Relaxed));
+        if let Some(lease) = self.lease.take().filter(|_| !is_of_client) {
             lease.broke_off(error);
         }
         Poll::Ready(Some(Err(error)))
@@ -95,6 +131,9 @@ impl HttpBody for UpstreamBody {
         match lease.poll_frame(context) {
             Poll::Ready(Some(Ok(mut frame))) => {
                 if let Some(trailers) = frame.trailers_mut() {
+                    if this.has_packed_trailers {
+                        unpack(trailers);
+                    }
                     remove_forbidden(trailers);
                 }
                 let bytes = frame.data_ref().map_or(0, Bytes::len);
@@ -115,7 +154,7 @@ impl HttpBody for UpstreamBody {
                 Poll::Ready(None)
             }
             Poll::Pending => {
-                if this.is_event_stream {
+                if this.is_stream {
                     lease.rests(); // other requests may use its place meanwhile
                 } else {
                     lease.goes_on();

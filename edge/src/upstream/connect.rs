@@ -91,7 +91,8 @@ pub(crate) async fn connect(
     let limit = upstream.limits.connect.min(deadline.left(now));
     let opening = async {
         let stream = open(upstream, offer, limit).await?;
-        if !stream.is_http2() {
+        let is_h2c = offer == Offer::Http2 && upstream.http2.is_some() && upstream.tls.is_none();
+        if !is_h2c && !stream.is_http2() {
             return Ok(Connected::Http1(Wire::new(stream, upstream.limits.head, now)));
         }
         begin_http2(upstream, stream).await.map(Connected::Http2)

@@ -378,6 +378,7 @@ async fn answer(
     mut deadline: Deadline,
 ) -> Result<Response<()>, Broken> {
     let is_of_client = request.body.is_of_client();
+    let is_call = upstream.is_shield && request.begin_grpc_call();
     wire.begin(request);
     if is_of_client {
         if let Some(answer) = wire.sent(interims, upstream.limits.between_bytes).await? {
@@ -386,8 +387,8 @@ async fn answer(
         now = upstream.clock.mono();
         deadline = Deadline::after(now, upstream.limits.total);
     }
-    let answer = wire.answer(interims);
-    let answer = deadline.bound(now, upstream.guard.first_byte(now), answer).await;
+    let (deadline, limit) = upstream.limit_response(deadline, is_call, now);
+    let answer = deadline.bound(now, limit, wire.answer(interims)).await;
     answer.unwrap_or_else(|limit| Err(Broken::Late(limit)))
 }
 

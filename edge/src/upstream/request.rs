@@ -5,6 +5,7 @@ use http::Method;
 use http::header::{self, HeaderName, HeaderValue};
 use http_body::Body as _;
 use meridian_control_node::connection_auth::authenticates_connection;
+use meridian_control_node::trailers::is_grpc;
 
 use crate::http::message_writer::{Outgoing, write_field};
 use crate::http::request_body::RequestBody;
@@ -51,6 +52,19 @@ impl OriginRequest {
         self.fields.iter().any(|(name, _)| *name == header::UPGRADE)
     }
 
+    /// Begins a gRPC call, if it is one, and returns `true`. Both sides may be silent even before the response headers.
+    /// Only for an upstream that can serve it: clients could otherwise evade `accept.min_rate` with any origin.
+    pub(crate) fn begin_grpc_call(&self) -> bool {
+        let is_call = || {
+            self.fields.iter().any(|(name, value)| *name == header::CONTENT_TYPE && is_grpc(value))
+        };
+        self.body
+            .open_ended()
+            .filter(|_| is_call())
+            .inspect(|upload| upload.make_stream())
+            .is_some()
+    }
+
     /// Splits the request for sending: keeps its head, and returns its body.
     pub(crate) fn outgoing(&mut self) -> Outgoing<RequestBody> {
         let body = std::mem::replace(&mut self.body, RequestBody::Empty);
@@ -73,7 +87,7 @@ impl OriginRequest {
     }
 
     /// The announced trailers; others are not sent.
-    fn trailers(&self) -> Vec<HeaderName> {
+    pub(crate) fn trailers(&self) -> Vec<HeaderName> {
         let lines = self.fields.iter().filter(|(name, _)| *name == header::TRAILER);
         let names = lines.flat_map(|(_, line)| line.as_bytes().split(|byte| *byte == b','));
         names.filter_map(|name| HeaderName::from_bytes(name.trim_ascii()).ok()).collect()

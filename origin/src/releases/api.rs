@@ -21,8 +21,8 @@ use std::sync::Arc;
 use bytes::Bytes;
 use http::header::CONTENT_RANGE;
 use http::{HeaderMap, Method, Request};
-use hyper::body::Incoming;
 use meridian_config::units::HumanDuration;
+use meridian_control_node::client_body::ClientBody;
 use meridian_control_node::problem::{Code, Problem};
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
@@ -93,7 +93,7 @@ impl Releases {
     /// Answers requests that change something.
     pub(crate) async fn change(
         &self,
-        request: Request<Incoming>,
+        request: Request<ClientBody>,
         who: Authorized<'_>,
     ) -> Result<Value, Problem> {
         let (head, body) = request.into_parts();

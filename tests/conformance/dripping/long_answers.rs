@@ -4,15 +4,18 @@
 
 use std::time::Duration;
 
-use http::{Method, Request};
+use http::Request;
 use http_body_util::BodyExt as _;
 use meridian_config::edge::Edge;
 use meridian_config::edge::resilience::FirstByte;
 use meridian_config::units::ByteSize;
 use meridian_tests::client::Client;
+use meridian_tests::cluster::address;
 use meridian_tests::edge::EdgeProcess;
 use meridian_tests::origin::{Gate, ScriptedOrigin, ok};
 use meridian_tests::wait::{PATIENCE, eventually, pause, scaled, timer};
+use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
+use tokio::net::{TcpListener, TcpStream};
 
 /// Longer than all limits of [`strict`] together, and than the edge looks for what exceeds them.
 const QUIET: Duration = Duration::from_secs(4);
@@ -32,40 +35,82 @@ fn strict(edge: &mut Edge) {
     origin.min_rate = ByteSize::mib(1);
 }
 
-/// What comes of an answer of this type that is quiet between its two parts.
-async fn outcome(
+/// Whether a response with these headers arrives whole although it is quiet between its two parts.
+async fn survives(
     origin: &ScriptedOrigin,
     edge: &EdgeProcess,
-    method: Method,
-    media_type: &str,
-    is_http2: bool,
-) -> Option<String> {
-    let gate = Gate::closed();
-    let path = format!("/{method}/{}", media_type.len());
-    origin.script(&path, ok("one,").header("content-type", media_type).then_behind(&gate, "two"));
-    let connect =
-        if is_http2 { Client::http2(edge.url()).await } else { Client::http1(edge.url()).await };
+    request: &str,
+    headers: &[(&str, &str)],
+) -> bool {
+    let (gate, (method, path)) = (Gate::closed(), request.split_once(' ').unwrap());
+    let script =
+        headers.iter().fold(ok("one,"), |script, (name, value)| script.header(name, value));
+    origin.script(path, script.then_behind(&gate, "two"));
+    let connect = if method == "POST" {
+        Client::http2(edge.url()).await
+    } else {
+        Client::http1(edge.url()).await
+    };
     let mut client = connect.unwrap();
     let request = Request::builder().method(method).uri(path).body(bytes::Bytes::new()).unwrap();
     let answer = client.open(request).await.unwrap();
     pause(scaled(QUIET)).await;
     gate.open();
-    let body = answer.into_body().collect().await.ok()?.to_bytes();
-    Some(String::from_utf8(body.to_vec()).unwrap())
+    answer.into_body().collect().await.is_ok_and(|body| body.to_bytes() == "one,two")
 }
 
 #[tokio::test]
-async fn an_event_stream_may_be_quiet_and_any_other_body_may_not() {
+async fn only_a_body_without_a_length_that_is_not_cached_may_be_quiet() {
     let origin = ScriptedOrigin::start().await;
     let edge = EdgeProcess::start(&origin, strict).await;
-    let (get, post) = (Method::GET, Method::POST);
-    let whole = Some("one,two".to_owned());
+    let (html, cached) = (("content-type", "text/html"), ("cache-control", "max-age=600"));
+    let camera = ("content-type", "multipart/x-mixed-replace; boundary=a");
+    let rows: [&[_]; 7] = [
+        &[("content-type", "text/event-stream"), cached],
+        &[("content-type", "application/grpc-web")],
+        &[html, ("cache-control", "private")],
+        &[camera, ("cache-control", "no-cache")],
+        &[("content-type", "application/json")],
+        &[html, cached],
+        &[html, ("cache-control", "private"), ("content-length", "7")],
+    ];
     let outcomes = tokio::join!(
-        outcome(&origin, &edge, get.clone(), "text/event-stream", false),
-        outcome(&origin, &edge, post, "application/x-ndjson; charset=utf-8", true),
-        outcome(&origin, &edge, get.clone(), "text/html", false),
+        survives(&origin, &edge, "GET /events", rows[0]),
+        survives(&origin, &edge, "POST /call", rows[1]),
+        survives(&origin, &edge, "GET /rendered", rows[2]),
+        survives(&origin, &edge, "GET /camera", rows[3]),
+        survives(&origin, &edge, "GET /watch", rows[4]),
+        survives(&origin, &edge, "GET /cached", rows[5]),
+        survives(&origin, &edge, "GET /file", rows[6]),
     );
-    assert_eq!(outcomes, (whole.clone(), whole, None));
+    assert_eq!(outcomes, (true, true, true, true, true, false, false));
+}
+
+/// Whether the end of a chunked upload reaches the origin after a pause, if that sends `head` at once.
+async fn upload_survives(head: &str) -> bool {
+    let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let edge = EdgeProcess::before(&listener.local_addr().unwrap().to_string(), strict).await;
+    let mut client = TcpStream::connect(address(edge.url())).await.unwrap();
+    // The type must not be enough, with an origin that cannot serve gRPC.
+    let request = "POST / HTTP/1.1\r\nHost: h\r\nContent-Type: application/grpc\r\n\
+                   Transfer-Encoding: chunked\r\n\r\n3\r\none\r\n";
+    client.write_all(request.as_bytes()).await.unwrap();
+    let (mut origin, mut received) = (listener.accept().await.unwrap().0, Vec::new());
+    origin.write_all(head.as_bytes()).await.unwrap();
+    pause(scaled(QUIET)).await;
+    drop(client.write_all(b"3\r\ntwo\r\n0\r\n\r\n").await);
+    while !received.ends_with(b"two\r\n0\r\n\r\n") {
+        if !matches!(origin.read_buf(&mut received).await, Ok(1..)) {
+            return false;
+        }
+    }
+    true
+}
+
+#[tokio::test]
+async fn an_upload_may_pause_only_while_its_response_is_a_stream() {
+    let stream = "HTTP/1.1 200 OK\r\nTransfer-Encoding: chunked\r\n\r\n";
+    assert_eq!(tokio::join!(upload_survives(stream), upload_survives("")), (true, false));
 }
 
 #[tokio::test]

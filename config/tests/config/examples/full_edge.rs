@@ -141,6 +141,7 @@ pub(crate) fn full_upstream() -> Upstream {
         upload_share: Ratio::new(0.75),
         adaptive_limit: true,
         deadline_header: Some("f".to_owned()),
+        h2c: false,
         adaptive: Adaptive::default(),
         retry: Retry { enabled: Some(true), ..Retry::default() },
         breaker: Breaker { enabled: Some(true), ..Breaker::default() },

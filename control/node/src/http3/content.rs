@@ -1,42 +1,29 @@
 //! A request over HTTP/3 as the handler gets it: what h3 does not check of its fields, and its content.
 
-use std::fmt;
 use std::future::poll_fn;
 use std::pin::Pin;
+use std::sync::Arc;
 use std::task::{Context, Poll, ready};
 
 use bytes::{Buf as _, Bytes};
 use h3::server::RequestStream;
-use http::{HeaderMap, HeaderName, Method, Request, header};
+use http::{Method, Request};
 use http_body::{Body, Frame, SizeHint};
+use meridian_edge_http2::request::{HeaderLimits, Invalid, check_request};
 
+use crate::client_body::{ClientBody, ClientGone};
 use crate::http3::connection::Connection;
 use crate::http3::streams::Receiving;
-
-/// Fields about a connection, which HTTP/3 does not have (RFC 9114 §4.2).
-pub(super) const OF_CONNECTIONS: [HeaderName; 5] = [
-    header::CONNECTION,
-    HeaderName::from_static("keep-alive"),
-    HeaderName::from_static("proxy-connection"),
-    header::TRANSFER_ENCODING,
-    header::UPGRADE,
-];
-
-/// The request is malformed (RFC 9114 §4.1.2).
-#[derive(Debug, PartialEq, Eq)]
-pub(super) struct Malformed;
-
-/// The client has closed the connection within its request, or sent something else than it announced.
-#[derive(Debug, thiserror::Error)]
-#[error("the client sent an incomplete request")]
-pub struct ClientGone;
+use crate::interim::Interims;
 
 /// The request with this head.
 pub(super) async fn request<C: Connection>(
-    head: Request<()>,
+    mut head: Request<()>,
     stream: RequestStream<Receiving<C>, Bytes>,
-) -> Result<Request<Option<Content<C>>>, Malformed> {
-    let left = announced(head.headers())?;
+    limits: HeaderLimits,
+    interims: &Arc<Interims>,
+) -> Result<Request<ClientBody>, Invalid> {
+    let left = check_request(&mut head, limits)?;
     let mut content = Content { stream, left, ahead: None, part: Part::Content };
     // Whether there is any content shows only when the stream goes on or ends. A GET has hardly ever some, and has
     // to wait for that: the store answers only requests without content.
@@ -46,32 +33,17 @@ pub(super) async fn request<C: Connection>(
         ended => ended,
     });
     let body = if !has_ended.await {
-        Some(content)
+        ClientBody::of_stream(content, head.headers(), interims)
     } else if left.is_some_and(|left| left > 0) {
-        return Err(Malformed);
+        return Err(Invalid::Malformed);
     } else {
-        None
+        ClientBody::None
     };
     Ok(head.map(|()| body))
 }
 
-/// The announced length of the content.
-fn announced(fields: &HeaderMap) -> Result<Option<u64>, Malformed> {
-    let mut codings = fields.get_all(header::TE).iter();
-    if OF_CONNECTIONS.iter().any(|name| fields.contains_key(name))
-        || codings.any(|coding| !coding.as_bytes().eq_ignore_ascii_case(b"trailers"))
-    {
-        return Err(Malformed);
-    }
-    let mut lengths = fields.get_all(header::CONTENT_LENGTH).iter();
-    let Some(length) = lengths.next() else { return Ok(None) };
-    let digits = length.to_str().ok().filter(|text| text.bytes().all(|byte| byte.is_ascii_digit()));
-    let length = digits.and_then(|digits| digits.parse().ok()).ok_or(Malformed)?;
-    if lengths.next().is_some() { Err(Malformed) } else { Ok(Some(length)) }
-}
-
 /// The content of a request, and the fields after it.
-pub struct Content<C: Connection> {
+struct Content<C: Connection> {
     stream: RequestStream<Receiving<C>, Bytes>,
     /// Announced bytes that have not come yet.
     left: Option<u64>,
@@ -81,12 +53,6 @@ pub struct Content<C: Connection> {
 }
 
 type Next = Result<Frame<Bytes>, ClientGone>;
-
-impl<C: Connection> fmt::Debug for Content<C> {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Content").field("left", &self.left).finish_non_exhaustive()
-    }
-}
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Part {
@@ -166,38 +132,5 @@ impl<C: Connection> Body for Content<C> {
         let Some(left) = self.left else { return SizeHint::new() };
         let ahead = self.ahead.as_ref().and_then(|next| next.as_ref().ok()?.data_ref());
         SizeHint::with_exact(left + ahead.map_or(0, |data| data.len() as u64))
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use http::HeaderValue;
-
-    use super::*;
-
-    #[test]
-    fn finds_fields_that_http3_does_not_have() {
-        let none: &[(&str, &str)] = &[];
-        let rows = [
-            (none, Ok(None)),
-            (&[("content-length", "5")], Ok(Some(5))),
-            (&[("content-length", "+5")], Err(Malformed)),
-            (&[("content-length", "")], Err(Malformed)),
-            (&[("content-length", "18446744073709551616")], Err(Malformed)),
-            (&[("content-length", "5"), ("content-length", "5")], Err(Malformed)),
-            (&[("te", "trailers")], Ok(None)),
-            (&[("te", "trailers"), ("te", "gzip")], Err(Malformed)),
-            (&[("connection", "close")], Err(Malformed)),
-            (&[("upgrade", "websocket")], Err(Malformed)),
-            (&[("transfer-encoding", "chunked")], Err(Malformed)),
-            (&[("keep-alive", "timeout=5")], Err(Malformed)),
-        ];
-        for (fields, want) in rows {
-            let mut headers = HeaderMap::new();
-            for (name, value) in fields {
-                headers.append(*name, HeaderValue::from_static(value));
-            }
-            assert_eq!(announced(&headers), want, "{fields:?}");
-        }
     }
 }

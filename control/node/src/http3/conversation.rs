@@ -6,36 +6,48 @@
 
 use std::future::poll_fn;
 use std::net::SocketAddr;
-use std::pin::Pin;
+use std::pin::{Pin, pin};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, Ordering};
-use std::task::Context;
-use std::time::{Duration, UNIX_EPOCH};
+use std::task::{Context, Poll};
+use std::time::Duration;
 
 use bytes::Bytes;
 use h3::error::{Code, StreamError};
 use h3::server::{RequestResolver, RequestStream};
-use http::{HeaderMap, HeaderValue, Request, Response, header};
+use http::{HeaderName, Request, Response, StatusCode, header};
 use http_body::Body;
+use meridian_edge_http2::request::Invalid;
 use quinn::ConnectionError;
 use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout};
 
+use crate::client_body::ClientBody;
+use crate::head::complete_headers;
 use crate::http3::connection::Connection;
-use crate::http3::content::{self, Content, OF_CONNECTIONS};
+use crate::http3::content;
 use crate::http3::served::{Handler, Limits};
 use crate::http3::streams::{Over, Sending, Streams, number};
+use crate::interim::Interims;
 use crate::listener::limits::Overdue;
-use crate::sys;
 
 /// The largest head; h3 0.0.8 panics at 24,577 fields, which is more than fit in here.
-const LARGEST_HEAD: u64 = 512 << 10;
+const LARGEST_HEAD: usize = 512 << 10;
 /// Requests that a client may still send when the node has announced the end of a connection.
 const LAST_REQUESTS: u32 = 100;
 /// The longest time that the node waits for them.
 const LAST_CALL: Duration = Duration::from_secs(1);
 /// Requests without a valid head that a connection may have: h3 0.0.8 and quinn 0.11 remember each until its end.
 const MAX_SPOILED: u32 = 100;
+
+/// Headers about a connection, which HTTP/3 does not have (RFC 9114 §4.2).
+const OF_CONNECTIONS: [HeaderName; 5] = [
+    header::CONNECTION,
+    HeaderName::from_static("keep-alive"),
+    HeaderName::from_static("proxy-connection"),
+    header::TRANSFER_ENCODING,
+    header::UPGRADE,
+];
 
 /// A client and what answers it.
 pub(super) struct Conversation<H: Handler> {
@@ -62,8 +74,10 @@ impl<H: Handler> Conversation<H> {
     /// Answers requests until the connection ends.
     pub(super) async fn run(self: Arc<Self>, quic: quinn::Connection) {
         let closing = Closing(quic);
-        let largest = self.limits.head_size.min(LARGEST_HEAD);
-        let most = usize::try_from(largest).unwrap_or(usize::MAX);
+        // `content` applies the exact limit. Encoded headers may be slightly larger, and h3 adds 32 bytes for each.
+        let size = self.limits.headers.size;
+        let most = (size + size / 8).min(LARGEST_HEAD);
+        let largest = (2 * size).min(LARGEST_HEAD) as u64;
         let streams = Streams::new(closing.0.clone(), &self.connection, most);
         let announced = Arc::clone(&streams.requests);
         let mut builder = h3::server::builder();
@@ -128,15 +142,18 @@ impl<H: Handler> Conversation<H> {
             self.connection.retire();
         }
         let answered = async {
-            let limit = self.limits.head_timeout;
-            let Ok(opened) = timeout(limit, open(request)).await else {
+            let (limit, interims) = (self.limits.head_timeout, Arc::default());
+            let Ok(opened) = timeout(limit, open(request, &self.limits, &interims)).await else {
                 self.handler.overdue(Overdue::Head);
                 return false;
             };
-            let Some((request, response)) = opened else { return false };
+            let Some((request, mut stream)) = opened else { return false };
             self.unread.fetch_sub(1, Ordering::Relaxed);
-            let answer = self.handler.answer(request, &self.connection, self.peer).await;
-            send(response, answer).await.unwrap_or(false)
+            let answer = self.handler.answer(request, &self.connection, self.peer, &interims);
+            let Ok(response) = send_interims(&mut stream, &interims, answer).await else {
+                return false;
+            };
+            send(stream, response).await.unwrap_or(false)
         };
         tokio::select! {
             biased;
@@ -157,17 +174,55 @@ async fn called(last_call: &mut Option<Pin<Box<tokio::time::Sleep>>>) {
     }
 }
 
-type Opened<C> = (Request<Option<Content<C>>>, RequestStream<Sending<C>, Bytes>);
+type Opened<C> = (Request<ClientBody>, RequestStream<Sending<C>, Bytes>);
 
 /// Reads the head of a request. `None`: it was refused, or the client has left.
-async fn open<C: Connection>(request: RequestResolver<Streams<C>, Bytes>) -> Option<Opened<C>> {
+async fn open<C: Connection>(
+    request: RequestResolver<Streams<C>, Bytes>,
+    limits: &Limits,
+    interims: &Arc<Interims>,
+) -> Option<Opened<C>> {
     let (head, stream) = request.resolve_request().await.ok()?;
     let (mut response, content) = stream.split();
-    match content::request(head, content).await {
-        Ok(request) => Some((request, response)),
-        Err(content::Malformed) => {
-            response.stop_stream(Code::H3_MESSAGE_ERROR);
-            None
+    match content::request(head, content, limits.headers, interims).await {
+        Ok(request) => return Some((request, response)),
+        Err(Invalid::Malformed) => response.stop_stream(Code::H3_MESSAGE_ERROR),
+        Err(Invalid::TooLarge) => {
+            let mut refusal = Response::new(ClientBody::None);
+            *refusal.status_mut() = StatusCode::REQUEST_HEADER_FIELDS_TOO_LARGE;
+            drop(send(response, refusal).await);
+        }
+    }
+    None
+}
+
+/// Sends interim responses until `answer` has the final one.
+async fn send_interims<C: Connection, T>(
+    stream: &mut RequestStream<Sending<C>, Bytes>,
+    interims: &Interims,
+    answer: impl Future<Output = T>,
+) -> Result<T, StreamError> {
+    let mut answer = pin!(answer);
+    loop {
+        let next = poll_fn(|context| {
+            interims.watch(context.waker());
+            let response = answer.as_mut().poll(context);
+            if response.is_ready() {
+                interims.close();
+            }
+            let pending = interims.take();
+            if response.is_pending() && pending.is_empty() {
+                Poll::Pending
+            } else {
+                Poll::Ready((pending, response))
+            }
+        });
+        let (pending, response) = next.await;
+        for interim in pending {
+            stream.send_response(interim).await?;
+        }
+        if let Poll::Ready(response) = response {
+            return Ok(response);
         }
     }
 }
@@ -178,7 +233,10 @@ async fn send<C: Connection, B: Body<Data = Bytes> + Unpin>(
     response: Response<B>,
 ) -> Result<bool, StreamError> {
     let (mut head, mut body) = response.into_parts();
-    complete(&mut head.headers, &body);
+    for name in &OF_CONNECTIONS {
+        head.headers.remove(name);
+    }
+    complete_headers(&mut head.headers, &body);
     stream.send_response(Response::from_parts(head, ())).await?;
     let mut next =
         |context: &mut Context<'_>| Pin::new(&mut body).poll_frame(context).map_err(drop);
@@ -200,21 +258,4 @@ async fn send<C: Connection, B: Body<Data = Bytes> + Unpin>(
     drop(body); // the request is over, and its line in the access log complete
     stream.finish().await?;
     Ok(true)
-}
-
-/// Changes the fields as hyper does over HTTP/2.
-fn complete(fields: &mut HeaderMap, body: &impl Body) {
-    for name in &OF_CONNECTIONS {
-        fields.remove(name);
-    }
-    if !fields.contains_key(header::DATE)
-        && let Ok(now) = HeaderValue::from_str(&httpdate::fmt_http_date(UNIX_EPOCH + sys::wall()))
-    {
-        fields.insert(header::DATE, now);
-    }
-    if !body.is_end_stream()
-        && let Some(length) = body.size_hint().exact()
-    {
-        fields.entry(header::CONTENT_LENGTH).or_insert(length.into());
-    }
 }

@@ -1,20 +1,20 @@
 //! What h3 no longer tells once it has decoded a head: pseudo-fields that are repeated, out of place or empty
 //! (RFC 9114 §4.3). h3 0.0.8 would take the last one.
 //!
-//! Reads the encoded lines (RFC 9204 §4.5) without decoding values. A Huffman code has one form for each text, so
-//! the names of pseudo-fields are known in it.
+//! Reads the encoded lines (RFC 9204 §4.5), and decodes only two values: the priority, and the path, which h3 refuses
+//! unless it is escaped.
+
+use std::borrow::Cow;
 
 use h3::error::Code;
+use meridian_edge_http2::huffman;
+use meridian_edge_http2::priority::Priority;
+use meridian_edge_http2::target::{escape_target, is_path};
 
 use crate::http3::fault::Fault;
 
-/// The pseudo-fields of requests, in clear text and in Huffman code.
-const PSEUDO: [(&[u8], &[u8]); 4] = [
-    (b":method", b"\xb9\x49\x53\x39\xe4"),
-    (b":scheme", b"\xb8\x82\x4e\x5a\x4b"),
-    (b":authority", b"\xb8\x3b\x53\x39\xec\x32\x7d\x7f"),
-    (b":path", b"\xb9\x58\xd3\x3f"),
-];
+/// The pseudo-fields of requests.
+const PSEUDO: [&[u8]; 4] = [b":method", b":scheme", b":authority", b":path"];
 const METHOD: usize = 0;
 const SCHEME: usize = 1;
 const AUTHORITY: usize = 2;
@@ -36,21 +36,53 @@ enum Name {
     Pseudo(usize),
     /// A pseudo-field that requests do not have.
     Foreign,
+    Priority,
     Usual,
 }
 
+/// A name or a value, as it is encoded.
+#[derive(Debug, Clone, Copy)]
+struct Text<'s> {
+    bytes: &'s [u8],
+    is_coded: bool,
+}
+
+impl<'s> Text<'s> {
+    fn decode(self) -> Result<Cow<'s, [u8]>, Fault> {
+        if !self.is_coded {
+            return Ok(self.bytes.into());
+        }
+        let mut decoded = Vec::with_capacity(2 * self.bytes.len());
+        huffman::decode(self.bytes, &mut decoded).ok_or(UNREADABLE)?;
+        Ok(decoded.into())
+    }
+}
+
+/// What was found in a valid section.
+#[derive(Debug, Default, PartialEq, Eq)]
+pub(super) struct Checked {
+    pub(super) priority: Option<Priority>,
+    /// The section with an escaped path, if it needs that.
+    pub(super) escaped: Option<Vec<u8>>,
+}
+
 /// Checks the fields of a request (`is_head`), or those after its content.
-pub(super) fn check(mut section: &[u8], is_head: bool) -> Result<(), Fault> {
-    let lines = &mut section;
+pub(super) fn check(section: &[u8], is_head: bool) -> Result<Checked, Fault> {
+    let lines = &mut &*section;
     let (inserted, _base) = (number(lines, 8), number(lines, 7));
     if inserted != Some(0) || _base.is_none() {
         return Err(UNREADABLE);
     }
-    let (mut seen, mut has_usual) = ([false; PSEUDO.len()], false);
+    let (mut seen, mut has_usual, mut checked) = ([false; PSEUDO.len()], false, Checked::default());
     while !lines.is_empty() {
-        let (name, is_empty) = line(lines).ok_or(UNREADABLE)?;
+        let before = section.get(..section.len() - lines.len()).unwrap_or_default();
+        let (name, value) = line(lines).ok_or(UNREADABLE)?;
+        let is_empty = value.is_some_and(|value| value.bytes.is_empty());
         let known = match name {
-            Name::Usual => {
+            Name::Priority | Name::Usual => {
+                if let Some(value) = value.filter(|_| name == Name::Priority) {
+                    checked.priority = Some(Priority::parse(&value.decode()?));
+                }
                 has_usual = true;
                 continue;
             }
@@ -61,24 +93,46 @@ pub(super) fn check(mut section: &[u8], is_head: bool) -> Result<(), Fault> {
             Some(seen) if !*seen => *seen = true,
             _ => return Err(Fault::Message),
         }
+        if let Some(path) = value.filter(|_| name == Name::Pseudo(PATH)) {
+            let path = Some(path.decode()?).filter(|path| is_path(path)).ok_or(Fault::Message)?;
+            checked.escaped =
+                escape_target(&path).map(|path| [before, &encode_path(&path), lines].concat());
+        }
     }
-    Ok(())
+    Ok(checked)
 }
 
-/// The name of the next line, and whether its value is empty.
-fn line(lines: &mut &[u8]) -> Option<(Name, bool)> {
+/// A line with the name `:path` from the static table, and this value.
+fn encode_path(path: &[u8]) -> Vec<u8> {
+    const FULL: usize = 0x7f;
+    let low_byte = |number: usize| u8::try_from(number & FULL).unwrap_or_default();
+    let mut line = vec![0x51, low_byte(path.len().min(FULL))];
+    if let Some(mut rest) = path.len().checked_sub(FULL) {
+        while rest > FULL {
+            line.push(0x80 | low_byte(rest));
+            rest >>= 7;
+        }
+        line.push(low_byte(rest));
+    }
+    line.extend_from_slice(path);
+    line
+}
+
+/// The name of the next line, and its value, unless that is one of the static table and not empty.
+fn line<'s>(lines: &mut &'s [u8]) -> Option<(Name, Option<Text<'s>>)> {
     match *lines.first()? {
         first @ 0x80.. if first & 0x40 != 0 => {
             let entry = number(lines, 6)?;
-            Some((in_table(entry), entry == EMPTY_AUTHORITY))
+            let empty = Text { bytes: &[], is_coded: false };
+            Some((in_table(entry), (entry == EMPTY_AUTHORITY).then_some(empty)))
         }
         first @ 0x40..0x80 if first & 0x10 != 0 => {
             let name = in_table(number(lines, 4)?);
-            Some((name, text(lines, 7)?.0.is_empty()))
+            Some((name, Some(text(lines, 7)?)))
         }
         0x20..0x40 => {
-            let (name, is_coded) = text(lines, 3)?;
-            Some((named(name, is_coded), text(lines, 7)?.0.is_empty()))
+            let name = text(lines, 3)?.decode().ok()?;
+            Some((named(&name), Some(text(lines, 7)?)))
         }
         _ => None, // refers to the dynamic table
     }
@@ -96,22 +150,22 @@ const fn in_table(entry: usize) -> Name {
     }
 }
 
-fn named(name: &[u8], is_coded: bool) -> Name {
-    let same = |pseudo: &(&[u8], &[u8])| name == if is_coded { pseudo.1 } else { pseudo.0 };
-    match PSEUDO.iter().position(same) {
+fn named(name: &[u8]) -> Name {
+    match PSEUDO.iter().position(|pseudo| name == *pseudo) {
         Some(known) => Name::Pseudo(known),
-        None if !is_coded && name.starts_with(b":") => Name::Foreign,
-        None => Name::Usual, // h3 refuses a name with a colon
+        None if name.starts_with(b":") => Name::Foreign,
+        None if name == b"priority" => Name::Priority,
+        None => Name::Usual,
     }
 }
 
 /// A text after a length of so many bits, with a bit before it for the Huffman code.
-fn text<'a>(lines: &mut &'a [u8], bits: u32) -> Option<(&'a [u8], bool)> {
+fn text<'a>(lines: &mut &'a [u8], bits: u32) -> Option<Text<'a>> {
     let is_coded = lines.first()? >> bits & 1 == 1;
     let length = number(lines, bits)?;
-    let (text, rest) = lines.split_at_checked(length)?;
+    let (bytes, rest) = lines.split_at_checked(length)?;
     *lines = rest;
-    Some((text, is_coded))
+    Some(Text { bytes, is_coded })
 }
 
 /// A number that begins in the last bits of a byte (RFC 7541 §5.1).
@@ -172,10 +226,27 @@ mod tests {
             ("a cut value", [SOUND, &[0x50, 9, b'h']].concat(), Err(UNREADABLE)),
         ];
         for (what, section, want) in rows {
-            assert_eq!(check(&section, true), want, "{what}");
+            assert_eq!(check(&section, true).map(drop), want, "{what}");
         }
         assert_eq!(check(SOUND, false), Err(Fault::Message), "after the content");
-        assert_eq!(check(&[0, 0, 0xc2], false), Ok(()));
+        assert_eq!(check(&[0, 0, 0xc2], false), Ok(Checked::default()));
+    }
+
+    #[test]
+    fn escapes_the_path_and_finds_the_priority() {
+        for padding in [0, 121, 122, 123, 249, 250, 20_000] {
+            let with_path = |end: &str| {
+                let path = encode_path(format!("/?{}{end}", "a".repeat(padding)).as_bytes());
+                [&[0, 0, 0xd1, 0xd7], &path[..], b"\x27\x01priority\x03u=1"].concat()
+            };
+            let priority = Some(Priority { urgency: 1, is_incremental: false });
+            let escaped = with_path("%22");
+            assert_eq!(check(&escaped, true), Ok(Checked { priority, escaped: None }));
+            assert_eq!(
+                check(&with_path("\""), true),
+                Ok(Checked { priority, escaped: Some(escaped) })
+            );
+        }
     }
 
     #[test]

@@ -10,6 +10,7 @@
 
 use bytes::{Buf, Bytes};
 use h3::error::Code;
+use meridian_edge_http2::priority::Priority;
 
 use crate::http3::fault::Fault;
 use crate::http3::field_section;
@@ -60,17 +61,19 @@ pub(super) struct Frames {
     state: State,
     begun: Vec<u8>,
     most: usize,
+    /// If the head of the request states one.
+    pub(super) priority: Option<Priority>,
 }
 
 impl Frames {
     /// Of a request.
     pub(super) const fn of_request(most: usize) -> Self {
-        Self { place: Place::Head, state: State::Between, begun: Vec::new(), most }
+        Self { place: Place::Head, state: State::Between, begun: Vec::new(), most, priority: None }
     }
 
     /// Of a stream in one direction.
     pub(super) const fn of_client(most: usize) -> Self {
-        Self { place: Place::Control, state: State::Type, begun: Vec::new(), most }
+        Self { place: Place::Control, state: State::Type, begun: Vec::new(), most, priority: None }
     }
 
     /// Reads `came` up to the next bytes for h3. `None`: it needs more.
@@ -172,8 +175,12 @@ impl Frames {
         self.state = State::Between;
         match kind {
             HEADERS => {
-                field_section::check(payload, self.place == Place::Head)?;
+                let checked = field_section::check(payload, self.place == Place::Head)?;
                 self.place = if self.place == Place::Head { Place::Content } else { Place::End };
+                self.priority = self.priority.or(checked.priority);
+                if let Some(section) = checked.escaped {
+                    return Ok(Some(encode_headers(&section)));
+                }
             }
             SETTINGS => {}
             _ if number(&mut payload).is_some() && payload.is_empty() => {}
@@ -184,6 +191,12 @@ impl Frames {
         }
         Ok(Some(frame))
     }
+}
+
+/// A `HEADERS` frame, with its length in eight bytes.
+fn encode_headers(section: &[u8]) -> Bytes {
+    let length = 0b11 << 62 | section.len() as u64;
+    [&[0x1][..], &length.to_be_bytes(), section].concat().into()
 }
 
 /// The state with so many bytes `left` of a frame.

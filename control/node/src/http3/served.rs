@@ -8,16 +8,18 @@ use std::time::Duration;
 use bytes::Bytes;
 use http::{Request, Response};
 use http_body::Body;
+use meridian_edge_http2::HeaderLimits;
 
+use crate::client_body::ClientBody;
 use crate::http3::connection::Connection;
-use crate::http3::content::Content;
+use crate::interim::Interims;
 use crate::listener::limits::Overdue;
 
 /// The limits of a listener.
 #[derive(Debug, Clone)]
 pub struct Limits {
-    /// A request's head, in bytes.
-    pub head_size: u64,
+    /// Those of a request's headers.
+    pub headers: HeaderLimits,
     /// From the beginning of a request to the end of its head.
     pub head_timeout: Duration,
     /// A client that is silent for so long has left.
@@ -66,9 +68,10 @@ pub trait Handler: Clone + Send + Sync + 'static {
     /// Answers `request`, whose client had the address `peer` when the connection was opened.
     fn answer(
         &self,
-        request: Request<Option<Content<Self::Connection>>>,
+        request: Request<ClientBody>,
         connection: &Arc<Self::Connection>,
         peer: SocketAddr,
+        interims: &Arc<Interims>,
     ) -> impl Future<Output = Response<Self::Body>> + Send;
 
     /// Counts a connection that exceeded a limit.

@@ -19,6 +19,7 @@ use h3::quic::{
     BidiStream, Connection as QuicConnection, ConnectionErrorIncoming, OpenStreams, RecvStream,
     SendStream, StreamErrorIncoming, StreamId, WriteBuf,
 };
+use meridian_edge_http2::priority::Priority;
 use parking_lot::Mutex;
 use quinn::{ConnectionError, ReadError, VarInt, WriteError};
 
@@ -216,6 +217,10 @@ impl<C: Connection> BidiStream<Bytes> for Both<C> {
 
     fn split(mut self) -> (Sending<C>, Receiving<C>) {
         self.sending.state = Progress::Answered;
+        if let Some(priority) = self.receiving.frames.priority {
+            let rank = i32::from(Priority::UNSTATED.urgency) - i32::from(priority.urgency);
+            drop(self.sending.stream.set_priority(rank)); // an error: it has ended already
+        }
         (self.sending, self.receiving)
     }
 }

@@ -8,7 +8,6 @@ use std::thread;
 use bytes::Bytes;
 use http::{Request, Response};
 use http_body_util::Full;
-use hyper::body::Incoming;
 use meridian_config::tls::{CertificateFiles, Tls};
 use meridian_control_tls::authority::{Authority, Scope};
 use meridian_control_tls::client_tls::ClientTls;
@@ -19,11 +18,11 @@ use quinn::{ClientConfig, TransportConfig};
 use tokio::runtime::Builder;
 
 use super::*;
-use crate::http3::content::Content;
+use crate::client_body::ClientBody;
 use crate::listener::answers::Answers;
 use crate::listener::connection::Connection as State;
 use crate::listener::limits::Limits as ListenerLimits;
-use crate::listener::quic::{AnswersHttp3, Beside, Conveyed};
+use crate::listener::quic::Beside;
 use crate::sys;
 
 const CORES: u8 = 4;
@@ -42,17 +41,7 @@ fn hello() -> Response<Full<Bytes>> {
 impl Answers for Hello {
     type Body = Full<Bytes>;
 
-    async fn answer(self, _: Request<Incoming>, _: Arc<State>) -> Response<Full<Bytes>> {
-        hello()
-    }
-}
-
-impl AnswersHttp3 for Hello {
-    async fn answer_http3(
-        self,
-        _: Request<Option<Content<Conveyed>>>,
-        _: Arc<State>,
-    ) -> Response<Full<Bytes>> {
+    async fn answer(self, _: Request<ClientBody>, _: Arc<State>) -> Response<Full<Bytes>> {
         hello()
     }
 }

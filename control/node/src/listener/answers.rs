@@ -5,14 +5,22 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use http::{Request, Response};
-use hyper::body::{Body, Incoming};
+use hyper::body::Body;
 use meridian_config::network::ProxyProtocol;
 
+use crate::client_body::ClientBody;
 use crate::listener::connection::Connection;
 use crate::listener::limits::Overdue;
 
 /// Answers the requests of a listener.
 pub trait Answers: Clone + Send + Sync + 'static {
+    /// Whether it serves the clients of sites, as an edge does. The listener then escapes the targets that hyper
+    /// refuses, and closes connections patiently. Requests have these extensions:
+    /// - `Arc<`[`Interims`](crate::interim::Interims)`>`, if the client can receive any
+    /// - [`Ambiguity`](crate::ambiguous_request::Ambiguity) or
+    ///   [`TooManyHeaders`](meridian_edge_http2::request::TooManyHeaders), if they must be refused
+    const IS_PUBLIC: bool = false;
+
     /// The body of a response.
     type Body: Body<Data = Bytes, Error: Into<Box<dyn std::error::Error + Send + Sync>>>
         + Send
@@ -23,7 +31,7 @@ pub trait Answers: Clone + Send + Sync + 'static {
     /// client leaves.
     fn answer(
         self,
-        request: Request<Incoming>,
+        request: Request<ClientBody>,
         connection: Arc<Connection>,
     ) -> impl Future<Output = Response<Self::Body>> + Send + 'static;
 

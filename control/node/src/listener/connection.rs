@@ -15,12 +15,14 @@ use std::net::IpAddr;
 use std::pin::Pin;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock};
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::Notify;
 use tokio::time::sleep_until;
 
+use crate::http1_framing::Follows;
+use crate::interim::Http1Interims;
 use crate::listener::idle::{Entry, FIRST_REQUEST, IdleConnections, LAST_WORDS};
 use crate::listener::limits::{Limits, Overdue};
 use crate::stream::Handshake;
@@ -60,6 +62,7 @@ pub struct Connection {
     pub(super) retired: Arc<Notify>,
     /// The task must poll again: there is data to flush.
     pub(super) polled: Notify,
+    pub(super) interims: Http1Interims,
     is_reset: AtomicBool,
     closes_when_flushed: AtomicBool,
     tunnel: Mutex<Option<Tunnel>>,
@@ -85,7 +88,12 @@ struct State {
     has_body: bool,
     /// A response has ended, but the kernel may not have all its bytes yet.
     is_unsent: bool,
-    is_ending: bool,
+    /// Set once it is asked to end: how long it may then be without a request.
+    ends_within: Option<Duration>,
+    /// What follows the last HTTP/1 head, until the socket has taken it.
+    follows: Option<Follows>,
+    /// A line of the last HTTP/1 head ended with a bare LF.
+    has_bare_lf: bool,
     entry: Option<Entry>,
 }
 
@@ -104,7 +112,9 @@ impl Connection {
             has_partial_head: false,
             has_body: false,
             is_unsent: false,
-            is_ending: false,
+            ends_within: None,
+            follows: None,
+            has_bare_lf: false,
             entry: Some(idle.add(now + FIRST_REQUEST, Arc::clone(&retired))),
         };
         Arc::new(Self {
@@ -117,6 +127,7 @@ impl Connection {
             closed: Notify::new(),
             retired,
             polled: Notify::new(),
+            interims: Http1Interims::default(),
             is_reset: AtomicBool::new(false),
             closes_when_flushed: AtomicBool::new(false),
             tunnel: Mutex::new(None),
@@ -154,13 +165,14 @@ impl Connection {
     /// dropped when the listener ends what is idle.
     pub fn becomes(&self, tunnel: impl Future<Output = ()> + Send + 'static) {
         let tunnel = Tunnel(Box::pin(tunnel));
+        self.set_follows(Follows::Tunnel);
         *self.tunnel.lock() = Some(tunnel);
     }
 
     /// What it has become, if anything: then it is never idle again.
     pub(super) fn tunnel(&self) -> Option<Pin<Box<dyn Future<Output = ()> + Send>>> {
         let tunnel = self.tunnel.lock().take()?;
-        self.is_asked_to_end();
+        self.is_asked_to_end(LAST_WORDS);
         Some(tunnel.0)
     }
 
@@ -194,7 +206,7 @@ impl Connection {
     }
 
     fn enter_idle(&self, state: &mut State) {
-        if state.entry.is_none() && !state.is_ending {
+        if state.entry.is_none() && state.ends_within.is_none() {
             state.entry = Some(self.idle.add(state.idle_since, Arc::clone(&self.retired)));
         }
     }
@@ -269,12 +281,28 @@ impl Connection {
         }
     }
 
-    /// The task asks it to end after the current requests.
-    pub(super) fn is_asked_to_end(&self) {
+    /// The task asks it to end after the current requests, and cuts it so long after the last one.
+    pub(super) fn is_asked_to_end(&self, within: Duration) {
         let mut state = self.state();
         self.leave_idle(&mut state);
-        (state.is_ending, state.idle_since) = (true, sys::now());
+        (state.ends_within, state.idle_since) = (Some(within), sys::now());
         state.has_body &= state.requests > 0; // an idle connection has read everything
+    }
+
+    pub(super) fn set_follows(&self, follows: Follows) {
+        self.state().follows = Some(follows);
+    }
+
+    pub(super) fn take_follows(&self) -> Option<Follows> {
+        self.state().follows.take()
+    }
+
+    pub(super) fn note_bare_lf(&self) {
+        self.state().has_bare_lf = true;
+    }
+
+    pub(super) fn take_bare_lf(&self) -> bool {
+        std::mem::take(&mut self.state().has_bare_lf)
     }
 
     /// The socket delivered bytes.
@@ -363,7 +391,7 @@ impl Connection {
         if let Some(since) = state.head_since {
             return Some((since + limits.head_timeout, Overdue::Head));
         }
-        let limit = if state.is_ending { LAST_WORDS } else { limits.idle_timeout };
+        let limit = state.ends_within.unwrap_or(limits.idle_timeout);
         Some((state.idle_since + limit, Overdue::Idle))
     }
 }

@@ -1,34 +1,40 @@
 //! One connection, from its first byte to its end.
 
 use std::convert::Infallible;
+use std::fmt::Display;
 use std::io;
 use std::pin::{Pin, pin};
-use std::sync::{Arc, Weak};
+use std::sync::Arc;
+use std::time::Duration;
 
 use bytes::BytesMut;
 use http::header::{CONNECTION, HeaderValue};
-use http::{Request, StatusCode};
-use hyper::body::{Body, Incoming};
-use hyper::rt::Executor;
-use hyper::server::conn::http1::UpgradeableConnection;
-use hyper::server::conn::{http1, http2};
+use http::{Request, StatusCode, Version};
+use hyper::body::Incoming;
+use hyper::server::conn::http1::{self, UpgradeableConnection};
 use hyper::service::service_fn;
 use hyper_util::rt::{TokioIo, TokioTimer};
-use parking_lot::Mutex;
-use tokio::task::{JoinError, JoinSet};
+use tokio::task::JoinError;
 use tokio_util::sync::CancellationToken;
 
+use crate::client_body::ClientBody;
+use crate::http1_framing::Follows;
+use crate::http2::service::Service;
+use crate::http2::{self, Http2};
+use crate::interim::Interims;
+use crate::linger::LingerLimits;
 use crate::listener::answers::Answers;
 use crate::listener::connection::{Connection, Protocol};
 use crate::listener::detect::{Beginning, detect};
-use crate::listener::in_flight::{InFlight, Sent};
+use crate::listener::idle::LAST_WORDS;
+use crate::listener::in_flight::{self, Answering, Sent};
 use crate::listener::limits::{Limits, Overdue};
 use crate::listener::proxy_header::client_behind;
 use crate::listener::socket::Socket;
 use crate::listener::tls::{Handshakes, Tls};
 use crate::sys::TcpStream;
 
-/// Minimum buffer of HTTP/1.1 for a message, and of HTTP/2 for a response.
+/// Minimum buffer of HTTP/1.1 for a message.
 const BUFFER: usize = 64 << 10;
 
 /// State shared by the connections of a listener.
@@ -69,10 +75,10 @@ impl<S: Answers> Conversations<S> {
             }
         };
         connection.speaks(protocol);
-        if protocol == Protocol::Http2 {
-            socket.speaks_http2();
+        match protocol {
+            Protocol::Http1 => self.serve_http1(socket, &connection).await,
+            Protocol::Http2 => self.serve_http2(socket, &connection).await,
         }
-        self.speak(protocol, socket, &connection).await;
     }
 
     /// Reads what comes before the first request: the header of a trusted proxy, if it sends one,
@@ -112,66 +118,64 @@ impl<S: Answers> Conversations<S> {
         Ok(is_http2)
     }
 
-    async fn speak(
-        self: &Arc<Self>,
-        protocol: Protocol,
-        socket: Socket,
-        connection: &Arc<Connection>,
-    ) {
+    async fn serve_http1(self: &Arc<Self>, mut socket: Socket, connection: &Arc<Connection>) {
         let service = service_fn(|request: Request<Incoming>| {
-            let in_flight = InFlight::begin(connection, !request.body().is_end_stream());
-            let answer = self.service.clone().answer(request, Arc::clone(connection));
-            let shared = Arc::clone(self);
+            connection.set_follows(Follows::of(request.body()));
+            let has_interims = S::IS_PUBLIC && request.version() == Version::HTTP_11;
+            let interims = has_interims.then(|| connection.interims.open());
+            let request = request.map(ClientBody::of_http1);
+            let answer = in_flight::answer(&self.service, request, connection, interims.as_ref());
+            let (shared, connection) = (Arc::clone(self), Arc::clone(connection));
             async move {
-                let mut response = answer.await;
+                let mut response = connection.interims.await_response(answer).await;
                 let stays = response.status() == StatusCode::SWITCHING_PROTOCOLS;
-                if protocol == Protocol::Http1 && shared.stop.is_cancelled() && !stays {
+                if shared.stop.is_cancelled() && !stays {
                     response.headers_mut().insert(CONNECTION, HeaderValue::from_static("close"));
                 }
-                Ok::<_, Infallible>(response.map(|body| Sent::new(body, in_flight)))
+                Ok::<_, Infallible>(response)
             }
         });
-        let (socket, limits) = (TokioIo::new(socket), &self.limits);
-        match protocol {
-            Protocol::Http1 => {
-                let mut builder = http1::Builder::new();
-                builder
-                    .timer(TokioTimer::new())
-                    .header_read_timeout(None) // it would count idle time, unlike `overdue`
-                    .max_headers(limits.head_fields)
-                    .max_header_size(limits.head_size)
-                    .max_buf_size(limits.head_size.max(BUFFER));
-                let serving = builder.serve_connection(socket, service).with_upgrades();
-                let end = UpgradeableConnection::graceful_shutdown;
-                self.drive(serving, end, connection, &self.close_idle).await;
-                if let Some(tunnel) = connection.tunnel() {
-                    self.close_idle.run_until_cancelled(tunnel).await;
-                }
-            }
-            Protocol::Http2 => {
-                let streams = Arc::new(Mutex::new(JoinSet::new()));
-                let mut builder = http2::Builder::new(Streams(Arc::downgrade(&streams)));
-                builder
-                    .timer(TokioTimer::new())
-                    .max_header_list_size(u32::try_from(limits.head_size).unwrap_or(u32::MAX))
-                    .max_concurrent_streams(limits.streams)
-                    .max_send_buf_size(BUFFER);
-                let serving = builder.serve_connection(socket, service);
-                // GOAWAY loses nothing: requests sent before it are answered.
-                let end = http2::Connection::graceful_shutdown;
-                self.drive(serving, end, connection, &self.stop).await;
-            }
+        if S::IS_PUBLIC {
+            socket.check_framing();
+        }
+        let mut builder = http1::Builder::new();
+        builder
+            .timer(TokioTimer::new())
+            .header_read_timeout(None) // it would count idle time, unlike `overdue`
+            .max_headers(self.limits.head_fields)
+            .max_header_size(self.limits.head_size)
+            .max_buf_size(self.limits.head_size.max(BUFFER));
+        let serving = builder.serve_connection(TokioIo::new(socket), service).with_upgrades();
+        let end = UpgradeableConnection::graceful_shutdown;
+        self.drive(serving, end, connection, &self.close_idle, LAST_WORDS).await;
+        if let Some(tunnel) = connection.tunnel() {
+            self.close_idle.run_until_cancelled(tunnel).await;
         }
     }
 
+    async fn serve_http2(&self, socket: Socket, connection: &Arc<Connection>) {
+        let limits = &self.limits;
+        let limits =
+            meridian_edge_http2::Limits { streams: limits.streams, headers: limits.headers() };
+        // The end of a download may still be in the kernel.
+        let linger = if S::IS_PUBLIC { self.limits.send_timeout } else { LAST_WORDS };
+        let (protocol, streams) =
+            (http2::Protocol::new(limits), Streams { service: &self.service, connection });
+        let serving = Http2::new(socket, protocol, &[], streams, LingerLimits::of_download(linger));
+        // GOAWAY loses nothing: requests sent before it are answered.
+        let end = |mut serving: Pin<&mut Box<Http2<_, _>>>| serving.end_gracefully();
+        self.drive(serving, end, connection, &self.stop, linger).await;
+    }
+
     /// Polls a connection until it ends by itself, by a deadline, by its service or by the
-    /// listener. `end` asks it to end after the requests in flight.
-    async fn drive<C: Future<Output = hyper::Result<()>>>(
+    /// listener. `end` asks it to end after the requests in flight; after `stop` it has `linger` for that.
+    async fn drive<E: Display, C: Future<Output = Result<(), E>>>(
         &self,
         serving: C,
         end: impl Fn(Pin<&mut C>),
         connection: &Connection,
         stop: &CancellationToken,
+        linger: Duration,
     ) {
         let mut serving = pin!(serving);
         let mut is_ending = false;
@@ -199,24 +203,28 @@ impl<S: Answers> Conversations<S> {
                 () = connection.retired.notified(), if !is_ending => {}
             }
             is_ending = true;
-            connection.is_asked_to_end();
+            connection.is_asked_to_end(if stop.is_cancelled() { linger } else { LAST_WORDS });
             end(serving.as_mut());
         }
     }
 }
 
-/// The streams of one HTTP/2 connection, which ends them.
-#[derive(Debug, Clone)]
-struct Streams(Weak<Mutex<JoinSet<()>>>);
+/// Answers the streams of one HTTP/2 connection.
+struct Streams<'c, S> {
+    service: &'c S,
+    connection: &'c Arc<Connection>,
+}
 
-impl<F: Future<Output = ()> + Send + 'static> Executor<F> for Streams {
-    fn execute(&self, stream: F) {
-        let Some(streams) = self.0.upgrade() else { return };
-        let mut streams = streams.lock();
-        while let Some(ended) = streams.try_join_next() {
-            report(ended);
-        }
-        streams.spawn(stream);
+impl<S: Answers> Service for Streams<'_, S> {
+    type Body = Sent<S::Body>;
+    type Answer = Answering<S::Body>;
+
+    fn answer(&self, request: Request<ClientBody>, interims: &Arc<Interims>) -> Self::Answer {
+        in_flight::answer(self.service, request, self.connection, Some(interims))
+    }
+
+    fn flushed(&self) {
+        self.connection.flushed();
     }
 }
 

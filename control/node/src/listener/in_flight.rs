@@ -1,24 +1,66 @@
-//! One request, from its head until its response is sent.
+//! One request in any HTTP version, from its head until its response is sent.
 
 use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Context, Poll};
 
 use bytes::Bytes;
+use http::header::{CONNECTION, HeaderValue};
+use http::{Request, Response, StatusCode, Version};
 use hyper::body::{Body, Frame, SizeHint};
+use meridian_edge_http2::request::TooManyHeaders;
 
+use crate::ambiguous_request::find_ambiguity;
+use crate::client_body::ClientBody;
+use crate::interim::Interims;
+use crate::listener::answers::Answers;
 use crate::listener::connection::Connection;
+
+/// The future of a response.
+pub(super) type Answering<B> = Pin<Box<dyn Future<Output = Response<Sent<B>>> + Send>>;
+
+/// Has `service` answer a request. `interims`: set if the client can receive any.
+pub(super) fn answer<S: Answers>(
+    service: &S,
+    mut request: Request<ClientBody>,
+    connection: &Arc<Connection>,
+    interims: Option<&Arc<Interims>>,
+) -> Answering<S::Body> {
+    let in_flight = InFlight::begin(connection, !request.body().is_end_stream());
+    let mut closes = false;
+    if S::IS_PUBLIC {
+        if let Some(ambiguity) = find_ambiguity(&request, connection.take_bare_lf()) {
+            closes = request.version() < Version::HTTP_2; // the next bytes could belong to this request
+            request.extensions_mut().insert(ambiguity);
+        }
+        if let Some(interims) = interims {
+            request.extensions_mut().insert(Arc::clone(interims));
+        }
+    } else if request.extensions().get::<TooManyHeaders>().is_some() {
+        let mut refusal = Response::new(Sent::new(None, in_flight));
+        *refusal.status_mut() = StatusCode::REQUEST_HEADER_FIELDS_TOO_LARGE;
+        return Box::pin(std::future::ready(refusal));
+    }
+    let answer = service.clone().answer(request, Arc::clone(connection));
+    Box::pin(async move {
+        let mut response = answer.await;
+        if closes {
+            response.headers_mut().insert(CONNECTION, HeaderValue::from_static("close"));
+        }
+        response.map(|body| Sent::new(Some(body), in_flight))
+    })
+}
 
 /// A request in flight on a connection.
 #[derive(Debug)]
-pub(crate) struct InFlight {
+struct InFlight {
     connection: Arc<Connection>,
     is_sending: bool,
 }
 
 impl InFlight {
     /// `has_body` tells whether a request body may follow.
-    pub(super) fn begin(connection: &Arc<Connection>, has_body: bool) -> Self {
+    fn begin(connection: &Arc<Connection>, has_body: bool) -> Self {
         connection.begin(has_body);
         Self { connection: Arc::clone(connection), is_sending: false }
     }
@@ -43,12 +85,13 @@ impl Drop for InFlight {
 /// data.
 #[derive(Debug)]
 pub(crate) struct Sent<B> {
-    body: B,
+    /// `None`: the listener refuses the request.
+    body: Option<B>,
     in_flight: InFlight,
 }
 
 impl<B> Sent<B> {
-    pub(super) fn new(body: B, mut in_flight: InFlight) -> Self {
+    fn new(body: Option<B>, mut in_flight: InFlight) -> Self {
         in_flight.sends(true);
         Self { body, in_flight }
     }
@@ -63,16 +106,17 @@ impl<B: Body<Data = Bytes> + Unpin> Body for Sent<B> {
         context: &mut Context<'_>,
     ) -> Poll<Option<Result<Frame<Bytes>, B::Error>>> {
         let this = self.get_mut();
-        let frame = Pin::new(&mut this.body).poll_frame(context);
+        let Some(body) = &mut this.body else { return Poll::Ready(None) };
+        let frame = Pin::new(body).poll_frame(context);
         this.in_flight.sends(frame.is_ready());
         frame
     }
 
     fn is_end_stream(&self) -> bool {
-        self.body.is_end_stream()
+        self.body.as_ref().is_none_or(B::is_end_stream)
     }
 
     fn size_hint(&self) -> SizeHint {
-        self.body.size_hint()
+        self.body.as_ref().map_or(SizeHint::with_exact(0), B::size_hint)
     }
 }

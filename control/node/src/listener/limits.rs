@@ -2,6 +2,8 @@
 
 use std::time::Duration;
 
+use meridian_edge_http2::HeaderLimits;
+
 use crate::listener::tls::Tls;
 
 /// Limits of the connections of a listener.
@@ -27,6 +29,13 @@ pub struct Limits {
     pub drain_timeout: Duration,
     /// TLS at the same port, if the listener offers it.
     pub tls: Option<Tls>,
+}
+
+impl Limits {
+    /// Those of a request's headers.
+    pub(super) const fn headers(&self) -> HeaderLimits {
+        HeaderLimits { size: self.head_size, count: self.head_fields }
+    }
 }
 
 /// A limit that a connection exceeded.

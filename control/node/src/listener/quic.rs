@@ -13,28 +13,19 @@ use meridian_config::network::ProxyProtocol;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio_util::sync::CancellationToken;
 
+use crate::client_body::ClientBody;
 use crate::http3;
 use crate::http3::Server;
-use crate::http3::content::Content;
 use crate::http3::offer::Http3;
 use crate::http3::served::{Entered, Handler, Listener};
 use crate::http3::strays::Strays;
+use crate::interim::Interims;
 use crate::listener::answers::Answers;
 use crate::listener::connection::{Connection, Protocol};
-use crate::listener::idle::IdleConnections;
-use crate::listener::in_flight::{InFlight, Sent};
+use crate::listener::idle::{IdleConnections, LAST_WORDS};
+use crate::listener::in_flight::{self, Sent};
 use crate::listener::limits::{Limits, Overdue};
 use crate::stream::Handshake;
-
-/// Answers requests over HTTP/3, too.
-pub trait AnswersHttp3: Answers {
-    /// Like [`Answers::answer`].
-    fn answer_http3(
-        self,
-        request: Request<Option<Content<Conveyed>>>,
-        connection: Arc<Connection>,
-    ) -> impl Future<Output = Response<Self::Body>> + Send + 'static;
-}
 
 /// Serves HTTP/3 at `socket` until `stop`, then drains. `node` is the name of this node.
 ///
@@ -44,7 +35,7 @@ pub async fn serve(
     socket: UdpSocket,
     http3: Arc<Http3>,
     limits: Limits,
-    service: impl AnswersHttp3,
+    service: impl Answers,
     node: String,
     stop: CancellationToken,
 ) -> io::Result<()> {
@@ -64,7 +55,7 @@ pub(crate) struct Beside<S> {
     ending: CancellationToken,
 }
 
-impl<S: AnswersHttp3> Beside<S> {
+impl<S: Answers> Beside<S> {
     pub(crate) fn new(service: S, limits: Limits) -> Self {
         let permits = Semaphore::new(limits.connections.min(Semaphore::MAX_PERMITS));
         Self {
@@ -79,7 +70,7 @@ impl<S: AnswersHttp3> Beside<S> {
     pub(crate) fn limits_of_http3(&self) -> http3::served::Limits {
         let limits = &self.limits;
         http3::served::Limits {
-            head_size: limits.head_size as u64,
+            headers: limits.headers(),
             head_timeout: limits.head_timeout,
             send_timeout: limits.send_timeout,
             streams: limits.streams,
@@ -88,7 +79,7 @@ impl<S: AnswersHttp3> Beside<S> {
     }
 }
 
-impl<S: AnswersHttp3> Listener for Beside<S> {
+impl<S: Answers> Listener for Beside<S> {
     type Handler = Answering<S>;
     type Entry = (OwnedSemaphorePermit, Box<dyn Send>);
 
@@ -118,7 +109,7 @@ impl<S: AnswersHttp3> Listener for Beside<S> {
 }
 
 /// A connection over HTTP/3.
-pub struct Conveyed {
+pub(crate) struct Conveyed {
     state: Arc<Connection>,
     limits: Arc<Limits>,
     /// Counts a limit that it exceeded.
@@ -175,7 +166,7 @@ impl http3::connection::Connection for Conveyed {
             if limit != Overdue::Idle {
                 return;
             }
-            self.state.is_asked_to_end();
+            self.state.is_asked_to_end(LAST_WORDS);
             self.ending.cancel();
         }
     }
@@ -185,19 +176,18 @@ impl http3::connection::Connection for Conveyed {
 #[derive(Clone)]
 pub(crate) struct Answering<S>(S);
 
-impl<S: AnswersHttp3> Handler for Answering<S> {
+impl<S: Answers> Handler for Answering<S> {
     type Connection = Conveyed;
     type Body = Sent<S::Body>;
 
     fn answer(
         &self,
-        request: Request<Option<Content<Conveyed>>>,
+        request: Request<ClientBody>,
         connection: &Arc<Conveyed>,
         _peer: SocketAddr,
+        interims: &Arc<Interims>,
     ) -> impl Future<Output = Response<Sent<S::Body>>> + Send {
-        let in_flight = InFlight::begin(&connection.state, request.body().is_some());
-        let answer = self.0.clone().answer_http3(request, Arc::clone(&connection.state));
-        async move { answer.await.map(|body| Sent::new(body, in_flight)) }
+        in_flight::answer(&self.0, request, &connection.state, Some(interims))
     }
 
     fn overdue(&self, limit: Overdue) {

@@ -4,42 +4,48 @@ use std::io::{self, IoSlice};
 use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Context, Poll, ready};
-use std::time::Duration;
 
 use bytes::{Buf, Bytes, BytesMut};
 use rustls::ServerConfig;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
-use tokio::time::{Sleep, sleep};
 
-use crate::http2_frames::Traffic;
+use crate::http1_framing::Framing;
+use crate::http2::service::Transport;
+use crate::linger::{Linger, LingerLimits};
 use crate::listener::connection::Connection;
 use crate::stream::{Handshake, Stream};
 use crate::sys::{self, TcpStream};
-
-/// How long to discard unread input before closing.
-const LINGER: Duration = Duration::from_secs(1);
 
 /// A client's socket.
 #[derive(Debug)]
 pub(super) struct Socket {
     stream: Stream,
-    /// Bytes read during protocol detection.
+    /// Bytes that were read, but not passed on.
     early: Bytes,
     connection: Arc<Connection>,
-    /// Over HTTP/2.
-    traffic: Option<Box<Traffic>>,
-    lingering: Option<Pin<Box<Sleep>>>,
+    /// Over HTTP/1, for a public service.
+    framing: Option<Framing>,
+    /// The unsent rest of interim responses.
+    interims: Bytes,
+    lingering: Option<Box<Linger>>,
 }
 
 impl Socket {
     pub(super) fn new(stream: TcpStream, connection: Arc<Connection>) -> Self {
         let stream = Stream::Clear(stream);
-        Self { stream, early: Bytes::new(), connection, traffic: None, lingering: None }
+        Self {
+            stream,
+            early: Bytes::new(),
+            connection,
+            framing: None,
+            interims: Bytes::new(),
+            lingering: None,
+        }
     }
 
-    /// From now on the socket carries HTTP/2, with the preface of the client first.
-    pub(super) fn speaks_http2(&mut self) {
-        self.traffic = Some(Box::default());
+    /// From now on the socket carries HTTP/1 for a public service, and passes on one message at a time.
+    pub(super) fn check_framing(&mut self) {
+        self.framing = Some(Framing::new());
     }
 
     /// Puts `early` back, to be read again.
@@ -58,24 +64,62 @@ impl Socket {
         Ok(stream.handshake())
     }
 
-    fn came(&mut self, bytes: &[u8]) {
-        self.connection.read_some();
-        if let Some(traffic) = &mut self.traffic {
-            traffic.came(bytes);
-        }
-    }
-
-    fn note(&mut self, slices: &[IoSlice<'_>], written: &Poll<io::Result<usize>>) {
+    fn note(&self, written: &Poll<io::Result<usize>>) {
         match written {
-            Poll::Ready(Ok(bytes)) => {
-                self.connection.wrote(true);
-                if let Some(traffic) = &mut self.traffic {
-                    traffic.went(slices, *bytes);
-                }
-            }
+            Poll::Ready(Ok(_)) => self.connection.wrote(true),
             Poll::Pending => self.connection.wrote(false),
             Poll::Ready(Err(_)) => {}
         }
+    }
+
+    /// Finishes interim responses: nothing else may be written in between.
+    fn poll_interims(&mut self, context: &mut Context<'_>) -> Poll<io::Result<()>> {
+        while !self.interims.is_empty() {
+            let written = Pin::new(&mut self.stream).poll_write(context, &self.interims);
+            self.note(&written);
+            match ready!(written)? {
+                0 => return Poll::Ready(Err(io::ErrorKind::WriteZero.into())),
+                bytes => self.interims.advance(bytes),
+            }
+        }
+        Poll::Ready(Ok(()))
+    }
+
+    /// Returns whether a line of a head ended with a bare LF.
+    fn poll_pass(
+        &mut self,
+        context: &mut Context<'_>,
+        into: &mut ReadBuf<'_>,
+    ) -> Poll<io::Result<bool>> {
+        let Self { stream, early, connection, framing, .. } = self;
+        let Some(framing) = framing else {
+            if early.is_empty() {
+                ready!(Pin::new(stream).poll_read(context, into))?;
+            } else {
+                into.put_slice(&early.split_to(early.len().min(into.remaining())));
+            }
+            return Poll::Ready(Ok(false));
+        };
+        match connection.take_follows() {
+            Some(follows) => framing.set_body(follows),
+            // hyper reads on after the handler has set what follows.
+            None if matches!(framing, Framing::HeadDone) => return Poll::Pending,
+            None => {}
+        }
+        if !early.is_empty() {
+            return Poll::Ready(framing.pass_ahead(early, into));
+        }
+        let start = into.filled().len();
+        ready!(Pin::new(stream).poll_read(context, into))?;
+        Poll::Ready(framing.pass_read(early, into, start))
+    }
+}
+
+impl Transport for Socket {
+    const HOLDS: bool = true;
+
+    fn tcp(&self) -> Option<&TcpStream> {
+        self.stream.tcp()
     }
 }
 
@@ -96,24 +140,18 @@ impl AsyncRead for Socket {
         context: &mut Context<'_>,
         into: &mut ReadBuf<'_>,
     ) -> Poll<io::Result<()>> {
-        if let Some(traffic) = &mut self.traffic {
-            ready!(traffic.poll_pause(context));
-        }
-        if self.early.has_remaining() {
-            let length = self.early.len().min(into.remaining());
-            let early = self.early.split_to(length);
-            into.put_slice(&early);
-            self.came(&early);
-            return Poll::Ready(Ok(()));
-        }
         let before = into.filled().len();
-        let outcome = Pin::new(&mut self.stream).poll_read(context, into);
-        if let Some(came @ [_, ..]) = into.filled().get(before..) {
-            self.came(came);
-        } else if outcome.is_pending() {
+        let Poll::Ready(has_bare_lf) = self.poll_pass(context, into)? else {
             self.connection.read_none();
+            return Poll::Pending;
+        };
+        if has_bare_lf {
+            self.connection.note_bare_lf();
         }
-        outcome
+        if into.filled().len() > before {
+            self.connection.read_some();
+        }
+        Poll::Ready(Ok(()))
     }
 }
 
@@ -123,8 +161,9 @@ impl AsyncWrite for Socket {
         context: &mut Context<'_>,
         bytes: &[u8],
     ) -> Poll<io::Result<usize>> {
+        ready!(self.poll_interims(context))?;
         let written = Pin::new(&mut self.stream).poll_write(context, bytes);
-        self.note(&[IoSlice::new(bytes)], &written);
+        self.note(&written);
         written
     }
 
@@ -133,8 +172,9 @@ impl AsyncWrite for Socket {
         context: &mut Context<'_>,
         slices: &[IoSlice<'_>],
     ) -> Poll<io::Result<usize>> {
+        ready!(self.poll_interims(context))?;
         let written = Pin::new(&mut self.stream).poll_write_vectored(context, slices);
-        self.note(slices, &written);
+        self.note(&written);
         written
     }
 
@@ -142,8 +182,11 @@ impl AsyncWrite for Socket {
         self.stream.is_write_vectored()
     }
 
-    /// HTTP flushes when its own buffer is empty: the kernel then has all bytes so far.
+    /// HTTP flushes when its own buffer is empty: then interim responses are sent, and the kernel has all bytes so far.
     fn poll_flush(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
+        ready!(self.poll_interims(context))?;
+        self.interims = self.connection.interims.take().into();
+        ready!(self.poll_interims(context))?;
         ready!(Pin::new(&mut self.stream).poll_flush(context))?;
         self.connection.flushed();
         Poll::Ready(Ok(()))
@@ -156,18 +199,8 @@ impl AsyncWrite for Socket {
                 return Poll::Ready(Ok(()));
             }
         }
-        let mut lingering = self.lingering.take().unwrap_or_else(|| Box::pin(sleep(LINGER)));
-        if lingering.as_mut().poll(context).is_ready() {
-            return Poll::Ready(Ok(()));
-        }
-        self.lingering = Some(lingering);
-        let mut rest = [0; 4_096];
-        loop {
-            let mut into = ReadBuf::new(&mut rest);
-            ready!(Pin::new(&mut self.stream).poll_read(context, &mut into))?;
-            if into.filled().is_empty() {
-                return Poll::Ready(Ok(()));
-            }
-        }
+        let Self { stream, framing, lingering, .. } = &mut *self;
+        let limits = if framing.is_some() { LingerLimits::UPLOAD } else { LingerLimits::BRIEF };
+        lingering.get_or_insert_with(|| Linger::begin(limits)).poll(stream, context).map(Ok)
     }
 }

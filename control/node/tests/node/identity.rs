@@ -12,8 +12,8 @@ use std::time::Duration;
 use bytes::Bytes;
 use http::{Request, Response};
 use http_body_util::Empty;
-use hyper::body::Incoming;
 use meridian_config::identity::Identity as Config;
+use meridian_control_node::client_body::ClientBody;
 use meridian_control_node::identity::{Identity, Stranger};
 use meridian_control_node::listener::answers::Answers;
 use meridian_control_node::listener::connection::Connection;
@@ -40,7 +40,7 @@ struct Service(Arc<AtomicUsize>);
 impl Answers for Service {
     type Body = Empty<Bytes>;
 
-    async fn answer(self, _: Request<Incoming>, _: Arc<Connection>) -> Response<Empty<Bytes>> {
+    async fn answer(self, _: Request<ClientBody>, _: Arc<Connection>) -> Response<Empty<Bytes>> {
         Response::new(Empty::new())
     }
 

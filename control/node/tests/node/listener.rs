@@ -10,7 +10,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use http::{Request, Response};
 use http_body_util::Empty;
-use hyper::body::Incoming;
+use meridian_control_node::client_body::ClientBody;
 use meridian_control_node::listener::answers::Answers;
 use meridian_control_node::listener::connection::Connection;
 use meridian_control_node::listener::limits::Limits;
@@ -43,7 +43,7 @@ impl Answers for Service {
 
     async fn answer(
         self,
-        request: Request<Incoming>,
+        request: Request<ClientBody>,
         _connection: Arc<Connection>,
     ) -> Response<Empty<Bytes>> {
         self.begun.fetch_add(1, Ordering::Relaxed);

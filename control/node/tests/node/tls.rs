@@ -9,8 +9,8 @@ use std::time::Duration;
 use bytes::Bytes;
 use http::{Request, Response};
 use http_body_util::{BodyExt, Full};
-use hyper::body::Incoming;
 use hyper_util::rt::{TokioExecutor, TokioIo};
+use meridian_control_node::client_body::ClientBody;
 use meridian_control_node::listener::answers::Answers;
 use meridian_control_node::listener::connection::Connection;
 use meridian_control_node::listener::limits::Limits;
@@ -44,7 +44,7 @@ impl Answers for Service {
 
     async fn answer(
         self,
-        request: Request<Incoming>,
+        request: Request<ClientBody>,
         connection: Arc<Connection>,
     ) -> Response<Full<Bytes>> {
         let version = request.version();

@@ -3,7 +3,7 @@
 //! The edge pins an origin connection to it. It never enters the pool, and ends with the client's connection.
 
 use http::request::Parts;
-use http::{HeaderValue, Request, Response, Uri, Version};
+use http::{HeaderValue, Response, Uri};
 use hyper::body::Incoming;
 use hyper::client::conn::http1::{SendRequest, handshake};
 use meridian_control_node::connection_auth::DEDICATED;
@@ -12,6 +12,7 @@ use tokio::task::JoinSet;
 use tower_service::Service;
 
 use crate::front::site::connector::Connector;
+use crate::front::site::fields::build_request;
 use crate::front::site::upload::Lent;
 use crate::net::refusal::Refusal;
 
@@ -48,11 +49,7 @@ impl Dedicated {
         target: Uri,
         body: Lent,
     ) -> Result<Response<Incoming>, Refusal> {
-        let mut request = Request::new(body);
-        *request.method_mut() = head.method.clone();
-        *request.uri_mut() = target;
-        *request.version_mut() = Version::HTTP_11;
-        *request.headers_mut() = head.headers.clone();
+        let mut request = build_request(head, target, body);
         request.headers_mut().insert(DEDICATED, HeaderValue::from_static("yes"));
         self.sender.send_request(request).await.map_err(|error| {
             Refusal::new(

@@ -4,10 +4,16 @@
 //! - What a client says of itself (`X-Forwarded-*`, `Forwarded`, `X-Real-IP`) goes no further, unless it is a
 //!   trusted proxy, and no field of Meridian's own nodes does.
 
+use std::sync::Arc;
+
 use http::header::{self, HeaderMap, HeaderName};
 use http::request::Parts;
-use http::{HeaderValue, Version};
+use http::{HeaderValue, Request, Uri, Version};
+use hyper::ext::on_informational;
+use meridian_control_node::client_body::expects_continue;
 use meridian_control_node::forwarded::X_FORWARDED_FOR;
+use meridian_control_node::interim::Interims;
+use meridian_control_node::trailers::{TE_PACKED, accepts_trailers};
 use meridian_control_wire::problem::ErrorCode;
 
 use crate::front::site::client::{Client, X_FORWARDED_HOST, X_FORWARDED_PROTO};
@@ -72,11 +78,12 @@ impl Sender {
     /// Makes the head of a client's request one for an edge.
     pub(super) fn introduce(&self, head: &mut Parts, client: &Client, upgrades: bool) {
         let protocol = head.headers.get(header::UPGRADE).filter(|_| upgrades).cloned();
-        let takes_trailers = takes_trailers(&head.headers);
+        let takes_trailers = accepts_trailers(&head.headers);
         let fields = &mut head.headers;
         end_hop(fields);
-        fields.remove(header::EXPECT); // this node has said 100 by the time the body goes on
-        join_cookies(fields);
+        if expects_continue(fields) {
+            fields.remove(header::EXPECT); // this node has sent 100 by the time the body goes on
+        }
         drop_claims(fields, client.is_trusted);
         if fields.contains_key(X_REAL_IP) {
             fields.insert(TRUSTED_PROXY, HeaderValue::from_static("yes"));
@@ -104,10 +111,24 @@ impl Sender {
             fields.insert(header::UPGRADE, protocol);
             fields.insert(header::CONNECTION, HeaderValue::from_static("upgrade"));
         } else if takes_trailers {
-            fields.insert(header::TE, HeaderValue::from_static("trailers"));
+            fields.insert(header::TE, TE_PACKED);
             fields.insert(header::CONNECTION, HeaderValue::from_static("te"));
         }
     }
+}
+
+/// The request with this head for an edge. Its interim responses go to the client.
+pub(super) fn build_request<B>(head: &Parts, target: Uri, body: B) -> Request<B> {
+    let mut request = Request::new(body);
+    *request.method_mut() = head.method.clone();
+    *request.uri_mut() = target;
+    *request.headers_mut() = head.headers.clone();
+    if let Some(interims) = head.extensions.get::<Arc<Interims>>().cloned() {
+        on_informational(&mut request, move |interim| {
+            interims.forward(interim.status(), interim.headers().clone())
+        });
+    }
+    request
 }
 
 /// Takes out what was said to this node alone.
@@ -118,24 +139,6 @@ pub(super) fn end_hop(fields: &mut HeaderMap) {
         named.filter_map(|name| HeaderName::from_bytes(name.trim().as_bytes()).ok()).collect();
     for name in named.iter().chain(&HOP_BY_HOP) {
         fields.remove(name);
-    }
-}
-
-fn takes_trailers(fields: &HeaderMap) -> bool {
-    let lines = fields.get_all(header::TE).iter().filter_map(|line| line.to_str().ok());
-    let mut codings = lines.flat_map(|line| line.split(','));
-    codings.any(|coding| coding.trim().eq_ignore_ascii_case("trailers"))
-}
-
-/// HTTP/2 clients may send each cookie in a line of its own, which HTTP/1.1 does not know
-/// (RFC 9113 §8.2.3).
-fn join_cookies(fields: &mut HeaderMap) {
-    let lines: Vec<&[u8]> =
-        fields.get_all(header::COOKIE).iter().map(HeaderValue::as_bytes).collect();
-    if lines.len() > 1
-        && let Ok(joined) = HeaderValue::from_bytes(&lines.join(&b"; "[..]))
-    {
-        fields.insert(header::COOKIE, joined);
     }
 }
 
@@ -203,14 +206,18 @@ mod tests {
             ("forwarded", "for=198.51.100.1"),
             ("meridian-secret", "guessed"),
             ("meridian-node", "fra-1"),
-            ("cookie", "a=b"),
-            ("cookie", "c=d"),
+            ("cookie", "a=b; c=d"),
             ("te", "trailers, deflate"),
             ("expect", "100-continue"),
         ];
         let common = ["accept: text/html", "connection: te", "cookie: a=b; c=d"];
         let secret = "meridian-secret: 0123456789abcdef";
-        let own = ["host: shop.example", "meridian-https-port: 8443", secret, "te: trailers"];
+        let own = [
+            "host: shop.example",
+            "meridian-https-port: 8443",
+            secret,
+            "te: trailers, meridian-trailer",
+        ];
         let untrusted = [
             "via: 1.1 front-1",
             "x-forwarded-for: 192.0.2.7",
@@ -230,7 +237,12 @@ mod tests {
             "x-real-ip: 198.51.100.1",
         ];
         let forwarded = ["forwarded: for=198.51.100.1"];
-        let own = ["host: shop.example", secret, "meridian-trusted-proxy: yes", "te: trailers"];
+        let own = [
+            "host: shop.example",
+            secret,
+            "meridian-trusted-proxy: yes",
+            "te: trailers, meridian-trailer",
+        ];
         let want = [&common[..], &forwarded, &own, &trusted].concat();
         assert_eq!(introduced(&said, "192.0.2.0/24", false), want);
     }

@@ -12,19 +12,21 @@ use std::time::Duration;
 
 use http::request::Parts;
 use http::uri::{PathAndQuery, Scheme};
-use http::{Request, Response, Uri, Version};
+use http::{Request, Response, Uri, header};
 use hyper::body::Incoming;
 use hyper_util::client::legacy::{Client, Error};
 use hyper_util::rt::{TokioExecutor, TokioTimer};
 use meridian_config::units::NodeName;
 use meridian_control_node::connection_auth::has_connection_auth;
 use meridian_control_node::listener::connection::Connection;
+use meridian_control_node::trailers::is_grpc;
 use meridian_control_wire::problem::ErrorCode;
 
 use crate::front::door::Door;
 use crate::front::redirect::{Asked, no_edge};
 use crate::front::site::connector::Connector;
 use crate::front::site::dedicated::Dedicated;
+use crate::front::site::fields::build_request;
 use crate::front::site::upload::{Lent, Upload};
 use crate::net::refusal::Refusal;
 
@@ -36,6 +38,9 @@ const IDLE: Duration = Duration::from_secs(30);
 
 /// Idle connections to one edge.
 const MAX_IDLE: usize = 1_024;
+
+/// How long a gRPC call may be silent before its response headers: the default of edges.
+const GRPC_SILENCE: Duration = Duration::from_secs(3_600);
 
 /// Sends requests to edges.
 #[derive(Debug)]
@@ -78,10 +83,12 @@ impl Tries {
         upload: &Upload,
         single: Option<&Connection>,
     ) -> Result<Response<Incoming>, Refusal> {
+        let is_call = head.headers.get(header::CONTENT_TYPE).is_some_and(is_grpc);
+        let limit = if is_call { self.patience.max(GRPC_SILENCE) } else { self.patience };
         tokio::select! { // dropping the exchange closes its connection
             answer = self.ask_edges(door, asked, head, upload, single) => answer,
-            () = upload.silence(self.patience) => {
-                let detail = format!("no edge responded within {:?}", self.patience);
+            () = upload.silence(limit) => {
+                let detail = format!("no edge responded within {limit:?}");
                 Err(Refusal::new(ErrorCode::UpstreamTimeout, detail))
             }
         }
@@ -179,12 +186,7 @@ fn request(
     let target = target.path_and_query(path.clone()).build().map_err(|error| {
         Refusal::new(ErrorCode::BadRequest, format!("the target cannot be forwarded: {error}"))
     })?;
-    let mut request = Request::new(body);
-    *request.method_mut() = head.method.clone();
-    *request.uri_mut() = target;
-    *request.version_mut() = Version::HTTP_11;
-    *request.headers_mut() = head.headers.clone();
-    Ok(request)
+    Ok(build_request(head, target, body))
 }
 
 /// Whether the connection ended before the head of an answer, and not because of what either side said.

@@ -10,22 +10,17 @@ use std::task::{Context, Poll};
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
-use http_body_util::{Either, Empty};
-use hyper::body::{Body, Frame, Incoming, SizeHint};
-use meridian_control_node::http3::content::Content;
-use meridian_control_node::listener::quic::Conveyed;
+use hyper::body::{Body, Frame, SizeHint};
+use meridian_control_node::client_body::ClientBody;
 use meridian_control_node::sys;
 use parking_lot::{Mutex, MutexGuard};
 use tokio::time::sleep_until;
 
 type Failure = Box<dyn std::error::Error + Send + Sync>;
 
-/// What a client sends: over TCP, or over HTTP/3, where there may be nothing.
-pub(super) type Received = Either<Incoming, Either<Content<Conveyed>, Empty<Bytes>>>;
-
 /// The body of a request.
 #[derive(Debug)]
-pub(super) struct Upload<B = Received> {
+pub(super) struct Upload<B = ClientBody> {
     is_empty: bool,
     hint: SizeHint,
     state: Arc<Mutex<State<B>>>,
@@ -81,7 +76,7 @@ impl<B: Body> Upload<B> {
 
 /// A body on its way to one edge.
 #[derive(Debug)]
-pub(super) struct Lent<B = Received> {
+pub(super) struct Lent<B = ClientBody> {
     is_empty: bool,
     hint: SizeHint,
     state: Arc<Mutex<State<B>>>,

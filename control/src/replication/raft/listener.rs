@@ -14,8 +14,8 @@ use std::time::{Duration, Instant};
 use bytes::Bytes;
 use http::{HeaderMap, Request, StatusCode};
 use http_body_util::{BodyExt, Limited};
-use hyper::body::Incoming;
 use meridian_config::units::NodeName;
+use meridian_control_node::client_body::ClientBody;
 use meridian_control_node::response::{Answer, json};
 use meridian_control_node::sys;
 use meridian_control_node::tokens::Fingerprint;
@@ -93,7 +93,7 @@ impl Listener {
     pub(crate) async fn answer(
         &self,
         rpc: Rpc,
-        request: Request<Incoming>,
+        request: Request<ClientBody>,
         from: IpAddr,
     ) -> Result<Answer, Refusal> {
         self.check(rpc, request.headers(), from)?;

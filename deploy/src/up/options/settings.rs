@@ -87,6 +87,8 @@ pub(super) fn read_origin_settings(file: &Path) -> Result<Table, CommandError> {
     // Its paths start at the folder of this file now, and not at that of the nodes.
     if let Some(mut tls) = edge.origin.into_iter().find_map(|origin| origin.tls) {
         tls.resolve(&std::env::current_dir().map_err(|error| reject_file(file, error))?);
+        // As without this table, `up` offers HTTP/2.
+        tls.http2 |= table.get("tls").is_some_and(|said| said.get("http2").is_none());
         let tls = Value::try_from(&tls).map_err(|error| reject_file(file, error))?;
         table.insert("tls".to_owned(), tls);
     }

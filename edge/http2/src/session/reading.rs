@@ -10,6 +10,7 @@ use http::{HeaderMap, Request, StatusCode};
 
 use crate::decoder::{TOO_LARGE, decode};
 use crate::frame::{self, Code, Fault, Frame};
+use crate::priority::Priority;
 use crate::request::Fields;
 use crate::session::{End, Expects, LAST_PING, Session, Stream, Unfinished};
 use crate::window::Window;
@@ -22,6 +23,7 @@ const MAX_REFUSED: usize = 128 << 10;
 const NO_PREFACE: Fault = Fault::new(Code::Protocol, "invalid HTTP/2 connection preface");
 const OUT_OF_PLACE: Fault = Fault::new(Code::Protocol, "unexpected frame");
 const WRONG_NUMBER: Fault = Fault::new(Code::Protocol, "a frame has an invalid value");
+const CLOSED: Fault = Fault::new(Code::Closed, "a request on a closed stream");
 const OVERFLOW: Fault =
     Fault::new(Code::FlowControl, "a flow control window is exceeded, or too large");
 const WASTEFUL: Fault = Fault::new(Code::Calm, "too many requests were cancelled or refused");
@@ -30,7 +32,7 @@ const WASTEFUL: Fault = Fault::new(Code::Calm, "too many requests were cancelled
 #[derive(Debug)]
 pub enum Event<'b> {
     /// A new stream.
-    Request(u32, Request<()>, Content),
+    Request(u32, Request<()>, Opened),
     /// Content of a request, to be [`Session::consumed`]; and whether it is the last.
     Data(u32, &'b [u8], bool),
     /// The end of a request.
@@ -41,6 +43,19 @@ pub enum Event<'b> {
     Room(u32),
     /// Those of all streams have.
     RoomForAll,
+    /// The client has changed the priority of a stream.
+    Priority(u32, Priority),
+}
+
+/// What is known of a new stream, apart from its request.
+#[derive(Debug, Clone, Copy)]
+pub struct Opened {
+    /// What follows.
+    pub content: Content,
+    /// If the client states one.
+    pub priority: Option<Priority>,
+    /// Roughly the memory of the request, which may be a thousand times its encoded size.
+    pub weight: usize,
 }
 
 /// What follows the head of a request.
@@ -99,23 +114,32 @@ impl Session {
                 self.gone(id, was_open)
             }
             (frame::WINDOW_UPDATE, id) if was_opened || id == 0 => self.window_update(frame),
-            (frame::PRIORITY, 1..) => frame.exactly::<5>().map(|_| None),
+            (frame::PRIORITY, 1..) => {
+                check_dependency(frame.id, &frame.exactly::<5>()?).map(|()| None)
+            }
+            (frame::PRIORITY_UPDATE, 0) => {
+                let (id, value) = frame.payload.split_first_chunk().ok_or(WRONG_NUMBER)?;
+                let id = u32::from_be_bytes(*id) & frame::LARGEST;
+                Ok(Some(Event::Priority(id, Priority::parse(value))))
+            }
             (frame::SETTINGS, 0) if frame.has(frame::ACK) => frame.exactly::<0>().map(|_| None),
             (frame::SETTINGS, 0) => self.settings(frame),
             (frame::PING, 0) => self.ping(frame),
+            // It forbids new streams to its receiver, not to its sender (§6.8).
             (frame::GOAWAY, 0) => {
-                if !matches!(self.end, End::After(_)) {
-                    self.end_now(Code::Done);
-                }
+                self.end_gracefully();
                 Ok(None)
             }
-            (..=frame::CONTINUATION, _) => Err(OUT_OF_PLACE),
+            (..=frame::CONTINUATION | frame::PRIORITY_UPDATE, _) => Err(OUT_OF_PLACE),
             _ => Ok(None), // an extension (§5.5)
         }
     }
 
     fn headers<'b>(&mut self, frame: Frame<'_>) -> Read<'b> {
         let block = frame.content(if frame.has(frame::HAS_PRIORITY) { 5 } else { 0 })?;
+        if frame.has(frame::HAS_PRIORITY) {
+            check_dependency(frame.id, frame.content(0)?)?;
+        }
         let (id, is_last) = (frame.id, frame.has(frame::END_STREAM));
         if frame.has(frame::END_HEADERS) {
             return self.fields(id, block, is_last);
@@ -142,13 +166,12 @@ impl Session {
     }
 
     fn most_refused(&self) -> usize {
-        (self.limits.head_size as usize).saturating_mul(2).max(MAX_REFUSED)
+        self.limits.headers.size.saturating_mul(2).max(MAX_REFUSED)
     }
 
     /// A whole header block.
     fn fields<'b>(&mut self, id: u32, block: &[u8], is_last: bool) -> Read<'b> {
-        let (mut fields, most) =
-            (Fields::up_to(self.limits.head_size as usize), self.most_refused());
+        let (mut fields, most) = (Fields::up_to(self.limits.headers), self.most_refused());
         decode(&mut self.table, block, most, |name, value| fields.add(name, value))?;
         if id > self.last {
             self.last = id;
@@ -156,7 +179,8 @@ impl Session {
         }
         let Some(stream) = self.streams.get_mut(&id) else {
             // Trailers may have been under way when the server ended their stream.
-            return if fields.is_of_request { Err(WRONG_NUMBER) } else { self.waste() };
+            let fault = if id == self.last { CLOSED } else { WRONG_NUMBER };
+            return if fields.is_of_request { Err(fault) } else { self.waste() };
         };
         if !stream.receives {
             return self.refuse(id, Code::Closed);
@@ -185,13 +209,15 @@ impl Session {
             self.wasted = wasted; // this is no answer that makes up for one
             Code::Done
         } else {
+            let (priority, weight) = (fields.priority, fields.weight());
+            let opened = |content| Opened { content, priority, weight };
             match fields.request() {
                 Some((request, None | Some(0))) if is_last => {
-                    return Ok(Some(Event::Request(id, request, Content::None)));
+                    return Ok(Some(Event::Request(id, request, opened(Content::None))));
                 }
                 Some((request, length)) if !is_last => {
                     stream.left = length;
-                    return Ok(Some(Event::Request(id, request, Content::Follows(length))));
+                    return Ok(Some(Event::Request(id, request, opened(Content::Follows(length)))));
                 }
                 Some(_) | None => Code::Protocol,
             }
@@ -207,7 +233,12 @@ impl Session {
             return Err(OVERFLOW);
         }
         let Some(stream) = self.streams.get_mut(&id) else {
-            self.give_back(length); // it was under way when its stream ended
+            self.give_back(length);
+            let is_unseen = matches!(self.end, End::After(last) if id > last);
+            if !is_unseen && !self.interrupted.contains(&id) {
+                self.ignore_content(id);
+                self.write(frame::RST_STREAM, 0, id, &(Code::Closed as u32).to_be_bytes());
+            }
             return Ok(None);
         };
         if !stream.window.take(length) {
@@ -314,4 +345,10 @@ impl Session {
         }
         Ok(None)
     }
+}
+
+/// The priority tree is ignored, but a stream that depends on itself is an error (RFC 7540 §5.3.1).
+fn check_dependency(id: u32, priority: &[u8]) -> Result<(), Fault> {
+    let parent = priority.first_chunk().map(|parent| u32::from_be_bytes(*parent) & frame::LARGEST);
+    if parent == Some(id) { Err(WRONG_NUMBER) } else { Ok(()) }
 }

@@ -9,10 +9,10 @@ use super::*;
 use crate::decoder::decode;
 use crate::frame::{
     ACK, CONTINUATION, DATA, END_HEADERS, END_STREAM, GOAWAY, HAS_PRIORITY, HEADERS, PADDED, PING,
-    PREFACE, PRIORITY, RST_STREAM, SETTINGS, WINDOW_UPDATE,
+    PREFACE, PRIORITY, PRIORITY_UPDATE, RST_STREAM, SETTINGS, WINDOW_UPDATE,
 };
 
-const LIMITS: Limits = Limits { streams: 3, head_size: 1_000 };
+const LIMITS: Limits = Limits { streams: 3, headers: HeaderLimits { size: 1_000, count: 100 } };
 /// `GET /` over HTTP.
 const GET: &[u8] = b"\x82\x86\x84";
 const WHOLE: u8 = END_HEADERS | END_STREAM;
@@ -51,7 +51,7 @@ fn events(session: &mut Session, mut bytes: &[u8]) -> Vec<String> {
     loop {
         said.push(match session.read(&mut bytes) {
             Ok(None) => return said,
-            Ok(Some(Event::Request(id, _, content))) => format!("request {id} {content:?}"),
+            Ok(Some(Event::Request(id, _, opened))) => format!("request {id} {:?}", opened.content),
             Ok(Some(Event::Data(id, bytes, is_last))) => {
                 format!("data {id} {} {is_last}", bytes.len())
             }
@@ -118,6 +118,21 @@ fn faults_end_the_connection() {
         ("content of the connection", frame(DATA, 0, 0, b"a"), Code::Protocol),
         ("a reset before its head", frame(RST_STREAM, 0, 5, &[0; 4]), Code::Protocol),
         ("a window before its head", update(5, 1), Code::Protocol),
+        (
+            "a stream that depends on itself",
+            frame(PRIORITY, 0, 3, &[0, 0, 0, 3, 0]),
+            Code::Protocol,
+        ),
+        (
+            "a request that depends on itself",
+            frame(HEADERS, WHOLE | HAS_PRIORITY, 5, &[&[0, 0, 0, 5, 0], GET].concat()),
+            Code::Protocol,
+        ),
+        (
+            "a priority update on a stream",
+            frame(PRIORITY_UPDATE, 0, 3, &[0, 0, 0, 3]),
+            Code::Protocol,
+        ),
         ("a push", frame(5, 0, 3, &[0; 4]), Code::Protocol),
         ("a lone continuation", frame(CONTINUATION, 0, 3, &[]), Code::Protocol),
         ("a frame in a block", [frame(HEADERS, 0, 5, GET), update(0, 1)].concat(), Code::Protocol),
@@ -127,14 +142,9 @@ fn faults_end_the_connection() {
         ("small frames", setting(frame::MAX_FRAME_SIZE, 0x3fff), Code::Protocol),
         ("a short ping", frame(PING, 0, 0, &[0; 7]), Code::FrameSize),
         ("half a setting", frame(SETTINGS, 0, 0, &[0; 3]), Code::FrameSize),
-        ("the head of a long frame", vec![1, 0, 1, DATA, 0, 0, 0, 0, 3], Code::FrameSize),
+        ("the head of a long frame", vec![0, 0x40, 1, DATA, 0, 0, 0, 0, 3], Code::FrameSize),
         ("a large window", update(0, frame::LARGEST), Code::FlowControl),
         ("a large first window", setting(frame::INITIAL_WINDOW_SIZE, 1 << 31), Code::FlowControl),
-        (
-            "content beyond the window",
-            frame(DATA, 0, 3, &[0; 1 << 16]).repeat(17),
-            Code::FlowControl,
-        ),
         ("an unknown field", frame(HEADERS, WHOLE, 5, b"\xff\x00"), Code::Compression),
         (
             "endless empty continuations",
@@ -185,7 +195,7 @@ fn a_broken_rule_of_a_stream_ends_only_that() {
 #[test]
 fn refused_requests_still_fill_the_table() {
     let mut session = connected();
-    let large = [GET, b"\x40\x01x\x01y", &[0xbe; 40]].concat();
+    let large = [GET, b"\x40\x01x\x01y", &[0xbe; 200]].concat();
     let frames =
         [frame(HEADERS, END_HEADERS, 1, &large), frame(HEADERS, WHOLE, 3, b"\x82\x40\x01a\x01b")];
     assert_eq!(events(&mut session, &frames.concat()), [""; 0]);
@@ -248,18 +258,44 @@ fn content_waits_for_both_windows() {
 }
 
 #[test]
-fn an_upload_that_stalls_leaves_the_rest_of_the_window_to_others() {
+fn uploads_that_stall_leave_the_rest_of_the_window_to_others() {
     let mut session = connected();
-    let piece = |id| frame(DATA, 0, id, &[0; 1 << 16]);
-    events(&mut session, &[upload(1, None), upload(3, None), piece(1).repeat(15)].concat());
-    for _ in 0..100 {
-        assert_eq!(events(&mut session, &piece(3)), ["data 3 65536 false"]);
-        session.consumed(3, 1 << 16);
+    let piece = |id| frame(DATA, 0, id, &[0; 1 << 14]);
+    let fill = |id| [upload(id, None), piece(id).repeat(STREAM_WINDOW as usize >> 14)].concat();
+    events(&mut session, &[fill(1), fill(3), upload(5, None)].concat());
+    for _ in 0..400 {
+        assert_eq!(events(&mut session, &piece(5)), ["data 5 16384 false"]);
+        session.consumed(5, 1 << 14);
     }
-    session.output().clear();
-    session.reset(1, Code::Done);
-    let back = (WINDOW_UPDATE, 0, 0, (15_u32 << 16).to_be_bytes().into());
-    assert_eq!(sent(&mut session), [back, reset(1, Code::Done)]);
+    assert_eq!(events(&mut session, &piece(1)), ["Reset(1)"], "it exceeds its own window");
+    assert_eq!(sent(&mut session).last(), Some(&reset(1, Code::FlowControl)));
+    assert_eq!(session.window.held(), STREAM_WINDOW);
+}
+
+#[test]
+fn content_beyond_the_window_of_the_connection_ends_it() {
+    let mut session = connected();
+    session.limits.streams = 5;
+    let piece = |id| frame(DATA, 0, id, &[0; 1 << 14]);
+    let fill = |id| [upload(id, None), piece(id).repeat(STREAM_WINDOW as usize >> 14)].concat();
+    let said = events(&mut session, &[1, 3, 5, 7, 9].map(fill).concat());
+    assert_eq!(said.last().unwrap(), "FlowControl");
+    assert_eq!(sent(&mut session), [away(9, Code::FlowControl)]);
+}
+
+#[test]
+fn frames_on_a_stream_that_the_client_closed_are_errors() {
+    let mut session = connected();
+    events(&mut session, &[upload(1, None), frame(RST_STREAM, 0, 1, &[0; 4])].concat());
+    assert_eq!(events(&mut session, &frame(DATA, 0, 1, b"a").repeat(3)), [""; 0]);
+    assert_eq!(sent(&mut session), [reset(1, Code::Closed)]);
+    assert_eq!(events(&mut session, &frame(HEADERS, WHOLE, 1, GET)), ["Closed"]);
+}
+
+#[test]
+fn a_goaway_of_the_client_does_not_refuse_its_requests() {
+    let frames = [frame(GOAWAY, 0, 0, &[0; 8]), frame(HEADERS, WHOLE, 1, GET)];
+    assert_eq!(events(&mut connected(), &frames.concat()), ["request 1 None"]);
 }
 
 #[test]
@@ -303,7 +339,7 @@ fn any_frame() -> impl Strategy<Value = (u8, u8, u32, Vec<u8>)> {
     let flags = prop::sample::select(vec![0, END_STREAM, PADDED]);
     prop_oneof![
         30 => prop::sample::select(vec![END_HEADERS, WHOLE]).prop_map(|flags| (HEADERS, flags, 0, GET.into())),
-        30 => (flags, 1..4_u32, 1..40_000_usize).prop_map(|(flags, back, length)| (DATA, flags, back, vec![0; length])),
+        30 => (flags, 1..4_u32, 1..=1_usize << 14).prop_map(|(flags, back, length)| (DATA, flags, back, vec![0; length])),
         10 => (1..4_u32).prop_map(|back| (RST_STREAM, 0, back, vec![0; 4])),
         10 => (1..4_u32, any::<[u8; 2]>()).prop_map(|(back, [a, b])| (WINDOW_UPDATE, 0, back, vec![0, 0, a, b])),
         1 => (0..11_u8, any::<u8>(), 0..4_u32, prop::collection::vec(any::<u8>(), 0..12)),

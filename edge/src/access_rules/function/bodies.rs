@@ -11,13 +11,12 @@ use http::HeaderMap;
 use http::header::CONTENT_ENCODING;
 use http_body::Body as _;
 use http_body_util::{BodyExt, Full};
+use meridian_control_node::client_body::ClientBody;
 use meridian_edge_function::call::CallBody;
 use parking_lot::{Mutex, MutexGuard};
 
 use crate::access_rules::function::decoded::decoded;
 use crate::downstream::body::Body;
-use crate::error::BodyError;
-use crate::http::request_body::ClientBody;
 
 /// The number of a body.
 type Number = u32;
@@ -121,7 +120,7 @@ impl Bodies {
 /// All of a body in memory, if it has at most `most` bytes.
 pub(super) async fn collected<B>(mut body: B, most: usize) -> Result<Bytes, String>
 where
-    B: http_body::Body<Data = Bytes, Error = BodyError> + Unpin,
+    B: http_body::Body<Data = Bytes, Error: std::fmt::Display> + Unpin,
 {
     let too_long = || format!("the body has more than {most} bytes");
     let least = usize::try_from(body.size_hint().lower()).unwrap_or(usize::MAX);

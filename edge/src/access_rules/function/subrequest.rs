@@ -4,11 +4,11 @@ use std::pin::Pin;
 use std::sync::Arc;
 
 use http::{Request, Response};
+use meridian_control_node::client_body::ClientBody;
 
 use crate::access_rules::progress::Clearance;
 use crate::downstream::body::Body;
 use crate::downstream::client_request::Peer;
-use crate::http::request_body::ClientBody;
 use crate::site::Site;
 use crate::state::Core;
 

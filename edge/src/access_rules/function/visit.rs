@@ -7,6 +7,7 @@ use bytes::Bytes;
 use http::header::{HOST, HeaderMap, HeaderValue};
 use http::{Method, Request, Response, Uri};
 use meridian_config::site_function::KeyUrl;
+use meridian_control_node::client_body::ClientBody;
 use meridian_edge_function::call::{Call, CallBody, Failure, Host, Later, Level, Reply};
 use parking_lot::{Mutex, MutexGuard};
 
@@ -23,7 +24,6 @@ use crate::functions::record::masked;
 use crate::functions::runtime::MAX_FETCHES;
 use crate::functions::version::Version;
 use crate::http::host::{folded, without_port};
-use crate::http::request_body::ClientBody;
 use crate::purge::seen_as::SeenAs;
 use crate::site::function::SiteFunction;
 use crate::site::outcome::Outcome;

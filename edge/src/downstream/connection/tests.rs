@@ -3,6 +3,7 @@
 use meridian_edge_rules::time::Now;
 
 use super::*;
+use crate::http::least_rate::UploadPace;
 use crate::sys::clock::Clock;
 
 /// A clock set by the test, in seconds.
@@ -36,7 +37,7 @@ impl TestClock {
             send: Duration::from_secs(30),
             silence: Silence {
                 usual: Duration::from_secs(90),
-                of_events: Duration::from_secs(900),
+                of_streams: Duration::from_secs(900),
             },
             least_rate: LeastRate { bytes: 1_000, grace: Duration::from_secs(40) },
         };
@@ -104,11 +105,11 @@ fn limits_requests_without_a_byte() {
 }
 
 #[test]
-fn only_event_streams_may_be_silent_for_longer() {
+fn only_streams_may_be_silent_for_longer() {
     let (clock, connection) = connection();
     connection.read_some(true);
     let mut busy = connection.begin();
-    busy.sends_events();
+    busy.mark_stream();
     assert_eq!(clock.after(900, &connection), None);
     assert_eq!(clock.after(1, &connection), Some(Overdue::Silence));
     drop(busy);
@@ -163,4 +164,20 @@ fn cuts_slow_clients_but_not_for_slow_origins() {
     assert_eq!(clock.after(11, &connection), Some(Overdue::Rate));
     drop(waits);
     assert_eq!(clock.after(1, &connection), None);
+}
+
+#[test]
+fn only_an_upload_that_is_part_of_a_stream_may_pause() {
+    for (is_stream, want) in [(false, Some(Overdue::Rate)), (true, None)] {
+        let (clock, connection) = connection();
+        let (_busy, upload) = (connection.begin(), UploadPace::new(&connection.paced));
+        upload.set_waiting(true);
+        if is_stream {
+            upload.make_stream();
+        }
+        upload.set_waiting(true);
+        assert_eq!(clock.after(900, &connection), want);
+        drop(upload);
+        assert_eq!(clock.after(0, &connection), Some(Overdue::Silence));
+    }
 }

@@ -79,6 +79,14 @@ impl Rest {
                         Ok(_) => return Err(Unreadable::TooLarge),
                         Err(_) => return Err(Unreadable::Malformed("its trailers are malformed")),
                     };
+                    // The parser accepts a bare LF, where others would read on.
+                    let mut lines = came
+                        .get(..length)
+                        .unwrap_or_default()
+                        .split_inclusive(|byte| *byte == b'\n');
+                    if !lines.all(|line| line.ends_with(b"\r\n")) {
+                        return Err(Unreadable::Malformed("its trailers are malformed"));
+                    }
                     let trailers = fields(came, length, parsed)?;
                     came.advance(length);
                     *self = Self::Length(0);
@@ -112,11 +120,16 @@ fn size(came: &mut BytesMut) -> Result<Option<u64>, Unreadable> {
         return if came.len() < MAX_LINE { Ok(None) } else { malformed };
     };
     let has_digit = came.first().is_some_and(u8::is_ascii_hexdigit);
-    match parse_chunk_size(came) {
+    // The parser takes 16 digits at most.
+    let zeros = came
+        .windows(2)
+        .take_while(|pair| matches!(pair, [b'0', next] if next.is_ascii_hexdigit()))
+        .count();
+    match parse_chunk_size(came.get(zeros..).unwrap_or_default()) {
         Ok(Status::Complete((length, size)))
-            if has_digit && length == end + 1 && length <= MAX_LINE =>
+            if has_digit && zeros + length == end + 1 && end < MAX_LINE =>
         {
-            came.advance(length);
+            came.advance(end + 1);
             Ok(Some(size))
         }
         Ok(_) | Err(_) => malformed,
@@ -150,7 +163,7 @@ mod tests {
     #[test]
     fn finds_the_end_for_any_part_size() {
         type Row = (Rest, &'static str, Option<(&'static str, usize, &'static str)>);
-        let rows: [Row; 10] = [
+        let rows: [Row; 11] = [
             (Rest::Length(0), "", Some(("", 0, ""))),
             (Rest::Length(5), "hellomore", Some(("hello", 0, "more"))),
             (Rest::Length(6), "hello", None),
@@ -165,6 +178,7 @@ mod tests {
             (Rest::Size, "5\r\nhello\r\n0\r\n", None),
             (Rest::Size, "5\r\nhello\r\n", None),
             (Rest::Size, "5\r\nhel", None),
+            (Rest::Size, "00000000000000001\r\na\r\n00000000000000000\r\n\r\n", Some(("a", 0, ""))),
         ];
         for (rest, bytes, want) in rows {
             for each in [1, 2, 7, 99] {
@@ -189,6 +203,8 @@ mod tests {
             "1\r\na\n0\r\n",
             "10000000000000000\r\n",
             "0\r\nno field\r\n\r\n",
+            "0\r\n\n\r\n\r\n",
+            "0\r\nx: y\n\r\n",
             &long,
             &format!("0\r\nx: {endless}"),
             &format!("0\r\n{}\r\n", "x: y\r\n".repeat(MAX_TRAILERS + 1)),

@@ -17,6 +17,7 @@ use http::uri::{Authority, Parts, PathAndQuery, Scheme};
 use http::{Method, Request, Response, StatusCode, Uri, Version};
 use http_body::{Body as _, Frame, SizeHint};
 use hyper::body::Incoming;
+use meridian_control_node::trailers::is_grpc;
 use tokio::select;
 
 use crate::http::field_limits::{HeadLimits, Unreadable};
@@ -74,10 +75,13 @@ pub(crate) async fn ask(
     mut now: Instant,
     mut deadline: Deadline,
 ) -> Result<(Response<()>, Answer), Unanswered> {
-    let to_head = request.method == Method::HEAD;
+    let (to_head, is_call) = (request.method == Method::HEAD, request.begin_grpc_call());
     let body = std::mem::replace(&mut request.body, RequestBody::Empty);
-    let Some(head) = head_of(request) else { return Err(Unanswered::NeedsHttp1(Some(body))) };
-    let (upload, mut progress) = Upload::new(body);
+    let scheme = if upstream.tls.is_some() { Scheme::HTTPS } else { Scheme::HTTP };
+    let Some(head) = head_of(request, scheme) else {
+        return Err(Unanswered::NeedsHttp1(Some(body)));
+    };
+    let (upload, mut progress) = Upload::new(body, request.trailers());
     let mut answering = pin!(carried.sender().try_send_request(head.map(|()| upload)));
     let mut early = None;
     if let Some(progress) = &mut progress {
@@ -95,7 +99,8 @@ pub(crate) async fn ask(
     let answered = match early {
         Some(answered) => answered,
         None => {
-            let answered = deadline.bound(now, upstream.guard.first_byte(now), answering).await;
+            let (deadline, limit) = upstream.limit_response(deadline, is_call, now);
+            let answered = deadline.bound(now, limit, answering).await;
             answered.map_err(|limit| {
                 carried.connection().retire(); // it may be dead
                 Unanswered::Broken(Broken::Late(limit))
@@ -115,10 +120,10 @@ pub(crate) async fn ask(
 }
 
 /// The head in the form of HTTP/2; `None`: it has none.
-fn head_of(request: &OriginRequest) -> Option<Request<()>> {
+fn head_of(request: &OriginRequest, scheme: Scheme) -> Option<Request<()>> {
     let (_, host) = request.fields.iter().find(|(name, _)| *name == header::HOST)?;
     let mut target = Parts::default();
-    target.scheme = Some(Scheme::HTTPS);
+    target.scheme = Some(scheme);
     target.authority = Some(Authority::try_from(host.as_bytes()).ok()?);
     target.path_and_query = Some(PathAndQuery::try_from(request.target.as_str()).ok()?);
     let mut head = Request::new(());
@@ -142,6 +147,9 @@ fn frame_body(
 ) -> Result<(bool, bool), Unreadable> {
     if headers.len() > limits.fields || length(headers) > limits.bytes {
         return Err(Unreadable::TooLarge);
+    }
+    if headers.get(header::CONTENT_TYPE).is_some_and(is_grpc) {
+        headers.remove(header::CONTENT_LENGTH); // its result is in the trailers
     }
     let stated = stated_length(headers).map_err(Unreadable::Malformed)?;
     if let Some(stated) = stated {
@@ -224,7 +232,11 @@ impl Answer {
     }
 
     pub(crate) fn size_hint(&self) -> SizeHint {
-        if self.is_over { SizeHint::with_exact(0) } else { self.body.size_hint() }
+        match (self.is_end_stream(), self.has_length) {
+            (true, _) => SizeHint::with_exact(0),
+            (false, true) => self.body.size_hint(),
+            (false, false) => SizeHint::new(),
+        }
     }
 
     /// Waits until the rest of the request is sent, if there is one. The origin may pause for up to `limit`; then

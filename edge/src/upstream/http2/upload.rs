@@ -5,6 +5,7 @@ use std::task::{Context, Poll};
 use std::time::Duration;
 
 use bytes::Bytes;
+use http::HeaderName;
 use http_body::{Body, Frame, SizeHint};
 use tokio::sync::watch;
 use tokio::time::timeout;
@@ -20,6 +21,8 @@ pub(crate) struct Upload {
     /// Set if the body still arrives from a client.
     step: Option<watch::Sender<Step>>,
     parts: u64,
+    /// The announced trailers. As over HTTP/1.1, others are not sent.
+    trailers: Vec<HeaderName>,
 }
 
 /// What the transfer waits for.
@@ -39,14 +42,14 @@ enum Step {
 pub(crate) struct Progress(watch::Receiver<Step>);
 
 impl Upload {
-    pub(crate) fn new(body: RequestBody) -> (Self, Option<Progress>) {
+    pub(crate) fn new(body: RequestBody, trailers: Vec<HeaderName>) -> (Self, Option<Progress>) {
         let (step, progress) = if body.is_of_client() {
             let (step, progress) = watch::channel(Step::Origin(0));
             (Some(step), Some(Progress(progress)))
         } else {
             (None, None)
         };
-        (Self { body, step, parts: 0 }, progress)
+        (Self { body, step, parts: 0, trailers }, progress)
     }
 
     /// The body, if nothing of it was taken.
@@ -78,7 +81,13 @@ impl Body for Upload {
         context: &mut Context<'_>,
     ) -> Poll<Option<Result<Frame<Bytes>, BodyError>>> {
         let this = self.get_mut();
-        let polled = Pin::new(&mut this.body).poll_frame(context);
+        let mut polled = Pin::new(&mut this.body).poll_frame(context);
+        if let Poll::Ready(Some(Ok(frame))) = &mut polled
+            && let Some(trailers) = frame.trailers_mut()
+        {
+            let announced = trailers.iter().filter(|(name, _)| this.trailers.contains(name));
+            *trailers = announced.map(|(name, value)| (name.clone(), value.clone())).collect();
+        }
         let next = match &polled {
             Poll::Pending => Step::Client,
             Poll::Ready(Some(Err(error))) => Step::Failed(*error),

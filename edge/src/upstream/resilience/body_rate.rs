@@ -6,7 +6,7 @@
 //!
 //! # Invariants
 //! - Time in which the client is not ready for more does not count.
-//! - Event streams ([`crate::http::event_stream`]) have no minimum rate.
+//! - Streams ([`crate::upstream::body`]) have no minimum rate.
 
 use std::time::Instant;
 

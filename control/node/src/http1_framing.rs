@@ -2,22 +2,27 @@
 //! every head.
 //!
 //! The HTTP library accepts a bare LF as a line end without reporting it. A proxy in front of this
-//! edge may treat it as part of a value, which allows request smuggling. So heads are passed on one
+//! node may treat it as part of a value, which allows request smuggling. So heads are passed on one
 //! by one. The bytes after a head follow only when the library has reported how it framed the body,
 //! so that both always agree.
 //!
-//! Neither parses heads nor checks bodies: the library refuses malformed ones.
+//! It also escapes the bytes of a target that clients send and the library refuses. It neither parses heads nor checks
+//! bodies: the library refuses malformed ones.
 //!
 //! # Invariants
 //! - At most one head was passed on whose framing is not known yet.
 
 use std::io;
 
+use bytes::{Buf as _, Bytes};
+use http_body::Body;
 use memchr::memchr_iter;
+use meridian_edge_http2::target::escape_byte;
+use tokio::io::ReadBuf;
 
 /// What follows a head.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Follows {
+pub enum Follows {
     /// The next head.
     Nothing,
     /// A body of this length.
@@ -28,9 +33,20 @@ pub(crate) enum Follows {
     Tunnel,
 }
 
+impl Follows {
+    /// What follows the head of a request with this body. hyper has decided this, and it is not decided again.
+    pub fn of(body: &impl Body) -> Self {
+        match body.size_hint().exact() {
+            Some(0) => Self::Nothing,
+            Some(length) => Self::Length(length),
+            None => Self::Chunks,
+        }
+    }
+}
+
 /// The position within the messages of a connection.
 #[derive(Debug)]
-pub(crate) enum Framing {
+pub enum Framing {
     /// In a head, or before one.
     Head(HeadLines),
     /// After a complete head. Nothing is passed on until its framing is known.
@@ -45,24 +61,33 @@ pub(crate) enum Framing {
 
 /// How many bytes may be passed on, and what was found in them.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) struct Passed {
-    pub(crate) bytes: usize,
+struct Passed {
+    bytes: usize,
     /// A line of a head ended with a bare LF.
-    pub(crate) bare_lf: bool,
+    bare_lf: bool,
+}
+
+impl Default for Framing {
+    fn default() -> Self {
+        Self::new()
+    }
 }
 
 impl Framing {
-    pub(crate) fn new() -> Self {
+    /// Before the first request.
+    #[inline]
+    pub fn new() -> Self {
         Self::Head(HeadLines::default())
     }
 
     /// Whether everything received belongs to complete messages.
-    pub(crate) fn is_between(&self) -> bool {
+    #[inline]
+    pub fn is_between(&self) -> bool {
         matches!(self, Self::Head(HeadLines { began: false, length: 0, .. }))
     }
 
     /// Sets what follows the last head.
-    pub(crate) fn set_body(&mut self, follows: Follows) {
+    pub fn set_body(&mut self, follows: Follows) {
         *self = match follows {
             Follows::Nothing | Follows::Length(0) => Self::new(),
             Follows::Length(length) => Self::Body(length),
@@ -71,11 +96,80 @@ impl Framing {
         };
     }
 
+    /// Moves bytes from `ahead` to `into`, up to the end of the current head or body. Returns whether a line of a head
+    /// ended with a bare LF.
+    ///
+    /// # Errors
+    /// If they are not valid chunks.
+    pub fn pass_ahead(&mut self, ahead: &mut Bytes, into: &mut ReadBuf<'_>) -> io::Result<bool> {
+        let mut bare_lf = false;
+        loop {
+            let bytes = ahead.get(..into.remaining()).unwrap_or(ahead);
+            let escape = self.find_escape(bytes);
+            let plain = escape.and_then(|(at, _)| bytes.get(..at)).unwrap_or(bytes);
+            let passed = self.pass(plain)?;
+            into.put_slice(plain.get(..passed.bytes).unwrap_or_default());
+            ahead.advance(passed.bytes);
+            bare_lf |= passed.bare_lf;
+            let Some((_, escaped)) =
+                escape.filter(|(_, escaped)| escaped.len() <= into.remaining())
+            else {
+                return Ok(bare_lf);
+            };
+            self.pass(escaped)?;
+            into.put_slice(escaped);
+            ahead.advance(1);
+        }
+    }
+
+    /// The same for bytes that were just read to `into`, from the position `start` on. Those that cannot be passed
+    /// yet move to `ahead`, which is empty.
+    ///
+    /// # Errors
+    /// If they are not valid chunks.
+    pub fn pass_read(
+        &mut self,
+        ahead: &mut Bytes,
+        into: &mut ReadBuf<'_>,
+        start: usize,
+    ) -> io::Result<bool> {
+        let read = into.filled().get(start..).unwrap_or_default();
+        if self.find_escape(read).is_some() {
+            *ahead = Bytes::copy_from_slice(read);
+            into.set_filled(start);
+            return self.pass_ahead(ahead, into);
+        }
+        let passed = self.pass(read)?;
+        if let Some(rest @ [_, ..]) = read.get(passed.bytes..) {
+            *ahead = Bytes::copy_from_slice(rest);
+            into.set_filled(start + passed.bytes);
+        }
+        Ok(passed.bare_lf)
+    }
+
+    /// The position of the next byte of a target that needs escaping, and its escaped form.
+    fn find_escape(&self, bytes: &[u8]) -> Option<(usize, &'static [u8])> {
+        let Self::Head(HeadLines { mut place, .. }) = *self else { return None };
+        for (at, byte) in bytes.iter().enumerate() {
+            match place {
+                Place::Start | Place::Method => {}
+                Place::Path | Place::Query => {
+                    if let Some(escaped) = escape_byte(*byte, place == Place::Query) {
+                        return Some((at, escaped));
+                    }
+                }
+                Place::After => return None,
+            }
+            place = place.after(*byte);
+        }
+        None
+    }
+
     /// Continues with `bytes`, up to the end of the current head or body.
     ///
     /// # Errors
     /// If they are not valid chunks.
-    pub(crate) fn pass(&mut self, bytes: &[u8]) -> io::Result<Passed> {
+    fn pass(&mut self, bytes: &[u8]) -> io::Result<Passed> {
         let clean = |bytes| Ok(Passed { bytes, bare_lf: false });
         match self {
             Self::Head(lines) => {
@@ -106,20 +200,52 @@ impl Framing {
     }
 }
 
+/// The position within the request line.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+enum Place {
+    #[default]
+    Start,
+    Method,
+    Path,
+    Query,
+    /// After the target, or in something that is no request.
+    After,
+}
+
+impl Place {
+    const fn after(self, byte: u8) -> Self {
+        match (self, byte) {
+            (Self::Start, b'\r' | b'\n') => Self::Start,
+            (Self::Start | Self::Method, b'!'..=b'~') => Self::Method,
+            (Self::Method, b' ') => Self::Path,
+            (Self::Path, b'?') => Self::Query,
+            (Self::Path | Self::Query, b'!'..) => self,
+            _ => Self::After,
+        }
+    }
+}
+
 /// The lines of a head so far.
 #[derive(Debug, Default)]
-pub(crate) struct HeadLines {
+pub struct HeadLines {
     /// A line that was not empty has ended: the next empty line ends the head.
     began: bool,
     /// Length of the current line, and whether its last byte is CR.
     length: usize,
     after_cr: bool,
+    place: Place,
 }
 
 impl HeadLines {
     /// The end of the head within `bytes`, if it is there, and whether one of its lines ended with
     /// a bare LF.
     fn pass(&mut self, bytes: &[u8]) -> (Option<usize>, bool) {
+        let mut line = bytes.iter();
+        while self.place != Place::After
+            && let Some(byte) = line.next()
+        {
+            self.place = self.place.after(*byte);
+        }
         let (mut start, mut bare) = (0, false);
         for at in memchr_iter(b'\n', bytes) {
             let after_cr = match at.checked_sub(1).filter(|before| *before >= start) {
@@ -146,7 +272,7 @@ impl HeadLines {
 
 /// A chunked body so far (RFC 9112 §7.1).
 #[derive(Debug, Default)]
-pub(crate) struct Chunks {
+pub struct Chunks {
     part: Part,
     /// The last byte was the CR of a line.
     after_cr: bool,
@@ -169,7 +295,7 @@ impl Default for Part {
 }
 
 impl Chunks {
-    /// The end of the body within `bytes`, if it is there. HeadLines end with CRLF and hold no other
+    /// The end of the body within `bytes`, if it is there. Lines end with CRLF and hold no other
     /// CR.
     fn pass(&mut self, bytes: &[u8]) -> io::Result<Option<usize>> {
         let mut at = 0;
@@ -229,6 +355,45 @@ mod tests {
     use proptest::prelude::*;
 
     use super::*;
+
+    /// What hyper gets of requests without a body that arrive in pieces of this size.
+    fn escape_requests(requests: &[u8], piece: usize) -> String {
+        let (mut framing, mut room) = (Framing::new(), [0; 999]);
+        let (mut into, mut ahead) = (ReadBuf::new(&mut room), Bytes::new());
+        for piece in requests.chunks(piece) {
+            let start = into.filled().len();
+            into.put_slice(piece);
+            framing.pass_read(&mut ahead, &mut into, start).unwrap();
+            while matches!(framing, Framing::HeadDone) {
+                framing.set_body(Follows::Nothing);
+                framing.pass_ahead(&mut ahead, &mut into).unwrap();
+            }
+        }
+        String::from_utf8(into.filled().to_vec()).unwrap()
+    }
+
+    #[test]
+    fn escapes_only_targets_however_they_arrive() {
+        let rows = [
+            (
+                "GET /`?\"<a>`\" HTTP/1.1\r\nA: \"b\"\r\n\r\n",
+                "GET /%60?%22%3Ca%3E`%22 HTTP/1.1\r\nA: \"b\"\r\n\r\n",
+            ),
+            ("\r\nGET /< HTTP/1.1\r\n\r\n", "\r\nGET /%3C HTTP/1.1\r\n\r\n"),
+            ("G\"T / \"\r\n\r\n", "G\"T / \"\r\n\r\n"),
+            ("GET /\nA: \"b\"\r\n\r\n", "GET /\nA: \"b\"\r\n\r\n"),
+            ("\x01 \"\r\n\r\n", "\x01 \"\r\n\r\n"),
+        ];
+        for (request, want) in rows {
+            for piece in [1, 2, 7, 200] {
+                assert_eq!(
+                    escape_requests(request.repeat(2).as_bytes(), piece),
+                    want.repeat(2),
+                    "{piece}"
+                );
+            }
+        }
+    }
 
     /// Passes `bytes` in parts of these lengths, then the rest.
     fn head(bytes: &[u8], parts: &[usize]) -> (Option<usize>, bool) {

@@ -12,11 +12,10 @@ use std::task::{Context, Poll, Waker};
 use bytes::{Bytes, BytesMut};
 use http::HeaderMap;
 use http_body::{Body, Frame, SizeHint};
-use http_body_util::combinators::BoxBody;
 use parking_lot::{Mutex, MutexGuard};
 
-use crate::error::BodyError;
-use crate::http::request_body::ClientBody;
+use crate::client_body::{ClientBody, ClientGone};
+use crate::interim::Interims;
 
 #[derive(Debug, Default)]
 struct Shared {
@@ -62,13 +61,13 @@ impl Upload {
         Self { shared: Arc::default(), length }
     }
 
-    /// The other end. Call it once.
-    pub(super) fn body(&self) -> ClientBody {
+    /// The other end, for a request with these headers. Call it once.
+    pub(super) fn body(&self, headers: &HeaderMap, interims: &Arc<Interims>) -> ClientBody {
         if lock(&self.shared).is_over() {
             return ClientBody::None;
         }
         let reader = Reader { shared: Arc::clone(&self.shared), left: self.length };
-        ClientBody::Streamed(BoxBody::new(reader))
+        ClientBody::of_stream(reader, headers, interims)
     }
 
     pub(super) fn add(&self, bytes: &[u8], is_last: bool) {
@@ -120,12 +119,12 @@ struct Reader {
 
 impl Body for Reader {
     type Data = Bytes;
-    type Error = BodyError;
+    type Error = ClientGone;
 
     fn poll_frame(
         self: Pin<&mut Self>,
         context: &mut Context<'_>,
-    ) -> Poll<Option<Result<Frame<Bytes>, BodyError>>> {
+    ) -> Poll<Option<Result<Frame<Bytes>, ClientGone>>> {
         let Self { shared, left } = self.get_mut();
         let mut shared = lock(shared);
         if !shared.bytes.is_empty() {
@@ -135,7 +134,7 @@ impl Body for Reader {
         }
         match shared.is_complete {
             Some(true) => Poll::Ready(shared.trailers.take().map(Frame::trailers).map(Ok)),
-            Some(false) => Poll::Ready(Some(Err(BodyError::ClientGone))),
+            Some(false) => Poll::Ready(Some(Err(ClientGone))),
             None => {
                 shared.reader = Some(context.waker().clone());
                 Poll::Pending

@@ -1,57 +1,40 @@
-//! Rejects requests that two parsers could read differently (RFC 9112 §11.2), and closes their
+//! Requests that two parsers could read differently (RFC 9112 §11.2). They are refused, and end their HTTP/1
 //! connection.
 //!
-//! hyper rejects most malformed requests itself; this module handles the rest.
+//! hyper rejects most malformed requests itself; this module finds the rest.
 
 use http::header::{self, HeaderMap, HeaderValue};
-use http::{Method, Request, Response, StatusCode, Version};
-use http_body::Body as HttpBody;
+use http::{Request, StatusCode, Version};
+use http_body::Body;
 
-use crate::downstream::body::Body;
-use crate::downstream::connection::Connection;
-use crate::respond;
-
-/// The refusal of a malformed request.
+/// Why a request is refused.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-struct Refusal {
-    status: StatusCode,
-    code: &'static str,
-    rule: &'static str,
+pub struct Ambiguity {
+    /// 400, or 501.
+    pub status: StatusCode,
+    /// The code of the problem.
+    pub code: &'static str,
+    /// The rule that it breaks.
+    pub rule: &'static str,
 }
 
-const fn malformed(rule: &'static str) -> Refusal {
-    Refusal { status: StatusCode::BAD_REQUEST, code: "bad_request", rule }
+const fn malformed(rule: &'static str) -> Ambiguity {
+    Ambiguity { status: StatusCode::BAD_REQUEST, code: "bad_request", rule }
 }
 
-/// The refusal of a request from `connection`, if the request is ambiguous.
-pub(crate) fn refused<B: HttpBody>(
-    request: &Request<B>,
-    connection: &Connection,
-) -> Option<Response<Body>> {
-    if connection.had_bare_lf() {
-        let found = malformed("each header line must end with CRLF");
-        return Some(refusal(request.method(), request.version(), found));
+/// `has_bare_lf`: a line of its head ended without CR.
+#[inline]
+pub fn find_ambiguity<B: Body>(request: &Request<B>, has_bare_lf: bool) -> Option<Ambiguity> {
+    if has_bare_lf {
+        return Some(malformed("each header line must end with CRLF"));
     }
     let found = if request.body().is_end_stream() { None } else { coding(request.headers()) };
-    let found = found.or_else(|| host(request))?;
-    Some(refusal(request.method(), request.version(), found))
-}
-
-fn refusal(method: &Method, version: Version, found: Refusal) -> Response<Body> {
-    ending(version, respond::problem(method, found.status, found.code, found.rule))
-}
-
-/// Closes the connection after this response: the next bytes could belong to the refused request.
-pub(crate) fn ending(version: Version, mut response: Response<Body>) -> Response<Body> {
-    if version < Version::HTTP_2 {
-        response.headers_mut().insert(header::CONNECTION, HeaderValue::from_static("close"));
-    }
-    response
+    found.or_else(|| host(request))
 }
 
 /// `chunked` must be the only transfer coding. hyper only looks for `chunked` at the end of the
 /// list, and would ignore other codings (RFC 9112 §6.1).
-fn coding(headers: &HeaderMap) -> Option<Refusal> {
+fn coding(headers: &HeaderMap) -> Option<Ambiguity> {
     let lines = headers.get_all(header::TRANSFER_ENCODING);
     let mut values = lines.iter();
     let first = values.next()?;
@@ -62,14 +45,14 @@ fn coding(headers: &HeaderMap) -> Option<Refusal> {
     let is_other = |member: &[u8]| !member.is_empty() && !member.eq_ignore_ascii_case(b"chunked");
     Some(if members.any(|member| is_other(member.trim_ascii())) {
         let rule = "the only allowed transfer coding is chunked";
-        Refusal { status: StatusCode::NOT_IMPLEMENTED, code: "not_offered", rule }
+        Ambiguity { status: StatusCode::NOT_IMPLEMENTED, code: "not_offered", rule }
     } else {
         malformed("chunked must appear only once")
     })
 }
 
 /// `Host` and the target must name the same host, with a numeric port.
-fn host<B>(request: &Request<B>) -> Option<Refusal> {
+fn host<B>(request: &Request<B>) -> Option<Ambiguity> {
     let uri = request.uri();
     let field = request.headers().get(header::HOST).map(HeaderValue::as_bytes);
     if let Some(authority) = uri.authority() {
@@ -93,6 +76,7 @@ fn host<B>(request: &Request<B>) -> Option<Refusal> {
 }
 
 /// Whether the text after the host is empty or a port.
+#[inline]
 fn is_port(authority: &[u8]) -> bool {
     let host_end = match authority {
         [b'[', ..] => authority.iter().position(|byte| *byte == b']').map(|at| at + 1),

@@ -19,15 +19,18 @@ struct Woken {
 
 impl Wakeups {
     /// For a connection that this task serves from now on.
+    #[inline]
     pub(super) fn of(task: &Waker) -> Self {
         Self(Arc::new(Woken { streams: Mutex::default(), task: task.clone() }))
     }
 
     /// The streams that were woken since the last call.
+    #[inline]
     pub(super) fn take(&self) -> Vec<u32> {
         take(&mut self.0.streams.lock())
     }
 
+    #[inline]
     pub(super) fn for_stream(&self, id: u32) -> Arc<Wakeup> {
         Arc::new(Wakeup { id, is_woken: AtomicBool::new(false), all: self.clone() })
     }
@@ -44,6 +47,7 @@ pub(super) struct Wakeup {
 
 impl Wakeup {
     /// The waker for a turn that begins now.
+    #[inline]
     pub(super) fn begin(self: &Arc<Self>) -> Waker {
         self.is_woken.swap(false, Ordering::AcqRel); // also sees what those did that found it set
         Waker::from(Arc::clone(self))
