@@ -11,7 +11,7 @@ mod rules;
 use std::iter;
 
 use http::StatusCode;
-use meridian_edge_http2::{Code, Content, Event, Limits, Session};
+use meridian_edge_http2::{Code, Content, Event, HeaderLimits, Limits, Session};
 
 use self::client::Client;
 use self::reference::Reference;
@@ -36,9 +36,9 @@ pub(crate) const SEEDS: &[&[u8]] = &[
 const OPENING: &[u8] =
     b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n\0\0\0\x04\0\0\0\0\0\0\0\0\x04\x01\0\0\0\0";
 /// More streams than one byte can number.
-const WIDE: Limits = Limits { streams: 200, head_size: 16 << 10 };
-const NARROW: Limits = Limits { streams: 2, head_size: 200 };
-/// A `DATA` frame with 256 bytes for each unit of its first byte: inputs are too short to fill a window.
+const WIDE: Limits = Limits { streams: 200, headers: HeaderLimits { size: 16 << 10, count: 9_999 } };
+const NARROW: Limits = Limits { streams: 2, headers: HeaderLimits { size: 200, count: 9_999 } };
+/// A `DATA` frame with 256 bytes for each unit of its first byte, up to 16 KiB: inputs are too short to fill a window.
 const BULK_DATA: u8 = 0xf0;
 static ZEROS: [u8; 1 << 16] = [0; 1 << 16];
 
@@ -53,7 +53,7 @@ pub(crate) fn check_input(input: &[u8]) -> Checked {
     let mut session = Session::new(limits);
     read_parts(&mut session, OPENING)?;
     let (mut client, mut requests) = (Client::new(), Requests::default());
-    let mut reference = (mode % 2 == 0).then(|| Reference::new(OPENING, limits.head_size));
+    let mut reference = (mode % 2 == 0).then(|| Reference::new(OPENING, 16 << 10));
     for record in split_records(input) {
         let &[kind, flags, id, ref payload @ ..] = record else { continue };
         let id = u32::from(id);
@@ -64,7 +64,7 @@ pub(crate) fn check_input(input: &[u8]) -> Checked {
             client.receive_output(&std::mem::take(session.output()))?;
             continue;
         }
-        let (kind, payload) = if kind == BULK_DATA { (0, bulk) } else { (kind, payload) };
+        let (kind, payload) = if kind == BULK_DATA { (0, &bulk[..bulk.len().min(16 << 10)]) } else { (kind, payload) };
         let frame = encode_frame(kind, flags, id, payload);
         let mut incomplete = &frame[..usize::from(mode) % frame.len()];
         let length = incomplete.len();
@@ -120,9 +120,9 @@ fn read_parts(session: &mut Session, mut bytes: &[u8]) -> Result<Option<Vec<Part
         let Some(event) = event else { return Ok(Some(parts)) };
         require(bytes.len() < before, "event without input", &event)?;
         match event {
-            Event::Request(id, request, content) => {
+            Event::Request(id, request, opened) => {
                 parts.push(Part::from_request(id, &request));
-                parts.extend(matches!(content, Content::None).then_some(Part::End(id)));
+                parts.extend(matches!(opened.content, Content::None).then_some(Part::End(id)));
             }
             Event::Data(id, data, is_last) => {
                 parts.extend(Part::from_data(id, data));

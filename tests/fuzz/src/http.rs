@@ -1,8 +1,8 @@
-//! The included parts of `edge/src/http`.
+//! The included parts of `edge/src/http` and `control/node`.
 
 #[path = "../../../edge/src/http/field_limits.rs"]
 pub(crate) mod field_limits;
-#[path = "../../../edge/src/http/http1_framing.rs"]
+#[path = "../../../control/node/src/http1_framing.rs"]
 pub(crate) mod http1_framing;
 
 pub(crate) mod message_writer {

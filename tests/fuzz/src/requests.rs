@@ -7,12 +7,14 @@ use std::convert::Infallible;
 use std::future::pending;
 use std::pin::Pin;
 
+use bytes::Bytes;
 use http::header::CONNECTION;
 use http::{Request, Response};
-use hyper::body::{Body as _, Incoming};
+use hyper::body::Incoming;
 use hyper::server::conn::http1::Builder;
 use hyper::service::service_fn;
 use meridian_config::edge::Accept;
+use tokio::io::ReadBuf;
 
 use crate::config::Value;
 use crate::fast_path;
@@ -48,12 +50,17 @@ struct Scanned {
     /// Zero unless complete.
     length: usize,
     bare_lf: bool,
+    /// What hyper gets of it, if complete.
+    passed: Vec<u8>,
 }
 
 pub(crate) fn check_input(mut input: &[u8]) -> Checked {
     while !input.is_empty() {
         let parsed = parse_with_hyper(input);
         let head = scan_whole_and_split(input, Follows::Nothing)?;
+        if let Some(parsed) = &parsed {
+            check_escaping(&head.passed, &parsed.message)?;
+        }
         check_fast_path(input, parsed.as_ref())?;
         let Some(parsed) = parsed else { return Ok(()) };
 
@@ -61,7 +68,8 @@ pub(crate) fn check_input(mut input: &[u8]) -> Checked {
         let length = httparse::Request::new(&mut [httparse::EMPTY_HEADER; 100]).parse(input);
         let length = length.unwrap().unwrap();
         let bare_lf = has_bare_lf(&input[..length]);
-        require_equal(head, Scanned { end: End::Complete, length, bare_lf }, "head end differs")?;
+        let want = (End::Complete, length, bare_lf);
+        require_equal((head.end, head.length, head.bare_lf), want, "head end differs")?;
         check_fast_path(&input[..length], Some(&parsed))?;
 
         if parsed.follows != Follows::Nothing {
@@ -73,6 +81,13 @@ pub(crate) fn check_input(mut input: &[u8]) -> Checked {
         input = &input[parsed.length..];
     }
     Ok(())
+}
+
+/// Escaping changes nothing but quotes in the path of a request that hyper accepts as it is.
+fn check_escaping(passed: &[u8], raw: &Message) -> Checked {
+    let escaped = parse_with_hyper(passed).ok_or_else(|| Finding::new("escaping breaks a request", raw))?;
+    let Message { line, headers, .. } = escaped.message;
+    require_equal((line, &headers), (raw.line.replace('"', "%22"), &raw.headers), "escaping changes a request")
 }
 
 fn check_fast_path(bytes: &[u8], parsed: Option<&Parsed>) -> Checked {
@@ -114,19 +129,22 @@ fn scan_whole_and_split(bytes: &[u8], follows: Follows) -> Result<Scanned, Findi
 fn scan_parts(bytes: &[u8], follows: Follows, size: usize) -> Scanned {
     let mut framing = Framing::new();
     framing.set_body(follows);
-    let (mut length, mut bare_lf) = (0, false);
+    let (mut length, mut bare_lf, mut room) = (0, false, vec![0; 3 * bytes.len()]);
+    let (mut into, mut ahead) = (ReadBuf::new(&mut room), Bytes::new());
     for part in bytes.chunks(size) {
-        let Ok(passed) = framing.pass(part) else {
-            return Scanned { end: End::Invalid, length: 0, bare_lf };
+        let start = into.filled().len();
+        into.put_slice(part);
+        let Ok(has_bare_lf) = framing.pass_read(&mut ahead, &mut into, start) else {
+            return Scanned { end: End::Invalid, length: 0, bare_lf, passed: Vec::new() };
         };
-        length += passed.bytes;
-        bare_lf |= passed.bare_lf;
+        length += part.len() - ahead.len();
+        bare_lf |= has_bare_lf;
         let is_body_over = follows != Follows::Nothing && framing.is_between();
         if is_body_over || matches!(framing, Framing::HeadDone) {
-            return Scanned { end: End::Complete, length, bare_lf };
+            return Scanned { end: End::Complete, length, bare_lf, passed: into.filled().to_vec() };
         }
     }
-    Scanned { end: End::Incomplete, length: 0, bare_lf }
+    Scanned { end: End::Incomplete, length: 0, bare_lf, passed: Vec::new() }
 }
 
 /// `None`: the head is incomplete or invalid.
@@ -143,11 +161,7 @@ fn parse_with_hyper(bytes: &[u8]) -> Option<Parsed> {
     poll_until_idle(|context| {
         is_over = is_over || Pin::new(&mut connection).poll(context).is_ready();
         if let Some(head) = received.take() {
-            let follows = match head.body().size_hint().exact() {
-                Some(0) => Follows::Nothing,
-                Some(length) => Follows::Length(length),
-                None => Follows::Chunks,
-            };
+            let follows = Follows::of(head.body());
             request = Some((Message::from_request(&head), follows, head.into_body()));
         }
         if let Some((message, _, body)) = &mut request {

@@ -42,7 +42,7 @@ impl Reference {
     pub(super) fn new(opening: &[u8], max_head_size: u32) -> Self {
         let (pipe, mut builder) = (Pipe::default(), Builder::new());
         builder.initial_window_size(1 << 30).initial_connection_window_size(1 << 30);
-        builder.max_frame_size(1 << 16).max_header_list_size(max_head_size);
+        builder.max_header_list_size(max_head_size);
         pipe.push_bytes(opening);
         let connection = poll_once(builder.handshake(pipe.clone())).unwrap().unwrap();
         let (streams, output) = (Vec::new(), FrameReader::new());

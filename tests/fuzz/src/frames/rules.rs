@@ -66,7 +66,7 @@ impl Head {
 pub(super) fn check_head(head: &Head) -> Result<Option<u64>, Finding> {
     let has_target = match head.method {
         Method::CONNECT => head.authority.is_some() && head.path.is_empty(),
-        Method::OPTIONS if head.path == "*" => true,
+        _ if head.path == "*" => true, // nodes answer other methods than OPTIONS with 400, as over HTTP/1
         _ => head.path.starts_with('/'),
     };
     require(has_target, "invalid target delivered", head)?;
@@ -88,7 +88,7 @@ fn check_headers(headers: &HeaderMap) -> Checked {
     for (name, value) in headers {
         require(name.as_str().bytes().all(is_token), "invalid header name delivered", name)?;
         let is_forbidden =
-            HOP_BY_HOP.contains(&name.as_str()) || name == "te" && value != "trailers";
+            HOP_BY_HOP.contains(&name.as_str()) || name == "te" && !value.as_bytes().eq_ignore_ascii_case(b"trailers");
         require(!is_forbidden, "connection header delivered", name)?;
         // Joining leaves a space behind an empty cookie.
         let is_trimmed = name == COOKIE || value.as_bytes().trim_ascii() == value.as_bytes();
