@@ -4,4 +4,5 @@ mod access;
 mod conformance;
 mod hostile;
 mod https;
+mod matrix;
 mod privacy;

@@ -32,21 +32,22 @@ const CODES: [(u32, &str); 10] = [
 /// Adds a field as a literal, without Huffman coding (§6.2.2).
 pub fn add(block: &mut Vec<u8>, name: &[u8], value: &[u8]) {
     block.push(0);
-    for text in [name, value] {
-        let mut rest = text.len();
-        if rest < 127 {
-            block.push(u8::try_from(rest).unwrap());
-        } else {
-            block.push(127);
-            rest -= 127;
-            while rest >= 128 {
-                block.push(u8::try_from(rest % 128).unwrap() | 128);
-                rest /= 128;
-            }
-            block.push(u8::try_from(rest).unwrap());
+    add_text(block, 0, 7, name);
+    add_text(block, 0, 7, value);
+}
+
+/// Adds a string literal whose length starts in the last `bits` of a byte with these `flags` (§5.2).
+pub(crate) fn add_text(block: &mut Vec<u8>, flags: u8, bits: u32, text: &[u8]) {
+    let max = (1 << bits) - 1;
+    block.push(flags | u8::try_from(text.len().min(max)).unwrap());
+    if let Some(mut rest) = text.len().checked_sub(max) {
+        while rest >= 128 {
+            block.push(u8::try_from(rest % 128).unwrap() | 128);
+            rest /= 128;
         }
-        block.extend(text);
+        block.push(u8::try_from(rest).unwrap());
     }
+    block.extend(text);
 }
 
 /// The fields of a head, in their order.
@@ -66,10 +67,10 @@ pub fn fields(mut block: &[u8]) -> Vec<(String, String)> {
             continue; // the size of the dynamic table
         }
         let entry = number.checked_sub(1).map(|index| known.get(index).expect("a static entry"));
-        let name = entry.map_or_else(|| text(&mut block), |entry| entry.0.to_owned());
+        let name = entry.map_or_else(|| text(&mut block, 7), |entry| entry.0.to_owned());
         let value = match entry {
             Some(entry) if bits == 7 => entry.1.to_owned(),
-            _ => text(&mut block),
+            _ => text(&mut block, 7),
         };
         fields.push((name, value));
     }
@@ -83,7 +84,7 @@ fn next(block: &mut &[u8]) -> u8 {
 }
 
 /// A number that begins with the last `bits` of a byte (§5.1).
-fn number(block: &mut &[u8], bits: u32) -> usize {
+pub(crate) fn number(block: &mut &[u8], bits: u32) -> usize {
     let most = (1 << bits) - 1;
     let mut number = usize::from(next(block)) & most;
     if number < most {
@@ -99,10 +100,10 @@ fn number(block: &mut &[u8], bits: u32) -> usize {
     number
 }
 
-/// A text (§5.2).
-fn text(block: &mut &[u8]) -> String {
-    let is_coded = block.first().is_some_and(|first| *first >= 128);
-    let length = number(block, 7);
+/// A string literal whose length starts in the last `bits` of a byte (§5.2).
+pub(crate) fn text(block: &mut &[u8], bits: u32) -> String {
+    let is_coded = block.first().is_some_and(|first| *first & (1 << bits) != 0);
+    let length = number(block, bits);
     let (text, rest) = block.split_at(length);
     *block = rest;
     if is_coded { decoded(text) } else { text.iter().copied().map(char::from).collect() }

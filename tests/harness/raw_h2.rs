@@ -57,6 +57,19 @@ enum End {
     Gone(Option<u32>),
 }
 
+/// A received frame.
+#[derive(Debug)]
+pub struct Frame {
+    /// Its type.
+    pub kind: u8,
+    /// Its flags.
+    pub flags: u8,
+    /// Its stream.
+    pub id: u32,
+    /// Its payload.
+    pub payload: Vec<u8>,
+}
+
 /// A raw connection over HTTP/2.
 #[derive(Debug)]
 pub struct RawH2 {
@@ -74,7 +87,7 @@ impl RawH2 {
     }
 
     /// Sends a frame; the server may have closed the connection.
-    async fn frame(&mut self, kind: u8, flags: u8, id: u32, payload: &[u8]) {
+    pub async fn frame(&mut self, kind: u8, flags: u8, id: u32, payload: &[u8]) {
         let length = u32::try_from(payload.len()).unwrap().to_be_bytes();
         let mut bytes = length.get(1..).unwrap().to_vec();
         bytes.extend([kind, flags]);
@@ -82,6 +95,16 @@ impl RawH2 {
         bytes.extend(payload);
         drop(self.stream.write_all(&bytes).await);
         drop(self.stream.flush().await);
+    }
+
+    /// Reads the next frame; `None` if the connection has ended.
+    pub async fn read_frame(&mut self) -> Option<Frame> {
+        let mut head = [0; 9];
+        self.stream.read_exact(&mut head).await.ok()?;
+        let [a, b, c, kind, flags, w, x, y, z] = head;
+        let mut payload = vec![0; u32::from_be_bytes([0, a, b, c]) as usize];
+        self.stream.read_exact(&mut payload).await.ok()?;
+        Some(Frame { kind, flags, id: u32::from_be_bytes([w, x, y, z]), payload })
     }
 
     /// Opens a stream with any fields, which fit into one frame.
@@ -138,13 +161,9 @@ impl RawH2 {
     /// Waits for the start of an answer.
     pub async fn begun(&mut self, id: u32) {
         let begun = async {
-            let mut head = [0; 9];
             loop {
-                self.stream.read_exact(&mut head).await.expect("an open connection");
-                let [a, b, c, kind, _, w, x, y, z] = head;
-                let mut payload = vec![0; u32::from_be_bytes([0, a, b, c]) as usize];
-                self.stream.read_exact(&mut payload).await.expect("a whole frame");
-                if kind == HEADERS && u32::from_be_bytes([w, x, y, z]) == id {
+                let frame = self.read_frame().await.expect("an open connection");
+                if frame.kind == HEADERS && frame.id == id {
                     return;
                 }
             }
@@ -197,18 +216,12 @@ impl RawH2 {
 
     async fn read(&mut self, id: u32, came: &mut Came) -> End {
         loop {
-            let mut head = [0; 9];
-            if self.stream.read_exact(&mut head).await.is_err() {
+            let Some(Frame { kind, flags, id: stream, payload }) = self.read_frame().await else {
                 return End::Gone(None);
-            }
-            let [a, b, c, kind, flags, w, x, y, z] = head;
-            let mut payload = vec![0; u32::from_be_bytes([0, a, b, c]) as usize];
-            if self.stream.read_exact(&mut payload).await.is_err() {
-                return End::Gone(None);
-            }
+            };
             let code = |from| payload.get(from..from + 4).map(|code| code.try_into().unwrap());
             let code = |from| code(from).map(u32::from_be_bytes);
-            let is_own = u32::from_be_bytes([w, x, y, z]) == id;
+            let is_own = stream == id;
             match kind {
                 SETTINGS if flags & ACK == 0 => self.frame(SETTINGS, ACK, 0, &[]).await,
                 GOAWAY if code(4) != Some(0) => return End::Gone(code(4)),

@@ -1,16 +1,48 @@
 //! HTTP/3 frames with arbitrary content, and the fate of their streams.
 //!
-//! Writes every field as a literal without Huffman coding (RFC 9204 §4.5.6). Of answers it reads only what tests
-//! need: statuses of the static table, and data.
+//! Writes every field as a literal without Huffman coding (RFC 9204 §4.5.6).
 
 use quinn::{Connection, ConnectionError, Endpoint, ReadError, RecvStream, SendStream, VarInt};
 use tokio::time::timeout;
 
+use crate::hpack;
 use crate::http3::connect;
 use crate::wait::{PATIENCE, scaled};
 
 /// More than any answer has that is read here.
 const MAX_RESPONSE: usize = 1 << 20;
+
+/// The static table of QPACK (RFC 9204, Appendix A).
+const STATIC_TABLE: &str = "\
+    :authority|:path=/|age=0|content-disposition|content-length=0|cookie|date|etag|\
+    if-modified-since|if-none-match|last-modified|link|location|referer|set-cookie|\
+    :method=CONNECT|:method=DELETE|:method=GET|:method=HEAD|:method=OPTIONS|:method=POST|\
+    :method=PUT|:scheme=http|:scheme=https|:status=103|:status=200|:status=304|:status=404|\
+    :status=503|accept=*/*|accept=application/dns-message|accept-encoding=gzip, deflate, br|\
+    accept-ranges=bytes|access-control-allow-headers=cache-control|\
+    access-control-allow-headers=content-type|access-control-allow-origin=*|\
+    cache-control=max-age=0|cache-control=max-age=2592000|cache-control=max-age=604800|\
+    cache-control=no-cache|cache-control=no-store|cache-control=public, max-age=31536000|\
+    content-encoding=br|content-encoding=gzip|content-type=application/dns-message|\
+    content-type=application/javascript|content-type=application/json|\
+    content-type=application/x-www-form-urlencoded|content-type=image/gif|content-type=image/jpeg|\
+    content-type=image/png|content-type=text/css|content-type=text/html; charset=utf-8|\
+    content-type=text/plain|content-type=text/plain;charset=utf-8|range=bytes=0-|\
+    strict-transport-security=max-age=31536000|\
+    strict-transport-security=max-age=31536000; includesubdomains|\
+    strict-transport-security=max-age=31536000; includesubdomains; preload|vary=accept-encoding|\
+    vary=origin|x-content-type-options=nosniff|x-xss-protection=1; mode=block|:status=100|\
+    :status=204|:status=206|:status=302|:status=400|:status=403|:status=421|:status=425|\
+    :status=500|accept-language|access-control-allow-credentials=FALSE|\
+    access-control-allow-credentials=TRUE|access-control-allow-headers=*|\
+    access-control-allow-methods=get|access-control-allow-methods=get, post, options|\
+    access-control-allow-methods=options|access-control-expose-headers=content-length|\
+    access-control-request-headers=content-type|access-control-request-method=get|\
+    access-control-request-method=post|alt-svc=clear|authorization|\
+    content-security-policy=script-src 'none'; object-src 'none'; base-uri 'none'|early-data=1|\
+    expect-ct|forwarded|if-range|origin|purpose=prefetch|server|timing-allow-origin=*|\
+    upgrade-insecure-requests=1|user-agent|x-forwarded-for|x-frame-options=deny|\
+    x-frame-options=sameorigin";
 
 /// The fate of a request, or of its connection.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -42,20 +74,47 @@ pub fn frame(kind: u8, payload: &[u8]) -> Vec<u8> {
     [&[kind][..], &number(u32::try_from(payload.len()).unwrap()), payload].concat()
 }
 
-/// The encoded fields of a head. Names and values must be shorter than 127 bytes.
+/// The encoded fields of a head.
 pub fn section(fields: &[(&[u8], &[u8])]) -> Vec<u8> {
     let mut section = vec![0, 0];
     for (name, value) in fields {
-        let length = |text: &[u8]| u8::try_from(text.len()).ok().filter(|length| *length < 127);
-        match length(name).unwrap() {
-            short @ 0..7 => section.push(0x20 | short),
-            long => section.extend([0x27, long - 7]),
-        }
-        section.extend(*name);
-        section.push(length(value).unwrap());
-        section.extend(*value);
+        hpack::add_text(&mut section, 0x20, 3, name);
+        hpack::add_text(&mut section, 0, 7, value);
     }
     section
+}
+
+/// Decodes a field section that uses no dynamic table (RFC 9204 §4.5).
+pub fn decode_section(section: &[u8]) -> Vec<(String, String)> {
+    let find_entry = |index| {
+        let entry = STATIC_TABLE.split('|').nth(index).expect("a static entry");
+        let (name, value) = entry.split_once('=').unwrap_or((entry, ""));
+        (name.to_owned(), value.to_owned())
+    };
+    let mut rest = section.strip_prefix(&[0, 0]).expect("no dynamic table");
+    let mut fields = Vec::new();
+    while let Some(first) = rest.first() {
+        fields.push(match first {
+            0x80.. => find_entry(hpack::number(&mut rest, 6)),
+            0x40.. => (find_entry(hpack::number(&mut rest, 4)).0, hpack::text(&mut rest, 7)),
+            _ => (hpack::text(&mut rest, 3), hpack::text(&mut rest, 7)),
+        });
+    }
+    fields
+}
+
+/// The type and payload of the first frame, and the bytes after it, if the frame is complete.
+pub fn split_frame(bytes: &[u8]) -> Option<(u64, &[u8], &[u8])> {
+    let (kind, rest) = split_number(bytes)?;
+    let (length, rest) = split_number(rest)?;
+    let (payload, rest) = rest.split_at_checked(usize::try_from(length).unwrap())?;
+    Some((kind, payload, rest))
+}
+
+fn split_number(bytes: &[u8]) -> Option<(u64, &[u8])> {
+    let (first, rest) = bytes.split_first()?;
+    let (more, rest) = rest.split_at_checked((1_usize << (first >> 6)) - 1)?;
+    Some((more.iter().fold(u64::from(first & 63), |sum, byte| sum << 8 | u64::from(*byte)), rest))
 }
 
 impl RawH3 {
@@ -126,37 +185,16 @@ impl RawH3 {
 /// Status and content of an answer.
 fn answered(mut answer: &[u8]) -> Fate {
     let (mut status, mut body) = (0, Vec::new());
-    while let [kind, rest @ ..] = answer {
-        let length = 1 << (rest.first().unwrap() >> 6);
-        let (size, rest) = rest.split_at(length);
-        let size = size.iter().fold(0, |sum, byte| sum << 8 | usize::from(*byte));
-        let (payload, rest) = rest.split_at(size & (usize::MAX >> (66 - 8 * length)));
+    while !answer.is_empty() {
+        let (kind, payload, rest) = split_frame(answer).expect("a whole frame");
         match kind {
-            1 if status == 0 => status = known(payload.get(2..).unwrap()),
+            1 if status == 0 => {
+                status = decode_section(payload).first().unwrap().1.parse().unwrap()
+            }
             0 => body.extend_from_slice(payload),
             _ => {}
         }
         answer = rest;
     }
     Fate::Answered(status, body)
-}
-
-/// The status in the first line of a head (RFC 9204, Appendix A), or 0.
-fn known(line: &[u8]) -> u16 {
-    let rest = match line {
-        [0xff, rest, ..] => rest,
-        [0x5f, 9, 3, digits @ ..] => {
-            return digits
-                .get(..3)
-                .and_then(|text| str::from_utf8(text).ok()?.parse().ok())
-                .unwrap();
-        }
-        [0x5f, 9, 0x83, 0x69, 0x90, 0xff, ..] => return 431, // in Huffman code
-        [0xd9, ..] => return 200,
-        [0xda, ..] => return 304,
-        [0xdb, ..] => return 404,
-        [0xdc, ..] => return 503,
-        _ => return 0,
-    };
-    *[100, 204, 206, 302, 400, 403, 421, 425, 500].get(usize::from(*rest)).unwrap_or(&0)
 }

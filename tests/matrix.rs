@@ -1,0 +1,134 @@
+//! A request means the same over every HTTP version and through every hop.
+//!
+//! Each row of one table runs in every cell: client protocol, route and origin protocol. What the
+//! origin receives and what the client gets must equal what the row expects, and so be equal in all
+//! cells. [`compare`] has the justified differences. `MERIDIAN_FUZZ_SEED` repeats generated rows.
+//!
+//! - [`rows`] the table; [`generated`] random rows; [`exchange`] what a row consists of
+//! - [`nodes`] the routes; [`origin`] the origin; [`client`] the clients
+//! - [`http1`], [`http2`] and [`http3`] write and read messages, also malformed ones
+
+#![expect(
+    clippy::unwrap_used,
+    clippy::indexing_slicing,
+    reason = "whatever fails in here fails the test, with its backtrace"
+)]
+
+mod client;
+mod compare;
+mod exchange;
+mod generated;
+mod http1;
+mod http2;
+mod http3;
+mod nodes;
+mod origin;
+mod rows;
+
+use std::sync::Arc;
+
+use meridian_tests::wait::{PATIENCE, scaled};
+use rand::RngExt;
+use tokio::task::JoinSet;
+use tokio::time::timeout;
+
+use crate::matrix::client::{Client, PROTOCOLS, Received};
+use crate::matrix::compare::{Cell, Difference, compare_exchange, format_report};
+use crate::matrix::exchange::Row;
+use crate::matrix::nodes::{Nodes, ROUTES};
+use crate::matrix::origin::{Origin, OriginProtocol, Scripts};
+
+/// A cell gives up after this many timeouts, so that a dead route does not cost one for each row.
+const MAX_TIMEOUTS: usize = 4;
+
+#[tokio::test]
+async fn every_exchange_is_the_same_in_all_cells() {
+    let seed = std::env::var("MERIDIAN_FUZZ_SEED");
+    let seed: u64 = seed.map_or_else(|_unset| rand::rng().random(), |text| text.parse().unwrap());
+    let mut rows = rows::list_rows();
+    rows.extend(generated::generate_rows(seed));
+    let differences =
+        run_matrix(&[OriginProtocol::Http1, OriginProtocol::H2c], ["", ""], rows).await;
+    assert!(differences.is_empty(), "MERIDIAN_FUZZ_SEED={seed}\n{}", format_report(&differences));
+}
+
+/// One header is lost on some routes, and another one in the same way on all.
+#[tokio::test]
+async fn lost_headers_are_caught() {
+    let broken = [
+        "[[rule]]\nname = 'broken'\nrequest_remove = ['x-a']",
+        "[[rule]]\nname = 'broken'\nresponse_remove = ['x-b']",
+    ];
+    let differences =
+        run_matrix(&[OriginProtocol::Http1], broken, vec![rows::repeat_headers()]).await;
+    let report = format_report(&differences);
+    assert_eq!(differences.len(), ROUTES.len() * PROTOCOLS.len(), "{report}");
+    let lost = ["- origin header x-a: 2 | 1, 3 | 2", "- client header x-b: 2 | 1"];
+    for difference in &differences {
+        let count = if difference.cell.route.has_shield() { 2 } else { 1 };
+        assert_eq!(difference.lines, lost[..count], "{report}");
+    }
+}
+
+/// Runs all cells at once. See [`Nodes::start`] for `extra_rules`.
+async fn run_matrix(
+    origins: &[OriginProtocol],
+    extra_rules: [&str; 2],
+    rows: Vec<Row>,
+) -> Vec<Difference> {
+    let (rows, scripts) = (Arc::new(rows), Scripts::default());
+    let mut running = Vec::new();
+    for &protocol in origins {
+        let origin = Origin::start(protocol, &scripts).await;
+        running.push((protocol, Nodes::start(&origin, extra_rules).await, origin));
+    }
+    let mut cells = JoinSet::new();
+    for (origin, nodes, _) in &running {
+        for route in ROUTES {
+            for protocol in PROTOCOLS {
+                let cell = Cell { client: protocol, route, origin: *origin };
+                let client = Client::new(protocol, nodes.find_url(route, protocol.has_tls()));
+                let number = cells.len();
+                cells.spawn(run_cell(cell, number, client, Arc::clone(&rows), scripts.clone()));
+            }
+        }
+    }
+    cells.join_all().await.into_iter().flatten().collect()
+}
+
+async fn run_cell(
+    cell: Cell,
+    number: usize,
+    mut client: Client,
+    rows: Arc<Vec<Row>>,
+    scripts: Scripts,
+) -> Vec<Difference> {
+    let (mut differences, mut timeouts) = (Vec::new(), 0);
+    for (index, row) in rows.iter().enumerate() {
+        // Cells share nodes, but no URLs, so that each starts with a cache miss.
+        let id = format!("id-{number:02}{index:03}");
+        for (step, exchange) in row.exchanges.iter().enumerate() {
+            let exchange = exchange.with_id(&id);
+            scripts.set_script(&id, &exchange);
+            let mut received = Received::default();
+            let result =
+                timeout(scaled(PATIENCE), client.run_exchange(&exchange, &mut received)).await;
+            received.failure = match result {
+                Ok(result) => result.err().map(|error| error.to_string()),
+                Err(_elapsed) => {
+                    timeouts += 1;
+                    Some(format!("timeout {timeouts} of at most {MAX_TIMEOUTS}"))
+                }
+            };
+            let lines = compare_exchange(cell, &exchange, &scripts.take_requests(&id), &received);
+            if !lines.is_empty() {
+                let lines = lines.iter().map(|line| line.replace(&id, "$ID")).collect();
+                differences.push(Difference { row: format!("{} #{step}", row.name), cell, lines });
+            }
+            if timeouts == MAX_TIMEOUTS {
+                return differences;
+            }
+        }
+    }
+    differences
+}

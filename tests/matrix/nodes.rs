@@ -1,0 +1,180 @@
+//! The four routes to an origin: two edges, and a front door for each.
+
+use std::path::Path;
+use std::time::Duration;
+
+use meridian_config::edge::Edge;
+use meridian_tests::client::Client;
+use meridian_tests::cluster::address;
+use meridian_tests::edge::{EdgeProcess, bound, port};
+use meridian_tests::origin::{ScriptedOrigin, ok};
+use meridian_tests::process::Process;
+use meridian_tests::tls;
+use meridian_tests::wait::{PATIENCE, eventually};
+use serde_json::json;
+use socket2::Socket;
+use tempfile::TempDir;
+
+use crate::matrix::exchange::HOST;
+use crate::matrix::origin::{Origin, OriginProtocol};
+
+const ACCEPT: &str = "
+body_size = '3MiB'
+header_timeout = '5m'
+idle_timeout = '5m'
+send_timeout = '5m'
+drain_timeout = '100ms'
+";
+
+const UPSTREAM: &str = "
+connect_timeout = '1m'
+between_bytes_timeout = '5m'
+queue_timeout = '1m'
+breaker = { enabled = false }
+";
+
+const SITE: &str = "
+name = 'default'
+default = true
+origins = ['origin-1']
+preserve_host = true
+interim_responses = true
+query = { drop = ['utm_*'] }
+
+[[rule]]
+name = 'rewrite'
+when = { path = ['/a/*'] }
+rewrite = '/b/$1'
+
+[[rule]]
+name = 'private'
+when = { path = ['/private/*'] }
+basic_auth = { users = { anna = '$2y$05$abcdefghijklmnopqrstuuVWu8RjbNovPZWAMRdd7iqaaG0mI53Uu' } }
+";
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) enum Route {
+    Edge,
+    Front,
+    Shield,
+    FrontShield,
+}
+
+pub(super) const ROUTES: [Route; 4] =
+    [Route::Edge, Route::Front, Route::Shield, Route::FrontShield];
+
+impl Route {
+    pub(super) const fn has_front_door(self) -> bool {
+        matches!(self, Self::Front | Self::FrontShield)
+    }
+
+    pub(super) const fn has_shield(self) -> bool {
+        matches!(self, Self::Shield | Self::FrontShield)
+    }
+}
+
+#[derive(Debug)]
+pub(super) struct Nodes {
+    /// In the order of `edges`.
+    fronts: [FrontDoor; 2],
+    /// The edge at the origin, and one that uses it as its shield.
+    edges: [EdgeProcess; 2],
+    _closed: Socket,
+    _home: TempDir,
+}
+
+impl Nodes {
+    /// `extra_rules` are site rules in TOML for each of the two edges.
+    pub(super) async fn start(origin: &Origin, extra_rules: [&str; 2]) -> Self {
+        let home = tempfile::tempdir().unwrap();
+        let secret = home.path().join("secret");
+        std::fs::write(&secret, "a-secret-of-all-the-nodes").unwrap();
+        let shield = EdgeProcess::over_http3(&origin.address, &[&[HOST]], |edge| {
+            configure_edge(edge, origin.protocol, extra_rules[0]);
+            edge.name = "iad-1".parse().unwrap();
+            edge.shield = Some(toml::from_str(&format!("secret_file = {secret:?}")).unwrap());
+        })
+        .await;
+        // It has no way around the shield, which would hide a failure: its origin refuses connections.
+        let closed = port();
+        let child = EdgeProcess::over_http3(&bound(&closed).to_string(), &[&[HOST]], |edge| {
+            configure_edge(edge, origin.protocol, extra_rules[1]);
+            edge.peers.insert("iad-1".parse().unwrap(), address(shield.url()).parse().unwrap());
+            edge.origin.push(toml::from_str(&format!("name = 'iad-1'{UPSTREAM}")).unwrap());
+            let table = format!("nodes = ['iad-1']\nsecret_file = {secret:?}");
+            edge.shield = Some(toml::from_str(&table).unwrap());
+        })
+        .await;
+        let fronts =
+            [FrontDoor::start(&shield, &secret).await, FrontDoor::start(&child, &secret).await];
+        Self { fronts, edges: [shield, child], _closed: closed, _home: home }
+    }
+
+    pub(super) fn find_url(&self, route: Route, has_tls: bool) -> &str {
+        let index = usize::from(route.has_shield());
+        match (route.has_front_door(), has_tls) {
+            (false, false) => self.edges[index].url(),
+            (false, true) => self.edges[index].https(),
+            (true, false) => &self.fronts[index].site,
+            (true, true) => &self.fronts[index].https,
+        }
+    }
+}
+
+fn configure_edge(edge: &mut Edge, origin: OriginProtocol, extra_rules: &str) {
+    let h2c = if origin == OriginProtocol::H2c { "h2c = true" } else { "" };
+    // With `tls` set, the harness never puts a relay in front of the origin.
+    let table = format!("name = 'origin-1'{UPSTREAM}tls.enabled = false\n{h2c}");
+    edge.origin = vec![toml::from_str(&table).unwrap()];
+    edge.site = vec![toml::from_str(&format!("{SITE}{extra_rules}")).unwrap()];
+    edge.accept = toml::from_str(ACCEPT).unwrap();
+    edge.tls.as_mut().unwrap().handshake_timeout = Duration::from_secs(300).into();
+}
+
+/// A front door with one edge. Its control plane is scripted, so the edge stays healthy during stalls.
+#[derive(Debug)]
+struct FrontDoor {
+    site: String,
+    https: String,
+    _process: Process,
+    _control: ScriptedOrigin,
+    _ports: [Socket; 4],
+    _home: TempDir,
+}
+
+impl FrontDoor {
+    async fn start(edge: &EdgeProcess, secret: &Path) -> Self {
+        let edges = json!({ "edges": [{
+            "id": "fra-1", "name": "fra-1", "region": "fra", "city": "Frankfurt",
+            "location": [50.03, 8.57], "url": edge.url(), "admin": edge.admin(),
+            "state": "healthy", "intent": "active", "heard_ms_ago": 0,
+            "active_requests": 0, "requests_total": 0, "store_bytes": 0, "store_entries": 0,
+        }] });
+        let control = ScriptedOrigin::start().await;
+        control.script("/v1/edges", ok(edges.to_string()));
+        let (home, ports) = (tempfile::tempdir().unwrap(), [port(), port(), port(), port()]);
+        let [listen, admin, site, https] = ports.each_ref().map(bound);
+        let (chain, key) = tls::save(home.path(), "site", &[HOST]);
+        let replica = control.address();
+        let config = format!(
+            "name = 'front-1'\nlisten = '{listen}'\nadmin = '{admin}'\nsite = '{site}'\n\
+             secret_file = {secret:?}\nreplicas = ['control-1']\npoll = '1s'\n\
+             [peers]\ncontrol-1 = '{replica}'\n\
+             [tls]\nlisten = '{https}'\nhttp3 = true\nhandshake_timeout = '5m'\n\
+             [[certificate]]\nchain = {chain:?}\nkey = {key:?}\n\
+             [limits]\nheader_timeout = '5m'\ncall_timeout = '5m'\ndrain_timeout = '100ms'\n"
+        );
+        let file = home.path().join("front.toml");
+        std::fs::write(&file, config).unwrap();
+        let mut process =
+            Process::start(home.path(), &["front", "--config", file.to_str().unwrap()]);
+        let ready = format!("http://{admin}/readyz?edges=1");
+        eventually("the front door is ready", PATIENCE, async || {
+            assert!(process.runs(), "the front door has ended:\n{}", process.stderr());
+            Client::try_get(&ready).await.ok().filter(|reply| reply.status == 200)
+        })
+        .await;
+        let (site, https) = (format!("http://{site}"), format!("https://{https}"));
+        Self { site, https, _process: process, _control: control, _ports: ports, _home: home }
+    }
+}

@@ -1,0 +1,223 @@
+//! The table of exchanges.
+
+use std::io::Write;
+
+use bytes::Bytes;
+use flate2::Compression;
+use flate2::write::GzEncoder;
+
+use crate::matrix::exchange::{Exchange, Message, Row, Timing, make_body};
+
+pub(super) fn list_rows() -> Vec<Row> {
+    let groups = [
+        list_targets(),
+        list_headers(),
+        list_bodies(),
+        list_streams(),
+        list_cached(),
+        list_refusals(),
+    ];
+    groups.into_iter().flatten().collect()
+}
+
+fn get() -> Message {
+    Message::new("GET /$ID/x")
+}
+
+fn post() -> Message {
+    Message::new("POST /$ID/x")
+}
+
+fn uncached(status: &str) -> Message {
+    Message::new(status).header("cache-control", "no-store")
+}
+
+fn cached(status: &str) -> Message {
+    Message::new(status).header("cache-control", "max-age=3600").header("etag", "\"v1\"")
+}
+
+fn ok() -> Message {
+    uncached("200").sized("ok")
+}
+
+fn list_targets() -> Vec<Row> {
+    let target = |sent: &str, forwarded: &str| {
+        Exchange::forward(Message::new(sent), ok()).origin_gets(Message::new(forwarded))
+    };
+    let redirect = |location: &str| uncached("301").header("location", location).sized("moved");
+    let rewritten = Exchange::forward(Message::new("GET /a/$ID/x"), redirect("/b/$ID/x/"))
+        .origin_gets(Message::new("GET /b/$ID/x"))
+        .client_gets(redirect("/a/$ID/x/"));
+    let dropped =
+        Exchange::forward(Message::new("GET /$ID/x?k=1&utm_id=7"), redirect("/$ID/x/?k=1"))
+            .origin_gets(Message::new("GET /$ID/x?k=1"))
+            .client_gets(redirect("/$ID/x/?k=1&utm_id=7"));
+    vec![
+        Row::new("plain GET", [Exchange::forward(get(), ok())]),
+        Row::new("JSON in the query", [target("GET /$ID/?f={\"a\":1}", "GET /$ID/?f={%22a%22:1}")]),
+        Row::new("escaped in the query", [target("GET /$ID/?q=\"<>`", "GET /$ID/?q=%22%3C%3E`")]),
+        Row::new("escaped in the path", [target("GET /$ID/\"<>`", "GET /$ID/%22%3C%3E%60")]),
+        Row::new(
+            "escaped in a DELETE",
+            [target("DELETE /$ID/\"<`?\">", "DELETE /$ID/%22%3C%60?%22%3E")],
+        ),
+        Row::new(
+            "kept in a target",
+            [target("GET /$ID/{|}^[%20]?[|]^'", "GET /$ID/{|}^[%20]?[|]^'")],
+        ),
+        Row::new("rewrite with redirect", [rewritten]),
+        Row::new("dropped parameter with redirect", [dropped]),
+    ]
+}
+
+pub(super) fn repeat_headers() -> Row {
+    let request =
+        get().header("x-a", "2").header("x-c", "").header("x-a", "1, 3").header("x-a", "2");
+    let response = ok().header("x-b", "2").header("set-cookie", "b=1").header("x-b", "1");
+    Row::new("repeated headers", [Exchange::forward(request, response.header("set-cookie", "a=2"))])
+}
+
+fn list_headers() -> Vec<Row> {
+    let cookies = |count: usize| {
+        let crumbs: Vec<String> = (0..count).map(|n| format!("c{n}={n}")).collect();
+        Exchange::forward(get().header("cookie", &crumbs.join("; ")), ok())
+    };
+    let two_lines = Exchange::forward(get().header("cookie", "b=1").header("cookie", "a=2"), ok())
+        .origin_gets(get().header("cookie", "b=1; a=2"));
+    let add_hop = |message: Message| message.header("connection", "x-hop").header("x-hop", "1");
+    let hop_by_hop =
+        Exchange::forward(add_hop(get()), add_hop(ok())).origin_gets(get()).client_gets(ok());
+    let hints = Message::new("103").header("link", "</a.css>; rel=preload");
+    vec![
+        Row::new("90 cookies", [cookies(90)]),
+        Row::new("150 cookies", [cookies(150)]),
+        Row::new("two Cookie lines", [two_lines]),
+        repeat_headers(),
+        Row::new("headers named by Connection", [hop_by_hop]),
+        Row::new(
+            "Authorization",
+            [Exchange::forward(get().header("authorization", "Bearer x"), ok())],
+        ),
+        Row::new("103", [Exchange { interim: Some(hints), ..Exchange::forward(get(), ok()) }]),
+    ]
+}
+
+fn list_bodies() -> Vec<Row> {
+    let body = make_body(100_000); // more than the default window of HTTP/2
+    let upload = post().sized("upload");
+    let expecting = Exchange::forward(upload.clone().header("expect", "100-continue"), ok())
+        .origin_gets(upload);
+    let head = Exchange::forward(Message::new("HEAD /$ID/x"), ok().streamed(""));
+    vec![
+        Row::new("HEAD", [head]),
+        Row::new("204", [Exchange::forward(get(), uncached("204"))]),
+        Row::new("empty POST", [Exchange::forward(post().sized(""), uncached("200").sized(""))]),
+        Row::new(
+            "with length",
+            [Exchange::forward(post().sized(body.clone()), uncached("201").sized(body.clone()))],
+        ),
+        Row::new(
+            "chunked",
+            [Exchange::forward(post().streamed(body.clone()), uncached("200").streamed(body))],
+        ),
+        Row::new(
+            "Expect, accepted",
+            [Exchange { interim: Some(Message::new("100")), ..expecting }],
+        ),
+    ]
+}
+
+fn list_streams() -> Vec<Row> {
+    let call = || post().header("content-type", "application/grpc").header("te", "trailers");
+    let grpc = || Message::new("200").header("content-type", "application/grpc");
+    let finish =
+        |message: Message| message.trailer("grpc-status", "0").trailer("grpc-message", "a=b");
+    let add_sum = |message: Message| {
+        message.header("trailer", "x-sum").streamed("data").trailer("x-sum", "7")
+    };
+    let announced = |request: Message| {
+        Exchange::forward(request.header("te", "trailers"), add_sum(uncached("200")))
+    };
+    let unary = Exchange::forward(call().streamed("ping"), finish(grpc().streamed("pong")));
+    let trailers_only =
+        Exchange::forward(call().streamed("ping"), grpc().header("grpc-status", "5"));
+    let uploaded = Exchange::forward(add_sum(post()).trailer("x-other", "1"), ok())
+        .origin_gets(add_sum(post()));
+    let echo = |request: Message, response: Message| Exchange {
+        timing: Timing::Lockstep,
+        ..Exchange::forward(request.streamed(make_body(300)), response.streamed(make_body(300)))
+    };
+    vec![
+        Row::new("announced response trailers", [announced(get()), announced(post().sized("x"))]),
+        Row::new("unannounced response trailers", [unary]),
+        Row::new("trailers-only response", [trailers_only]),
+        Row::new("request trailers", [uploaded]),
+        Row::new("echo in lockstep", [echo(post(), uncached("200"))]),
+        Row::new("gRPC in lockstep", [echo(call(), finish(grpc()))]),
+    ]
+}
+
+fn compress_text() -> Bytes {
+    let mut encoder = GzEncoder::new(Vec::new(), Compression::fast());
+    encoder.write_all(&b"text ".repeat(500)).unwrap();
+    encoder.finish().unwrap().into()
+}
+
+fn list_cached() -> Vec<Row> {
+    let whole = || cached("200").sized("0123456789");
+    let range = || get().header("range", "bytes=2-4");
+    let part = || cached("206").header("content-range", "bytes 2-4/10").sized("234");
+    let hits = [
+        Exchange::forward(get(), whole()),
+        Exchange::hit(get(), whole()),
+        Exchange::hit(Message::new("HEAD /$ID/x"), whole().streamed("")),
+        Exchange::hit(get().header("if-none-match", "\"v1\""), cached("304")),
+        Exchange::hit(range(), part()),
+        Exchange::hit(range().header("if-match", "\"v1\""), part()),
+        Exchange::refuse(range().header("if-match", "\"v0\""), "412"),
+    ];
+    let range_miss = Exchange::forward(range(), whole()).origin_gets(get()).client_gets(part());
+    let ask = |color: &str| get().header("x-color", color);
+    let paint = |color: &'static str| cached("200").header("vary", "x-color").sized(color);
+    let variants = [
+        Exchange::forward(ask("red"), paint("red")),
+        Exchange::forward(ask("blue"), paint("blue")),
+        Exchange::hit(ask("red"), paint("red")),
+    ];
+    let accepting = || get().header("accept-encoding", "gzip");
+    let gzip = cached("200").header("content-encoding", "gzip").header("vary", "Accept-Encoding");
+    let gzip = gzip.sized(compress_text());
+    vec![
+        Row::new("miss, then hits", hits),
+        Row::new("range on a miss", [range_miss]),
+        Row::new("Vary", variants),
+        Row::new(
+            "gzip",
+            [Exchange::forward(accepting(), gzip.clone()), Exchange::hit(accepting(), gzip)],
+        ),
+    ]
+}
+
+fn list_refusals() -> Vec<Row> {
+    // Above and below `accept.body_size`.
+    let (too_large, large) = (make_body(4_000_000), make_body(3_000_000));
+    let expecting = post().header("expect", "100-continue").sized(too_large.clone());
+    let private = Message::new("POST /private/$ID/x").sized(large.clone());
+    let upload = post().sized(large);
+    let denied = uncached("401").header("www-authenticate", "Bearer").sized("log in");
+    let by_origin = Exchange::forward(upload.clone(), denied).origin_gets(upload.streamed(""));
+    let many = (0..200).fold(get(), |request, n| request.header(&format!("x-{n}"), "1"));
+    vec![
+        Row::new("upload too large", [Exchange::refuse(post().sized(too_large), "413")]),
+        Row::new("Expect, refused", [Exchange::refuse(expecting, "413")]),
+        Row::new("upload without password", [Exchange::refuse(private, "401")]),
+        Row::new(
+            "upload refused by the origin",
+            [Exchange { timing: Timing::BeforeBody, ..by_origin }],
+        ),
+        Row::new("space in a header name", [Exchange::refuse(get().header("x y", "1"), "400")]),
+        Row::new("quote in a header name", [Exchange::refuse(get().header("x\"y", "1"), "400")]),
+        Row::new("NUL in a header value", [Exchange::refuse(get().header("x-a", "a\0b"), "400")]),
+        Row::new("200 headers", [Exchange::refuse(many, "431")]),
+    ]
+}
