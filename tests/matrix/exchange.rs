@@ -159,10 +159,14 @@ impl Exchange {
 
     pub(super) fn origin_gets(self, request: Message) -> Self {
         let mut request = request.header("host", HOST);
-        if request.start.starts_with("GET ") && request.find_header("authorization").is_none() {
+        if request.start.starts_with("GET ") {
             // The response may be shared, so it must not depend on what this client accepts.
             request = request.without("te").header("te", "trailers");
-            if request.find_header("accept-encoding").is_none() {
+            // A signature may cover `Accept-Encoding`, so that stays as it is with credentials.
+            if ["accept-encoding", "authorization"]
+                .iter()
+                .all(|name| request.find_header(name).is_none())
+            {
                 request = request.header("accept-encoding", "identity");
             }
         }
