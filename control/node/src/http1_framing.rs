@@ -111,8 +111,10 @@ impl Framing {
             into.put_slice(plain.get(..passed.bytes).unwrap_or_default());
             ahead.advance(passed.bytes);
             bare_lf |= passed.bare_lf;
+            // A malformed head may end before its target.
+            let goes_on = matches!(self, Self::Head(_));
             let Some((_, escaped)) =
-                escape.filter(|(_, escaped)| escaped.len() <= into.remaining())
+                escape.filter(|(_, escaped)| goes_on && escaped.len() <= into.remaining())
             else {
                 return Ok(bare_lf);
             };
@@ -393,6 +395,14 @@ mod tests {
                 );
             }
         }
+    }
+
+    #[test]
+    fn escapes_nothing_after_the_end_of_a_head() {
+        let (mut ahead, mut room) = (Bytes::from_static(b"\r\r\n\n` `"), [0; 99]);
+        let mut into = ReadBuf::new(&mut room);
+        Framing::new().pass_ahead(&mut ahead, &mut into).unwrap();
+        assert_eq!((into.filled(), &ahead[..]), (&b"\r\r\n\n"[..], &b"` `"[..]));
     }
 
     /// Passes `bytes` in parts of these lengths, then the rest.

@@ -79,6 +79,10 @@ impl Reference {
         if output.iter().any(is_limit) {
             return Ok(false);
         }
+        // h2 drops a fragment unchecked. We refuse in it what HTTP/1.1 refuses, so a stream error is right.
+        if ours.is_empty() && has_refused && may_have_fragment(&frame) {
+            return Ok(false);
+        }
         compare_parts(ours, &parts)?;
         let is_reset = output.iter().any(|frame| matches!(frame, Frame::Reset(_)));
         let is_over = self.is_over || output.iter().any(|frame| matches!(frame, Frame::GoAway(_)));
@@ -145,6 +149,16 @@ fn depends_on_itself(frame: &[u8]) -> bool {
     let parent =
         frame.get(start..start + 4).filter(|_| frame[3] == HEADERS && frame[4] & PRIORITY != 0);
     parent.is_some_and(|parent| parent[0] & 0x7f == 0 && parent[1..] == frame[6..9])
+}
+
+/// Whether a header block has a `#`, plain or in Huffman code.
+fn may_have_fragment(frame: &[u8]) -> bool {
+    let has_code = |bytes: &[u8]| {
+        let bits = u32::from_be_bytes([0, bytes[0], bytes[1], bytes.get(2).copied().unwrap_or(0)]);
+        (5..=12).any(|shift| bits >> shift & 0xfff == 0xffa)
+    };
+    frame[3] == HEADERS
+        && (frame[9..].contains(&b'#') || (9..frame.len() - 1).any(|at| has_code(&frame[at..])))
 }
 
 fn compare_parts(ours: &[Part], reference: &[Part]) -> Checked {

@@ -55,10 +55,11 @@ impl Part {
 
 impl Head {
     /// Whether h2 may reject this although we accept it on purpose: a target that we have escaped,
-    /// or a length of 20 digits.
+    /// a length of 20 digits, or `te` in another case.
     pub(super) fn is_beyond_h2(&self) -> bool {
         let mut lengths = self.headers.get_all(CONTENT_LENGTH).iter();
-        self.path.contains('%') || lengths.any(|length| length.len() > 19)
+        let has_capitals = self.headers.get_all("te").iter().any(|value| value != "trailers");
+        self.path.contains('%') || has_capitals || lengths.any(|length| length.len() > 19)
     }
 }
 
@@ -87,8 +88,8 @@ fn check_headers(headers: &HeaderMap) -> Checked {
         |byte: u8| matches!(byte, b'a'..=b'z' | b'0'..=b'9') || b"!#$%&'*+-.^_`|~".contains(&byte);
     for (name, value) in headers {
         require(name.as_str().bytes().all(is_token), "invalid header name delivered", name)?;
-        let is_forbidden =
-            HOP_BY_HOP.contains(&name.as_str()) || name == "te" && !value.as_bytes().eq_ignore_ascii_case(b"trailers");
+        let is_forbidden = HOP_BY_HOP.contains(&name.as_str())
+            || name == "te" && !value.as_bytes().eq_ignore_ascii_case(b"trailers");
         require(!is_forbidden, "connection header delivered", name)?;
         // Joining leaves a space behind an empty cookie.
         let is_trimmed = name == COOKIE || value.as_bytes().trim_ascii() == value.as_bytes();
