@@ -207,11 +207,14 @@ impl Edge {
 
     /// Whether a request is in no figure: the console has sent it, or another edge passes it on for the console.
     pub(crate) fn leaves_out(&self, fields: &HeaderMap) -> bool {
-        fields.get(UNCOUNTED).is_some_and(|mark| {
-            let is_of_edge =
-                || self.nodes.as_ref().is_some_and(|nodes| nodes.child(fields).is_some());
-            self.counters.uncounted.is(mark) || is_of_edge()
-        })
+        // Cheaper than hashing this long name for every hit.
+        let is_marked = fields.keys().any(|name| *name == UNCOUNTED);
+        is_marked
+            && fields.get(UNCOUNTED).is_some_and(|mark| {
+                let is_of_edge =
+                    || self.nodes.as_ref().is_some_and(|nodes| nodes.child(fields).is_some());
+                self.counters.uncounted.is(mark) || is_of_edge()
+            })
     }
 
     /// Applies a purge that only this edge receives.

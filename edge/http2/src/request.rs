@@ -1,7 +1,9 @@
 //! The fields of a header block as a request or as trailers, unless they are malformed (RFC 9113 §8.2, §8.3).
 
+use std::cell::RefCell;
 use std::mem::{swap, take};
 
+use bytes::{Bytes, BytesMut};
 use http::header::{CONTENT_LENGTH, COOKIE};
 use http::uri::{Authority, Parts, PathAndQuery, Scheme};
 use http::{HeaderMap, HeaderName, HeaderValue, Method, Request, Uri, Version};
@@ -50,6 +52,19 @@ const LINE: usize = ": \r\n".len();
 const COOKIE_SEPARATOR: &[u8] = b"; ";
 /// Memory for a header, apart from its text.
 const ENTRY: usize = 128;
+
+thread_local! {
+    /// Buffer for values, one after the other, which saves an allocation for each. It is reused when no request
+    /// refers to it any more.
+    static VALUES: RefCell<BytesMut> = RefCell::new(BytesMut::with_capacity(1 << 14));
+}
+
+fn copy_value(value: &[u8]) -> Bytes {
+    VALUES.with_borrow_mut(|values| {
+        values.extend_from_slice(value);
+        values.split().freeze()
+    })
+}
 
 /// Applies the rules and limits of HTTP/2 to a request of HTTP/3, which has the same ones (RFC 9114 §4.2). Returns
 /// the length of its content, if it states one.
@@ -132,14 +147,20 @@ impl Fields {
             [b':', ..] if self.count > 0 => None,
             b":method" => once(&mut self.method, Method::from_bytes(value).ok()?),
             b":scheme" => once(&mut self.target.scheme, Scheme::try_from(value).ok()?),
-            b":authority" => once(&mut self.target.authority, Authority::try_from(value).ok()?),
+            b":authority" => once(
+                &mut self.target.authority,
+                Authority::from_maybe_shared(copy_value(value)).ok()?,
+            ),
             b":path" if is_path(value) => once(&mut self.target.path_and_query, parse_path(value)?),
             _ if is_of_connection(name) && !(name == b"te" && is_trailers(value)) => None,
             // An HTTP/1.1 origin would read such a value without its white space (§8.2.1).
             _ if matches!(value, [b' ' | b'\t', ..] | [.., b' ' | b'\t']) => None,
             b"cookie" => {
                 match &mut self.cookies {
-                    Some(cookies) => cookies.extend(COOKIE_SEPARATOR.iter().chain(value)),
+                    Some(cookies) => {
+                        cookies.extend_from_slice(COOKIE_SEPARATOR);
+                        cookies.extend_from_slice(value);
+                    }
                     None => (self.cookies, self.count) = (Some(value.to_vec()), self.count + 1),
                 }
                 Some(())
@@ -158,7 +179,10 @@ impl Fields {
         }
         // These refuse a colon or a capital in a name, and a line break, but not a quote in a name.
         let name = HeaderName::from_lowercase(name).ok().filter(|_| !name.contains(&b'"'))?;
-        self.usual.try_append(name, HeaderValue::from_bytes(value).ok()?).ok().map(drop)
+        self.usual
+            .try_append(name, HeaderValue::from_maybe_shared(copy_value(value)).ok()?)
+            .ok()
+            .map(drop)
     }
 
     /// The request, and the length of its content if it says one.
@@ -185,7 +209,8 @@ impl Fields {
             return Err(Invalid::Malformed);
         }
         if let Some(cookies) = self.cookies.take() {
-            let cookies = HeaderValue::try_from(cookies).map_err(|_byte| Invalid::Malformed)?;
+            let cookies = HeaderValue::from_maybe_shared(copy_value(&cookies))
+                .map_err(|_byte| Invalid::Malformed)?;
             self.usual.try_insert(COOKIE, cookies).map_err(|_full| Invalid::Malformed)?;
         }
         if self.count > self.limits.count {
@@ -215,7 +240,7 @@ const fn measure_pseudo(name: &[u8], value: &[u8]) -> usize {
 }
 
 fn parse_path(value: &[u8]) -> Option<PathAndQuery> {
-    PathAndQuery::try_from(value)
+    PathAndQuery::from_maybe_shared(copy_value(value))
         .ok()
         .or_else(|| PathAndQuery::try_from(escape_target(value)?).ok())
 }
