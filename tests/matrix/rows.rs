@@ -88,7 +88,9 @@ fn list_headers() -> Vec<Row> {
     let hop_by_hop =
         Exchange::forward(add_hop(get()), add_hop(ok())).origin_gets(get()).client_gets(ok());
     let hints = Message::new("103").header("link", "</a.css>; rel=preload");
+    let many = (0..150).fold(ok(), |response, n| response.header("set-cookie", &format!("c{n}=1")));
     vec![
+        Row::new("150 response headers", [Exchange::forward(get(), many)]),
         Row::new("90 cookies", [cookies(90)]),
         Row::new("150 cookies", [cookies(150)]),
         Row::new("two Cookie lines", [two_lines]),

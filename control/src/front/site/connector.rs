@@ -17,6 +17,9 @@ use tower_service::Service;
 /// How often a silent connection is asked whether the edge's machine is still there.
 const KEEP_ALIVE: Duration = Duration::from_secs(30);
 
+/// Headers of a response: the most that `origin.max_headers` allows, and those that edges add.
+pub(super) const MAX_HEADERS: usize = 1_024 + 128;
+
 /// Connects to edges.
 #[derive(Debug, Clone)]
 pub(super) struct Connector {

@@ -5,13 +5,13 @@
 use http::request::Parts;
 use http::{HeaderValue, Response, Uri};
 use hyper::body::Incoming;
-use hyper::client::conn::http1::{SendRequest, handshake};
+use hyper::client::conn::http1::{Builder, SendRequest};
 use meridian_control_node::connection_auth::DEDICATED;
 use meridian_control_wire::problem::ErrorCode;
 use tokio::task::JoinSet;
 use tower_service::Service;
 
-use crate::front::site::connector::Connector;
+use crate::front::site::connector::{Connector, MAX_HEADERS};
 use crate::front::site::fields::build_request;
 use crate::front::site::upload::Lent;
 use crate::net::refusal::Refusal;
@@ -28,7 +28,8 @@ impl Dedicated {
     pub(super) async fn open(connector: &Connector, authority: &str) -> Option<Self> {
         let edge: Uri = format!("http://{authority}").parse().ok()?;
         let stream = connector.clone().call(edge).await.ok()?;
-        let (sender, connection) = handshake(stream).await.ok()?;
+        let (sender, connection) =
+            Builder::new().max_headers(MAX_HEADERS).handshake(stream).await.ok()?;
         let mut driver = JoinSet::new();
         driver.spawn(async move {
             if let Err(error) = connection.with_upgrades().await {

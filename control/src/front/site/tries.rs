@@ -24,7 +24,7 @@ use meridian_control_wire::problem::ErrorCode;
 
 use crate::front::door::Door;
 use crate::front::redirect::{Asked, no_edge};
-use crate::front::site::connector::Connector;
+use crate::front::site::connector::{Connector, MAX_HEADERS};
 use crate::front::site::dedicated::Dedicated;
 use crate::front::site::fields::build_request;
 use crate::front::site::upload::{Lent, Upload};
@@ -65,6 +65,7 @@ impl Tries {
         let connector = Connector { identity, limit: config.limits.call_timeout.get() };
         let client = |most_idle| {
             Client::builder(TokioExecutor::new())
+                .http1_max_headers(MAX_HEADERS)
                 .pool_timer(TokioTimer::new())
                 .pool_idle_timeout(IDLE)
                 .pool_max_idle_per_host(most_idle)
