@@ -361,15 +361,7 @@ async fn accepts_heads_up_to_their_limits() {
     let mut client = Client::http2(edge.url()).await.unwrap();
     // The size is that of the same head in HTTP/1.1.
     let host = edge.url().split_once("://").unwrap().1;
-    let room = 8192
-        - format!(
-            "GET / HTTP/1.1
-host: {host}
-z: 
-
-"
-        )
-        .len();
+    let room = 8192 - format!("GET / HTTP/1.1\r\nhost: {host}\r\nz: \r\n\r\n").len();
     for (target, size, fields, status) in [
         (1024, 0, 1, 404),
         (1025, 0, 1, 414),
