@@ -118,6 +118,7 @@ impl Driver {
         }
         let mut tail = self.history.log.tail(revision.saturating_add(1)).await?;
         let mut turns = self.history.shared.turns();
+        turns.mark_changed(); // it may have become the observer while it caught up
         let mut wanted = self.history.shared.wanted.subscribe();
         loop {
             // All branches are cancel safe: commands and answers stay in their queues.
