@@ -89,7 +89,10 @@ fn list_headers() -> Vec<Row> {
         Exchange::forward(add_hop(get()), add_hop(ok())).origin_gets(get()).client_gets(ok());
     let hints = Message::new("103").header("link", "</a.css>; rel=preload");
     let many = (0..150).fold(ok(), |response, n| response.header("set-cookie", &format!("c{n}=1")));
+    let padded = Exchange::forward(get().header("x-a", " 1,  2 "), ok())
+        .origin_gets(get().header("x-a", "1,  2"));
     vec![
+        Row::new("white space around a value", [padded]),
         Row::new("150 response headers", [Exchange::forward(get(), many)]),
         Row::new("90 cookies", [cookies(90)]),
         Row::new("150 cookies", [cookies(150)]),

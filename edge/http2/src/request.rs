@@ -152,9 +152,13 @@ impl Fields {
                 Authority::from_maybe_shared(copy_value(value)).ok()?,
             ),
             b":path" if is_path(value) => once(&mut self.target.path_and_query, parse_path(value)?),
+            _ => self.take_regular(name, trim_spaces(value)),
+        }
+    }
+
+    fn take_regular(&mut self, name: &[u8], value: &[u8]) -> Option<()> {
+        match name {
             _ if is_of_connection(name) && !(name == b"te" && is_trailers(value)) => None,
-            // An HTTP/1.1 origin would read such a value without its white space (§8.2.1).
-            _ if matches!(value, [b' ' | b'\t', ..] | [.., b' ' | b'\t']) => None,
             b"cookie" => {
                 match &mut self.cookies {
                     Some(cookies) => {
@@ -165,11 +169,11 @@ impl Fields {
                 }
                 Some(())
             }
-            _ => self.take_regular(name, value),
+            _ => self.append(name, value),
         }
     }
 
-    fn take_regular(&mut self, name: &[u8], value: &[u8]) -> Option<()> {
+    fn append(&mut self, name: &[u8], value: &[u8]) -> Option<()> {
         self.count += 1;
         if self.count > self.limits.count {
             return Some(());
@@ -239,6 +243,14 @@ const fn measure_pseudo(name: &[u8], value: &[u8]) -> usize {
     }
 }
 
+/// §8.2.1 forbids white space at the ends of a value, but clients send it, and HTTP/1.1 ignores it.
+fn trim_spaces(mut value: &[u8]) -> &[u8] {
+    while let [b' ' | b'\t', rest @ ..] | [rest @ .., b' ' | b'\t'] = value {
+        value = rest;
+    }
+    value
+}
+
 fn parse_path(value: &[u8]) -> Option<PathAndQuery> {
     PathAndQuery::from_maybe_shared(copy_value(value))
         .ok()
@@ -300,7 +312,7 @@ mod tests {
             ":method=GET :scheme=http :path=/a#\r\n",
         ];
         let whole = whole.into_iter().chain([":method=CONNECT :authority=h :scheme=http :path=/"]);
-        let more = ":path=/b :status=200 :protocol=websocket :authority= X=a =a x=\r x\"a=b x=\ta x=a\t cookie=\n te=gzip upgrade=a \
+        let more = ":path=/b :status=200 :protocol=websocket :authority= X=a =a x=\r x\"a=b cookie=\n te=gzip upgrade=a \
                     connection=close content-length=+5 content-length= content-length=18446744073709551616";
         let more = more.split(' ').chain([
             "x=a :authority=h",
@@ -330,6 +342,15 @@ mod tests {
         assert_eq!(request.headers().len(), 3);
         assert_eq!(request.headers()["cookie"], ["a=b"; 150].join("; "));
         assert_eq!(check(&[("cookie", "a=b"); 200]).unwrap_err(), Invalid::TooLarge);
+    }
+
+    #[test]
+    fn values_lose_their_outer_white_space() {
+        let request = check(&[("x", " \t1,  2\t "), ("y", " "), ("cookie", " a=b ")]).unwrap();
+        assert_eq!(
+            format!("{:?}", request.headers()),
+            r#"{"x": "1,  2", "y": "", "cookie": "a=b"}"#
+        );
     }
 
     #[test]

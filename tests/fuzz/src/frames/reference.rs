@@ -10,7 +10,7 @@ use h2::server::{Builder, Connection, SendResponse};
 use h2::{Reason, RecvStream};
 
 use crate::finding::{Checked, Finding, require, require_equal};
-use crate::frames::rules::{Part, check_head};
+use crate::frames::rules::{Part, check_head, trim_values};
 use crate::message::encode_frame;
 use crate::pipe::{FrameReader, Pipe, poll_once, poll_until_idle};
 
@@ -137,7 +137,7 @@ impl Stream {
             parts.extend(Part::from_data(id, &data?));
         }
         let trailers = std::task::ready!(self.body.poll_trailers(context))?;
-        parts.extend(trailers.map(|trailers| Part::Trailers(id, trailers)));
+        parts.extend(trailers.map(|trailers| Part::Trailers(id, trim_values(&trailers))));
         parts.push(Part::End(id));
         Poll::Ready(Ok(()))
     }

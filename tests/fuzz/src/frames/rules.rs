@@ -27,9 +27,9 @@ pub(super) struct Head {
 }
 
 impl Part {
-    /// Joins cookies and escapes the target, so that a server may do either without a finding.
+    /// Trims values, joins cookies and escapes the target, so that a server may do so without a finding.
     pub(super) fn from_request<B>(id: u32, request: &Request<B>) -> Self {
-        let (uri, mut headers) = (request.uri(), request.headers().clone());
+        let (uri, mut headers) = (request.uri(), trim_values(request.headers()));
         let cookies = Vec::from_iter(headers.get_all(COOKIE).iter().map(HeaderValue::as_bytes));
         if cookies.len() > 1 {
             let joined = HeaderValue::from_bytes(&cookies.join(&b"; "[..])).unwrap();
@@ -51,6 +51,12 @@ impl Part {
     pub(super) fn from_data(id: u32, data: &[u8]) -> Option<Self> {
         (!data.is_empty()).then(|| Self::Data(id, Bytes::copy_from_slice(data)))
     }
+}
+
+pub(super) fn trim_values(headers: &HeaderMap) -> HeaderMap {
+    let trim =
+        |value: &HeaderValue| HeaderValue::from_bytes(value.as_bytes().trim_ascii()).unwrap();
+    headers.iter().map(|(name, value)| (name.clone(), trim(value))).collect()
 }
 
 impl Head {
