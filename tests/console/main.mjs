@@ -2,6 +2,7 @@
 
 import fs from 'node:fs'
 import path from 'node:path'
+import { fileURLToPath } from 'node:url'
 import { parseArgs } from 'node:util'
 
 import { Failed, bounded } from '../conformance-suite/processes.mjs'
@@ -70,7 +71,7 @@ await bounded(LIMIT, async () => {
   }
   await Promise.all([ // much of their time they wait
     states(),
-    cluster([...LAB, ...CLUSTER]),
+    cluster([...LAB, ...CLUSTER], '--control-settings', fileURLToPath(new URL('control.toml', import.meta.url))),
     cluster([['two values', conflicts], ...AVAILABLE], '--consistency', 'ap')
   ])
   if (ran === 0) throw new Failed('nothing to check')
