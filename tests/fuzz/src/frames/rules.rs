@@ -32,7 +32,7 @@ impl Part {
         let (uri, mut headers) = (request.uri(), trim_values(request.headers()));
         let cookies = Vec::from_iter(headers.get_all(COOKIE).iter().map(HeaderValue::as_bytes));
         if cookies.len() > 1 {
-            let joined = HeaderValue::from_bytes(&cookies.join(&b"; "[..])).unwrap();
+            let joined = HeaderValue::from_bytes(cookies.join(&b"; "[..]).trim_ascii()).unwrap();
             headers.insert(COOKIE, joined);
         }
         // `as_str` shows a missing path as "/".
