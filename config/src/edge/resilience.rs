@@ -274,9 +274,9 @@ pub struct Health {
     /// Example: `"/healthz"`
     pub path: Option<String>,
     /// The `Host` header of the checks. Set it if the origin rejects the default, as it may for a
-    /// site with `preserve_host` and no `hosts`.
-    /// Default: the host of cacheable requests. That is `origin.authority` if any site sends it, or
-    /// else `default_host` or the first of `hosts` of the first site with this origin.
+    /// site with `preserve_host` and no `hosts`. If sites send different hosts, the default is
+    /// `origin.authority` if any site sends it, or else the host of the first site.
+    /// Default: the host of cacheable requests.
     /// Example: `"shop.example"`
     pub host: Option<Host>,
     /// Time between checks.

@@ -176,7 +176,12 @@ fn read_doc(attributes: &[Attribute]) -> Doc {
             Some(("Range", range)) => doc.range = Some(range.trim_end_matches('.').to_owned()),
             Some(("Default", text)) => doc.default = Some(text.trim_end_matches('.').to_owned()),
             Some(("Example", value)) => doc.example = Some(value.trim_matches('`').to_owned()),
-            _ => prose += &format!("{}\n", line.trim()),
+            _ => {
+                // Its text would end up in front of the line that it continues.
+                let is_cut = doc.default.is_some() && line.trim().starts_with(char::is_lowercase);
+                assert!(!is_cut, "`Default:` must fit on one line: {line}");
+                prose += &format!("{}\n", line.trim());
+            }
         }
     }
     doc.paragraphs = prose.trim().split("\n\n").map(|text| text.replace('\n', " ")).collect();
