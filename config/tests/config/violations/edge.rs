@@ -140,6 +140,10 @@ fn checks_tls_to_origins() {
         EDGE,
         &[
             ("origin[0].tls = {}", ""),
+            (
+                "origin[0].tls = {} & origin[0].h2c = true",
+                "origin[0].h2c = true: must be false with TLS: use tls.http2",
+            ),
             ("origin[0].tls = { name = 'shop.example', roots = 'ca.pem', identity = 'edge' }", ""),
             ("origin[0].tls.name = '::1'", ""),
             ("origin[0].tls.name = 'shop.example:443'", name),

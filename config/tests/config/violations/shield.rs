@@ -19,6 +19,7 @@ fn shields_are_other_edges_with_addresses() {
         (row("['fra-1']"), "shield.nodes[0] = 'fra-1': is this edge itself"),
         (row("['iad-1']") + " & " + taken, "shield.nodes[0] = 'iad-1': is an origin of site shop"),
         (row("['iad-1']") + " & origin[1].tls = {}", "shield.nodes[0] = 'iad-1': has [origin.tls]"),
+        (row("['iad-1']") + " & origin[1].h2c = true", "shield.nodes[0] = 'iad-1': has h2c"),
         (
             "shield = { secret_file = '' }".to_owned(),
             "shield.secret_file = '': must be a non-empty path",
