@@ -105,6 +105,9 @@ fn describe_response(exchange: &Exchange, received: &Received) -> Vec<String> {
         response = response.without("content-length"); // HTTP/1.1 has no other way to end there
     }
     let mut lines = describe_message("client", &response);
+    if exchange.client_gets.find_header("x-function").is_some() {
+        lines.retain(|line| !line.starts_with("client header server-timing: function;dur=")); // its CPU time
+    }
     if is_trailers_only && received.body.is_some() {
         lines.push("client got a DATA frame, which gRPC rejects here".to_owned());
     }

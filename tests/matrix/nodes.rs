@@ -52,6 +52,17 @@ when = { path = ['/private/*'] }
 basic_auth = { users = { anna = '$2y$05$abcdefghijklmnopqrstuuVWu8RjbNovPZWAMRdd7iqaaG0mI53Uu' } }
 ";
 
+const FUNCTION_LIMITS: &str = "turn = '1s'\ncpu = '1m'\ntime = '5m'\nstart = '1m'\nshare = 1.0";
+
+const FUNCTION: &str = "
+export default { async fetch(request) {
+    const fetched = await fetch(request);
+    const response = new Response(fetched.body, fetched);
+    response.headers.append('x-function', '1');
+    return response;
+} };
+";
+
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Route {
     Edge,
@@ -89,8 +100,10 @@ impl Nodes {
         let home = tempfile::tempdir().unwrap();
         let secret = home.path().join("secret");
         std::fs::write(&secret, "a-secret-of-all-the-nodes").unwrap();
+        let function = home.path().join("function.js");
+        std::fs::write(&function, FUNCTION).unwrap();
         let shield = EdgeProcess::over_http3(&origin.address, &[&[HOST]], |edge| {
-            configure_edge(edge, origin.protocol, extra_rules[0]);
+            configure_edge(edge, origin.protocol, &function, extra_rules[0]);
             edge.name = "iad-1".parse().unwrap();
             edge.shield = Some(toml::from_str(&format!("secret_file = {secret:?}")).unwrap());
         })
@@ -98,7 +111,7 @@ impl Nodes {
         // It has no way around the shield, which would hide a failure: its origin refuses connections.
         let closed = port();
         let child = EdgeProcess::over_http3(&bound(&closed).to_string(), &[&[HOST]], |edge| {
-            configure_edge(edge, origin.protocol, extra_rules[1]);
+            configure_edge(edge, origin.protocol, &function, extra_rules[1]);
             edge.peers.insert("iad-1".parse().unwrap(), address(shield.url()).parse().unwrap());
             edge.origin.push(toml::from_str(&format!("name = 'iad-1'{UPSTREAM}")).unwrap());
             let table = format!("nodes = ['iad-1']\nsecret_file = {secret:?}");
@@ -121,12 +134,15 @@ impl Nodes {
     }
 }
 
-fn configure_edge(edge: &mut Edge, origin: OriginProtocol, extra_rules: &str) {
+fn configure_edge(edge: &mut Edge, origin: OriginProtocol, function: &Path, extra_rules: &str) {
     let h2c = if origin == OriginProtocol::H2c { "h2c = true" } else { "" };
     // With `tls` set, the harness never puts a relay in front of the origin.
     let table = format!("name = 'origin-1'{UPSTREAM}tls.enabled = false\n{h2c}");
     edge.origin = vec![toml::from_str(&table).unwrap()];
     edge.site = vec![toml::from_str(&format!("{SITE}{extra_rules}")).unwrap()];
+    let function = format!("file = {function:?}\nwhen = {{ path = ['/f/*'] }}");
+    edge.site[0].function = Some(toml::from_str(&function).unwrap());
+    edge.functions = toml::from_str(FUNCTION_LIMITS).unwrap();
     edge.accept = toml::from_str(ACCEPT).unwrap();
     edge.tls.as_mut().unwrap().handshake_timeout = Duration::from_secs(300).into();
 }

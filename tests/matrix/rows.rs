@@ -15,6 +15,7 @@ pub(super) fn list_rows() -> Vec<Row> {
         list_bodies(),
         list_streams(),
         list_cached(),
+        list_function_calls(),
         list_refusals(),
     ];
     groups.into_iter().flatten().collect()
@@ -91,7 +92,10 @@ fn list_headers() -> Vec<Row> {
     let many = (0..150).fold(ok(), |response, n| response.header("set-cookie", &format!("c{n}=1")));
     let padded = Exchange::forward(get().header("x-a", " 1,  2 "), ok())
         .origin_gets(get().header("x-a", "1,  2"));
+    let empty_cookie = Exchange::forward(get().header("cookie", "a=1; "), ok())
+        .origin_gets(get().header("cookie", "a=1;"));
     vec![
+        Row::new("empty last cookie", [empty_cookie]),
         Row::new("white space around a value", [padded]),
         Row::new("150 response headers", [Exchange::forward(get(), many)]),
         Row::new("90 cookies", [cookies(90)]),
@@ -159,6 +163,41 @@ fn list_streams() -> Vec<Row> {
         Row::new("request trailers", [uploaded]),
         Row::new("echo in lockstep", [echo(post(), uncached("200"))]),
         Row::new("gRPC in lockstep", [echo(call(), finish(grpc()))]),
+    ]
+}
+
+/// The function passes requests on, and marks their responses.
+fn list_function_calls() -> Vec<Row> {
+    let pass = |request: Message, response: Message| {
+        Exchange::forward(request, response.clone()).client_gets(response.header("x-function", "1"))
+    };
+    let crumbs: Vec<String> = (0..150).map(|n| format!("c{n}={n}")).collect();
+    let get = |query: &str| {
+        Message::new(&format!("GET /f/$ID/x?{query}")).header("cookie", &crumbs.join("; "))
+    };
+    let post = || Message::new("POST /f/$ID/x");
+    let body = make_body(100_000);
+    let expecting = pass(post().sized("upload").header("expect", "100-continue"), ok())
+        .origin_gets(post().sized("upload"));
+    let hints = Message::new("103").header("link", "</a.css>; rel=preload");
+    let call = post().header("content-type", "application/grpc").header("te", "trailers");
+    let reply = Message::new("200").header("content-type", "application/grpc");
+    let unary = pass(call.streamed("ping"), reply.streamed("pong").trailer("grpc-status", "0"));
+    vec![
+        Row::new(
+            "function: JSON and cookies",
+            [pass(get("{\"a\"}"), ok()).origin_gets(get("{%22a%22}"))],
+        ),
+        Row::new(
+            "function: chunked",
+            [pass(post().streamed(body.clone()), uncached("200").streamed(body))],
+        ),
+        Row::new(
+            "function: Expect",
+            [Exchange { interim: Some(Message::new("100")), ..expecting }],
+        ),
+        Row::new("function: 103", [Exchange { interim: Some(hints), ..pass(get("a"), ok()) }]),
+        Row::new("function: gRPC", [unary]),
     ]
 }
 

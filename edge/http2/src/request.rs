@@ -213,7 +213,7 @@ impl Fields {
             return Err(Invalid::Malformed);
         }
         if let Some(cookies) = self.cookies.take() {
-            let cookies = HeaderValue::from_maybe_shared(copy_value(&cookies))
+            let cookies = HeaderValue::from_maybe_shared(copy_value(trim_spaces(&cookies)))
                 .map_err(|_byte| Invalid::Malformed)?;
             self.usual.try_insert(COOKIE, cookies).map_err(|_full| Invalid::Malformed)?;
         }

@@ -97,8 +97,7 @@ fn check_headers(headers: &HeaderMap) -> Checked {
         let is_forbidden = HOP_BY_HOP.contains(&name.as_str())
             || name == "te" && !value.as_bytes().eq_ignore_ascii_case(b"trailers");
         require(!is_forbidden, "connection header delivered", name)?;
-        // Joining leaves a space behind an empty cookie.
-        let is_trimmed = name == COOKIE || value.as_bytes().trim_ascii() == value.as_bytes();
+        let is_trimmed = value.as_bytes().trim_ascii() == value.as_bytes();
         require(is_trimmed, "header value with outer whitespace delivered", value)?;
     }
     Ok(())
