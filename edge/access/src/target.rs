@@ -112,7 +112,8 @@ impl Template {
     }
 }
 
-pub(crate) fn split_query(target: &str) -> (&str, Option<&str>) {
+/// The path, and the query if there is one.
+pub fn split_query(target: &str) -> (&str, Option<&str>) {
     target.split_once('?').map_or((target, None), |(path, query)| (path, Some(query)))
 }
 

@@ -4,6 +4,7 @@
 //! - The path of a link never begins like an authority (`//host`), whatever the link was.
 
 use http::header::{self, HeaderName, HeaderValue};
+use meridian_edge_access::target::split_query;
 use meridian_edge_rules::authority::is_authority;
 use meridian_edge_rules::target::write_target;
 
@@ -99,10 +100,6 @@ impl<'a> Link<'a> {
         let separator = if query.is_empty() || query.ends_with('&') { "" } else { "&" };
         Some([start, path, "?", query, separator, parameters, fragment].concat())
     }
-}
-
-fn split_query(target: &str) -> (&str, Option<&str>) {
-    target.split_once('?').map_or((target, None), |(path, query)| (path, Some(query)))
 }
 
 /// A path and query, spelled as upstream gets them.

@@ -38,8 +38,8 @@ struct Connection {
     trimmed: Notify,
     is_blocked: AtomicBool,
     has_ended: AtomicBool,
-    /// The most requests that the server has held at a time.
-    most_streams: AtomicUsize,
+    /// The highest number of requests that the server has held at a time.
+    peak_streams: AtomicUsize,
 }
 
 impl Connection {
@@ -108,7 +108,7 @@ async fn with_socket(
         loop {
             let serving = poll_fn(|context| {
                 let polled = Pin::new(&mut http2).poll(context);
-                connection.most_streams.fetch_max(http2.streams.len(), Ordering::Relaxed);
+                connection.peak_streams.fetch_max(http2.streams.len(), Ordering::Relaxed);
                 polled
             });
             tokio::select! {
@@ -390,8 +390,8 @@ async fn a_client_that_does_not_read_cannot_pile_up_large_heads() {
         socket.write_all(&[head(3, &entry), heads.collect()].concat()).await.unwrap();
         let frames = read_frames(&mut socket, |kind, _, id| (kind, id) == (1, 205)).await;
         assert_eq!(frames.iter().filter(|frame| frame.0 == 1).count(), 103, "none is lost");
-        let most = connection.most_streams.load(Ordering::Relaxed);
-        assert!(most <= 6, "{most}");
+        let peak = connection.peak_streams.load(Ordering::Relaxed);
+        assert!(peak <= 6, "{peak}");
     })
     .await;
 }

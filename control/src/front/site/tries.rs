@@ -49,7 +49,7 @@ pub(super) struct Tries {
     fresh: Client<Connector, Lent>,
     connector: Connector,
     /// Without a byte of the request, until the answer begins.
-    patience: Duration,
+    timeout: Duration,
 }
 
 /// An edge to be asked.
@@ -71,8 +71,8 @@ impl Tries {
                 .pool_max_idle_per_host(most_idle)
                 .build(connector.clone())
         };
-        let patience = config.site_timeout.get();
-        Self { pooled: client(MAX_IDLE), fresh: client(0), connector, patience }
+        let timeout = config.site_timeout.get();
+        Self { pooled: client(MAX_IDLE), fresh: client(0), connector, timeout }
     }
 
     /// The answer of the first edge that gives one. `single`: the client's connection, if it carries one client.
@@ -85,7 +85,7 @@ impl Tries {
         single: Option<&Connection>,
     ) -> Result<Response<Incoming>, Refusal> {
         let is_call = head.headers.get(header::CONTENT_TYPE).is_some_and(is_grpc);
-        let limit = if is_call { self.patience.max(GRPC_SILENCE) } else { self.patience };
+        let limit = if is_call { self.timeout.max(GRPC_SILENCE) } else { self.timeout };
         tokio::select! { // dropping the exchange closes its connection
             answer = self.ask_edges(door, asked, head, upload, single) => answer,
             () = upload.silence(limit) => {
