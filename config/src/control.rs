@@ -314,10 +314,16 @@ pub struct Front {
     )]
     pub site: Option<SocketAddr>,
     /// How long a client of `site` waits for the response to start, after the last byte of its
-    /// request. Edges time out sooner, so this only covers an edge that hangs.
+    /// request. Edges time out sooner, and `probe_timeout` covers an edge that hangs.
     /// Range: 10ms to 1h.
     #[serde(default = "default_site_timeout")]
     pub site_timeout: HumanDuration,
+    /// How long an edge may be silent while a probe (`OPTIONS *`) is unanswered. Then its waiting
+    /// idempotent requests from `site` go to another edge. Other requests fail after five times as
+    /// long. Probes start when a request has waited for a third of this time.
+    /// Range: 10ms to 1h.
+    #[serde(default = "crate::edge::shield::default_probe_timeout")]
+    pub probe_timeout: HumanDuration,
     /// The file with the secret that the edges have in `shield.secret_file`. With it, they trust
     /// what `site` reports of a client's address, scheme and host. Without it, they see the front
     /// door as the client.
@@ -430,7 +436,7 @@ pub struct Front {
 }
 
 fn default_site_timeout() -> HumanDuration {
-    HumanDuration::secs(300) // edges give up sooner: this is for one that hangs
+    HumanDuration::secs(300) // edges give up sooner
 }
 
 fn default_poll() -> HumanDuration {

@@ -4,6 +4,7 @@ use std::net::SocketAddr;
 use std::path::Path;
 
 use meridian_config::edge::origin_tls::OriginTls;
+use meridian_config::edge::shield::default_probe_timeout;
 use meridian_config::edge::{Edge, Profile, Site, Upstream};
 use meridian_config::tls::CertificateFiles;
 use meridian_config::units::HumanDuration;
@@ -116,6 +117,12 @@ impl EdgeProcess {
         for site in config.site.iter_mut().filter(|site| site.profile == Profile::Rfc) {
             // This profile has no such timer by default.
             site.serve_stale_after.take_if(|time| *time == outlast_stall());
+        }
+        let shield = config.shield.as_mut();
+        if let Some(shield) =
+            shield.filter(|shield| shield.probe_timeout == default_probe_timeout())
+        {
+            shield.probe_timeout = outlast_stall();
         }
         let origins = if std::env::var_os(ORIGINS_OVER_TLS).is_some() {
             Some(secure(&mut config).await)

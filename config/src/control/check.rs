@@ -284,6 +284,7 @@ impl Role for Front {
             }
         }
         time_limit(&at.key("site_timeout"), self.site_timeout, HumanDuration::secs(3_600), found);
+        time_limit(&at.key("probe_timeout"), self.probe_timeout, HumanDuration::secs(3_600), found);
         if let Some(secret_file) = &self.secret_file {
             path(&at.key("secret_file"), secret_file, found);
         }

@@ -4,7 +4,7 @@ use std::num::NonZeroU32;
 
 use crate::edge::Edge;
 use crate::edge::shield::Shield;
-use crate::limits::{path, unique, within};
+use crate::limits::{path, time_limit, unique, within};
 use crate::units::{HumanDuration, NodeName};
 use crate::violation::{KeyPath, Violation};
 
@@ -17,6 +17,12 @@ impl Shield {
         path(&here.key("secret_file"), &self.secret_file, found);
         let max = HumanDuration::secs(10); // a longer wait costs more than asking the origin
         within(&here.key("catch_up"), self.catch_up, HumanDuration::millis(0), max, found);
+        time_limit(
+            &here.key("probe_timeout"),
+            self.probe_timeout,
+            HumanDuration::secs(3_600),
+            found,
+        );
         let count = |n: u32| NonZeroU32::new(n).unwrap_or(NonZeroU32::MIN);
         within(&here.key("max_cursors"), self.max_cursors, count(16), count(10_000_000), found);
         let nodes = here.key("nodes");

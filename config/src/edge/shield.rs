@@ -31,6 +31,12 @@ pub struct Shield {
     /// Range: 0s to 10s.
     #[serde(default = "default_catch_up")]
     pub catch_up: HumanDuration,
+    /// How long a shield may be silent while a probe (`OPTIONS *`) is unanswered. Then its waiting
+    /// idempotent requests go to the next shield or the origins. Other requests fail after five
+    /// times as long. Probes start when a request has waited for a third of this time.
+    /// Range: 10ms to 1h.
+    #[serde(default = "default_probe_timeout")]
+    pub probe_timeout: HumanDuration,
     /// Number of positions in the change stream that are remembered for comparison with other
     /// edges. A forgotten one costs a fetch from the origin.
     /// Range: 16 to 10000000.
@@ -41,6 +47,12 @@ pub struct Shield {
 fn default_catch_up() -> HumanDuration {
     HumanDuration::millis(100) // what a purge takes around half the world
 }
+
+/// Default of `probe_timeout`, also at front doors.
+pub fn default_probe_timeout() -> HumanDuration {
+    HumanDuration::millis(1_500) // outlasts one lost SYN, or a TLS handshake around the world
+}
+
 /// Default of `max_cursors`, also without `[shield]`.
 pub fn default_max_cursors() -> NonZeroU32 {
     NonZeroU32::new(16_384).unwrap_or(NonZeroU32::MIN) // at 150 bytes each: 2.5 MB

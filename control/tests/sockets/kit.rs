@@ -442,6 +442,7 @@ impl Door {
             listen: any_port(),
             site: None,
             site_timeout: HumanDuration::secs(300),
+            probe_timeout: HumanDuration::secs(300),
             secret_file: None,
             trusted_proxies: Vec::new(),
             admin: any_port(),

@@ -22,7 +22,7 @@ use meridian_config::edge::origin_tls::OriginTls;
 use meridian_config::edge::password_checks::PasswordChecks;
 use meridian_config::edge::purge::Purge;
 use meridian_config::edge::seeding::Seeding;
-use meridian_config::edge::shield::Shield;
+use meridian_config::edge::shield::{Shield, default_probe_timeout};
 use meridian_config::edge::{Accept, Cache, Edge, Follow, Upstream, default_admin_connections};
 use meridian_config::identity::Identity;
 use meridian_config::load::check;
@@ -239,6 +239,7 @@ impl Planner<'_> {
             listen,
             site: Some(self.ground.site),
             site_timeout: HumanDuration::secs(300),
+            probe_timeout: default_probe_timeout(),
             secret_file: Some(self.dir.node_secret_file()),
             trusted_proxies: self.options.trusted_proxies.clone(),
             proxy_protocol: ProxyProtocol::Optional,

@@ -103,6 +103,7 @@ pub(crate) fn full_edge() -> Edge {
             nodes: vec!["i".parse().unwrap()],
             secret_file: "n".into(),
             catch_up: HumanDuration::millis(3),
+            probe_timeout: HumanDuration::millis(31),
             max_cursors: some(17),
         }),
         identity: full_identity(),

@@ -102,6 +102,7 @@ pub(crate) fn full_front() -> Front {
         listen: "127.0.0.1:1".parse().unwrap(),
         site: Some("127.0.0.1:4".parse().unwrap()),
         site_timeout: HumanDuration::secs(1),
+        probe_timeout: HumanDuration::secs(2),
         secret_file: Some("s".into()),
         trusted_proxies: vec!["10.0.0.0/8".parse().unwrap()],
         admin: "127.0.0.1:2".parse().unwrap(),
