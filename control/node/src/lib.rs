@@ -14,6 +14,7 @@
 //! - [`problem`] errors as `application/problem+json`; [`response`] responses that no cache stores
 //! - [`metrics_format`] `/metrics` in the format that a request asks for
 //! - [`client`] requests to another process, limited in time and size
+//! - [`liveness`] detects an edge that hangs, and resumes its responses elsewhere
 //! - [`trace_context`] which trace a request belongs to; [`traces`] records them
 //! - [`stream`] the bytes of a connection, in clear text or over TLS
 //! - [`reload`] a changed configuration file; [`upgrade`] a request for a new process
@@ -37,6 +38,7 @@ pub mod identity;
 pub mod interim;
 pub mod linger;
 pub mod listener;
+pub mod liveness;
 pub mod loopback;
 pub mod metrics_format;
 pub mod problem;
