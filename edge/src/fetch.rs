@@ -8,6 +8,7 @@ mod not_storable;
 pub(crate) mod priority;
 pub(crate) mod recall;
 pub(crate) mod request_head;
+pub(crate) mod resume;
 mod span;
 pub(crate) mod task;
 pub(crate) mod waiting_request;

@@ -37,10 +37,12 @@ use std::time::{Duration, Instant};
 use http::{HeaderName, HeaderValue};
 use meridian_config::edge::origin_tls::Scheme;
 use meridian_config::edge::resilience::Health;
+use meridian_config::edge::shield::Shield;
 use meridian_config::edge::{Edge as EdgeConfig, Upstream as UpstreamConfig};
 use meridian_config::shared::Peers;
-use meridian_config::units::NodeName;
+use meridian_config::units::{Address, NodeName};
 use meridian_control_node::identity::Identity;
+use meridian_control_node::liveness::{Liveness, Peer};
 use tracing::{info, warn};
 
 use crate::error::{FetchError, RunError};
@@ -169,8 +171,7 @@ impl Upstream {
         clock: &SharedClock,
         earlier: Option<Earlier<'_>>,
     ) -> Result<Vec<Arc<Self>>, RunError> {
-        let shields = config.shield.as_ref().map(|shield| shield.nodes.as_slice());
-        let (peers, shields) = (&config.peers, shields.unwrap_or_default());
+        let (peers, shields) = (&config.peers, config.shield.as_ref());
         let new = |origin| match earlier.and_then(|earlier| earlier.find(origin, config)) {
             Some((known, true)) => Ok(Arc::clone(known)),
             known => {
@@ -189,7 +190,7 @@ impl Upstream {
     fn new(
         config: &UpstreamConfig,
         peers: &Peers,
-        shields: &[NodeName],
+        shields: Option<&Shield>,
         certificate: &Identity,
         cores: usize,
         clock: &SharedClock,
@@ -208,7 +209,8 @@ impl Upstream {
         // Browsers leave out the default port, and applications compare the field with their own name.
         let default_port = tls.as_ref().map_or("", |_| ":443");
         let authority = authority.strip_suffix(default_port).unwrap_or(authority);
-        let is_shield = shields.contains(&config.name);
+        let liveness = watch_shield(shields, &config.name, address, certificate);
+        let is_shield = liveness.is_some();
         let field = |name: &String| HeaderName::try_from(name.as_str());
         let deadline_header = config.deadline_header.as_ref().filter(|_| !is_shield);
         let invalid = |_| breaks("its deadline_header is not a valid header name");
@@ -243,7 +245,7 @@ impl Upstream {
                 reserve: config.client_reserve.get(),
                 uploads: config.upload_share.get(),
             }),
-            guard: Guard::new(config, is_shield, clock.mono(), known.map(|known| &*known.guard)),
+            guard: Guard::new(config, liveness, clock.mono(), known.map(|known| &*known.guard)),
             silence: Silence::new(clock.mono()),
             checks: config.health.clone(),
             deadline_header: deadline_header.or(is_shield.then_some(TIME)),
@@ -311,6 +313,23 @@ impl Upstream {
             info!(target: "event", origin = self.name, "origin requests succeed again");
         }
     }
+}
+
+/// The liveness of the upstream `name`, if it is a shield.
+fn watch_shield(
+    shields: Option<&Shield>,
+    name: &NodeName,
+    address: &Address,
+    identity: &Identity,
+) -> Option<Liveness> {
+    let shields = shields.filter(|shields| shields.nodes.contains(name))?;
+    Some(Liveness::new(Peer {
+        name: name.to_string(),
+        address: address.to_string(),
+        identity: identity.clone(),
+        probe_timeout: shields.probe_timeout.get(),
+        is_marked_unhealthy: Box::new(|| false), // edges do not receive the health of other edges
+    }))
 }
 
 /// Connections for an origin that may choose HTTP/2.

@@ -53,7 +53,7 @@ use crate::upstream::resilience::guard::Call;
 use crate::upstream::resilience::permit::Permit;
 use crate::upstream::resilience::retry::{Ended, Next, Tries, next};
 use crate::upstream::shield_response::Fill;
-use crate::upstream::shields::Shields;
+use crate::upstream::shields::{Shields, wait_until_abandoned};
 
 /// A response head with its unread body.
 pub(crate) struct Answered {
@@ -96,7 +96,7 @@ struct Turn {
 }
 
 /// Asks the site's origins until one gives a usable response, or no attempt is left.
-pub(crate) async fn send_upstream(
+pub(super) async fn try_upstreams(
     context: &RequestContext,
     body: RequestBody,
     purpose: Purpose<'_>,
@@ -284,6 +284,9 @@ impl Attempts<'_> {
         let mut refused = FetchError::ProxyInternalError;
         for at in from..from + count {
             let Some(upstream) = self.order.get(at % self.order.len().max(1)) else { continue };
+            if upstream.guard.is_hung() {
+                continue; // a shield, so an origin follows
+            }
             let client = self.client.network(|address| self.core.edge.trusts(address));
             let asked = upstream.guard.asked(client, &self.client.target);
             match upstream.guard.admit(asked, self.site.resilience.is_on, self.is_timed, now) {
@@ -339,12 +342,15 @@ impl Attempts<'_> {
         deadline: Deadline,
         earlier: u32,
     ) -> Result<Response<UpstreamBody>, Failed> {
-        let Turn { mut call, since, .. } = turn;
+        let Turn { mut call, since, at } = turn;
+        let tries = upstream.is_shield.then(|| self.tries(upstream, at, 0));
+        let can_move = tries.is_some_and(|tries| tries.is_repeatable) && body.again().is_some();
         let span = span::begin(self.client, upstream, earlier);
         let told = span.as_ref();
         let exchanged = select! {
             biased;
             exchanged = self.exchange(upstream, &mut call, since, body, deadline, told) => exchanged,
+            error = wait_until_abandoned(upstream, can_move) => Err(error.into()),
             // This says nothing about the origin.
             () = self.priority.outlived(upstream) => return Err(FetchError::ProxyInternalError.into()),
         };
@@ -353,6 +359,10 @@ impl Attempts<'_> {
         match exchanged {
             Ok((mut response, took, now)) => {
                 upstream.silence.ends(now);
+                if let Some(liveness) = &upstream.guard.liveness {
+                    liveness.record_response();
+                    response.body_mut().watch_shield(liveness, can_move);
+                }
                 if let Some(call) = call.answered(response.status(), took, now) {
                     response.body_mut().report_to(call, now);
                 }

@@ -48,6 +48,7 @@ impl Clients {
             Some(client) => {
                 connection.is_from_node.store(true, Ordering::Relaxed);
                 remove_untrusted_real_ip(request.headers_mut());
+                edge.settings().shields.probe_reported(request.headers());
                 if client.is_dedicated {
                     connection.logins.dedicate();
                 }

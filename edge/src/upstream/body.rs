@@ -13,6 +13,9 @@ use std::time::{Duration, Instant};
 use bytes::Bytes;
 use http::HeaderMap;
 use http_body::{Body as HttpBody, Frame, SizeHint};
+use meridian_control_node::liveness::Liveness;
+use meridian_control_node::liveness::body::{BodyWatch, Refetch};
+use meridian_control_node::liveness::resume::Remainder;
 use meridian_control_node::trailers::{remove_announcement, unpack};
 use meridian_edge_rules::trailers::remove_forbidden;
 use tokio::time::{Sleep, sleep};
@@ -41,6 +44,8 @@ pub(crate) struct UpstreamBody {
     drip: Option<Drip>,
     /// Runs while upstream is silent.
     silence: Option<Pin<Box<Sleep>>>,
+    /// Set if it comes from a shield, which may hang.
+    watch: Option<Box<BodyWatch<Self>>>,
 }
 
 impl UpstreamBody {
@@ -78,6 +83,40 @@ impl UpstreamBody {
         self.is_stream
     }
 
+    /// Ends the body if its shield hangs. `can_move`: the request may be repeated elsewhere.
+    pub(crate) fn watch_shield(&mut self, liveness: &Liveness, can_move: bool) {
+        if self.lease.is_some() {
+            self.watch = Some(Box::new(BodyWatch::new(liveness.clone(), can_move)));
+        }
+    }
+
+    pub(crate) fn is_watched(&self) -> bool {
+        self.watch.is_some()
+    }
+
+    /// Continues the body from another upstream if its shield hangs.
+    pub(crate) fn allow_resume(&mut self, remainder: Remainder, refetch: Refetch<Self>) {
+        if let Some(watch) = &mut self.watch {
+            watch.allow_resume(remainder, refetch);
+        }
+    }
+
+    /// The watch, once the body has left its shield.
+    fn abandoned(&self) -> Option<&BodyWatch<Self>> {
+        self.watch.as_deref().filter(|watch| watch.is_abandoned())
+    }
+
+    /// The rest of a body that has left its shield. Any other body without a lease has ended.
+    fn poll_remainder(
+        &mut self,
+        context: &mut Context<'_>,
+    ) -> Poll<Option<Result<Frame<Bytes>, BodyError>>> {
+        let Some(watch) = self.watch.as_mut().filter(|watch| watch.is_abandoned()) else {
+            return Poll::Ready(None);
+        };
+        watch.poll_remainder(context).map_err(|_not_resumed| BodyError::Incomplete)
+    }
+
     /// Reports the progress to `call`, now or at the end.
     pub(crate) fn report_to(&mut self, call: Call, now: Instant) {
         match &mut self.lease {
@@ -97,6 +136,7 @@ impl UpstreamBody {
             upload_failed: None,
             drip: None,
             silence: None,
+            watch: None,
         }
     }
 
@@ -127,7 +167,7 @@ impl HttpBody for UpstreamBody {
         context: &mut Context<'_>,
     ) -> Poll<Option<Result<Frame<Bytes>, BodyError>>> {
         let this = &mut *self;
-        let Some(lease) = &mut this.lease else { return Poll::Ready(None) };
+        let Some(lease) = &mut this.lease else { return this.poll_remainder(context) };
         match lease.poll_frame(context) {
             Poll::Ready(Some(Ok(mut frame))) => {
                 if let Some(trailers) = frame.trailers_mut() {
@@ -139,6 +179,9 @@ impl HttpBody for UpstreamBody {
                 let bytes = frame.data_ref().map_or(0, Bytes::len);
                 lease.count_bytes(bytes as u64);
                 this.silence = None;
+                if let Some(watch) = &mut this.watch {
+                    watch.record_data(bytes);
+                }
                 if lease.is_end_stream() {
                     this.give_back_if_whole();
                 } else if let Some(Err(slow)) = this.drip.as_mut().map(|drip| drip.came(bytes)) {
@@ -162,6 +205,12 @@ impl HttpBody for UpstreamBody {
                 if let Some(drip) = &mut this.drip {
                     drip.wait();
                 }
+                if let Some(watch) = &mut this.watch
+                    && let Poll::Ready(limit) = watch.poll_abandoned(context)
+                {
+                    drop(this.break_off(BodyError::Stalled(limit)));
+                    return this.poll_remainder(context);
+                }
                 let limit = this.between_parts;
                 let silence = this.silence.get_or_insert_with(|| Box::pin(sleep(limit)));
                 ready!(silence.as_mut().poll(context));
@@ -171,10 +220,13 @@ impl HttpBody for UpstreamBody {
     }
 
     fn is_end_stream(&self) -> bool {
-        self.lease.is_none()
+        self.abandoned().map_or(self.lease.is_none(), |watch| watch.missing() == Some(0))
     }
 
     fn size_hint(&self) -> SizeHint {
+        if let Some(watch) = self.abandoned() {
+            return watch.missing().map(SizeHint::with_exact).unwrap_or_default();
+        }
         self.lease.as_ref().map_or(SizeHint::with_exact(0), |lease| lease.size_hint())
     }
 }

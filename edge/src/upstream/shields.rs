@@ -1,15 +1,18 @@
 //! Chooses the shield for a URL: one of the healthy ones by rendezvous hashing, the same on every
-//! edge.
+//! edge. Requests leave a shield that hangs.
 //!
 //! # Invariants
 //! - When a shield is added or removed, only its own URLs change their shield.
 
-use std::hash::BuildHasher;
+use std::future::pending;
 use std::sync::Arc;
 use std::time::Instant;
 
-use foldhash::quality::FixedState;
+use http::HeaderMap;
+use meridian_control_node::liveness::HUNG_EDGE;
+use xxhash_rust::xxh3::xxh3_64_with_seed;
 
+use crate::error::FetchError;
 use crate::upstream::Upstream;
 
 /// The shields of this edge.
@@ -26,6 +29,16 @@ impl Shields {
         self.0.is_empty()
     }
 
+    /// Probes the shields that a request from a front door names as hung.
+    pub(crate) fn probe_reported(&self, headers: &HeaderMap) {
+        for name in headers.get_all(HUNG_EDGE) {
+            let named = self.0.iter().find(|shield| *name == shield.name);
+            if let Some(liveness) = named.and_then(|shield| shield.guard.liveness.as_ref()) {
+                liveness.record_report();
+            }
+        }
+    }
+
     /// The healthy shields, in the order for this path and site.
     pub(crate) fn in_order(&self, site: &str, target: &str, now: Instant) -> Vec<&Arc<Upstream>> {
         let mut alive: Vec<_> = self.0.iter().filter(|shield| shield.guard.is_up(now)).collect();
@@ -37,9 +50,21 @@ impl Shields {
     }
 }
 
+/// Returns when `upstream` is a shield that hangs. `can_move`: the request may be repeated elsewhere.
+///
+/// Cancel-safe.
+pub(crate) async fn wait_until_abandoned(upstream: &Upstream, can_move: bool) -> FetchError {
+    let Some(liveness) = &upstream.guard.liveness else { return pending().await };
+    // Boxed, so that fetches from origins do not pay for it.
+    let limit = Box::pin(liveness.wait_until_abandoned(|| can_move)).await;
+    FetchError::HttpResponseTimeout { upstream: upstream.name.clone(), limit }
+}
+
 /// The weight of `shield` for a URL; the largest wins.
+///
+/// This must never change: edges of different versions and architectures must agree.
 fn weight(shield: &str, site: &str, target: &str) -> u64 {
-    FixedState::with_seed(0).hash_one((shield, site, target))
+    [shield, site, target].iter().fold(0, |seed, part| xxh3_64_with_seed(part.as_bytes(), seed))
 }
 
 #[cfg(test)]
@@ -50,6 +75,20 @@ mod tests {
 
     fn owner<'n>(names: &[&'n str], target: &str) -> &'n str {
         names.iter().max_by_key(|name| weight(name, "shop", target)).unwrap()
+    }
+
+    #[test]
+    fn weights_are_the_same_in_every_build() {
+        let weights = NAMES.map(|name| weight(name, "shop", "/a?b=c"));
+        assert_eq!(
+            weights,
+            [
+                0x481a_d03b_738d_b6fe,
+                0x379d_2062_dbac_77ac,
+                0x3c25_b2ea_15b6_5ecc,
+                0x057b_95fd_059e_fb45
+            ]
+        );
     }
 
     #[test]

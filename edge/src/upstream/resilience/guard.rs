@@ -12,6 +12,7 @@ use std::time::{Duration, Instant, SystemTime};
 use http::{HeaderMap, StatusCode};
 use meridian_config::edge::Upstream as Config;
 use meridian_config::edge::resilience::FirstByte;
+use meridian_control_node::liveness::Liveness;
 use parking_lot::Mutex;
 use tracing::{info, warn};
 
@@ -40,6 +41,8 @@ pub(crate) struct Guard {
     budget: Mutex<Budget>,
     latency: Mutex<Latency>,
     health: Mutex<Health>,
+    /// Set for a shield.
+    pub(crate) liveness: Option<Liveness>,
     gradient: Option<Mutex<Gradient>>,
     pub(crate) counters: Arc<Counters>,
 }
@@ -99,18 +102,19 @@ fn chance() -> f64 {
 }
 
 impl Guard {
-    /// For a shield (`is_shield`), every response is a success: errors and delays are caused by the
+    /// For a shield (`liveness`), every response is a success: errors and delays are caused by the
     /// origin behind it, which the shield itself handles. Otherwise an overloaded origin would look
     /// like a dead shield, and every edge would send its requests to that origin directly.
     ///
     /// Goes on with the counters of `known`, and with the state that an operator has forced there.
     pub(crate) fn new(
         config: &Config,
-        is_shield: bool,
+        liveness: Option<Liveness>,
         now: Instant,
         known: Option<&Self>,
     ) -> Arc<Self> {
         let (retry, breaker, health) = (&config.retry, &config.breaker, &config.health);
+        let is_shield = liveness.is_some();
         let of_origins = |statuses: &Vec<u16>| if is_shield { vec![] } else { statuses.clone() };
         let budget = budget::Settings {
             share: retry.budget_share.get(),
@@ -157,6 +161,7 @@ impl Guard {
                 ejection: health.ejection.get(),
                 is_checked: health.path.is_some(),
             })),
+            liveness,
             gradient: config.adaptive_limit.then(|| Mutex::new(Gradient::new(most))),
             counters: known.map(|known| Arc::clone(&known.counters)).unwrap_or_default(),
         })
@@ -271,7 +276,11 @@ impl Guard {
     }
 
     pub(crate) fn is_up(&self, now: Instant) -> bool {
-        self.health.lock().is_up(now)
+        self.health.lock().is_up(now) && !self.is_hung()
+    }
+
+    pub(crate) fn is_hung(&self) -> bool {
+        self.liveness.as_ref().is_some_and(Liveness::is_hung)
     }
 
     pub(crate) fn slow_call(&self) -> Duration {

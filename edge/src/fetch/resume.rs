@@ -1,0 +1,58 @@
+//! Lets a response continue from the next shield or an origin, if its shield hangs in the middle of the body.
+//!
+//! The rest has the same strong validator, so the response keeps its headers and its position among the purges.
+
+use std::time::Duration;
+
+use http::{HeaderValue, Method};
+use meridian_control_node::liveness::body::Refetch;
+use meridian_control_node::liveness::resume::Remainder;
+
+use crate::error::FetchError;
+use crate::fetch::attempts::{Answered, try_upstreams};
+use crate::fetch::priority::Priority;
+use crate::fetch::request_head::{Condition, Purpose};
+use crate::http::request_body::RequestBody;
+use crate::http::signed::is_signed;
+use crate::state::request_context::RequestContext;
+use crate::upstream::body::UpstreamBody;
+use crate::upstream::repeat::is_repeatable;
+
+/// Sends a request to the site's shields and origins.
+pub(crate) async fn send_upstream(
+    context: &RequestContext,
+    body: RequestBody,
+    purpose: Purpose<'_>,
+    priority: Priority<'_>,
+) -> Result<Answered, FetchError> {
+    let has_body = !matches!(body, RequestBody::Empty);
+    let mut answered = try_upstreams(context, body, purpose, priority).await?;
+    let (client, response) = (&context.client, &mut answered.response);
+    if response.body().is_watched()
+        && client.method == Method::GET
+        && !has_body
+        && (purpose.is_shared() || is_repeatable(&client.method, client.headers.keys()))
+        && let Some(remainder) = Remainder::of(response.status(), response.headers())
+    {
+        let refetch = build_refetch(context.clone(), purpose.is_shared());
+        response.body_mut().allow_resume(remainder, refetch);
+    }
+    Ok(answered)
+}
+
+fn build_refetch(context: RequestContext, is_shared: bool) -> Refetch<UpstreamBody> {
+    Box::new(move |range: HeaderValue| {
+        Box::pin(async move {
+            let purpose = match (is_shared, is_signed(&context.client.headers)) {
+                (true, false) => Purpose::Part(&range, Condition::Always),
+                (true, true) => Purpose::Store, // an added `Range` would break the signature
+                (false, _) => Purpose::Pass,
+            };
+            // The client's deadline was for the headers.
+            let mut priority = Priority::of_client(&context.client, false);
+            (priority.since, priority.time) = (context.core.mono(), Duration::MAX);
+            let answered = try_upstreams(&context, RequestBody::Empty, purpose, priority).await;
+            answered.ok().map(|answered| answered.response)
+        })
+    })
+}
