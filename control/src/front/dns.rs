@@ -91,7 +91,7 @@ struct Namer {
 impl Namer {
     fn answer(&self, bytes: &[u8], from: IpAddr, way: Way) -> Option<Vec<u8>> {
         let lead = |asked: AddressQuery| {
-            let led = addresses(&self.door, asked.from, &asked.name, asked.v6);
+            let led = addresses(&self.door, asked.from, asked.v6);
             if led.is_none() {
                 self.door.metrics.names_lost.inc();
             }

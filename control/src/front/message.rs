@@ -204,16 +204,6 @@ impl Question<'_> {
         }
         Some(self.name.len() - rest.0.len())
     }
-
-    /// The name in lower case, without a trailing dot.
-    pub(super) fn text(&self) -> String {
-        let (mut rest, mut labels) = (Rest(self.name), Vec::new());
-        while let Some(length @ 1..) = rest.byte() {
-            let label = rest.take(length.into()).unwrap_or_default();
-            labels.push(String::from_utf8_lossy(label).to_ascii_lowercase());
-        }
-        labels.join(".")
-    }
 }
 
 impl<'q> Edns<'q> {

@@ -43,8 +43,6 @@ pub(super) enum Way {
 /// A query for the address of a name.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct AddressQuery {
-    /// In lower case, without a trailing dot.
-    pub(super) name: String,
     /// The client's address if the resolver sent it, otherwise that of the resolver.
     pub(super) from: IpAddr,
     pub(super) v6: bool,
@@ -139,7 +137,7 @@ impl Zone {
         match question.kind {
             kind::A | kind::AAAA => {
                 let v6 = question.kind == kind::AAAA;
-                let Some(addresses) = lead(AddressQuery { name: question.text(), from, v6 }) else {
+                let Some(addresses) = lead(AddressQuery { from, v6 }) else {
                     return Code::ServerFailure; // resolvers may continue to use cached records
                 };
                 let data = |address| match address {

@@ -28,6 +28,7 @@ use http::{HeaderMap, HeaderName, HeaderValue, Request, StatusCode, Uri, Version
 use meridian_config::units::Region;
 use meridian_control_node::ambiguous_request::Ambiguity;
 use meridian_control_node::response::{Answer, empty};
+use meridian_control_node::sys;
 use meridian_control_wire::base_url::BaseUrl;
 use meridian_control_wire::problem::ErrorCode;
 use meridian_edge_http2::request::TooManyHeaders;
@@ -196,16 +197,19 @@ fn allow_origin(request: &HeaderMap, answer: &mut HeaderMap) {
     answer.insert(ACCESS_CONTROL_ALLOW_CREDENTIALS, HeaderValue::from_static("true"));
 }
 
-/// The addresses of the edges for `name` and clients at `from`, of one address family. Empty if
+/// The addresses of the edges for clients at `from`, of one address family. Empty if
 /// there are none of this family; `None` if no edge is usable.
-pub(super) fn addresses(door: &Door, from: IpAddr, name: &str, v6: bool) -> Option<Vec<IpAddr>> {
+///
+/// The order is random. One that depends on the query would send all clients of a large resolver to the same edges.
+pub(super) fn addresses(door: &Door, from: IpAddr, v6: bool) -> Option<Vec<IpAddr>> {
     let view = door.view.load();
     if !view.map.is_usable() {
         return None;
     }
     let asker = Sources::of(&door.steering.load(), &view).charted(from)?;
     let address = |edge: &Candidate| edge.url.ip().filter(|ip| ip.is_ipv6() == v6);
-    let edges = view.map.nearest_edges(&asker, name, |edge| address(edge).is_some());
+    let key = sys::random_u64().to_string();
+    let edges = view.map.nearest_edges(&asker, &key, |edge| address(edge).is_some());
     Some(edges.into_iter().filter_map(address).collect())
 }
 

@@ -1,14 +1,15 @@
 //! DNS answers with the nearest healthy edges, over UDP and TCP.
 
+use std::collections::BTreeSet;
 use std::net::SocketAddr;
 use std::num::NonZeroU32;
 
 use meridian_config::control::steering::Dns;
 use meridian_config::units::HumanDuration;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
-use tokio::net::{TcpStream, UdpSocket};
+use tokio::net::{TcpListener, TcpStream, UdpSocket};
 
-use crate::kit::{Door, FakeEdge, Replica, any_port, eventually, prefix, registration};
+use crate::kit::{Door, FakeEdge, Replica, any_port, ask, eventually, prefix, registration};
 
 /// The DNS error without a usable edge (SERVFAIL).
 const FAILURE: u8 = 2;
@@ -108,6 +109,39 @@ async fn resolves_to_the_nearest_healthy_edges() {
         (by_datagram(server, &tokyo).await == Err(FAILURE)).then_some(())
     })
     .await;
+    door.stop().await;
+    replica.stop().await;
+}
+
+#[tokio::test]
+async fn spreads_clients_over_all_edges_of_a_region() {
+    let replica = Replica::start().await;
+    let mut edges = Vec::new();
+    for number in 1..=4 {
+        let listener = TcpListener::bind(format!("127.0.0.{number}:0")).await.unwrap();
+        let address = listener.local_addr().unwrap().to_string();
+        edges.push((listener, edge(&replica, &format!("fra-{number}"), "fra", &address).await));
+    }
+    let door = Door::start(&[("control-1", replica.address)], |config| {
+        config.dns = Some(Dns {
+            listen: any_port(),
+            zone: "cdn.example".to_owned(),
+            server: "ns1.example".to_owned(),
+            ttl: HumanDuration::secs(20),
+            answers: NonZeroU32::new(2).unwrap(),
+        });
+    })
+    .await;
+    eventually("all edges are known", async || {
+        (ask(door.admin, "GET", "/readyz?edges=4").send().await.status == 200).then_some(())
+    })
+    .await;
+    // Most clients use the first address. An edge is left out by chance once in 10^24 runs.
+    let (query, mut firsts) = (query("cdn.example", [198, 51, 100]), BTreeSet::new());
+    for _ in 0..200 {
+        firsts.insert(by_datagram(door.names.unwrap(), &query).await.unwrap().remove(0));
+    }
+    assert_eq!(firsts.len(), 4, "{firsts:?}");
     door.stop().await;
     replica.stop().await;
 }

@@ -68,7 +68,6 @@ fn resolves_by_subnet_or_resolver_address() {
         let query = query(0, name, [kind::A, INTERNET], Some((0, &subnet(data))));
         let answer = zone().answer(&query, RESOLVER, Way::Datagram, |asked| {
             assert_eq!((asked.from.to_string(), asked.v6), (want.to_owned(), false), "{name}");
-            assert_eq!(asked.name, name.to_lowercase());
             Some(edges.to_vec())
         });
         let answer = answer.unwrap();
