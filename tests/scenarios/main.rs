@@ -24,6 +24,7 @@ mod front_door;
 mod functions;
 mod herd;
 mod https_site;
+mod hung;
 mod links;
 mod load;
 mod lost_replies;

@@ -4,6 +4,7 @@
 //! - `site/fields.rs`: header fields for edges and clients. `site/client.rs`: who the client is
 //! - `site/upload.rs`: a request's body, for one edge after the other. `site/tries.rs`: from edge to edge
 //! - `site/connector.rs`: connections to edges. `site/dedicated.rs`: one for a client that logs in with NTLM
+//! - `site/hung_edges.rs`: edges that do not respond. `site/edge_body.rs`: a response body from one
 //!
 //! Requests come over TCP, or over HTTP/3 at the address for HTTPS.
 //!
@@ -16,10 +17,13 @@
 mod client;
 mod connector;
 mod dedicated;
+mod edge_body;
 mod fields;
+mod hung_edges;
 mod tries;
 mod upload;
 
+use std::io;
 use std::net::IpAddr;
 use std::pin::Pin;
 use std::sync::Arc;
@@ -28,7 +32,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use http::{HeaderMap, Method, Request, Response, StatusCode};
-use hyper::body::{Frame, Incoming, SizeHint};
+use hyper::body::{Body as _, Frame, SizeHint};
 use hyper::upgrade::OnUpgrade;
 use hyper_util::rt::TokioIo;
 use meridian_config::control::Front;
@@ -38,6 +42,7 @@ use meridian_control_node::connection_auth::is_single_client;
 use meridian_control_node::listener::answers::Answers;
 use meridian_control_node::listener::connection::Connection;
 use meridian_control_node::listener::limits::Limits;
+use meridian_control_node::liveness::resume::Remainder;
 use meridian_control_node::response::{self, without_body};
 use meridian_control_node::traces::span::Span;
 use meridian_control_node::traces::{decline, tracer};
@@ -50,6 +55,7 @@ use crate::front::door::Door;
 use crate::front::ordered::Ordered;
 use crate::front::redirect::{Asked, named};
 use crate::front::site::client::{Client, wants_upgrade};
+use crate::front::site::edge_body::EdgeBody;
 use crate::front::site::fields::Sender;
 use crate::front::site::tries::Tries;
 use crate::front::site::upload::Upload;
@@ -157,7 +163,7 @@ impl Site {
 impl Parts {
     /// Passes a request on, and its answer back.
     async fn pass(
-        &self,
+        self: &Arc<Self>,
         mut request: Request<ClientBody>,
         connection: &Connection,
     ) -> Result<Response<Passed>, Refusal> {
@@ -193,6 +199,22 @@ impl Parts {
             connection.becomes(tunnel(near, far, place));
             return Ok(answer.map(|_none| Passed::Own(response::Body::default())));
         }
+        if head.method == Method::GET
+            && upload.is_empty()
+            && !answer.body().is_end_stream()
+            && let Some(remainder) = Remainder::of(answer.status(), answer.headers())
+        {
+            let parts = Arc::clone(self);
+            head.extensions.clear(); // no interim response may follow
+            answer.body_mut().watch.allow_resume(
+                remainder,
+                Box::new(move |range| {
+                    Box::pin(async move {
+                        parts.tries.refetch(&parts.door, &asked, head, &upload, range).await
+                    })
+                }),
+            );
+        }
         fields::end_hop(answer.headers_mut());
         remove_announcement(answer.headers_mut());
         Ok(answer.map(|body| Passed::Edge { body, _place: place }))
@@ -217,17 +239,17 @@ pub(super) enum Passed {
     /// Made here.
     Own(response::Body),
     /// An edge's, as it comes; with it the request gives up its place.
-    Edge { body: Incoming, _place: OwnedSemaphorePermit },
+    Edge { body: EdgeBody, _place: OwnedSemaphorePermit },
 }
 
 impl hyper::body::Body for Passed {
     type Data = Bytes;
-    type Error = hyper::Error;
+    type Error = io::Error;
 
     fn poll_frame(
         self: Pin<&mut Self>,
         context: &mut Context<'_>,
-    ) -> Poll<Option<Result<Frame<Bytes>, hyper::Error>>> {
+    ) -> Poll<Option<io::Result<Frame<Bytes>>>> {
         match self.get_mut() {
             Self::Own(body) => Pin::new(body).poll_frame(context).map_err(|never| match never {}),
             Self::Edge { body, .. } => Pin::new(body).poll_frame(context).map_ok(|mut frame| {

@@ -154,8 +154,14 @@ impl Map {
         self.regions.iter().any(Area::is_usable)
     }
 
+    /// Whether any usable edge `fits`.
+    pub(crate) fn has_usable(&self, fits: impl Fn(&Candidate) -> bool) -> bool {
+        self.regions.iter().flat_map(|area| &area.edges).any(|edge| edge.is_usable() && fits(edge))
+    }
+
     /// The edge and region for `asker` and the URL `key` (path and query), counted in `loads`.
     /// `None` if no edge is usable.
+    #[cfg(test)]
     pub(crate) fn choose(
         &self,
         asker: &Asker,
@@ -270,6 +276,10 @@ impl Map {
 }
 
 impl Candidate {
+    fn is_usable(&self) -> bool {
+        matches!(self.availability, Availability::Usable | Availability::Full)
+    }
+
     /// Its URL for a client that uses HTTPS, or does not.
     pub(crate) fn url_for(&self, is_https: bool) -> Option<&BaseUrl> {
         if is_https { self.https.as_ref() } else { Some(&self.url) }
@@ -278,10 +288,7 @@ impl Candidate {
 
 impl Area {
     fn is_usable(&self) -> bool {
-        let takes = |edge: &Candidate| {
-            matches!(edge.availability, Availability::Usable | Availability::Full)
-        };
-        self.edges.iter().any(takes)
+        self.edges.iter().any(Candidate::is_usable)
     }
 }
 

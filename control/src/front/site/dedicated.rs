@@ -7,6 +7,7 @@ use http::{HeaderValue, Response, Uri};
 use hyper::body::Incoming;
 use hyper::client::conn::http1::{Builder, SendRequest};
 use meridian_control_node::connection_auth::DEDICATED;
+use meridian_control_node::liveness::Liveness;
 use meridian_control_wire::problem::ErrorCode;
 use tokio::task::JoinSet;
 use tower_service::Service;
@@ -19,13 +20,18 @@ use crate::net::refusal::Refusal;
 /// See the module.
 pub(super) struct Dedicated {
     sender: SendRequest<Lent>,
+    pub(super) liveness: Liveness,
     /// Drives the connection; ends with it.
     _driver: JoinSet<()>,
 }
 
 impl Dedicated {
     /// Connects to the edge at `authority`.
-    pub(super) async fn open(connector: &Connector, authority: &str) -> Option<Self> {
+    pub(super) async fn open(
+        connector: &Connector,
+        authority: &str,
+        liveness: Liveness,
+    ) -> Option<Self> {
         let edge: Uri = format!("http://{authority}").parse().ok()?;
         let stream = connector.clone().call(edge).await.ok()?;
         let (sender, connection) =
@@ -36,7 +42,7 @@ impl Dedicated {
                 tracing::debug!(%error, "a dedicated connection to an edge failed");
             }
         });
-        Some(Self { sender, _driver: driver })
+        Some(Self { sender, liveness, _driver: driver })
     }
 
     /// Waits until the last response has ended. `None`: the connection is closed.
