@@ -1,14 +1,22 @@
-//! `meridian net`: shows and changes the links of a running `up`.
+//! `meridian net`: shows and changes the links of a running `up`, and freezes its nodes.
+
+mod freeze;
 
 use std::fs;
 
+use meridian_config::units::NodeName;
+use meridian_links::names::ALL;
 use meridian_links::order::{Action, LinkChange};
 use meridian_links::view::{LinkView, Links, WayView};
+use rustix::process::Signal;
+use serde::Serialize;
+use serde_json::json;
 
 use crate::cli::net::{Ends, NetAction, NetArgs, WaysArg};
 use crate::client::Client;
 use crate::client::error::ClientError;
 use crate::error::CommandError;
+use crate::net::freeze::{list_frozen, signal_nodes};
 use crate::output::{Format, write_result};
 use crate::run::runtime;
 use crate::running;
@@ -20,14 +28,35 @@ const LINKS: &str = "/v1/links";
 /// Links that are listed without `--all`; the others are counted.
 const SHOWN: usize = 8;
 
-/// Shows or changes links.
+/// The result of `show`, and of a change of links.
+#[derive(Serialize)]
+struct Report {
+    #[serde(flatten)]
+    links: Links,
+    frozen: Vec<NodeName>,
+}
+
+/// Shows or changes links and processes.
 pub(crate) fn net(args: &NetArgs) -> Result<(), CommandError> {
-    let cluster = running::cluster(&args.dir)?;
+    let dir = running::folder(&args.dir)?;
+    let cluster = running::cluster(&dir)?;
+    let action = args.action.as_ref().unwrap_or(&NetAction::Show { all: false });
+    let signal = |word: &str, signal, state: &str| {
+        let names = signal_nodes(&dir, &cluster, word, signal)?;
+        write_result(&json!({ state: names }), Format::of(args.json), |_| list_nodes(state, &names))
+    };
+    match action {
+        NetAction::Freeze { nodes } => return signal(nodes, Signal::STOP, "frozen"),
+        NetAction::Thaw { nodes } => return signal(nodes, Signal::CONT, "running"),
+        NetAction::Heal { a: None, .. } if !list_frozen(&dir, &cluster).is_empty() => {
+            signal_nodes(&dir, &cluster, ALL, Signal::CONT)?;
+        }
+        _ => {}
+    }
     let Some(url) = &cluster.net else {
         let text = "the links of this cluster are direct: it was started with --direct";
         return Err(CommandError::Failed(text.to_owned()));
     };
-    let action = args.action.as_ref().unwrap_or(&NetAction::Show { all: false });
     // Showing links needs no token; the API refuses changes without one.
     let token = fs::read_to_string(&cluster.token_file).ok();
     let client = Client::new(url, token.map(|token| token.trim().to_owned()))?;
@@ -37,19 +66,27 @@ pub(crate) fn net(args: &NetArgs) -> Result<(), CommandError> {
             Some(order) => client.post(LINKS, &order).await.map_err(refused),
         }
     })?;
-    write_result(&links, Format::of(args.json), |links| match action {
-        NetAction::Show { all: true } => every(&links.links),
-        NetAction::Show { all: false } => unusual(&links.links),
-        _ => few(&Vec::from_iter(&links.links)),
+    let report = Report { links, frozen: list_frozen(&dir, &cluster) };
+    write_result(&report, Format::of(args.json), |Report { links, frozen }| {
+        let links = match action {
+            NetAction::Show { all: true } => every(&links.links),
+            NetAction::Show { all: false } => unusual(&links.links),
+            _ => few(&Vec::from_iter(&links.links)),
+        };
+        if frozen.is_empty() { links } else { links + &list_nodes("frozen", frozen) }
     })
 }
 
-/// The change from the command line, if any.
+fn list_nodes(state: &str, names: &[NodeName]) -> String {
+    format!("{state}: {}\n", names.iter().map(NodeName::as_str).collect::<Vec<_>>().join(", "))
+}
+
+/// The change of links from the command line, if any.
 fn order(action: &NetAction) -> Option<LinkChange> {
     let between = |action, ends: &Ends| LinkChange::between(action, &ends.a, &ends.b);
     let one_way = |ways: &WaysArg| ways.one_way;
     Some(match action {
-        NetAction::Show { .. } => return None,
+        NetAction::Show { .. } | NetAction::Freeze { .. } | NetAction::Thaw { .. } => return None,
         NetAction::Cut { ends, ways } => {
             LinkChange { one_way: one_way(ways), ..between(Action::Cut, ends) }
         }
@@ -58,6 +95,11 @@ fn order(action: &NetAction) -> Option<LinkChange> {
             jitter: *jitter,
             one_way: one_way(ways),
             ..between(Action::Delay, ends)
+        },
+        NetAction::Loss { ends, percent, ways } => LinkChange {
+            loss_percent: Some(*percent),
+            one_way: one_way(ways),
+            ..between(Action::Loss, ends)
         },
         NetAction::Rate { ends, rate, ways } => {
             LinkChange { rate: Some(*rate), one_way: one_way(ways), ..between(Action::Rate, ends) }
@@ -151,9 +193,10 @@ fn behaviour(way: &WayView) -> String {
     }
     let delay = (!way.delay.get().is_zero()).then(|| format!("+{}", way.delay));
     let jitter = (!way.jitter.get().is_zero()).then(|| format!("jitter {}", way.jitter));
+    let loss = (way.loss_percent > 0).then(|| format!("{}% loss", way.loss_percent));
     let rate = way.rate.map(|rate| format!("{rate}/s"));
     let slice = way.slice.map(|slice| format!("slices of {slice}"));
-    let words = [way.cut.then(|| "cut".to_owned()), delay, jitter, rate, slice];
+    let words = [way.cut.then(|| "cut".to_owned()), delay, jitter, loss, rate, slice];
     words.into_iter().flatten().collect::<Vec<_>>().join(", ")
 }
 
@@ -199,6 +242,10 @@ mod tests {
                 "slice fra origin 10B",
                 Some(LinkChange { slice: Some(ByteSize::bytes(10)), ..between(Action::Slice) }),
             ),
+            (
+                "loss fra origin 5%",
+                Some(LinkChange { loss_percent: Some(5), ..between(Action::Loss) }),
+            ),
             ("reset fra origin", Some(between(Action::Reset))),
             ("half-close fra origin", Some(between(Action::HalfClose))),
             ("heal fra origin", Some(between(Action::Heal))),
@@ -219,6 +266,7 @@ mod tests {
             cut: false,
             delay: HumanDuration::secs(0),
             jitter: HumanDuration::secs(0),
+            loss_percent: 0,
             rate: None,
             slice: None,
             bytes: 1,

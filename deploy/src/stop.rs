@@ -24,9 +24,7 @@ pub(crate) fn stop(args: &DirArgs) -> Result<(), CommandError> {
     let dir = if args.dir.exists() { args.dir.clone() } else { running::folder(&args.dir)? };
     let lock = dir.join(running::LOCK);
     let runs = || File::open(&lock).is_ok_and(|file| is_locked(&file));
-    // The id is only valid while its process holds the lock.
-    let pid = runs().then(|| pid(&lock)).flatten();
-    let Some(pid) = pid else {
+    let Some(pid) = find_up(&dir) else {
         return Err(CommandError::Failed(format!("no `meridian up` runs in {}", dir.display())));
     };
     kill_process(pid, Signal::TERM).map_err(|error| CommandError::System {
@@ -42,6 +40,12 @@ pub(crate) fn stop(args: &DirArgs) -> Result<(), CommandError> {
         sleep(LOOK);
     }
     write_text(&format!("stopped the cluster in {}", dir.display()))
+}
+
+/// The `up` that runs in `dir`. The id is only valid while its process holds the lock.
+pub(crate) fn find_up(dir: &Path) -> Option<Pid> {
+    let lock = dir.join(running::LOCK);
+    File::open(&lock).is_ok_and(|file| is_locked(&file)).then(|| pid(&lock)).flatten()
 }
 
 /// Whether another process has locked the file.

@@ -211,10 +211,10 @@ impl Upstream {
         let authority = authority.strip_suffix(default_port).unwrap_or(authority);
         let liveness = watch_shield(shields, &config.name, address, certificate);
         let is_shield = liveness.is_some();
-        let field = |name: &String| HeaderName::try_from(name.as_str());
         let deadline_header = config.deadline_header.as_ref().filter(|_| !is_shield);
         let invalid = |_| breaks("its deadline_header is not a valid header name");
-        let deadline_header = deadline_header.map(field).transpose().map_err(invalid)?;
+        let deadline_header =
+            deadline_header.map(HeaderName::try_from).transpose().map_err(invalid)?;
         Ok(Arc::new(Self {
             name: config.name.to_string(),
             is_shield,

@@ -282,3 +282,27 @@ async fn misses_take_real_round_trips() {
     let shown = order(&cluster, "show").await.stdout;
     assert!(shown.contains("+4"), "healing returns to the distance, not to nothing: {shown}");
 }
+
+#[tokio::test]
+async fn nodes_freeze_and_links_drop_packets_until_healed() {
+    let cluster = Cluster::start(&[]).await;
+    let wait_for_frozen = async |want: Value| {
+        eventually(format!("{want} are frozen"), PATIENCE, async || {
+            let shown: Value =
+                serde_json::from_str(&order(&cluster, "show --json").await.stdout).unwrap();
+            (shown["frozen"] == want).then_some(())
+        })
+        .await;
+    };
+    assert_eq!(net(&cluster, "freeze fra-9").await.status.code(), Some(2));
+    assert_eq!(order(&cluster, "freeze edge").await.stdout.trim(), "frozen: fra-1");
+    order(&cluster, "freeze origin-1").await;
+    wait_for_frozen(["origin-1", "fra-1"].into()).await;
+    order(&cluster, "thaw origin").await;
+    wait_for_frozen(["fra-1"].into()).await;
+    assert!(order(&cluster, "loss edge origin 20%").await.stdout.contains("20% loss"));
+    assert_eq!(net(&cluster, "loss edge origin 100%").await.status.code(), Some(2));
+    assert!(!order(&cluster, "heal").await.stdout.contains("loss"));
+    wait_for_frozen(Value::Array(Vec::new())).await;
+    assert_eq!(get(&cluster.edge("fra"), "/").await.status, 200);
+}

@@ -23,9 +23,10 @@
 //! - The kernel completes TCP handshakes without delay. A delayed link compensates for this: the
 //!   first byte is sent one round trip later.
 //! - Absent nodes refuse connections; through a link these are reset instead.
+//! - A dropped packet shows as it does through TCP: its data, and all behind it, waits for a
+//!   retransmission. Each read counts as one packet, and handshakes lose none.
 //!
-//! Absent on purpose: HTTP (the origin can inject faults in answers), and the loss of single
-//! packets, which TCP would hide.
+//! Absent on purpose: HTTP (the origin can inject faults in answers).
 
 pub mod names;
 pub mod shape;

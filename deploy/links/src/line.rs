@@ -28,6 +28,10 @@ const AHEAD: Duration = Duration::from_millis(100);
 /// Pause between two slices, long enough that a reader sees them separately.
 const SLICE_GAP: Duration = Duration::from_millis(1);
 
+/// The first retransmission timeout of Linux, which doubles with each loss up to the max.
+const MIN_RETRANSMISSION: Duration = Duration::from_millis(200);
+const MAX_RETRANSMISSION: Duration = Duration::from_secs(120);
+
 /// How a direction ends.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum End {
@@ -145,9 +149,20 @@ impl Direction {
             Duration::ZERO => Duration::ZERO,
             most => self.chance.random_range(Duration::ZERO..=most),
         };
-        let due = sent + self.shape.delay + jitter;
+        let due = sent + self.draw_retransmissions() + self.shape.delay + jitter;
         let due = self.queue.back().map_or(due, |before| before.due.max(due));
         self.queue.push_back(Queued { arrived, due, what });
+    }
+
+    /// The time until a packet gets through.
+    fn draw_retransmissions(&mut self) -> Duration {
+        let (mut total, mut timeout) = (Duration::ZERO, MIN_RETRANSMISSION);
+        let percent = self.shape.loss_percent.min(99);
+        while percent > 0 && self.chance.random_range(0..100) < percent {
+            total += timeout;
+            timeout = (timeout * 2).min(MAX_RETRANSMISSION);
+        }
+        total
     }
 
     /// When the next item is due.
@@ -221,6 +236,20 @@ mod tests {
         assert_eq!((line.due(), line.next()), (Some(now + ms(35)), Some(Next::End(End::Close))));
         line.delivered(0, now);
         assert!(line.is_empty() && line.held() == 0);
+    }
+
+    #[test]
+    fn dropped_packets_arrive_after_retransmissions() {
+        let (mut line, pace, now) = line(Shape { loss_percent: 25, ..Shape::default() });
+        let mut delays = Vec::new();
+        for _ in 0..1_000 {
+            assert_eq!(line.push(Bytes::from_static(b"a"), now, &pace), 0);
+            delays.push(line.due().unwrap() - now);
+            line.delivered(1, now);
+        }
+        let count = |millis| delays.iter().filter(|delay| **delay == ms(millis)).count();
+        let counts = [0, 200, 600].map(count);
+        assert!(matches!(counts, [700..800, 140..240, 20..80]), "{counts:?}");
     }
 
     #[test]

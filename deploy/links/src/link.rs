@@ -123,6 +123,7 @@ impl Link {
                 match effect {
                     Effect::Cut => shape.cut = true,
                     Effect::Delay(delay, jitter) => (shape.delay, shape.jitter) = (delay, jitter),
+                    Effect::Loss(percent) => shape.loss_percent = percent,
                     Effect::Rate(rate) => shape.rate = Some(rate),
                     Effect::Slice(slice) => shape.slice = Some(slice),
                     Effect::Heal => *shape = *self.base.of(*way),
@@ -157,6 +158,7 @@ impl Link {
                 cut: shape.cut,
                 delay: HumanDuration::from(shape.delay),
                 jitter: HumanDuration::from(shape.jitter),
+                loss_percent: shape.loss_percent,
                 rate: shape.rate.map(|rate| ByteSize::bytes(rate.get())),
                 slice: shape.slice.map(|slice| ByteSize::bytes(slice.get())),
                 bytes: count(&flow.bytes),

@@ -51,15 +51,15 @@ pub(crate) fn sides(nodes: &[Node], a: &str, b: &str) -> Result<Sides, NameError
     match (a == REST, b == REST) {
         (true, true) => Err(NameError::TwiceRest),
         (true, false) => {
-            let b = meant(nodes, b)?;
+            let b = select_nodes(nodes, b)?;
             Ok((rest(nodes, &b), b))
         }
         (false, true) => {
-            let a = meant(nodes, a)?;
+            let a = select_nodes(nodes, a)?;
             let rest = rest(nodes, &a);
             Ok((a, rest))
         }
-        (false, false) => Ok((meant(nodes, a)?, meant(nodes, b)?)),
+        (false, false) => Ok((select_nodes(nodes, a)?, select_nodes(nodes, b)?)),
     }
 }
 
@@ -67,7 +67,11 @@ fn rest(nodes: &[Node], other: &BTreeSet<NodeName>) -> BTreeSet<NodeName> {
     nodes.iter().map(|node| node.name.clone()).filter(|name| !other.contains(name)).collect()
 }
 
-fn meant(nodes: &[Node], word: &str) -> Result<BTreeSet<NodeName>, NameError> {
+/// The nodes that `word` selects.
+///
+/// # Errors
+/// If there are none.
+pub fn select_nodes(nodes: &[Node], word: &str) -> Result<BTreeSet<NodeName>, NameError> {
     let is_meant = |node: &&Node| {
         word == ALL
             || node.name.as_str() == word

@@ -3,6 +3,7 @@
 //! ```json
 //! {"action":"cut","a":"fra","b":"control","one_way":true}
 //! {"action":"delay","a":"edge","b":"origin","delay":"30s","jitter":"5s"}
+//! {"action":"loss","a":"fra","b":"iad","loss_percent":5}
 //! {"action":"rate","a":"fra-1","b":"origin-1","rate":"1MiB"}
 //! {"action":"heal"}
 //! ```
@@ -29,6 +30,8 @@ pub enum Action {
     Cut,
     /// Delays each byte.
     Delay,
+    /// Drops some packets.
+    Loss,
     /// Limits the bytes per second.
     Rate,
     /// Splits data into small writes.
@@ -62,6 +65,9 @@ pub struct LinkChange {
     /// For `delay`: random additional delay up to this.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub jitter: Option<HumanDuration>,
+    /// For `loss`: 0 to 99.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub loss_percent: Option<u8>,
     /// For `rate`: bytes per second.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub rate: Option<ByteSize>,
@@ -74,7 +80,17 @@ impl LinkChange {
     /// Applies `action` to all links between `a` and `b`.
     pub fn between(action: Action, a: &str, b: &str) -> Self {
         let (a, b) = (Some(a.to_owned()), Some(b.to_owned()));
-        Self { action, a, b, one_way: false, delay: None, jitter: None, rate: None, slice: None }
+        Self {
+            action,
+            a,
+            b,
+            one_way: false,
+            delay: None,
+            jitter: None,
+            loss_percent: None,
+            rate: None,
+            slice: None,
+        }
     }
 
     /// Restores the initial state of all links.
@@ -93,6 +109,7 @@ impl LinkChange {
         let given = [
             ("delay", self.delay.is_some(), action == Action::Delay),
             ("jitter", self.jitter.is_some(), action == Action::Delay),
+            ("loss_percent", self.loss_percent.is_some(), action == Action::Loss),
             ("rate", self.rate.is_some(), action == Action::Rate),
             ("slice", self.slice.is_some(), action == Action::Slice),
             ("one_way", self.one_way, !matches!(action, Action::Reset | Action::Heal)),
@@ -121,6 +138,14 @@ impl LinkChange {
                 let jitter = self.jitter.unwrap_or(HumanDuration::secs(0));
                 Effect::Delay(within("delay", delay)?, within("jitter", jitter)?)
             }
+            Action::Loss => match self.loss_percent.ok_or("loss_percent: is required")? {
+                percent @ ..100 => Effect::Loss(percent),
+                percent => {
+                    return Err(format!(
+                        "loss_percent = {percent}: must be below 100; cut drops all packets"
+                    ));
+                }
+            },
             Action::Rate => Effect::Rate(at_least_one("rate", self.rate)?),
             Action::Slice => Effect::Slice(at_least_one("slice", self.slice)?),
             Action::Reset => Effect::Reset,
@@ -144,6 +169,7 @@ pub(crate) struct Change<'o> {
 pub(crate) enum Effect {
     Cut,
     Delay(Duration, Duration),
+    Loss(u8),
     Rate(NonZeroU64),
     Slice(NonZeroU64),
     Reset,
@@ -172,6 +198,8 @@ mod tests {
                 r#"{"action":"rate","a":"x","b":"y","rate":"1KiB"}"#,
                 Ok(Effect::Rate(NonZeroU64::new(1024).unwrap())),
             ),
+            (r#"{"action":"loss","a":"x","b":"y","loss_percent":5}"#, Ok(Effect::Loss(5))),
+            (r#"{"action":"loss","a":"x","b":"y","loss_percent":100}"#, Err("loss_percent = 100")),
             (r#"{"action":"cut","a":"x"}"#, Err("a and b: both are needed")),
             (r#"{"action":"heal","a":"x"}"#, Err("a and b: both are needed")),
             (r#"{"action":"cut","a":"x","b":"y","delay":"1s"}"#, Err("delay: does not belong")),

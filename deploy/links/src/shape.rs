@@ -12,6 +12,8 @@ pub struct Shape {
     pub delay: Duration,
     /// Random additional delay up to this; the order of bytes is kept.
     pub jitter: Duration,
+    /// Percentage of packets that are dropped, and arrive after a retransmission.
+    pub loss_percent: u8,
     /// Bytes per second for all connections together.
     pub rate: Option<NonZeroU64>,
     /// Largest write.

@@ -81,6 +81,9 @@ pub struct WayView {
     pub delay: HumanDuration,
     /// Random additional delay up to this.
     pub jitter: HumanDuration,
+    /// Percentage of packets that are dropped and retransmitted.
+    #[serde(default)]
+    pub loss_percent: u8,
     /// Bytes per second.
     pub rate: Option<ByteSize>,
     /// Largest write.
@@ -99,6 +102,7 @@ impl WayView {
         !self.cut
             && self.delay.get().is_zero()
             && self.jitter.get().is_zero()
+            && self.loss_percent == 0
             && self.rate.is_none()
             && self.slice.is_none()
     }

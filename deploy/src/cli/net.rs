@@ -21,6 +21,8 @@ Examples:
   meridian net cut fra rest                  isolate a region
   meridian net cut fra-1 control --one-way   drop what fra-1 sends, not what it receives
   meridian net delay fra origin 30s
+  meridian net loss fra origin 5%            drop some packets
+  meridian net freeze fra-1                  stop its process, as in a hang
   meridian net rate nrt-1 origin-1 1MiB
   meridian net heal                          remove all faults")]
 pub(crate) struct NetArgs {
@@ -62,6 +64,16 @@ pub(crate) enum NetAction {
         #[command(flatten)]
         ways: WaysArg,
     },
+    /// Drop some packets; their data arrives late, after retransmissions
+    Loss {
+        #[command(flatten)]
+        ends: Ends,
+        /// From 0% to 99%
+        #[arg(value_parser = parse_percent)]
+        percent: u8,
+        #[command(flatten)]
+        ways: WaysArg,
+    },
     /// Limit the bandwidth, in each direction of each link
     Rate {
         #[command(flatten)]
@@ -92,6 +104,17 @@ pub(crate) enum NetAction {
         #[command(flatten)]
         ways: WaysArg,
     },
+    /// Stop processes with SIGSTOP; they accept connections, but do not respond
+    Freeze {
+        /// An edge, origin or control replica: its name, region or role
+        nodes: String,
+    },
+    /// Continue frozen processes
+    Thaw {
+        /// A name, region or role
+        #[arg(default_value = "all")]
+        nodes: String,
+    },
     /// Remove the faults between A and B, or all faults; cut connections are reset
     Heal {
         /// A node, a region or a role
@@ -100,6 +123,11 @@ pub(crate) enum NetAction {
         /// The other end
         b: Option<String>,
     },
+}
+
+fn parse_percent(text: &str) -> Result<u8, &'static str> {
+    let percent = text.strip_suffix('%').and_then(|number| number.parse().ok());
+    percent.ok_or("must be a whole percentage, such as 5%")
 }
 
 /// The two ends of a link.

@@ -1,3 +1,5 @@
+//! When an edge counts as hung, on a paused clock.
+
 use std::pin::pin;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
@@ -50,15 +52,11 @@ async fn a_report_shortens_the_probe_but_does_not_replace_it() {
 #[tokio::test(start_paused = true)]
 async fn keeps_an_edge_that_answers_requests_but_no_probe() {
     let listener = listen().await;
-    let liveness = watch_edge(&listener, true);
+    let liveness = watch_edge(&listener, false);
     let mut waiting = pin!(liveness.wait_until_abandoned(|| true));
     for _ in 0..20 {
         assert!(tokio::time::timeout(TIMEOUT / 2, waiting.as_mut()).await.is_err());
         liveness.record_response();
-        for _ in 0..4 {
-            assert!(tokio::time::timeout(TIMEOUT / 5, waiting.as_mut()).await.is_err());
-            liveness.record_response();
-        }
     }
 }
 

@@ -1,0 +1,68 @@
+//! `meridian net freeze` and `thaw`: stops processes with SIGSTOP. Their sockets stay open, and accept connections.
+//!
+//! # Invariants
+//! - Only children of the running `up` get a signal: an id in an old `cluster.json` may belong to any process.
+
+use std::fs;
+use std::path::Path;
+
+use meridian_config::units::NodeName;
+use meridian_links::names::{Node, select_nodes};
+use rustix::process::{Pid, Signal, kill_process};
+
+use crate::cluster::Cluster;
+use crate::error::CommandError;
+use crate::stop::find_up;
+
+/// The process of a node.
+struct Process {
+    node: Node,
+    pid: Pid,
+    is_frozen: bool,
+}
+
+/// Sends `signal` to the nodes that `word` selects, and returns their names.
+pub(super) fn signal_nodes(
+    dir: &Path,
+    cluster: &Cluster,
+    word: &str,
+    signal: Signal,
+) -> Result<Vec<NodeName>, CommandError> {
+    let processes = list_processes(dir, cluster);
+    if processes.is_empty() {
+        return Err(CommandError::Failed(format!("no `meridian up` runs in {}", dir.display())));
+    }
+    let nodes: Vec<Node> = processes.iter().map(|process| process.node.clone()).collect();
+    let names =
+        select_nodes(&nodes, word).map_err(|error| CommandError::Usage(error.to_string()))?;
+    for process in processes.iter().filter(|process| names.contains(&process.node.name)) {
+        kill_process(process.pid, signal).map_err(|error| CommandError::System {
+            what: "send a signal to a node",
+            source: error.into(),
+        })?;
+    }
+    Ok(names.into_iter().collect())
+}
+
+/// The nodes that are frozen.
+pub(super) fn list_frozen(dir: &Path, cluster: &Cluster) -> Vec<NodeName> {
+    let frozen = list_processes(dir, cluster).into_iter().filter(|process| process.is_frozen);
+    frozen.map(|process| process.node.name).collect()
+}
+
+fn list_processes(dir: &Path, cluster: &Cluster) -> Vec<Process> {
+    let Some(up) = find_up(dir) else { return Vec::new() };
+    let origins = cluster.origins.iter().map(|one| ("origin", &one.name, &one.region, one.pid));
+    let controls = cluster.controls.iter().map(|one| ("control", &one.name, &one.region, one.pid));
+    let edges = cluster.edges.iter().map(|one| ("edge", &one.name, &one.region, one.pid));
+    let processes = origins.chain(controls).chain(edges).filter_map(|(role, name, region, pid)| {
+        let pid = Pid::from_raw(pid?.try_into().ok()?)?;
+        let stat = fs::read_to_string(format!("/proc/{}/stat", pid.as_raw_nonzero())).ok()?;
+        // The name of the program, in parentheses, may contain spaces.
+        let mut fields = stat.rsplit_once(") ")?.1.split(' ');
+        let (state, parent) = (fields.next()?, Pid::from_raw(fields.next()?.parse().ok()?)?);
+        let node = Node { name: name.clone(), role, region: Some(region.clone()) };
+        (parent == up).then_some(Process { node, pid, is_frozen: state == "T" })
+    });
+    processes.collect()
+}
