@@ -37,7 +37,10 @@ static PRESENT: AtomicUsize = AtomicUsize::new(3);
 pub(crate) fn controls() -> &'static [&'static str] {
     REPLICAS.get(..PRESENT.load(Ordering::Relaxed)).unwrap_or(&REPLICAS)
 }
-pub(crate) const EDGES: [&str; 2] = ["fra-1", "nrt-1"];
+pub(crate) const EDGES: [&str; 2] = [SHIELD, CHILD];
+/// Their roles in runs with stalls.
+pub(crate) const SHIELD: &str = "fra-1";
+pub(crate) const CHILD: &str = "nrt-1";
 const REGIONS: [&str; 2] = ["fra", "nrt"];
 
 /// Their addresses.
@@ -71,12 +74,14 @@ pub(crate) enum Broken {
     NoStaleness,
     /// Of conflicting values only the latest counts.
     LastWriteWins,
+    /// Edges do not notice a frozen shield.
+    NoProbes,
     /// A fault within the replicas.
     Replicas(fault_injection::Broken),
 }
 
 /// All faults by name.
-const BROKEN: [(&str, Broken); 11] = [
+const BROKEN: [(&str, Broken); 12] = [
     ("local-reads", Broken::LocalReads),
     ("lying-disks", Broken::LyingDisks),
     ("bookmark-first", Broken::Replicas(fault_injection::Broken::BookmarkFirst)),
@@ -86,6 +91,7 @@ const BROKEN: [(&str, Broken); 11] = [
     ("never-reopened", Broken::Replicas(fault_injection::Broken::NeverReopened)),
     ("hasty-clock", Broken::Replicas(fault_injection::Broken::HastyClock)),
     ("vote-at-once", Broken::Replicas(fault_injection::Broken::VoteAtOnce)),
+    ("no-probes", Broken::NoProbes),
     ("no-staleness", Broken::NoStaleness),
     ("last-write-wins", Broken::LastWriteWins),
 ];
@@ -93,7 +99,7 @@ const BROKEN: [(&str, Broken); 11] = [
 impl Broken {
     /// The faults that apply to this consistency.
     pub(crate) fn names(classes: Consistency) -> impl Iterator<Item = &'static str> {
-        let always = ["never-reopened", "hasty-clock"];
+        let always = ["never-reopened", "hasty-clock", "no-probes"];
         Self::names_of_mode(classes).iter().copied().chain(always)
     }
 
@@ -143,6 +149,7 @@ pub(crate) fn hosts(
     folder: &Path,
     recorder: &Rc<Recorder>,
     seed: u64,
+    broken: Broken,
     classes: Consistency,
 ) {
     std::fs::write(folder.join("token"), TOKEN).expect("the folder is ours");
@@ -157,7 +164,8 @@ pub(crate) fn hosts(
         });
     }
     for (name, region) in EDGES.into_iter().zip(REGIONS) {
-        let config = edge_config(name, region, folder);
+        let shield = has_stalls(seed).then(|| format_shield(name, folder, broken));
+        let config = edge_config(name, region, folder, &shield.unwrap_or_default());
         sim.host(name, move || {
             let config = config.clone();
             async move {
@@ -173,6 +181,21 @@ pub(crate) fn hosts(
 /// Whether replicas keep so few operations in this run that cuts outlast their logs.
 pub(crate) fn is_forgetful(seed: u64, classes: Consistency) -> bool {
     classes.purges == Engine::Ap && seed.is_multiple_of(4)
+}
+
+/// Whether hosts freeze and links drop packets in this run.
+pub(crate) fn has_stalls(seed: u64) -> bool {
+    seed % 3 == 2
+}
+
+/// The tables that make the edge `name` the shield, or its child.
+fn format_shield(name: &str, folder: &Path, broken: Broken) -> String {
+    let table = format!("[shield]\nsecret_file = \"{}/token\"\n", folder.display());
+    if name == SHIELD {
+        return table;
+    }
+    let timeout = if broken == Broken::NoProbes { "probe_timeout = \"1h\"\n" } else { "" };
+    format!("{table}{timeout}nodes = [\"{SHIELD}\"]\n[[origin]]\nname = \"{SHIELD}\"\n")
 }
 
 fn control_config(name: &str, folder: &Path, seed: u64, classes: Consistency) -> Control {
@@ -196,7 +219,7 @@ fn control_config(name: &str, folder: &Path, seed: u64, classes: Consistency) ->
     Control { consistency: classes, ..config.expect("the text above is a configuration") }
 }
 
-fn edge_config(name: &str, region: &str, folder: &Path) -> Edge {
+fn edge_config(name: &str, region: &str, folder: &Path, shield: &str) -> Edge {
     let (replicas, folder) = (format!("{:?}", controls()), folder.display());
     let peers: String =
         controls().iter().map(|peer| format!("{peer} = \"{}\"\n", control(peer))).collect();
@@ -205,7 +228,8 @@ fn edge_config(name: &str, region: &str, folder: &Path) -> Edge {
          admin = \"0.0.0.0:8081\"\npublic_url = \"http://{name}:8080\"\n\
          admin_url = \"http://{name}:8081\"\n\
          [control]\nreplicas = {replicas}\ntoken_file = \"{folder}/token\"\n\
-         [peers]\n{peers}origin = \"origin:8070\"\n[[origin]]\nname = \"origin\"\n\
+         [peers]\n{peers}origin = \"origin:8070\"\n{SHIELD} = \"{SHIELD}:8080\"\n\
+         [[origin]]\nname = \"origin\"\n{shield}\
          [[site]]\nname = \"default\"\ndefault = true\norigins = [\"origin\"]\n\
          [[token]]\nname = \"all\"\nfile = \"{folder}/token\"\nscopes = [\"operate\"]\n"
     );

@@ -15,7 +15,8 @@
 //!
 //! - `cluster`: the hosts. `client`: requests. `script`: actions of clients. `siblings`: their use
 //!   of registers with conflicting values; `oracle`: the expected values. `nemesis`: the faults;
-//!   `relapse`: older copies of disks. `recorder`: observations. `verdict`: checks
+//!   `relapse`: older copies of disks; `stalls`: frozen hosts and dropped packets.
+//!   `recorder`: observations. `verdict`: checks
 //! - `play`: one run. `sweep`: many seeds, each in its own process
 //!
 //! # Invariants
@@ -34,6 +35,7 @@ mod recorder;
 mod relapse;
 mod script;
 mod siblings;
+mod stalls;
 mod sweep;
 mod verdict;
 

@@ -243,6 +243,9 @@ impl Nemesis {
     }
 
     fn cut(&mut self, one: &'static str, other: &'static str, end: Duration, sim: &mut Sim<'_>) {
+        if EDGES.contains(&one) && EDGES.contains(&other) {
+            return; // turmoil does not retransmit, so requests to a shield would hang after the repair
+        }
         sim.partition(one, other);
         self.harm.push((end, Harm::Cut(one, other)));
     }

@@ -9,11 +9,12 @@ use rand::SeedableRng;
 use rand::rngs::StdRng;
 
 use crate::cluster::{
-    Broken, Folder, PEACE, TROUBLE, controls, count_replicas, hosts, is_forgetful,
+    Broken, Folder, PEACE, TROUBLE, controls, count_replicas, has_stalls, hosts, is_forgetful,
 };
 use crate::nemesis::{LATENCY, Nemesis};
 use crate::recorder::Recorder;
 use crate::script;
+use crate::stalls::Stalls;
 use crate::verdict::{self, Report};
 
 /// Runs `seed`.
@@ -36,18 +37,26 @@ pub(crate) fn play(seed: u64, broken: Option<&str>, classes: Consistency) -> Rep
         .max_message_latency(LATENCY)
         .tcp_capacity(65_536)
         .build();
-    hosts(&mut sim, &folder.0, &recorder, seed, classes);
+    hosts(&mut sim, &folder.0, &recorder, seed, broken, classes);
     script::begin(&mut sim, &recorder, seed, broken, classes);
     verdict::begin(&mut sim, &recorder, broken, classes);
     match broken {
         Broken::LyingDisks => controls().iter().for_each(|name| lie(&folder.0.join(name))),
         Broken::Replicas(what) => break_on_purpose(what),
-        Broken::Nothing | Broken::LocalReads | Broken::NoStaleness | Broken::LastWriteWins => {}
+        Broken::Nothing
+        | Broken::NoProbes
+        | Broken::LocalReads
+        | Broken::NoStaleness
+        | Broken::LastWriteWins => {}
     }
     let mut nemesis = Nemesis::new(chance, folder.0.clone(), classes);
+    let mut stalls = has_stalls(seed).then(|| Stalls::begin(&mut sim, &recorder, seed));
     let mut faults = Vec::new();
     loop {
         nemesis.act(&mut sim, &recorder);
+        if let Some(stalls) = &mut stalls {
+            stalls.act(&mut sim, &recorder);
+        }
         match sim.step() {
             Ok(true) => break,
             Ok(false) => {}

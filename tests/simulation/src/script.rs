@@ -22,8 +22,9 @@ use crate::recorder::{Purged, Recorder, count};
 /// Time limit for an answer.
 pub(crate) const PATIENCE: Duration = Duration::from_secs(4);
 
-/// Number of writers.
+/// Numbers of writers and readers.
 pub(crate) const WRITERS: u64 = 4;
+pub(crate) const READERS: u64 = 2;
 
 /// Number of registers, and of paths at the origin.
 pub(crate) const REGISTERS: u32 = 2;
@@ -44,7 +45,7 @@ pub(crate) fn begin(
         let writer = Writer { name: name.clone(), recorder, chance, broken, classes, made: 0 };
         sim.client(name, writer.run());
     }
-    for number in 0..2_u64 {
+    for number in 0..READERS {
         let chance = StdRng::seed_from_u64(seed.wrapping_mul(2_000).wrapping_add(number));
         sim.client(format!("reader-{number}"), read(Rc::clone(recorder), chance));
     }
