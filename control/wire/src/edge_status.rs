@@ -6,6 +6,7 @@ use std::collections::BTreeMap;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
+use crate::node_problem::NodeProblem;
 use crate::seed::Moment;
 
 /// The status of an edge.
@@ -19,6 +20,9 @@ pub struct EdgeStatus {
     pub uptime_seconds: f64,
     /// Whether it accepts clients, as in `/readyz`.
     pub ready: bool,
+    /// What is wrong at this edge. Absent from earlier versions.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub problems: Option<Vec<NodeProblem>>,
     /// Requests of all sites.
     pub requests: RequestCounts,
     /// Requests that are not completely answered yet.

@@ -15,7 +15,7 @@
 //! - [`base_url`], [`secret`]: values with their own rules
 //! - [`drift`]: the clock drift that leases allow for
 //! - [`reload`]: what a node has taken over from its changed configuration file; [`upgrade`]: its new process
-//! - [`problem`]: the body of an error
+//! - [`problem`]: the body of an error. [`node_problem`]: what a node knows to be wrong
 //!
 //! It only checks syntax. The control plane decides who may register and whether an edge is alive.
 //! Nodes are addressed by name, through their own tables; `url` and `admin` tell clients and
@@ -38,6 +38,7 @@ pub mod front_tls;
 pub mod function;
 pub mod limits;
 pub mod members;
+pub mod node_problem;
 pub mod observation;
 pub mod openapi;
 pub mod operation;
@@ -68,6 +69,7 @@ use serde::{Deserialize, Deserializer, Serialize, de};
 
 use crate::base_url::BaseUrl;
 use crate::cursor::Cursor;
+use crate::node_problem::NodeProblem;
 use crate::observation::Observers;
 use crate::replica_status::EdgeCount;
 use crate::secret::Secret;
@@ -231,6 +233,9 @@ pub struct Ping {
     /// The history of its disk, if it has one.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub disk: Option<DiskHistory>,
+    /// A summary of its problems. Absent from pings, and from earlier versions.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub problems: Option<Vec<NodeProblem>>,
 }
 
 /// Whether routes of an edge are `fail_closed`.

@@ -6,6 +6,8 @@ use meridian_config::units::NodeName;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
+use crate::node_problem::NodeProblem;
+
 /// State of an edge, by its heartbeats.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "snake_case")]
@@ -33,6 +35,9 @@ pub struct Observations {
     pub observer: NodeName,
     /// By name of the edge. An edge is absent if the replica does not know its state yet.
     pub edges: BTreeMap<NodeName, Observation>,
+    /// A summary of the problems of the observing replica. Absent from earlier versions.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub problems: Option<Vec<NodeProblem>>,
 }
 
 /// One edge, as observed by one replica.

@@ -1,11 +1,14 @@
 //! `GET /v1/status` of a control replica.
 
+use std::collections::BTreeMap;
+
 use meridian_config::control::consistency::Consistency;
 use meridian_config::units::{NodeName, Region};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use crate::cursor::Position;
+use crate::node_problem::NodeProblem;
 use crate::seed::Moment;
 
 /// Number of edges in a region or in total.
@@ -58,6 +61,12 @@ pub struct ReplicaStatus {
     /// The directory of the CA in the configuration of this replica, the same at all of them.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub acme_directory: Option<String>,
+    /// What is wrong from its point of view. Absent from earlier versions.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub problems: Option<Vec<NodeProblem>>,
+    /// Summaries of the problems that edges and other replicas currently report to it, by node.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub reported_problems: BTreeMap<NodeName, Vec<NodeProblem>>,
 }
 
 /// The certificate of a site, ordered from a CA.
