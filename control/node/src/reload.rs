@@ -33,6 +33,16 @@ pub type Take<C> = Box<dyn Fn(&C) -> Result<(), String> + Send>;
 pub struct Reloads<C> {
     file: Option<PathBuf>,
     state: Mutex<State<C>>,
+    /// Has its own lock, because a reload holds the other one while it reads files.
+    last: Mutex<LastReload>,
+}
+
+/// How the file differs from the running configuration, as of the last reload.
+#[derive(Default)]
+struct LastReload {
+    failure: Option<String>,
+    /// Keys that need a restart.
+    restart: Vec<String>,
 }
 
 struct State<C> {
@@ -81,7 +91,8 @@ impl<C: Role + Clone + Send + 'static> Reloads<C> {
     /// For a node that starts with `running`, from `file` if it has one.
     pub fn new(running: C, file: Option<&Path>) -> Arc<Self> {
         let state = State { running, node: None, process: None };
-        Arc::new(Self { file: file.map(Path::to_owned), state: Mutex::new(state) })
+        let (state, last) = (Mutex::new(state), Mutex::default());
+        Arc::new(Self { file: file.map(Path::to_owned), state, last })
     }
 
     fn state(&self) -> MutexGuard<'_, State<C>> {
@@ -147,9 +158,39 @@ impl<C: Role + Clone + Send + 'static> Reloads<C> {
         reloading.unwrap_or_else(|panicked| Err(ReloadError::Unusable(panicked.to_string())))
     }
 
+    /// Codes and messages for the status of the node, while it does not run with its file.
+    pub fn problems(&self) -> Vec<(&'static str, String)> {
+        let last = self.last.lock();
+        let failure = last.failure.iter().map(|why| {
+            ("reload_failed", format!("the previous configuration stays active: {why}"))
+        });
+        let restart = (!last.restart.is_empty())
+            .then(|| ("restart_needed", format!("restart it to apply {}", listed(&last.restart))));
+        failure.chain(restart).collect()
+    }
+
     fn reloaded(&self) -> Result<Reloaded, ReloadError> {
         let file = self.file.as_ref().ok_or(ReloadError::NoFile)?;
         let mut state = self.state();
+        let outcome = Self::apply_file(file, &mut state);
+        let mut last = self.last.lock();
+        match &outcome {
+            Ok(done) => *last = LastReload { failure: None, restart: done.restart.clone() },
+            // Without the values: reading the status may need no token.
+            Err(ReloadError::Violations(found)) => {
+                let found = found.iter().take(LOGGED).map(|one| {
+                    let mut one = one.clone();
+                    one.value = None;
+                    one.to_string()
+                });
+                last.failure = Some(found.collect::<Vec<_>>().join("; "));
+            }
+            Err(error) => last.failure = Some(error.to_string()),
+        }
+        outcome
+    }
+
+    fn apply_file(file: &Path, state: &mut State<C>) -> Result<Reloaded, ReloadError> {
         let text = read_text(file)?;
         let wanted: C = parse(&text, file)?;
         let changes = changes(&state.running, wanted);

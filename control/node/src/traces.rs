@@ -65,6 +65,11 @@ pub fn register(registry: &mut Registry) {
     counts::register(registry, || tracer().map_or((0, 0), |tracer| tracer.exporter.counts()));
 }
 
+/// The number of spans that did not reach the collector.
+pub fn count_lost() -> u64 {
+    tracer().map_or(0, |tracer| tracer.exporter.counts().1)
+}
+
 /// Sends what is recorded, for at most `limit`. Returns whether the collector got everything. Blocks.
 pub fn finish(limit: Duration) -> bool {
     tracer().is_none_or(|tracer| tracer.exporter.finish(limit))

@@ -5,7 +5,7 @@
 //! all nodes share. [`ClientTls::renew`] looks after what is of this node, [`ClientTls::take_over`] takes the rest.
 
 use std::collections::BTreeSet;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -42,6 +42,8 @@ pub struct ClientTls {
     pub config: Arc<ServerConfig>,
     /// Locked while files are read, which may take long: the stream of purges must not wait for that.
     files: Mutex<Files>,
+    /// A copy of their errors, so that the status does not wait for that lock either.
+    file_errors: Mutex<Vec<(PathBuf, String)>>,
     kept: Mutex<Kept>,
 }
 
@@ -83,7 +85,8 @@ impl ClientTls {
         };
         let config = for_clients(Arc::clone(&names), Arc::clone(&tickets), least)?;
         let (files, kept) = (Mutex::new(files), Kept { secrets, shares_tickets: false });
-        Ok(Self { names, tickets, config: Arc::new(config), files, kept: Mutex::new(kept) })
+        let (config, kept) = (Arc::new(config), Mutex::new(kept));
+        Ok(Self { names, tickets, config, files, file_errors: Mutex::default(), kept })
     }
 
     /// Reads the certificates in these files.
@@ -98,7 +101,13 @@ impl ClientTls {
     pub fn show(&self, files: Files) {
         let mut shown = self.files.lock();
         *shown = files;
+        self.file_errors.lock().clear();
         self.names.replace_from(FILES, shown.certificates());
+    }
+
+    /// See [`Files::list_errors`].
+    pub fn list_file_errors(&self) -> Vec<(PathBuf, String)> {
+        self.file_errors.lock().clone()
     }
 
     /// Takes over renewed certificates, and turns the secrets of tickets when that is due. Reads files.
@@ -117,6 +126,7 @@ impl ClientTls {
                 }
             }
         }
+        *self.file_errors.lock() = files.list_errors();
         drop(files);
         self.names.look(now);
         let mut kept = self.kept();

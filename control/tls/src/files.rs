@@ -58,6 +58,14 @@ impl Files {
         self.0.iter().map(|pair| pair.shown.clone())
     }
 
+    /// The chains whose files could not be used at the last look, with the reasons.
+    pub fn list_errors(&self) -> Vec<(PathBuf, String)> {
+        self.0
+            .iter()
+            .filter_map(|pair| Some((pair.chain.clone(), pair.reported.clone()?)))
+            .collect()
+    }
+
     /// Looks at all files again. Returns what has changed, with the file of the chain.
     pub fn look(&mut self, now: Duration) -> Vec<(PathBuf, News)> {
         let news = self.0.iter_mut().filter_map(|pair| Some((pair.chain.clone(), pair.look(now)?)));

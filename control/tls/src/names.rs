@@ -21,6 +21,9 @@ use crate::certificate::Certificate;
 use crate::challenges::{ACME_TLS, Challenges};
 use crate::local::Local;
 
+/// How long before its end a certificate is reported at the earliest.
+const MAX_EXPIRY_WARNING: Duration = Duration::from_secs(14 * 86_400);
+
 /// Certificates by name, shared by TCP and QUIC.
 #[derive(Debug, Default)]
 pub struct Names {
@@ -161,6 +164,21 @@ impl Names {
         expiries.collect()
     }
 
+    /// The names whose certificate should have been renewed by `now`, and when it expires; both since 1970.
+    pub fn list_expiring(&self, now: Duration) -> BTreeMap<String, Duration> {
+        // Renewal is usually due with a third of the lifetime left.
+        let is_overdue = |certificate: &&Certificate| {
+            let lifetime = certificate.expires.saturating_sub(certificate.valid_from);
+            certificate.expires.saturating_sub(now) <= MAX_EXPIRY_WARNING.min(lifetime / 6)
+        };
+        let table = self.table.load();
+        let expiring = table.by_name.iter().filter_map(|(name, listed)| {
+            let expires = listed.iter().filter(is_overdue).map(|one| one.expires).min()?;
+            Some((name.clone(), expires))
+        });
+        expiring.collect()
+    }
+
     /// Whether a connection that was opened for the name `opened` may carry requests for `host`.
     /// Browsers send them if the certificate has both names (RFC 9113 §9.1.1). Neither QUIC nor a resumed
     /// session reports which key type was selected, so the certificate of any type is enough.
@@ -298,6 +316,18 @@ mod tests {
             ("", false),
         ] {
             assert_eq!(names.of(host).is_some(), found, "{host}");
+        }
+    }
+
+    #[test]
+    fn lists_certificates_whose_renewal_is_overdue() {
+        for (lifetime, day, want) in
+            [(6, 4, false), (6, 5, true), (90, 75, false), (90, 77, true), (90, 99, true)]
+        {
+            let names = Names::default();
+            names.replace([certificate(&["a.example"], lifetime)]);
+            let expiring = names.list_expiring(NOW + DAY * day);
+            assert_eq!(expiring.contains_key("a.example"), want, "day {day} of {lifetime}");
         }
     }
 

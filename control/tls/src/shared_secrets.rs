@@ -52,6 +52,8 @@ pub struct SharedSecrets {
     challenges: Arc<Challenges>,
     /// The certificates that were passed on last, by site.
     shown: Mutex<BTreeMap<String, Shown>>,
+    /// The sites whose newest certificate cannot be decrypted or parsed.
+    unusable: Mutex<Vec<String>>,
     /// Whether certificates, tickets or sites have changed since they were taken.
     has_news: AtomicBool,
     taking: Mutex<()>,
@@ -109,10 +111,20 @@ impl SharedSecrets {
         let has_news = AtomicBool::new(!sealed.is_empty());
         let (proofs, has_warned) = (ArcSwap::default(), AtomicBool::new(false));
         let (sealed, taking) = (Mutex::new(sealed), Mutex::default());
-        let shown = Mutex::default();
+        let (shown, unusable) = (Mutex::default(), Mutex::default());
         let challenges = Arc::default();
-        let told =
-            Self { seals, file, sealed, proofs, challenges, shown, has_news, taking, has_warned };
+        let told = Self {
+            seals,
+            file,
+            sealed,
+            proofs,
+            challenges,
+            shown,
+            unusable,
+            has_news,
+            taking,
+            has_warned,
+        };
         let shown = last_good.iter().filter_map(|(key, value)| told.certificate(key, value));
         let shown = Mutex::new(shown.collect());
         Ok(Self { shown, ..told })
@@ -211,6 +223,16 @@ impl SharedSecrets {
         }
     }
 
+    /// Whether the last attempt to read the key file again has failed.
+    pub fn is_key_file_broken(&self) -> bool {
+        self.seals.is_some() && self.has_warned.load(Ordering::Relaxed)
+    }
+
+    /// The sites whose newest certificate from the control plane cannot be used.
+    pub fn list_unusable(&self) -> Vec<String> {
+        self.unusable.lock().clone()
+    }
+
     /// Something that decides which certificates are shown has changed: the sites.
     pub fn look_again(&self) {
         self.has_news.fetch_or(self.seals.is_some(), Ordering::Relaxed);
@@ -243,6 +265,11 @@ impl SharedSecrets {
         });
         let usable: BTreeMap<String, Shown> = usable.collect();
         *shown = usable;
+        let unusable = sealed.iter().filter_map(|(key, value)| {
+            let site = key.strip_prefix(CERTIFICATE)?;
+            shown.get(site).is_none_or(|one| one.sealed != *value).then(|| site.to_owned())
+        });
+        *self.unusable.lock() = unusable.collect();
         let certificates = shown.iter().map(|(site, one)| (site.clone(), one.certificate.clone()));
         let certificates = certificates.collect();
         let tickets = sealed.get(TICKETS).and_then(|value| self.opened(TICKETS, value));
