@@ -16,6 +16,7 @@ use meridian_control_tls::node_role::NodeRole;
 use meridian_control_wire::cursor::Cursor;
 use meridian_control_wire::frame::ByeReason;
 use meridian_control_wire::limits::LimitReport;
+use meridian_control_wire::node_problem::summarize;
 use meridian_control_wire::operation::{Ack, Pong};
 use meridian_control_wire::problem::{ErrorCode, PROBLEM_JSON};
 use meridian_control_wire::secret::Secret;
@@ -25,6 +26,7 @@ use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
 use crate::api::forward::FORWARDED;
 use crate::api::input::{body_of, parameter, whole_body};
 use crate::api::levels::denied;
+use crate::api::problems;
 use crate::api::route::Call;
 use crate::context::Context;
 use crate::disk_histories;
@@ -50,7 +52,10 @@ pub(super) fn list(context: &Context) -> Answer {
 /// `GET /v1/observations`.
 pub(super) fn observations(context: &Context) -> Answer {
     let observer = context.config.name.clone();
-    let observations = context.ledger.register().observations(observer, sys::now());
+    let mut observations = context.ledger.register().observations(observer, sys::now());
+    // The others would keep reporting the missing leader of its start until their next request.
+    let own = problems::has_settled(context).then(|| problems::list_local(context).into_list());
+    observations.problems = Some(summarize(&own.unwrap_or_default()));
     json(StatusCode::OK, &observations)
 }
 

@@ -14,6 +14,7 @@ use meridian_control_wire::replica_status::{
 use meridian_control_wire::seed::Moment;
 use meridian_control_wire::{EdgeState, EdgeView, RegionState, RegionView};
 
+use crate::api::problems;
 use crate::certificates::views::certificates;
 use crate::context::Context;
 use crate::net::refusal::Refusal;
@@ -29,6 +30,8 @@ pub(super) fn status(context: &Context) -> Answer {
     let journal = context.store(Class::Purges).state();
     let config = &context.config;
     let agreement = context.agreement().unwrap_or_else(|| alone(config, journal.last));
+    let certificates = certificates(context);
+    let (problems, reported_problems) = problems::list_all(context, &certificates);
     let status = ReplicaStatus {
         name: config.name.clone(),
         region: config.region.clone(),
@@ -53,8 +56,10 @@ pub(super) fn status(context: &Context) -> Answer {
             position: context.ledger.position(),
         },
         certificate_expires: context.identity.expires().map(Moment::at),
-        certificates: certificates(context),
+        certificates,
         acme_directory: config.acme.as_ref().map(|acme| acme.directory.clone()),
+        problems: Some(problems),
+        reported_problems,
     };
     json(StatusCode::OK, &status)
 }

@@ -19,6 +19,7 @@ use meridian_config::shared::Location;
 use meridian_config::units::{NodeName, Region};
 use meridian_control_node::sys::millis;
 use meridian_control_node::tokens::Fingerprint;
+use meridian_control_wire::node_problem::NodeProblem;
 use meridian_control_wire::observation::{Observation, Observations, Observers};
 use meridian_control_wire::replica_status::EdgeCount;
 use meridian_control_wire::{
@@ -26,7 +27,7 @@ use meridian_control_wire::{
 };
 
 use crate::edges::health::{Pulse, Rules, region_state};
-use crate::edges::verdict::{Reports, verdict};
+use crate::edges::verdict::{Reports, accept_problems, verdict};
 
 /// The register of one replica.
 #[derive(Debug)]
@@ -54,6 +55,8 @@ pub(crate) struct Member {
     /// The effective state; `None` if it is not known yet.
     verdict: Option<EdgeState>,
     ping: Ping,
+    /// From its last heartbeat here. Pings have none.
+    problems: Vec<NodeProblem>,
     /// Sequence number of its last ping here.
     pinged: Option<u64>,
     /// Sequence number of its last heartbeat here.
@@ -91,6 +94,7 @@ impl Member {
             pulse: Pulse::Steady { last: now },
             verdict: Some(EdgeState::Healthy),
             ping: Ping::default(),
+            problems: Vec::new(),
             pinged: None,
             beaten: None,
             silence: Silence { since: now, before: Duration::ZERO },
@@ -225,7 +229,7 @@ impl Register {
         name: &str,
         secret: &str,
         sign: Sign,
-        ping: Ping,
+        mut ping: Ping,
         now: Instant,
     ) -> Result<bool, DeadBeat> {
         let member = self.members.get_mut(name).ok_or(DeadBeat::UnknownEdge)?;
@@ -240,6 +244,10 @@ impl Register {
             return Ok(false);
         }
         *last = Some(ping.sequence);
+        let problems = ping.problems.take();
+        if sign == Sign::Beat {
+            member.problems = accept_problems(problems.as_deref());
+        }
         member.ping = ping;
         if sign != Sign::PassedOn {
             member.record_beat(self.rules, now);
@@ -254,7 +262,31 @@ impl Register {
             let heard_ms_ago = millis(member.silent_for(now));
             Some((name.clone(), Observation { state, heard_ms_ago }))
         };
-        Observations { observer, edges: self.members.iter().filter_map(seen).collect() }
+        let edges = self.members.iter().filter_map(seen).collect();
+        Observations { observer, edges, problems: None }
+    }
+
+    /// The problems of the replicas and edges that currently reach this replica.
+    pub(crate) fn list_reported(&self, now: Instant) -> Vec<(NodeName, Vec<NodeProblem>)> {
+        let edges = self.members.iter().filter(|(_, one)| one.silent_for(now) <= self.rules.lapse);
+        let edges = edges.map(|(name, member)| (name, &member.problems));
+        let all = self.reports.list_problems(self.rules.lapse, now).chain(edges);
+        let all = all.filter(|(_, problems)| !problems.is_empty());
+        all.map(|(name, problems)| (name.clone(), problems.clone())).collect()
+    }
+
+    /// The edges that count as healthy although their heartbeats do not reach this replica.
+    pub(crate) fn list_unheard(&mut self, now: Instant) -> Vec<NodeName> {
+        self.advance_to(now);
+        let unheard = self.members.iter().filter(|(_, member)| {
+            member.pulse == Pulse::Lost && member.verdict == Some(EdgeState::Healthy)
+        });
+        unheard.map(|(name, _)| name.clone()).collect()
+    }
+
+    /// Whether `replica` has sent its observations recently.
+    pub(crate) fn has_report_of(&self, replica: &NodeName, now: Instant) -> bool {
+        self.reports.list_problems(self.rules.lapse, now).any(|(name, _)| name == replica)
     }
 
     /// Records the observations of a replica that was asked at `asked`.

@@ -14,6 +14,7 @@ use std::time::{Duration, Instant};
 
 use meridian_config::units::NodeName;
 use meridian_control_wire::EdgeState;
+use meridian_control_wire::node_problem::{NodeProblem, summarize};
 use meridian_control_wire::observation::{Observation, Observations};
 
 /// The state of an edge that was `before`, by the `opinions` of some of `observers` replicas.
@@ -39,6 +40,11 @@ pub(crate) fn verdict(
     }
 }
 
+/// The problems that a node has sent, within the limits of a summary.
+pub(crate) fn accept_problems(sent: Option<&[NodeProblem]>) -> Vec<NodeProblem> {
+    sent.map_or_else(|| vec![NodeProblem::of_old_version()], summarize)
+}
+
 /// The latest observations of other replicas.
 #[derive(Debug, Default)]
 pub(crate) struct Reports(BTreeMap<NodeName, Report>);
@@ -49,12 +55,25 @@ struct Report {
     /// When they were requested: they may be that old.
     asked: Instant,
     edges: BTreeMap<NodeName, Observation>,
+    problems: Vec<NodeProblem>,
 }
 
 impl Reports {
     /// Records observations that were requested at `asked`.
     pub(crate) fn take(&mut self, reported: Observations, asked: Instant) {
-        self.0.insert(reported.observer, Report { asked, edges: reported.edges });
+        let problems = accept_problems(reported.problems.as_deref());
+        self.0.insert(reported.observer, Report { asked, edges: reported.edges, problems });
+    }
+
+    /// Each replica with valid observations, and its problems.
+    pub(crate) fn list_problems(
+        &self,
+        lapse: Duration,
+        now: Instant,
+    ) -> impl Iterator<Item = (&NodeName, &Vec<NodeProblem>)> {
+        let is_valid = move |report: &Report| now.saturating_duration_since(report.asked) <= lapse;
+        let valid = self.0.iter().filter(move |(_, report)| is_valid(report));
+        valid.map(|(name, report)| (name, &report.problems))
     }
 
     /// Number of replicas with valid observations.
@@ -182,7 +201,10 @@ mod tests {
         let seen = Observation { state: Healthy, heard_ms_ago: 20 };
         let edges = BTreeMap::from([(edge.clone(), seen)]);
         let mut reports = Reports::default();
-        reports.take(Observations { observer: "control-2".parse().unwrap(), edges }, now);
+        reports.take(
+            Observations { observer: "control-2".parse().unwrap(), edges, problems: None },
+            now,
+        );
         let reported = |at| reports.of(&edge, ms(1_000), now + ms(at)).collect::<Vec<_>>();
         assert_eq!(reported(1_000), [(Healthy, ms(1_020))]);
         assert_eq!(reported(1_001), []);

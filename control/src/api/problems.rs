@@ -1,0 +1,191 @@
+//! What is wrong from the point of view of this replica, derived from its current state.
+
+use std::collections::BTreeMap;
+
+use meridian_config::control::consistency::Class;
+use meridian_config::units::NodeName;
+use meridian_control_node::sys;
+use meridian_control_wire::node_problem::{NodeProblem, Problems};
+use meridian_control_wire::replica_status::CertificateStatus;
+use meridian_control_wire::{EdgeState, Intent};
+
+use crate::context::Context;
+use crate::disk_histories::PREFIX as DISKS;
+use crate::replication::quorum_status::AgreementView;
+
+/// Log entries that a replica may lack under load.
+const MAX_LAG: u64 = 1_000;
+/// Nodes whose problems a status lists.
+const MAX_REPORTING_NODES: usize = 200;
+
+/// The problems that only this replica may know. Cheap enough for each observation.
+pub(super) fn list_local(context: &Context) -> Problems {
+    let mut problems = Problems::default();
+    if !context.stores.are_sound() {
+        let message = "it cannot store changes: check the disk of `data`, and its log";
+        problems.add("storage_failed", "", message);
+    }
+    if let Some(view) = context.agreement() {
+        check_replication(&view, &find_silent_replicas(context), &mut problems);
+    }
+    for (code, message) in context.reloads.get().into_iter().flat_map(|reloads| reloads.problems())
+    {
+        problems.add(code, "", message);
+    }
+    problems.check_node_certificate(context.identity.expires(), sys::wall());
+    for edge in context.ledger.register().list_unheard(sys::now()) {
+        let message = "its heartbeats do not reach this replica, but it is not marked unhealthy";
+        problems.add("edge_unreachable", edge.as_str(), message);
+    }
+    for edge in context.ledger.refusals.lock().list(sys::now()) {
+        let message = "its registration is refused, so it gets no purges: check its token";
+        problems.add("edge_refused", edge.as_str(), message);
+    }
+    problems
+}
+
+/// All problems of this replica, and those that other nodes have reported to it.
+pub(super) fn list_all(
+    context: &Context,
+    certificates: &[CertificateStatus],
+) -> (Vec<NodeProblem>, BTreeMap<NodeName, Vec<NodeProblem>>) {
+    let (mut problems, now) = (list_local(context), sys::now());
+    let (edges, mut reported) = {
+        let mut register = context.ledger.register();
+        (register.edges(now), register.list_reported(now))
+    };
+    for edge in edges.iter().filter(|edge| edge.state == EdgeState::Unhealthy) {
+        problems.add("edge_down", edge.name.as_str(), "it is unhealthy: heartbeats are missing");
+    }
+    if edges.is_empty() {
+        problems.add("no_edge", "", "no edge is registered");
+    } else if edges.iter().all(|edge| edge.intent == Intent::Drained) {
+        problems.add("no_edge", "", "every region is drained");
+    }
+    check_certificates(certificates, &mut problems);
+    let conflicts = context.exchanged(Class::Config).map(|store| store.log.conflicts());
+    for (key, _) in conflicts.iter().flatten().filter(|(key, _)| !key.starts_with(DISKS)) {
+        problems.add("config_conflict", key, "has concurrent values: meridian config conflicts");
+    }
+    for (node, _) in reported.drain(MAX_REPORTING_NODES.min(reported.len())..) {
+        problems.add("problems_omitted", node.as_str(), "it has problems too: query it directly");
+    }
+    (problems.into_list(), reported.into_iter().collect())
+}
+
+/// Whether this replica has run long enough to have heard from the others.
+pub(super) fn has_settled(context: &Context) -> bool {
+    let uptime = sys::now().saturating_duration_since(context.started);
+    uptime > context.config.health.heartbeat_timeout.get()
+}
+
+/// The other replicas whose observations are missing. Unlike Raft, this also tests the links between followers.
+fn find_silent_replicas(context: &Context) -> Vec<NodeName> {
+    if !has_settled(context) {
+        return Vec::new();
+    }
+    let (register, now) = (context.ledger.register(), sys::now());
+    let others = context.config.replicas.iter().filter(|name| **name != context.config.name);
+    others.filter(|name| !register.has_report_of(name, now)).cloned().collect()
+}
+
+fn check_replication(view: &AgreementView, silent: &[NodeName], problems: &mut Problems) {
+    if !view.sound && !problems.has("storage_failed") {
+        problems.add("storage_failed", "", "an error has stopped its replication: see its log");
+    }
+    let voters = || view.peers.iter().filter(|peer| peer.role != "learner");
+    let lost = || voters().filter(|peer| peer.reachable == Some(false));
+    let lacks_quorum = match view.role {
+        "peer" => false, // AP mode needs none
+        "leader" => lost().count() * 2 >= voters().count().max(1),
+        _ => view.leader.as_ref().is_none_or(|leader| lost().any(|peer| peer.name == *leader)),
+    };
+    if lacks_quorum {
+        let message = "it reaches no leader with a majority, and refuses changes";
+        problems.add("no_quorum", "", message);
+    }
+    for peer in &view.peers {
+        let name = peer.name.as_str();
+        if peer.reachable == Some(false) || silent.contains(&peer.name) {
+            problems.add("replica_unreachable", name, "this replica does not answer");
+        } else if let Some(lag) = peer.lag.filter(|lag| *lag > MAX_LAG) {
+            problems.add("replica_behind", name, format_args!("it lacks {lag} log entries"));
+        }
+    }
+}
+
+fn check_certificates(certificates: &[CertificateStatus], problems: &mut Problems) {
+    for CertificateStatus { site, failure, left_out, .. } in certificates {
+        if let Some(failure) = failure {
+            problems.add("certificate_order_failed", site, failure);
+        }
+        if !left_out.is_empty() {
+            let message = format!("the CA cannot validate {}", left_out.join(", "));
+            problems.add("certificate_incomplete", site, message);
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use meridian_control_wire::node_problem::Problems;
+    use meridian_control_wire::replica_status::CertificateStatus;
+
+    use super::{check_certificates, check_replication};
+    use crate::replication::quorum_status::{AgreementView, PeerView};
+
+    fn list_codes(problems: Problems) -> String {
+        let list = problems.into_list().into_iter();
+        list.map(|one| format!("{}:{}", one.code, one.subject)).collect::<Vec<_>>().join(" ")
+    }
+
+    #[test]
+    fn reports_lost_quorums_and_replicas() {
+        let (up, down) = (Some(true), Some(false));
+        let both = "replica_unreachable:b replica_unreachable:c";
+        let rows = [
+            ("leader", Some("a"), [up, up, up], 0, String::new()),
+            ("leader", Some("a"), [up, up, down], 0, "replica_unreachable:c".to_owned()),
+            ("leader", Some("a"), [up, down, down], 0, format!("no_quorum: {both}")),
+            ("leader", Some("a"), [up, up, up], 5_000, "replica_behind:c".to_owned()),
+            ("follower", Some("b"), [up, up, None], 0, String::new()),
+            ("follower", Some("b"), [up, down, None], 0, "no_quorum: replica_unreachable:b".into()),
+            ("candidate", None, [up, None, None], 0, "no_quorum:".to_owned()),
+            ("peer", None, [up, down, down], 0, both.to_owned()),
+        ];
+        for (role, leader, reachable, lag, want) in rows {
+            let peers =
+                ["a", "b", "c"].into_iter().zip(reachable).map(|(name, reachable)| PeerView {
+                    name: name.parse().unwrap(),
+                    node: None,
+                    role: "follower",
+                    reachable,
+                    lag: (name == "c").then_some(lag),
+                    staleness: None,
+                });
+            let view = AgreementView {
+                role,
+                term: 1,
+                leader: leader.map(|name| name.parse().unwrap()),
+                peers: peers.collect(),
+                committed: 0,
+                applied: 0,
+                snapshot: 0,
+                sound: true,
+            };
+            let mut problems = Problems::default();
+            check_replication(&view, &[], &mut problems);
+            assert_eq!(list_codes(problems), want, "{view:?}");
+        }
+    }
+
+    #[test]
+    fn reports_failed_orders_and_hosts_without_a_certificate() {
+        let site = |name: &str| CertificateStatus { site: name.to_owned(), ..Default::default() };
+        let failed = CertificateStatus { failure: Some("no DNS".to_owned()), ..site("b") };
+        let partial = CertificateStatus { left_out: vec!["localhost".to_owned()], ..site("c") };
+        let mut problems = Problems::default();
+        check_certificates(&[site("a"), failed, partial], &mut problems);
+        assert_eq!(list_codes(problems), "certificate_order_failed:b certificate_incomplete:c");
+    }
+}
