@@ -5,7 +5,6 @@
 //! - `edges`, `regions`, `steer`, `purges`, `registers`, `conflicts`, `seeds`, `status`, `price`,
 //!   `tls`, `admin` the handlers, one file per resource · `config`, `siblings` registers in `cp` and `ap`
 //!   mode · `exchange` calls between replicas in `ap` mode
-//! - `problems` what is wrong, for the status
 //! - `site_secrets` what is sealed in requests and answers · `checks` what values have to be
 //! - `caller` certificates and read tokens · `levels` the consistency of answers · `conditions` `Idempotency-Key`, `If-Match` · `forward`
 //!   requests that the leader must answer · `input` bodies and parameters with their limits · `span` traces
@@ -26,7 +25,6 @@ mod forward;
 mod input;
 mod levels;
 mod price;
-mod problems;
 mod purges;
 mod regions;
 mod registers;

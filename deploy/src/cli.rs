@@ -52,7 +52,7 @@ use crate::cli::publish::{PublishArgs, RollbackArgs};
 use crate::cli::purge::PurgeArgs;
 use crate::cli::reload::ReloadArgs;
 use crate::cli::seed::SeedArgs;
-use crate::cli::target::{DEFAULT_DIR, TargetArgs};
+use crate::cli::target::{DEFAULT_DIR, SingleEdgeArgs, TargetArgs};
 use crate::cli::trust::{TrustArgs, UntrustArgs};
 use crate::cli::upgrade::UpgradeArgs;
 
@@ -350,11 +350,21 @@ impl LevelArg {
 #[command(after_help = "\
 Examples:
   meridian status
-  meridian status --all      include healthy replicas, circuit breakers and regions
-  meridian status --watch    live traffic, until Ctrl-C")]
+  meridian status --check      exit with 1 if any node has a problem
+  meridian status edge.toml    an edge without a control plane
+  meridian status --all        include healthy replicas, circuit breakers and regions
+  meridian status --watch      live traffic, until Ctrl-C")]
 pub(crate) struct StatusArgs {
+    /// The same as --edge
+    #[arg(value_name = "ADDRESS|FILE", conflicts_with_all = ["edge", "control"])]
+    pub(crate) node: Option<String>,
+    #[command(flatten)]
+    pub(crate) single: SingleEdgeArgs,
     #[command(flatten)]
     pub(crate) target: TargetArgs,
+    /// Exit with 1 if there is any problem
+    #[arg(long, conflicts_with_all = ["pacelc", "watch"])]
+    pub(crate) check: bool,
     /// Also show healthy replicas, circuit breakers and regions, and estimated hit ratios
     #[arg(long)]
     pub(crate) all: bool,
@@ -412,6 +422,7 @@ pub(crate) struct LogsArgs {
 #[command(after_help = "\
 Examples:
   meridian explain /style.css --region fra
+  meridian explain /style.css --edge edge.toml
   meridian explain http://127.0.0.1:8080/ --header 'Accept-Encoding: gzip'")]
 pub(crate) struct ExplainArgs {
     /// A URL, or a path on the default site
@@ -422,6 +433,8 @@ pub(crate) struct ExplainArgs {
     /// A request header, such as `Accept-Language: de`; repeatable
     #[arg(long = "header", value_name = "HEADER")]
     pub(crate) headers: Vec<String>,
+    #[command(flatten)]
+    pub(crate) single: SingleEdgeArgs,
     #[command(flatten)]
     pub(crate) target: TargetArgs,
 }

@@ -69,6 +69,8 @@ pub(crate) struct Client {
     role: NodeRole,
     /// Set if its URL is `https` and it is no node: what it has to prove.
     site: Option<Connector>,
+    /// The cluster CA, in place of that in [`AUTHORITY`].
+    trusted: Option<Trusted>,
     limit: Duration,
     largest: usize,
 }
@@ -118,6 +120,7 @@ impl Client {
             challenge_token: None,
             role: NodeRole::Control,
             site: None,
+            trusted: None,
             limit,
             largest,
         })
@@ -163,6 +166,12 @@ impl Client {
     #[must_use]
     pub(crate) fn when_challenged(self, token: Option<String>) -> Self {
         Self { challenge_token: token, ..self }
+    }
+
+    /// Sets the cluster CA for an `https` URL.
+    #[must_use]
+    pub(crate) fn trusting(self, trusted: Trusted) -> Self {
+        Self { trusted: Some(trusted), ..self }
     }
 
     /// Sets the time limit of each call.
@@ -433,8 +442,8 @@ impl Client {
 
     /// What an `https` URL needs: the authority of the cluster.
     fn trusted(&self) -> Result<Option<Trusted>, ClientError> {
-        if !self.base.is_https || self.site.is_some() {
-            return Ok(None);
+        if !self.base.is_https || self.site.is_some() || self.trusted.is_some() {
+            return Ok(self.trusted.clone());
         }
         let trusted = authority().map_err(|rule| self.refused(rule))?;
         let rule = || {

@@ -4,6 +4,7 @@
 //! JSON output contains the unchanged answers of the edges, including fields that this version does
 //! not know.
 
+use meridian_config::shared::Scope;
 use meridian_control_wire::explain::{
     AppliedRules, ExplainedBreaker, ExplainedFunction, Explanation, KnownPurges, MatchingRule,
     NextRequest, OnDisk, RefusedTag, StoredVariant,
@@ -18,6 +19,7 @@ use crate::function::names::short;
 use crate::output::{Format, notice, write_result};
 use crate::run::runtime;
 use crate::target::Target;
+use crate::target::single_edge::SingleEdge;
 use crate::typed;
 
 /// Asks the edges and prints their answers.
@@ -30,25 +32,10 @@ pub(crate) fn explain(args: &ExplainArgs) -> Result<(), CommandError> {
     if typed::is_prefix(&args.url) {
         notice("explain shows one URL: * is not a wildcard here");
     }
-    let target = Target::find(&args.target)?;
     let headers: String =
         args.headers.iter().map(|field| format!("&header={}", query_value(field))).collect();
     let question = format!("/v1/explain?url={}{headers}", query_value(&url));
-    let (answers, silent) = runtime(1)?.block_on(async {
-        let region = args.region.as_ref().map(|region| region.as_str());
-        let mut answers: Vec<Value> = Vec::new();
-        let mut silent = 0;
-        for edge in target.edges_in(region).await? {
-            match target.edge_reader(&edge)?.get(&question).await {
-                Ok(answer) => answers.push(answer),
-                Err(error) => {
-                    silent += 1;
-                    notice(&format!("{}: {}", edge.name, chain(&error)));
-                }
-            }
-        }
-        Ok::<_, CommandError>((answers, silent))
-    })?;
+    let (answers, silent) = runtime(1)?.block_on(query_edges(args, &question))?;
     write_result(&answers, Format::of(args.target.json), |answers| {
         answers.iter().map(text).collect::<Vec<_>>().join("\n")
     })?;
@@ -57,6 +44,33 @@ pub(crate) fn explain(args: &ExplainArgs) -> Result<(), CommandError> {
         1 => Err(CommandError::Failed("one edge gave no answer".to_owned())),
         more => Err(CommandError::Failed(format!("{more} edges gave no answer"))),
     }
+}
+
+/// The answers to `question`, and the number of edges that gave none.
+async fn query_edges(
+    args: &ExplainArgs,
+    question: &str,
+) -> Result<(Vec<Value>, usize), CommandError> {
+    if let Some(edge) = SingleEdge::find(args.single.edge.as_deref(), &args.target).await? {
+        if args.region.is_some() {
+            return Err(edge.refuse("--region"));
+        }
+        let answer: Value = edge.connect(Scope::Read).await?.get(question).await?;
+        edge.check_name(answer.get("edge").and_then(Value::as_str).unwrap_or_default())?;
+        return Ok((vec![answer], 0));
+    }
+    let target = Target::find(&args.target)?;
+    let (mut answers, mut silent) = (Vec::new(), 0);
+    for edge in target.edges_in(args.region.as_ref().map(|region| region.as_str())).await? {
+        match target.edge_reader(&edge)?.get(question).await {
+            Ok(answer) => answers.push(answer),
+            Err(error) => {
+                silent += 1;
+                notice(&format!("{}: {}", edge.name, chain(&error)));
+            }
+        }
+    }
+    Ok((answers, silent))
 }
 
 /// The answer of one edge as text, or as JSON if this version cannot read it.

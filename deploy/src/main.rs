@@ -8,7 +8,7 @@
 //! - [`status`], [`pacelc`], [`explain`], [`region`], [`purge`], [`publish`], [`seed`], [`config`], [`function`],
 //!   [`backup`], [`net`], [`identity`] with [`identity::node_certificates`], [`check`], [`mod@load`], [`api`], [`browse`], [`console`], [`logs`],
 //!   [`stop`] one command
-//!   each · [`target`] their cluster · [`running`] where it runs · [`cluster`] its description ·
+//!   each · [`target`] their cluster, or a [`target::single_edge`] · [`running`] where it runs · [`cluster`] its description ·
 //!   [`serves`] what it serves · [`client`] HTTP · [`typed`] URLs as people type them · [`reachable`] the address
 //!   of a listener for others
 //! - [`access`] signatures and hashes of passwords for site rules

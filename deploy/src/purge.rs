@@ -5,6 +5,7 @@
 //! - The command ends soon after its timeout, even if no node answers.
 //! - It succeeds only if the edges in `--wait` have applied the purge, and if there is any edge to wait for.
 
+mod at_edge;
 mod count;
 mod history;
 pub(crate) mod words;
@@ -28,11 +29,13 @@ use crate::client::Client;
 use crate::client::error::ClientError;
 use crate::error::{CommandError, chain};
 use crate::output::{Format, notice, write_result};
+use crate::purge::at_edge::purge_at_edge;
 use crate::purge::count::Count;
 use crate::purge::history::history;
 use crate::purge::words::listed;
 use crate::run::runtime;
 use crate::target::Target;
+use crate::target::single_edge::SingleEdge;
 use crate::typed;
 
 /// The longest time that the control plane may delay its answer to wait for edges. Longer waits are
@@ -61,13 +64,19 @@ pub(crate) fn purge(args: &PurgeArgs) -> Result<(), CommandError> {
 }
 
 fn order(args: &PurgeOrderArgs) -> Result<(), CommandError> {
-    let order = PurgeOrder { selectors: selectors(args)?, soft: args.soft };
+    let (arguments, runtime) = (selectors(args)?, runtime(1)?);
+    if let Some(edge) =
+        runtime.block_on(SingleEdge::find(args.single.edge.as_deref(), &args.target))?
+    {
+        return runtime.block_on(purge_at_edge(&edge, args, &arguments));
+    }
+    let order = PurgeOrder { selectors: arguments.concat(), soft: args.soft };
     let target = Target::find(&args.target)?;
     let key = args.idempotency_key.clone().unwrap_or_else(random_key);
     // Only what every edge has applied can be counted.
     let is_late = args.count && args.wait == Wait::None;
     let wait = if is_late { Wait::Effective } else { args.wait.clone() };
-    let outcome = runtime(1)?.block_on(async {
+    let outcome = runtime.block_on(async {
         let count = if args.count { Some(Count::begin(&target).await?) } else { None };
         let mut outcome = send(&target, &order, key, &wait, args.timeout.get()).await?;
         if let Some(count) = count {
@@ -99,8 +108,8 @@ pub(crate) async fn send(
     Sent { control: &target.control, order, key, goal, deadline }.outcome().await
 }
 
-/// The selectors from the command line, with the same checks as in the control plane.
-fn selectors(args: &PurgeOrderArgs) -> Result<Vec<Selector>, CommandError> {
+/// The selectors for each argument, with the same checks as in the control plane.
+fn selectors(args: &PurgeOrderArgs) -> Result<Vec<Vec<Selector>>, CommandError> {
     let all = args.all.then_some(Ok(vec![Selector::All]));
     let urls = args.paths.iter().chain(&args.urls).map(|url| typed::urls(url));
     let prefixes = args.prefixes.iter().map(|prefix| typed::prefixes(prefix));
@@ -108,10 +117,11 @@ fn selectors(args: &PurgeOrderArgs) -> Result<Vec<Selector>, CommandError> {
     let hosts = args.hosts.iter().cloned().map(|host| Ok(vec![Selector::host(host)?]));
     let selectors: Result<Vec<Vec<_>>, _> =
         all.into_iter().chain(urls).chain(prefixes).chain(tags).chain(hosts).collect();
-    let selectors = selectors.map_err(CommandError::Usage)?.concat();
+    let arguments = selectors.map_err(CommandError::Usage)?;
+    let selectors = arguments.concat();
     check_batch(&selectors).map_err(CommandError::Usage)?;
     selectors.iter().filter_map(typed::doubt).for_each(|doubt| notice(&doubt));
-    Ok(selectors)
+    Ok(arguments)
 }
 
 /// A random idempotency key.

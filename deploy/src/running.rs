@@ -35,6 +35,11 @@ pub(crate) fn folder(dir: &Path) -> Result<PathBuf, ClusterError> {
     }
 }
 
+/// Whether a cluster of this user runs on this machine.
+pub(crate) fn has_cluster() -> bool {
+    !folders(Path::new("/proc")).is_empty()
+}
+
 /// The cluster in `dir`, or the only one that runs elsewhere.
 pub(crate) fn cluster(dir: &Path) -> Result<Cluster, ClusterError> {
     Cluster::read(&folder(dir)?)

@@ -1,43 +1,45 @@
-//! `meridian status`: nodes, regions, health, requests, hit ratios, stores.
+//! `meridian status`: nodes, regions, health, requests, hit ratios, stores, and problems.
 //!
 //! Asks every node directly, in addition to the control plane: so most of the status is available
 //! without the control plane.
 
+mod nodes;
+mod problems;
 mod watch;
 
 use std::collections::BTreeMap;
-use std::time::Duration;
 
+use meridian_config::shared::Scope;
 use meridian_config::units::ByteSize;
 use meridian_control_node::sys;
 use meridian_control_wire::edge_status::{DiskStatus, EdgeStatus};
-use meridian_control_wire::replica_status::{CertificateStatus, ReplicaStatus};
-use meridian_control_wire::seed::Moment;
+use meridian_control_wire::node_problem::STATUS_UNKNOWN;
+use meridian_control_wire::replica_status::CertificateStatus;
 use meridian_control_wire::{EdgeView, Edges, RegionView, Regions};
 use serde::Serialize;
 use tokio::task::JoinSet;
 
 use crate::certificates;
 use crate::cli::StatusArgs;
-use crate::client::Client;
 use crate::client::error::ClientError;
 use crate::cluster::Cluster;
 use crate::error::{CommandError, chain};
-use crate::origins::{OriginView, origins};
+use crate::origins::OriginView;
 use crate::output::{Format, write_result};
 use crate::pacelc;
 use crate::replicas::{self, Replica};
 use crate::run::runtime;
 use crate::serves::serves;
+use crate::service_manager::local;
+use crate::status::nodes::{NodeStatus, PATIENCE, Probe, Traffic, ask, node};
+use crate::status::problems::{Problem, collect, format_problems};
 use crate::status::watch::watch;
 use crate::table::Table;
 use crate::target::Target;
-
-/// Time limit for a node. One that does not answer by then counts as unhealthy.
-const PATIENCE: Duration = Duration::from_secs(2);
+use crate::target::single_edge::SingleEdge;
 
 /// The status of a cluster.
-#[derive(Debug, Serialize)]
+#[derive(Debug, Default, Serialize)]
 struct Status {
     /// The front door, if the cluster runs in a local folder.
     front: Option<String>,
@@ -47,75 +49,72 @@ struct Status {
     /// What the site shows: a folder, the sample, a web server or a release.
     #[serde(skip_serializing_if = "Option::is_none")]
     serves: Option<String>,
-    control: String,
+    /// `None` for a single edge.
+    control: Option<String>,
     nodes: Vec<NodeStatus>,
     /// Empty if the control plane did not answer.
     regions: Vec<RegionView>,
     /// Missing information and disks that take nothing, with the reasons.
     notes: Vec<String>,
-}
-
-#[derive(Debug, Serialize)]
-struct NodeStatus {
-    name: String,
-    role: &'static str,
-    region: Option<String>,
-    url: String,
-    /// The same over HTTPS.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    https: Option<String>,
-    admin: Option<String>,
-    pid: Option<u32>,
-    /// `ready`, or the reason why not.
-    health: String,
-    /// The edge's state in the control plane.
-    state: Option<&'static str>,
-    traffic: Option<Traffic>,
-    /// The origins from the view of an edge.
-    origins: Vec<OriginView>,
-    /// The progress of a control replica.
-    replica: Option<ReplicaStatus>,
-    /// When the certificate expires by which other nodes know it.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    certificate_expires: Option<Moment>,
-    /// Missing information, or that its disk takes nothing, with the reason.
-    #[serde(skip)]
-    note: Option<String>,
-}
-
-/// The counters of an edge.
-#[derive(Debug, Clone, PartialEq, Serialize)]
-struct Traffic {
-    requests: u64,
-    /// Requests without a fetch of their own: from the store, or collapsed.
-    hits: u64,
-    hit_ratio: Option<f64>,
-    store_bytes: u64,
-    store_capacity_bytes: u64,
-    store_urls: u64,
-    /// The edge's estimates of the hit ratio with half, once, twice and four times the memory;
-    /// empty while it has too little data.
-    estimated_hit_ratio: BTreeMap<String, f64>,
-    /// The disk behind the store.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    disk: Option<DiskStatus>,
-    /// The same estimates with other sizes of the disk.
-    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
-    estimated_hit_ratio_by_disk: BTreeMap<String, f64>,
+    /// Everything that is wrong. `--check` fails unless it is empty.
+    problems: Vec<Problem>,
 }
 
 /// Collects and prints the status.
 pub(crate) fn status(args: &StatusArgs) -> Result<(), CommandError> {
-    if args.watch {
-        return watch(&args.target);
+    let runtime = runtime(1)?;
+    let edge = args.node.as_deref().or(args.single.edge.as_deref());
+    let edge = runtime.block_on(SingleEdge::find(edge, &args.target))?;
+    let (gathered, address) = match &edge {
+        Some(edge) if args.watch => return Err(edge.refuse("--watch")),
+        Some(edge) if args.pacelc => return Err(edge.refuse("--pacelc")),
+        Some(edge) => (runtime.block_on(gather_edge(edge)), edge.admin.clone()),
+        None if args.watch => return watch(&args.target),
+        None => {
+            let target = Target::find(&args.target)?;
+            if args.pacelc {
+                let prices = runtime.block_on(pacelc::prices(&target, PATIENCE))?;
+                return write_result(&prices, Format::of(args.target.json), pacelc::text);
+            }
+            (runtime.block_on(gather(&target)), target.control_url)
+        }
+    };
+    let status = match gathered {
+        // A monitor expects a list of problems, above all when nothing answers.
+        Err(CommandError::Client(error)) if args.check => {
+            let has_answered = matches!(error, ClientError::Refused { .. });
+            let code = if has_answered { STATUS_UNKNOWN } else { "node_down" };
+            let problems = vec![Problem::found(&address, code, &chain(&error))];
+            Status { control: edge.is_none().then_some(address), problems, ..Status::default() }
+        }
+        gathered => gathered?,
+    };
+    let written = write_result(&status, Format::of(args.target.json), |all| text(all, args.all));
+    // Before `written`: a closed pipe counts as success.
+    match status.problems.len() {
+        1 if args.check => Err(CommandError::Failed("found 1 problem".to_owned())),
+        count @ 2.. if args.check => Err(CommandError::Failed(format!("found {count} problems"))),
+        _ => written,
     }
-    let target = Target::find(&args.target)?;
-    if args.pacelc {
-        let prices = runtime(1)?.block_on(pacelc::prices(&target, PATIENCE))?;
-        return write_result(&prices, Format::of(args.target.json), pacelc::text);
-    }
-    let status = runtime(1)?.block_on(gather(&target))?;
-    write_result(&status, Format::of(args.target.json), |status| text(status, args.all))
+}
+
+async fn gather_edge(edge: &SingleEdge) -> Result<Status, CommandError> {
+    let client = edge.connect(Scope::Read).await?;
+    let status: EdgeStatus = client.get("/v1/status").await?;
+    edge.check_name(&status.name)?;
+    let config = edge.config.as_deref();
+    let url = config.map(|own| own.public_url.clone().unwrap_or_else(|| local(own.listen)));
+    let region = config.map(|own| own.region.as_str());
+    let mut one = node(&status.name, "edge", region, url.as_deref().unwrap_or(&edge.admin));
+    one.admin = Some(edge.admin.clone());
+    one.check_health(&client, "/readyz").await;
+    let others = status.control.is_some().then(|| {
+        format!("this is one edge of a cluster; for all nodes, use {}", edge.suggest_control())
+    });
+    one.record_edge(status);
+    let notes = others.into_iter().chain(one.note.clone()).collect();
+    let nodes = vec![one];
+    Ok(Status { problems: collect(&nodes, None, false), nodes, notes, ..Status::default() })
 }
 
 async fn gather(target: &Target) -> Result<Status, CommandError> {
@@ -133,50 +132,43 @@ async fn gather(target: &Target) -> Result<Status, CommandError> {
             notes.push(format!("no information from the control plane: {}", chain(&error)));
             Vec::new()
         });
-        (nodes?, edges.unwrap_or_default(), regions)
+        (nodes?, edges, regions)
     } else {
         let edges: Edges = control.get_edge_state("/v1/edges").await?;
         let regions: Regions = control.get_edge_state("/v1/regions").await?;
         let nodes = ask_all(target, registered(&target.control_url, &edges.edges)).await?;
-        (nodes, edges, regions.regions)
+        (nodes, Ok(edges), regions.regions)
     };
+    let is_remote = target.cluster.is_none();
+    let known = edges.as_ref().ok().map(|edges| edges.edges.as_slice());
+    let mut problems = collect(&nodes, known, is_remote);
+    let edges = edges.unwrap_or_else(|error| {
+        problems.push(Problem::found("control", STATUS_UNKNOWN, &chain(&error)));
+        Edges::default()
+    });
     notes.extend(edges.refused.iter().map(|edge| {
         format!(
             "the control plane refuses {edge}, which gets no purges: check its control.token_file"
         )
     }));
     notes.extend(nodes.iter().filter_map(|node| node.note.clone()));
+    if is_remote && nodes.iter().any(|node| node.role == "edge" && node.probe == Probe::Failed) {
+        let note =
+            "the problems of edges that are unreachable from here come from their heartbeats";
+        notes.push(note.to_owned());
+    }
     let front = target.cluster.as_ref().map(|cluster| cluster.front.clone());
     let nodes = nodes.into_iter().map(|node| judged(node, &edges.edges)).collect();
     Ok(Status {
         front,
         https: target.cluster.as_ref().and_then(|cluster| cluster.https.clone()),
         serves: serving,
-        control: target.control_url.clone(),
+        control: Some(target.control_url.clone()),
         nodes,
         regions,
         notes,
+        problems,
     })
-}
-
-/// A node before its status is known.
-fn node(name: &str, role: &'static str, region: Option<&str>, url: &str) -> NodeStatus {
-    NodeStatus {
-        name: name.to_owned(),
-        role,
-        region: region.map(str::to_owned),
-        url: url.to_owned(),
-        https: None,
-        admin: None,
-        pid: None,
-        health: String::new(),
-        state: None,
-        traffic: None,
-        origins: Vec::new(),
-        replica: None,
-        certificate_expires: None,
-        note: None,
-    }
 }
 
 /// All nodes of a local cluster.
@@ -231,87 +223,6 @@ async fn ask_all(target: &Target, nodes: Vec<NodeStatus>) -> Result<Vec<NodeStat
     Ok(answered.into_values().collect())
 }
 
-async fn ask(mut node: NodeStatus, token: Option<String>) -> NodeStatus {
-    let (listener, target) = match (&node.admin, node.role) {
-        (Some(admin), _) => (admin, "/readyz"),
-        (None, "control") => (&node.url, "/readyz"),
-        (None, "front") => (&node.url, "/"), // its admin listener is not in cluster.json: request a page
-        (None, _) => {
-            node.health = "not monitored".to_owned(); // a foreign web server has no health endpoint
-            return node;
-        }
-    };
-    let client = match node.role {
-        "edge" => Client::of_edge(listener, None), // over https, the certificate has to say so
-        _ => Client::new(listener, None),
-    };
-    let client = match client {
-        Ok(client) => client.within(PATIENCE),
-        Err(error) => {
-            node.health = chain(&error);
-            return node;
-        }
-    };
-    node.health = match client.probe(target).await {
-        Ok((status, _)) if status.is_success() || status.is_redirection() => "ready".to_owned(),
-        Ok((status, why)) if why.is_empty() => format!("not ready ({status})"),
-        Ok((_, why)) => format!("not ready: {why}"),
-        Err(error) => chain(&error),
-    };
-    let client = client.when_challenged(token);
-    if node.role == "edge" {
-        match client.get::<EdgeStatus>("/v1/status").await {
-            Ok(status) => {
-                node.traffic = Some(Traffic::of(&status));
-                node.origins = origins(&status);
-                node.certificate_expires = status.certificate_expires;
-                node.note = status.disk.and_then(|disk| disk_off(&node.name, disk));
-            }
-            // A node that does not answer has no further status.
-            Err(error) if node.health == "ready" => node.note = Some(silent(&node.name, &error)),
-            Err(_) => {}
-        }
-    }
-    if node.role == "control" {
-        node.replica = client.get("/v1/status").await.ok();
-        node.certificate_expires =
-            node.replica.as_ref().and_then(|replica| replica.certificate_expires);
-    }
-    node
-}
-
-/// Why an edge has no counters: earlier versions do not have this endpoint.
-fn silent(edge: &str, error: &ClientError) -> String {
-    format!("no counters of {edge}: {}", chain(error))
-}
-
-/// That an edge writes nothing to its disk, and why.
-fn disk_off(edge: &str, disk: DiskStatus) -> Option<String> {
-    disk.reason.map(|reason| format!("the disk of {edge} is {}: {reason}", disk.state))
-}
-
-impl Traffic {
-    fn of(edge: &EdgeStatus) -> Self {
-        let estimates = edge.hit_ratio_estimates.iter();
-        let by_disk = edge.disk_hit_ratio_estimates.iter();
-        Self {
-            requests: edge.requests.total,
-            hits: edge.requests.hits,
-            hit_ratio: edge.requests.hit_ratio,
-            store_bytes: edge.store.bytes,
-            store_capacity_bytes: edge.store.capacity_bytes,
-            store_urls: edge.store.urls,
-            estimated_hit_ratio: estimates
-                .map(|one| (one.memory.to_string(), one.hit_ratio))
-                .collect(),
-            disk: edge.disk.clone(),
-            estimated_hit_ratio_by_disk: by_disk
-                .map(|one| (one.disk.to_string(), one.hit_ratio))
-                .collect(),
-        }
-    }
-}
-
 /// The nodes, and what is unusual; or everything.
 fn text(status: &Status, all: bool) -> String {
     let replicas: Vec<_> = status
@@ -327,14 +238,15 @@ fn text(status: &Status, all: bool) -> String {
     let expiries =
         expiries.filter_map(|node| Some((node.name.as_str(), node.certificate_expires?)));
     format!(
-        "{}{}{}{replicas}{}{}{}{}{notes}",
+        "{}{}{}{replicas}{}{}{}{}{notes}{}",
         serves.unwrap_or_default(),
         nodes(&status.nodes, all),
         https(&status.nodes),
         breakers(&status.nodes, all),
         certificates::table(ordered(&status.nodes), all),
         certificates::of_nodes(expiries, sys::wall(), all),
-        regions(&status.regions, all)
+        regions(&status.regions, all),
+        format_problems(&status.problems)
     )
 }
 
@@ -509,36 +421,7 @@ fn size(bytes: u64) -> String {
 
 #[cfg(test)]
 mod tests {
-    use meridian_control_wire::edge_status::{DiskStatus, EdgeStatus};
-    use serde_json::json;
-
-    use super::{NodeStatus, ask, node, size};
-    use crate::scripted::{Reaction, Scripted, ok};
-
-    #[tokio::test]
-    async fn explains_missing_status() {
-        let missing = Reaction::Answer(404, "", json!({"detail": "no endpoint at /v1/status"}));
-        let admin = Scripted::start([ok(json!("ready")), missing]).await;
-        let edge = node("fra-1", "edge", Some("fra"), "http://127.0.0.1:1");
-        let edge = ask(NodeStatus { admin: Some(admin.url().to_owned()), ..edge }, None).await;
-        assert_eq!((edge.health.as_str(), &edge.traffic), ("ready", &None));
-        let note = edge.note.unwrap();
-        assert!(note.starts_with("no counters of fra-1: "), "{note}");
-        assert!(note.contains("no endpoint at /v1/status"), "{note}");
-    }
-
-    #[tokio::test]
-    async fn says_why_a_disk_takes_nothing() {
-        for reason in [None, Some("it is full".to_owned())] {
-            let want = reason.is_some().then(|| "the disk of fra-1 is off: it is full".to_owned());
-            let disk = DiskStatus { state: "off".to_owned(), reason, ..DiskStatus::default() };
-            let status = EdgeStatus { disk: Some(disk), ..EdgeStatus::default() };
-            let admin = Scripted::start([ok(json!("ready")), ok(json!(status))]).await;
-            let edge = node("fra-1", "edge", Some("fra"), "http://127.0.0.1:1");
-            let edge = ask(NodeStatus { admin: Some(admin.url().to_owned()), ..edge }, None).await;
-            assert_eq!(edge.note, want);
-        }
-    }
+    use super::size;
 
     #[test]
     fn rounds_sizes() {

@@ -1,5 +1,7 @@
 //! The cluster for a command: one in a local folder, or one behind a control replica.
 
+pub(crate) mod single_edge;
+
 use std::env;
 use std::path::PathBuf;
 

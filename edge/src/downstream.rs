@@ -9,6 +9,7 @@
 //! - [`from_disk`] those that stay on disk
 //! - [`http1_response`] responses written without hyper, [`http_library`] what it needs · [`tunnel`] after a protocol switch
 //! - [`record`] what is known of a request at its end: metrics and the [`access_log`] · [`counters`]
+//! - [`problem_board`], [`error_window`] the state behind the problems in the status
 
 pub(crate) mod accept;
 pub(crate) mod access_log;
@@ -18,6 +19,7 @@ pub(crate) mod client_request;
 pub(crate) mod connection;
 pub(crate) mod conversation;
 pub(crate) mod counters;
+pub(crate) mod error_window;
 pub(crate) mod from_disk;
 pub(crate) mod handshake;
 pub(crate) mod http1_response;
@@ -27,6 +29,7 @@ mod idle;
 pub(crate) mod inner;
 pub(crate) mod login;
 pub(crate) mod node_handshakes;
+pub(crate) mod problem_board;
 pub(crate) mod record;
 mod secured;
 pub(crate) mod socket;

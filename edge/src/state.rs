@@ -2,6 +2,7 @@
 
 pub(crate) mod limit_log;
 pub(crate) mod password_checks;
+pub(crate) mod problems;
 pub(crate) mod request_context;
 pub(crate) mod seed_queue;
 

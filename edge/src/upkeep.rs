@@ -19,6 +19,7 @@ use crate::access_rules::error_pages;
 use crate::error::RunError;
 use crate::functions::watch::watch;
 use crate::state::Edge;
+use crate::state::problems;
 use crate::tls::since_1970;
 use crate::upkeep::origin_checks::OriginChecks;
 
@@ -67,6 +68,7 @@ pub(crate) async fn upkeep(edge: Arc<Edge>, stop: CancellationToken) -> Result<(
             upstream.bulkhead.relieve(now);
         }
         of_origins.follow(&edge, &settings.upstreams);
+        problems::refresh(&edge);
         let functions = &edge.functions;
         if !is_watching && !functions.shelf.files().is_empty() {
             let watching = watch(Arc::clone(&functions.shelf), Arc::clone(&functions.loading));

@@ -48,7 +48,8 @@ pub fn save_rsa(folder: &Path, name: &str, names: &[&str]) -> (PathBuf, PathBuf)
     write_files(folder, name, AUTHORITY.issue_for_key(&key, names, lifetime, now()).unwrap())
 }
 
-fn write_files(folder: &Path, name: &str, identity: Identity) -> (PathBuf, PathBuf) {
+/// Saves `identity` as `NAME.pem` and `NAME.key`.
+pub fn write_files(folder: &Path, name: &str, identity: Identity) -> (PathBuf, PathBuf) {
     let (chain, key) = (folder.join(format!("{name}.pem")), folder.join(format!("{name}.key")));
     fs::write(&chain, identity.chain).unwrap();
     fs::write(&key, identity.key).unwrap();

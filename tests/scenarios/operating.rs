@@ -2,9 +2,12 @@
 //!
 //! - [`backups`] copies of the control plane, and the way back
 //! - [`reload`] changed configuration files · [`upgrade`] a new program
+//! - [`status`] problems of nodes · [`single_edge`] commands without a control plane
 //! - [`traces`] what a collector of traces learns
 
 mod backups;
 mod reload;
+mod single_edge;
+mod status;
 mod traces;
 mod upgrade;

@@ -1,5 +1,7 @@
 //! The replica itself: `/v1/status`, `/metrics`, `/readyz`.
 
+pub(super) mod problems;
+
 use http::{HeaderMap, StatusCode};
 use meridian_config::control::Control;
 use meridian_config::control::consistency::Class;
@@ -14,7 +16,6 @@ use meridian_control_wire::replica_status::{
 use meridian_control_wire::seed::Moment;
 use meridian_control_wire::{EdgeState, EdgeView, RegionState, RegionView};
 
-use crate::api::problems;
 use crate::certificates::views::certificates;
 use crate::context::Context;
 use crate::net::refusal::Refusal;

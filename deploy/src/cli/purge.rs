@@ -4,7 +4,7 @@ use clap::{ArgGroup, Args, Subcommand};
 use meridian_config::units::HumanDuration;
 use meridian_control_wire::wait::Wait;
 
-use crate::cli::target::TargetArgs;
+use crate::cli::target::{SingleEdgeArgs, TargetArgs};
 
 /// `meridian purge`.
 #[derive(Debug, Args)]
@@ -51,6 +51,7 @@ Examples:
   meridian purge '/blog/*'
   meridian purge --tag sale --tag 'new arrivals' --wait effective
   meridian purge --prefix shop.example/img/ --soft
+  meridian purge /index.html --edge edge.toml
   meridian purge history";
 
 #[derive(Debug, Subcommand)]
@@ -95,6 +96,8 @@ pub(crate) struct PurgeOrderArgs {
     #[arg(long, value_name = "KEY")]
     pub(crate) idempotency_key: Option<String>,
     #[command(flatten)]
+    pub(crate) single: SingleEdgeArgs,
+    #[command(flatten)]
     pub(crate) target: TargetArgs,
 }
 
@@ -115,6 +118,8 @@ pub(crate) struct HistoryArgs {
     /// Number of purges to list, newest first
     #[arg(long, value_name = "N", default_value = "20")]
     pub(crate) last: usize,
+    #[command(flatten)]
+    pub(crate) single: SingleEdgeArgs,
     #[command(flatten)]
     pub(crate) target: TargetArgs,
 }

@@ -20,3 +20,11 @@ pub(crate) struct TargetArgs {
     #[arg(long)]
     pub(crate) json: bool,
 }
+
+/// One edge in place of a cluster.
+#[derive(Debug, Args)]
+pub(crate) struct SingleEdgeArgs {
+    /// Use only this edge: its admin address, configuration file or directory
+    #[arg(long, alias = "config", value_name = "ADDRESS|FILE", conflicts_with = "control")]
+    pub(crate) edge: Option<String>,
+}

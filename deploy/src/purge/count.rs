@@ -17,7 +17,7 @@ use crate::output::notice;
 use crate::target::Target;
 
 /// Time limit of a sweep, which reads the whole store.
-const SWEEP: Duration = Duration::from_secs(30);
+pub(super) const SWEEP: Duration = Duration::from_secs(30);
 
 /// The counters of the edges before the purge.
 pub(super) struct Count {

@@ -15,6 +15,7 @@ use crate::purge::words::listed;
 use crate::run::runtime;
 use crate::table::Table;
 use crate::target::Target;
+use crate::target::single_edge::SingleEdge;
 
 /// Number of concurrent progress requests.
 const TOGETHER: usize = 16;
@@ -30,8 +31,14 @@ struct Past {
 
 /// Prints the history.
 pub(crate) fn history(args: &HistoryArgs) -> Result<(), CommandError> {
+    let runtime = runtime(1)?;
+    if let Some(edge) =
+        runtime.block_on(SingleEdge::find(args.single.edge.as_deref(), &args.target))?
+    {
+        return Err(edge.refuse("`purge history`"));
+    }
     let target = Target::find(&args.target)?;
-    let past = runtime(1)?.block_on(gather(&target.control, args.after.as_deref(), args.last))?;
+    let past = runtime.block_on(gather(&target.control, args.after.as_deref(), args.last))?;
     write_result(&past, Format::of(args.target.json), |past| text(past))
 }
 

@@ -6,7 +6,7 @@ use http::{Response, StatusCode};
 use http_body_util::{BodyExt, Limited};
 use meridian_config::shared::Scope;
 use meridian_control_node::client_body::ClientBody;
-use meridian_control_wire::edge_admin::SweepReceipt;
+use meridian_control_wire::edge_admin::{EdgePurgeResult, SweepReceipt};
 use meridian_control_wire::purge::PurgeOrder;
 use serde::de::DeserializeOwned;
 use tokio::time::timeout;
@@ -14,6 +14,7 @@ use tokio::time::timeout;
 use crate::admin::handlers::{Admin, BODY_TIMEOUT, Change, as_json, denied};
 use crate::downstream::body::Body;
 use crate::respond::problem;
+use crate::site::purge_selectors::has_site;
 
 /// The longest purge: the selectors that the format allows, with every character escaped.
 const MAX_ORDER: usize = 1 << 20;
@@ -30,11 +31,18 @@ impl Admin {
             Ok(order) => order,
             Err(rule) => return problem(&method, StatusCode::BAD_REQUEST, "bad_request", &rule),
         };
+        let mut unmatched = order.selectors.clone();
+        unmatched.retain(|selector| !has_site(&self.edge.sites.load(), selector));
+        if self.edge.ready_after.is_none() && unmatched.len() == order.selectors.len() {
+            let rule = "nothing was purged: no site of this edge has this host, and there is no \
+                        default site; give the whole URL, with a host of the site";
+            return problem(&method, StatusCode::UNPROCESSABLE_ENTITY, "no_site", rule);
+        }
         match self.edge.purge_alone(&order) {
             Ok(receipt) => {
                 self.edge.journal.keep_own().await;
                 tracing::info!(by, epoch = receipt.epoch, "purge applied at this edge only");
-                as_json(&receipt)
+                as_json(&EdgePurgeResult { receipt, unmatched })
             }
             Err(rule) => problem(&method, StatusCode::CONFLICT, "has_control_plane", rule),
         }

@@ -5,7 +5,7 @@ use std::pin::Pin;
 use http::Response;
 use meridian_config::shared::Scope;
 use meridian_control_wire::edge_admin::{
-    BreakerOrder, BreakerView, EdgePurgeReceipt, SignatureOrder, SignatureView, StoreView,
+    BreakerOrder, BreakerView, EdgePurgeResult, SignatureOrder, SignatureView, StoreView,
     StoredReceipt, SweepReceipt,
 };
 use meridian_control_wire::edge_status::EdgeStatus;
@@ -129,7 +129,7 @@ pub(super) static ROUTES: &[Route] = &[
             "Purges cached responses of this edge, if it has no control plane",
         )
         .takes::<PurgeOrder>()
-        .returns::<EdgePurgeReceipt>(),
+        .returns::<EdgePurgeResult>(),
         handler: Handler::Change(|admin, change| Box::pin(admin.purge(change))),
     },
     Route {

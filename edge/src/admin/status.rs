@@ -14,6 +14,7 @@ use crate::admin::metrics::load;
 use crate::site::Site;
 use crate::site::outcome::Outcome;
 use crate::state::Edge;
+use crate::state::problems;
 use crate::sys::process_metrics;
 use crate::upstream::Upstream;
 use crate::upstream::resilience::breaker::Reason;
@@ -30,6 +31,7 @@ pub(crate) fn status(edge: &Edge, ready: bool) -> EdgeStatus {
         version: env!("CARGO_PKG_VERSION").to_owned(),
         uptime_seconds: uptime.as_secs_f64(),
         ready,
+        problems: Some(problems::list(edge)),
         requests: of_all(&sites),
         requests_in_flight: edge.loads.iter().map(|load| load.requests()).sum(),
         misdirected_requests: load(&edge.counters.misdirected),

@@ -125,7 +125,8 @@ impl Heartbeats {
             Some(open) => open,
             None => ReplicaConnection::open(replica).await?,
         };
-        let ping = Ping { sequence, ..load(&self.edge) };
+        let problems = Some(self.edge.counters.problems.summary.lock().clone());
+        let ping = Ping { sequence, problems, ..load(&self.edge) };
         let ping =
             serde_json::to_vec(&ping).map_err(|error| CallError::Unreadable(error.to_string()))?;
         let path = format!("/v1/edge/{}/beat", identity.id);

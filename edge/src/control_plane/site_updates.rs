@@ -53,6 +53,8 @@ use crate::upstream::Upstream;
 
 /// Prefix of the configuration keys that hold sites.
 const KEY: &str = "site/";
+/// The problem code of a site whose newest value is not in use.
+const REJECTED: &str = "site_rejected";
 
 /// After the name of a site, in what the journal knows of it. No name has a space.
 const HOST: &str = " host ";
@@ -215,7 +217,9 @@ impl SiteBook {
             };
             Ok(())
         };
-        let refused = match self.change(edge, key, change) {
+        let result = self.change(edge, key, change);
+        edge.counters.problems.set(REJECTED, name, result.as_ref().err().map(Refusal::to_string));
+        let refused = match result {
             Err(Refusal::Function(why)) => value.and_then(|value| why.refused(value)),
             Ok(()) | Err(_) => None,
         };
@@ -258,6 +262,7 @@ impl SiteBook {
     /// Removes every site whose key is not in `keys`: the control plane has removed it.
     pub(crate) fn keep_only(&self, edge: &Edge, keys: &BTreeSet<String>) {
         self.sealed.keep_only(keys);
+        edge.counters.problems.retain(REJECTED, |name| keys.contains(&format!("{KEY}{name}")));
         let only = |named: &mut BTreeMap<String, SiteConfig>| {
             named.retain(|name, _| keys.contains(&format!("{KEY}{name}")));
             Ok(())

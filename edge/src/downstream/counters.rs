@@ -5,6 +5,7 @@ use std::sync::atomic::{AtomicI64, AtomicU64, Ordering};
 use parking_lot::Mutex;
 
 use crate::downstream::connection::Overdue;
+use crate::downstream::problem_board::ProblemBoard;
 use crate::downstream::uncounted::Mark;
 
 /// See the module.
@@ -32,6 +33,7 @@ pub(crate) struct EdgeCounters {
     pub(crate) control_reachable: AtomicU64,
     /// Why the control plane refuses to register this edge, while it does.
     pub(crate) control_refusal: Mutex<Option<String>>,
+    pub(crate) problems: ProblemBoard,
     /// What marks requests that none of this counts.
     pub(crate) uncounted: Mark,
 }

@@ -83,6 +83,8 @@ pub(crate) struct Saved {
     refused: Mutex<Option<(CodeName, Broken)>>,
     /// What was looked at last.
     seen: Mutex<Option<CodeName>>,
+    /// Why the file could not be read at the last look.
+    pub(crate) unreadable: Mutex<Option<String>>,
 }
 
 fn read(path: &Path) -> io::Result<Text> {
@@ -99,6 +101,13 @@ impl Saved {
     /// Why the present content of the file is not used.
     pub(crate) fn refused(&self) -> Option<(CodeName, Broken)> {
         self.refused.lock().clone()
+    }
+
+    /// Why the file cannot be read or loaded, for the status.
+    pub(crate) fn describe_error(&self) -> Option<String> {
+        let unreadable = self.unreadable.lock().clone();
+        let why = unreadable.or_else(|| Some(self.refused()?.1.to_string()))?;
+        Some(format!("{} cannot be loaded: {why}", self.name()))
     }
 
     /// Takes over what is in the file now, if that can be loaded. `None`: nothing has changed since the last look.
@@ -149,7 +158,8 @@ impl Shelf {
             }
             let text = read(path).unwrap_or_else(|_unreadable| Text::of(""));
             let (text, refused) = (ArcSwap::from_pointee(text), Mutex::default());
-            let saved = Saved { path: path.clone(), text, refused, seen: Mutex::default() };
+            let (seen, unreadable) = (Mutex::default(), Mutex::default());
+            let saved = Saved { path: path.clone(), text, refused, seen, unreadable };
             (path.clone(), Arc::new(saved))
         });
         self.saved.store(Arc::new(saved.collect()));

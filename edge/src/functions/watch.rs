@@ -1,9 +1,7 @@
 //! Looks at files with code: what is saved counts as soon as it can be loaded.
 
-use std::collections::BTreeSet;
 use std::convert::Infallible;
 use std::io;
-use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -20,23 +18,22 @@ const LOOK: Duration = Duration::from_millis(250);
 
 /// Takes over what is saved, forever.
 pub(crate) async fn watch(shelf: Arc<Shelf>, runtime: Arc<dyn Runtime>) -> Option<Infallible> {
-    let mut unreadable = BTreeSet::new();
     loop {
         for saved in shelf.files() {
-            look(&saved, &*runtime, &mut unreadable).await;
+            look(&saved, &*runtime).await;
         }
         sleep(LOOK).await;
     }
 }
 
-async fn look(saved: &Arc<Saved>, runtime: &dyn Runtime, unreadable: &mut BTreeSet<PathBuf>) {
+async fn look(saved: &Arc<Saved>, runtime: &dyn Runtime) {
     let file = Arc::clone(saved);
     let text = match sys::blocking(move || content(&file)).await {
         Ok(Ok(text)) => text,
-        Ok(Err(error)) => return warn_once(&saved.path, &error, unreadable),
+        Ok(Err(error)) => return warn_once(saved, &error),
         Err(error) => return error!(%error, "cannot check the file of a function"),
     };
-    unreadable.remove(&saved.path);
+    *saved.unreadable.lock() = None;
     let file = saved.name();
     match saved.look(text, runtime).await {
         None => {}
@@ -50,9 +47,9 @@ async fn look(saved: &Arc<Saved>, runtime: &dyn Runtime, unreadable: &mut BTreeS
 }
 
 /// Editors replace a file in two steps, so that it may be missing for a moment: that is said, too, but once.
-fn warn_once(path: &Path, error: &io::Error, unreadable: &mut BTreeSet<PathBuf>) {
-    if unreadable.insert(path.to_owned()) {
-        let file = path.display();
+fn warn_once(saved: &Saved, error: &io::Error) {
+    if saved.unreadable.lock().replace(error.to_string()).is_none() {
+        let file = saved.path.display();
         warn!(target: "event", %file, %error, "cannot read the function; the last good one stays active");
     }
 }

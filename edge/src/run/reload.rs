@@ -37,6 +37,7 @@ impl Bound {
             }
             Ok(())
         });
+        drop(self.edge.counters.problems.reloads.set(Arc::clone(&reloads)));
         Self { reloads, ..self }
     }
 }

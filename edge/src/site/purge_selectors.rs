@@ -157,6 +157,11 @@ impl Purges {
     }
 }
 
+/// Whether `selector` can match a request for one of `sites`.
+pub(crate) fn has_site(sites: &Sites, selector: &WireSelector) -> bool {
+    matches!(named(sites, selector), Ok(Some(_)))
+}
+
 /// Translates `selector`; `None`: no site has its host.
 fn named(sites: &Sites, selector: &WireSelector) -> Result<Option<Named>, http::uri::InvalidUri> {
     let at = |host: Option<&str>| sites.route(|| host.and_then(host::without_port));

@@ -33,6 +33,8 @@ pub(crate) struct OriginTls {
     files: Vec<PathBuf>,
     connector: ArcSwap<Connector>,
     seen: Mutex<Seen>,
+    /// Why the files are not in use. Not in `seen`, which is locked while they are read.
+    error: Mutex<Option<String>>,
 }
 
 /// What was found at the last look.
@@ -41,8 +43,6 @@ struct Seen {
     /// Tells the content of the files.
     content: Option<Vec<u8>>,
     identity: Option<Certificate>,
-    /// The problem that was reported last.
-    reported: Option<String>,
 }
 
 impl OriginTls {
@@ -59,7 +59,8 @@ impl OriginTls {
             host: host.to_owned(),
             files,
             connector: ArcSwap::from_pointee(connector),
-            seen: Mutex::new(Seen { content, identity, reported: None }),
+            seen: Mutex::new(Seen { content, identity }),
+            error: Mutex::default(),
         })
     }
 
@@ -68,12 +69,17 @@ impl OriginTls {
         self.connector.load_full()
     }
 
+    /// Why the current files are not in use.
+    pub(crate) fn last_error(&self) -> Option<String> {
+        self.error.lock().clone()
+    }
+
     /// Takes over changed files, and returns whether there were any. `now` counts since 1970. Reads files.
     pub(crate) fn renew(&self, now: Duration) -> bool {
         let mut seen = self.seen.lock();
         let problem = match self.look(&mut seen, now) {
             Ok(is_new) => {
-                seen.reported = None;
+                *self.error.lock() = None;
                 if is_new {
                     info!(target: "event", origin = self.origin, "files of [origin.tls] reloaded");
                 }
@@ -81,9 +87,8 @@ impl OriginTls {
             }
             Err(problem) => problem.to_string(),
         };
-        if seen.reported.as_ref() != Some(&problem) {
+        if self.error.lock().replace(problem.clone()).as_ref() != Some(&problem) {
             error!(target: "event", origin = self.origin, problem, "[origin.tls] not reloaded; keeping the old files");
-            seen.reported = Some(problem);
         }
         false
     }

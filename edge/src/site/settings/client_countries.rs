@@ -28,6 +28,8 @@ pub(crate) struct ClientCountries {
     table: ArcSwap<Countries>,
     /// When the file was last changed, and its length.
     seen: Mutex<Option<(SystemTime, u64)>>,
+    /// Why the file is not in use.
+    error: Mutex<Option<String>>,
 }
 
 impl ClientCountries {
@@ -62,17 +64,28 @@ impl ClientCountries {
         let Some(file) = &self.file else { return };
         match self.read() {
             Ok(false) => {}
-            Ok(true) => info!(file = %file.display(), "GeoIP database reloaded"),
+            Ok(true) => {
+                *self.error.lock() = None;
+                info!(file = %file.display(), "GeoIP database reloaded");
+            }
             Err(why) => {
                 warn!(file = %file.display(), why, "cannot reload the GeoIP database: the previous one stays in use");
+                *self.error.lock() = Some(why);
             }
         }
+    }
+
+    /// Why the current content of the file is not in use.
+    pub(crate) fn last_error(&self) -> Option<String> {
+        self.error.lock().clone()
     }
 
     /// Whether there was something new.
     fn read(&self) -> Result<bool, String> {
         let Some(file) = &self.file else { return Ok(false) };
-        let found = file.metadata().map_err(|error| error.to_string())?;
+        // A file that returns is read again, even if it has not changed.
+        let found = file.metadata().inspect_err(|_| *self.seen.lock() = None);
+        let found = found.map_err(|error| error.to_string())?;
         let found = found.modified().ok().map(|changed| (changed, found.len()));
         let mut seen = self.seen.lock();
         if found.is_some() && *seen == found {

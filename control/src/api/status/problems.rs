@@ -19,7 +19,7 @@ const MAX_LAG: u64 = 1_000;
 const MAX_REPORTING_NODES: usize = 200;
 
 /// The problems that only this replica may know. Cheap enough for each observation.
-pub(super) fn list_local(context: &Context) -> Problems {
+pub(crate) fn list_local(context: &Context) -> Problems {
     let mut problems = Problems::default();
     if !context.stores.are_sound() {
         let message = "it cannot store changes: check the disk of `data`, and its log";
@@ -45,7 +45,7 @@ pub(super) fn list_local(context: &Context) -> Problems {
 }
 
 /// All problems of this replica, and those that other nodes have reported to it.
-pub(super) fn list_all(
+pub(crate) fn list_all(
     context: &Context,
     certificates: &[CertificateStatus],
 ) -> (Vec<NodeProblem>, BTreeMap<NodeName, Vec<NodeProblem>>) {
@@ -74,7 +74,7 @@ pub(super) fn list_all(
 }
 
 /// Whether this replica has run long enough to have heard from the others.
-pub(super) fn has_settled(context: &Context) -> bool {
+pub(crate) fn has_settled(context: &Context) -> bool {
     let uptime = sys::now().saturating_duration_since(context.started);
     uptime > context.config.health.heartbeat_timeout.get()
 }

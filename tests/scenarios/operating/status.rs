@@ -1,0 +1,176 @@
+//! `meridian status --check`: problems reach the operator from every node, and clear with their causes.
+
+use std::fs;
+
+use bytes::Bytes;
+use http::Method;
+use meridian_tests::client::Client;
+use meridian_tests::cluster::Cluster;
+use meridian_tests::control::Control;
+use meridian_tests::edge::{EdgeProcess, bound, port};
+use meridian_tests::origin::{ScriptedOrigin, ok, status};
+use meridian_tests::process::{Process, Signal, freeze};
+use meridian_tests::wait::{PATIENCE, eventually};
+use serde_json::{Value, json};
+
+use crate::fail_closed::{reconfigure, run};
+
+/// The problems as `node code subject`. Asserts that the exit code agrees with them.
+async fn check(target: &[&str]) -> Vec<String> {
+    let ended = Process::run(&[&["status", "--check", "--json"], target].concat()).await;
+    let status: Value = serde_json::from_str(&ended.stdout).unwrap_or_else(|_| panic!("{ended:?}"));
+    let problems = status["problems"].as_array().unwrap();
+    assert_eq!(ended.status.code(), Some(i32::from(!problems.is_empty())), "{ended:?}");
+    let line =
+        |one: &Value| ["node", "code", "subject"].map(|key| one[key].as_str().unwrap()).join(" ");
+    problems.iter().map(|one| line(one).trim_end().to_owned()).collect()
+}
+
+async fn wait_for_exactly(target: &[&str], want: &[&str]) {
+    let is_equal = async || (check(target).await == want).then_some(());
+    eventually(format!("the problems are {want:?}"), PATIENCE, is_equal).await;
+}
+
+async fn wait_for_all(target: &[&str], want: &[&str]) {
+    eventually(format!("the problems include {want:?}"), PATIENCE, async || {
+        let found = check(target).await;
+        want.iter().all(|one| found.iter().any(|found| found == one)).then_some(())
+    })
+    .await;
+}
+
+async fn reload(url: &str, token: &str) -> u16 {
+    let (url, bearer) = (format!("{url}/v1/reload"), format!("Bearer {token}"));
+    let headers = [("authorization", bearer.as_str())];
+    Client::request(Method::POST, &url, &headers, Bytes::new()).await.status.as_u16()
+}
+
+#[tokio::test]
+async fn a_rejected_site_is_reported_even_if_only_a_replica_is_reachable() {
+    let mut cluster = Cluster::start(&["--regions", "fra,nrt"]).await;
+    let dir = cluster.dir().to_str().unwrap().to_owned();
+    assert_eq!(check(&["--dir", &dir]).await, [""; 0], "just after `up`");
+
+    let closed = port();
+    reconfigure(&mut cluster, |node| {
+        if node.contains_key("control") {
+            node.insert("admin_url".to_owned(), format!("http://{}", bound(&closed)).into());
+        }
+    })
+    .await;
+    let control = cluster.file().controls[0].url.clone();
+    let (local, remote) = (["--dir", dir.as_str()], ["--control", control.as_str()]);
+    wait_for_exactly(&remote, &[]).await;
+
+    // Through the API, because `config put` checks the origins itself.
+    let put_site = async |origin: &str| {
+        let body = json!({"value": {"hosts": ["shop.example"], "origins": [origin]}}).to_string();
+        let reply =
+            Control::of(&cluster).call(Method::PUT, "/v1/config/site/shop", &[], body).await;
+        assert!(reply.status.is_success(), "{}", reply.text());
+    };
+    put_site("nowhere").await;
+    for target in [local, remote] {
+        wait_for_exactly(&target, &["fra-1 site_rejected shop", "nrt-1 site_rejected shop"]).await;
+    }
+    let text = run(&cluster, &["status", "--control", &control]).await; // exits with 0
+    assert!(text.contains("site_rejected shop at fra-1, nrt-1: "), "{text}");
+    assert!(text.contains("nowhere") && text.contains("does not accept connections"), "{text}");
+
+    put_site("origin-1").await;
+    wait_for_exactly(&remote, &[]).await;
+}
+
+#[tokio::test]
+async fn one_replica_reports_the_other_replicas_and_lost_nodes() {
+    let cluster = Cluster::with_default_timeouts(&["--regions", "fra", "--replicas", "3"]).await;
+    let controls = cluster.file().controls;
+    let target = ["--control", controls[0].url.as_str()];
+
+    let file = cluster.dir().join("nodes/control-2.toml");
+    let good = fs::read_to_string(&file).unwrap();
+    fs::write(&file, format!("no_such_key = 1\n{good}")).unwrap();
+    assert_eq!(reload(&controls[1].url, &cluster.token()).await, 422);
+    wait_for_exactly(&target, &["control-2 reload_failed"]).await;
+    fs::write(&file, good).unwrap();
+    assert_eq!(reload(&controls[1].url, &cluster.token()).await, 200);
+
+    let frozen = freeze(cluster.edge("fra").pid.unwrap());
+    wait_for_all(&target, &["control-1 edge_down fra-1"]).await;
+    drop(frozen);
+
+    let frozen = [1, 2].map(|at| freeze(controls[at].pid.unwrap()));
+    let want = ["control-1 no_quorum", "control-1 replica_unreachable control-2"];
+    wait_for_all(&target, &want).await;
+    wait_for_all(&[cluster.edge("fra").admin()], &["fra-1 control_unreachable"]).await;
+    drop(frozen);
+    wait_for_exactly(&target, &[]).await;
+}
+
+#[tokio::test]
+async fn server_errors_are_reported_until_the_site_recovers() {
+    let origin = ScriptedOrigin::start().await;
+    origin.script("/good", ok("page").header("cache-control", "max-age=600"));
+    origin.script("/bad", status(500));
+    let edge = EdgeProcess::start(&origin, |_| {}).await;
+    assert_eq!(check(&[edge.admin()]).await, [""; 0]);
+    for path in ["/good", "/bad"].repeat(10) {
+        edge.get(path).await;
+    }
+    assert!(check(&[edge.admin()]).await.contains(&"fra-1 server_errors default".to_owned()));
+    for _ in 0..100 {
+        edge.get("/good").await;
+    }
+    wait_for_exactly(&[edge.admin()], &[]).await;
+}
+
+#[tokio::test]
+async fn an_edge_reports_its_files_and_breakers_until_they_are_fixed() {
+    let (origin, home) = (ScriptedOrigin::start().await, tempfile::tempdir().unwrap());
+    let (script, code) = (home.path().join("a.js"), "export default { fetch: (r) => fetch(r) }");
+    fs::write(&script, code).unwrap();
+    let function = toml::from_str(&format!("file = {script:?}")).unwrap();
+    let mut edge = EdgeProcess::start(&origin, |edge| edge.site[0].function = Some(function)).await;
+    let file = edge.home().join("edge.toml");
+    let (good, target) = (fs::read_to_string(&file).unwrap(), [file.to_str().unwrap()]);
+    let restart = good.replace("cores = 1", "cores = 2");
+    for (text, want) in [
+        (format!("{good}\nnot TOML"), &["fra-1 reload_failed"][..]),
+        (restart, &["fra-1 restart_needed"]),
+        (good, &[]),
+    ] {
+        fs::write(&file, text).unwrap();
+        reload(edge.admin(), "").await;
+        assert_eq!(check(&target).await, want);
+    }
+    for (state, want) in [("open", &["fra-1 breaker_open origin-1"][..]), ("auto", &[])] {
+        let url = format!("{}/v1/origins/origin-1/breaker", edge.admin());
+        let body = Bytes::from(json!({"state": state}).to_string());
+        Client::request(Method::PUT, &url, &[], body).await;
+        assert_eq!(check(&target).await, want);
+    }
+    for (text, want) in
+        [("export default {", &["fra-1 function_rejected default"][..]), (code, &[])]
+    {
+        fs::write(&script, text).unwrap();
+        wait_for_exactly(&target, want).await;
+    }
+    edge.process().signal(Signal::KILL);
+    edge.process().end().await;
+    assert_eq!(check(&target).await, [format!("{} node_down", edge.admin())]);
+}
+
+#[tokio::test]
+async fn an_edge_reports_a_disk_and_an_access_log_that_it_cannot_use() {
+    let (origin, home) = (ScriptedOrigin::start().await, tempfile::tempdir().unwrap());
+    origin.otherwise(ok("page"));
+    let disk = format!("folder = {:?}\ncapacity = '1GiB'", home.path().join("disk"));
+    let _owner = EdgeProcess::start(&origin, |edge| edge.disk = toml::from_str(&disk).ok()).await;
+    let edge = EdgeProcess::start(&origin, |edge| {
+        edge.disk = Some(toml::from_str(&disk).unwrap());
+        edge.access_log = Some(toml::from_str("to = '/dev/full'").unwrap());
+    })
+    .await;
+    edge.get("/").await;
+    wait_for_exactly(&[edge.admin()], &["fra-1 disk_off", "fra-1 access_log_dropped"]).await;
+}
