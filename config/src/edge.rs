@@ -11,6 +11,7 @@ use crate::edge::compression::Compressor;
 use crate::edge::disk::Disk;
 use crate::edge::functions::Functions;
 use crate::edge::geoip::GeoIp;
+use crate::edge::memory::Memory;
 use crate::edge::password_checks::PasswordChecks;
 use crate::edge::purge::Purge;
 use crate::edge::seeding::Seeding;
@@ -30,6 +31,7 @@ pub mod compression;
 pub mod disk;
 pub mod functions;
 pub mod geoip;
+pub mod memory;
 pub mod origin_tls;
 pub mod password_checks;
 pub mod purge;
@@ -120,6 +122,9 @@ pub struct Edge {
     /// See [`Accept`].
     #[serde(default)]
     pub accept: Accept,
+    /// See [`Memory`].
+    #[serde(default)]
+    pub memory: Memory,
     /// See [`Cache`].
     #[serde(default)]
     pub cache: Cache,
@@ -200,14 +205,16 @@ impl Edge {
 #[derive(Debug, Clone, PartialEq, Deserialize, Serialize)]
 #[serde(default)]
 pub struct Cache {
-    /// Memory for cached responses, including their headers.
+    /// Memory for cached responses, including their headers. The cache gets less while
+    /// `memory.limit` has no room for this much.
     /// Range: 1MiB to 1TiB.
     pub capacity: ByteSize,
     /// The largest body that is cached. Larger ones are passed through. It must not exceed
     /// `capacity`.
     pub max_body: ByteSize,
-    /// Memory for bodies that are still arriving. When it is used up, bodies are passed through
-    /// without being cached.
+    /// Memory for bodies that are still arriving, and for evicted ones that clients still read. When
+    /// it is used up, bodies above 1MiB are passed through without being cached. Smaller ones may
+    /// use up to a quarter more.
     /// Range: 64KiB to 1TiB.
     pub in_flight: ByteSize,
     /// Maximum number of cached variants (`Vary`) per URL. The oldest is evicted first.
@@ -217,8 +224,8 @@ pub struct Cache {
     /// Range: 1 to 1024.
     pub max_parts: NonZeroU16,
     /// How many cached bodies of 64KiB or more are kept in memory files, which the kernel sends
-    /// without copying. Other bodies are copied. Each needs a file descriptor, and at most a
-    /// quarter of the process limit (`ulimit -n`) is used. 0 turns this off.
+    /// without copying. Other bodies are copied. Each needs a file descriptor, and at most an
+    /// eighth of the process limit (`ulimit -n`) is used. 0 turns this off.
     /// Range: 0 to 1000000.
     pub memory_files: u32,
     /// After the last client has disconnected, the edge still fetches and caches a body if at most

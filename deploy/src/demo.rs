@@ -41,7 +41,6 @@ use crate::error::CommandError;
 use crate::output::{Format, notice, write_file, write_result, write_text};
 use crate::run::{Signals, runtime};
 use crate::table::Table;
-use crate::up::raise_open_files;
 
 /// Threads for clients and measurements; the cluster needs the other processors.
 const WORKERS: usize = 2;
@@ -49,7 +48,7 @@ const WORKERS: usize = 2;
 /// Runs a demo, or lists them.
 pub(crate) fn demo(args: &DemoArgs) -> Result<(), CommandError> {
     let Some(name) = args.name else { return write_text(&list()) };
-    raise_open_files(); // each client needs a connection
+    meridian_control_node::open_files::raise_limit(); // each client needs a connection
     let format = Format::of(args.json);
     let mut story = Story::new(name.word(), args.seconds.get(), format);
     story.about = about(name);

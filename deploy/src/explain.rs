@@ -208,7 +208,7 @@ fn stale(stored: &StoredVariant) -> Option<String> {
 fn unstored(reason: &str) -> &str {
     match reason {
         "max-body" => "larger than cache.max_body",
-        "no-room" => "too many bodies in flight (cache.in_flight)",
+        "no-room" => "no memory for it at the time (cache.in_flight, memory.limit)",
         "rule" => "a rule of the site forbids it",
         "no-lifetime" => "no TTL, no heuristic TTL, no validator",
         "no-validator" => "it needs validation and has no validator",

@@ -10,6 +10,7 @@ use std::thread;
 use indicatif::{ProgressBar, ProgressDrawTarget, ProgressStyle};
 use meridian_config::text::{text, text_in};
 use meridian_config::units::{ByteSize, HumanDuration, Region};
+use meridian_control_node::open_files;
 use meridian_load::catalogue::{list_origin, read_paths, write_objects_of, write_trace};
 use meridian_load::compare::{self, compare};
 use meridian_load::endpoint::Endpoint;
@@ -37,7 +38,6 @@ use crate::error::CommandError;
 use crate::output::{Format, notice, write_file, write_result, write_text};
 use crate::run::{Signals, follow_stdin, runtime};
 use crate::target::{EdgeAddress, Target};
-use crate::up::raise_open_files;
 
 /// Runs the command.
 pub(crate) fn load(args: LoadArgs) -> Result<(), CommandError> {
@@ -117,7 +117,7 @@ fn read_report(file: &Path) -> Result<Report, CommandError> {
 
 /// Runs the load and prints the report.
 fn ask(args: &LoadRunArgs) -> Result<(), CommandError> {
-    raise_open_files(); // each client needs a connection
+    open_files::raise_limit(); // each client needs a connection
     let workers = args.threads.or_else(|| thread::available_parallelism().ok());
     let report = runtime(workers.map_or(1, NonZeroUsize::get))?.block_on(async {
         let options = options(args).await?;

@@ -23,6 +23,7 @@ use meridian_config::role::Role;
 use meridian_config::shared::Log;
 use meridian_config::units::NodeName;
 use meridian_control::front;
+use meridian_control_node::open_files;
 use meridian_control_node::reload::Reloads;
 use meridian_control_node::sys::handover;
 use socket2::{Domain, Protocol, Socket, Type};
@@ -124,6 +125,7 @@ where
     F: Future<Output = Result<(), E>>,
     E: Error + Send + Sync + 'static,
 {
+    open_files::raise_limit();
     let config = reloads.running();
     let read = reload::read(&reloads); // before all that takes time: a change meanwhile counts, too
     let before = Predecessor::find()?;

@@ -41,11 +41,12 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use meridian_config::units::NodeName;
+use meridian_control_node::open_files;
 use meridian_control_node::sys;
 use meridian_control_node::tokens::secret_in;
 use meridian_links::net::Net;
 use meridian_origin::releases::withdraw;
-use rustix::process::{Resource, Rlimit, Signal, getpid, getrlimit, kill_process, setrlimit};
+use rustix::process::{Signal, getpid, kill_process};
 use tokio::sync::mpsc;
 use tokio::task::JoinSet;
 use tokio::time::{sleep_until, timeout, timeout_at};
@@ -81,9 +82,6 @@ const MAX_EVENTS: usize = 1_024;
 /// Log lines to print when a node fails.
 const TAIL: usize = 12;
 
-/// The requested limit of open files.
-const MAX_OPEN_FILES: u64 = 65_536;
-
 /// Threads that monitor the nodes and read their output.
 const WORKERS: usize = 2;
 
@@ -110,7 +108,7 @@ pub(crate) fn up(args: &UpArgs) -> Result<(), CommandError> {
     let edges = plan.nodes.iter().filter(|node| node.kind == Kind::Edge);
     let edges: Vec<_> = edges.map(|node| &node.name).collect();
     dir.keep_disks(content.as_deref(), &edges)?;
-    raise_open_files();
+    open_files::raise_limit(); // each connection over a link needs two
     if args.supervised {
         follow_stdin(end_myself);
     }
@@ -176,16 +174,6 @@ fn take_over(options: &Options, dir: &ClusterDir) -> Result<(), UpError> {
         report::event("up", &text);
     }
     Ok(())
-}
-
-/// Each connection over a link needs two files here, and the nodes inherit the limit. If the system
-/// refuses more, `up` continues with the current limit.
-pub(crate) fn raise_open_files() {
-    let Rlimit { current, maximum } = getrlimit(Resource::Nofile);
-    let wanted = maximum.map_or(MAX_OPEN_FILES, |maximum| maximum.min(MAX_OPEN_FILES));
-    if current.is_some_and(|current| current < wanted) {
-        setrlimit(Resource::Nofile, Rlimit { current: Some(wanted), maximum }).ok();
-    }
 }
 
 /// Works like an external signal: drains, even during the start.

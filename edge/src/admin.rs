@@ -15,6 +15,7 @@ mod function_metrics;
 mod functions;
 pub(crate) mod handlers;
 mod limit_metrics;
+mod memory_metrics;
 pub(crate) mod metrics;
 mod purges;
 mod reload;

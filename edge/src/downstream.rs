@@ -13,7 +13,7 @@
 
 pub(crate) mod accept;
 pub(crate) mod access_log;
-mod arrivals;
+pub(crate) mod arrivals;
 pub(crate) mod body;
 pub(crate) mod client_request;
 pub(crate) mod connection;

@@ -114,17 +114,18 @@ pub(crate) async fn receive(task: &FetchTask, received: Received<'_>) {
     let view = ResponseView { status: head.status, headers: &head.headers };
     let is_unknown = fill.is_some_and(|fill| !fill.may_be_stored());
     let refuse = refuse || (is_unknown && head.status.is_server_error());
+    let too_large = check_size(core, &body).err();
     let mut storable = match evaluate::stored_head(site, client.matched, &request, &view, times) {
         Ok(_) if is_unknown && !refuse => {
             let response = Response::from_parts(head, body);
             return not_storable::leave_unknown(task, response, times.received);
         }
-        Ok(stored) if !refuse && fits(core, &body) && !varies_by_edge(&head.headers) => stored,
+        Ok(stored) if !refuse && too_large.is_none() && !varies_by_edge(&head.headers) => stored,
         unstored @ (Ok(_) | Err(_)) => {
             if let Err(NotStorable::NoStore | NotStorable::Private) = unstored {
                 supersede(core, key, &request, &view, times);
             }
-            let why = not_storable::reason(unstored.err(), refuse, fits(core, &body));
+            let why = not_storable::reason(unstored.err(), refuse, too_large);
             let response = Response::from_parts(head, body);
             return not_storable::leave(task, &upstream, response, why, times.received);
         }
@@ -156,12 +157,18 @@ fn supersede(
     });
 }
 
-/// Whether a body of the announced length may be stored.
-pub(crate) fn fits(core: &Core, body: &UpstreamBody) -> bool {
+/// Checks that a body of the announced length may be stored, and that there is memory for it.
+///
+/// # Errors
+/// Why it is passed through instead.
+pub(crate) fn check_size(core: &Core, body: &UpstreamBody) -> Result<(), Reason> {
     let settings = core.edge.settings();
     let limits = &settings.cache;
-    let most = limits.max_body.get().min(limits.in_flight.get());
-    body.size_hint().lower() <= most
+    let length = body.size_hint().lower();
+    if length > limits.max_body.get().min(limits.in_flight.get()) {
+        return Err(Reason::MAX_BODY);
+    }
+    if length > 0 && !core.edge.memory.has_room(length) { Err(Reason::NO_ROOM) } else { Ok(()) }
 }
 
 /// An update of a stored response by a 304, or by a 200 to HEAD.
@@ -401,7 +408,7 @@ pub(crate) async fn receive_and_store(
     let (edge, leftover) = (&core.edge, Leftover::of(core, upstream));
     let surrogate = prepare(site, &mut head, times);
     let (length, max_body) = (body.size_hint().exact(), edge.settings().cache.max_body.get());
-    let flow = Flow::new(Arc::clone(&edge.in_flight), max_body, length);
+    let flow = Flow::new(&edge.memory, max_body, length);
     let _ending = Ending(&flow);
     let tags = labels(&edge.epochs, &key.resource(), &surrogate, &head.headers);
     let has_forms = will_have_forms(site, head.status, &mut head.headers, length);
@@ -419,7 +426,7 @@ pub(crate) async fn receive_and_store(
     let mut stored = None;
     match (ended, flow.whole()) {
         (Ok(()), Some(chunks)) => {
-            let body = StoredBody::kept(&chunks, &edge.memory_files).await;
+            let body = StoredBody::kept(&chunks, &edge.memory_files, &edge.memory).await;
             if body.len() > SMALL {
                 flow.hand_over(body.pieces());
             }
@@ -492,6 +499,7 @@ pub(crate) async fn pump(
 ) -> Result<(), BodyError> {
     // When the last client left, and the number of bytes at that time.
     let mut left = None;
+    let mut has_spilled = false;
     while let Some(frame) = next_frame(lead, &mut body, flow, leftover).await? {
         let data = match frame.into_data() {
             Ok(data) => data,
@@ -500,8 +508,14 @@ pub(crate) async fn pump(
                 continue;
             }
         };
-        if flow.push(data) == Pushed::Spilled && !room(lead, flow).await {
-            return Err(BodyError::Abandoned);
+        if flow.push(data) == Pushed::Spilled {
+            if !std::mem::replace(&mut has_spilled, true) {
+                // Requests that cannot join it must not queue behind each other.
+                core.edge.collapse.keep_apart(lead.key(), core.mono());
+            }
+            if !room(lead, flow).await {
+                return Err(BodyError::Abandoned);
+            }
         }
         if lead.wanted == Wanted::ByStore || lead.flight.is_awaited() || flow.readers() > 0 {
             left = None;

@@ -62,7 +62,7 @@ impl<H: Handler> served::Listener for OverQuic<H> {
         if settings.accept.proxy_protocol == ProxyProtocol::Required && settings.trusts(peer.ip()) {
             return None; // QUIC has no PROXY header
         }
-        let permit = Arc::clone(&self.listener.permits).try_acquire_owned().ok()?;
+        let permit = Arc::clone(&self.listener.slots.permits).try_acquire_owned().ok()?;
         let number = self.number.fetch_add(1, Ordering::Relaxed);
         let (connection, entry) = self.listener.enter(number, &self.open);
         entry.handler.accepted();

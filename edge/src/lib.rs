@@ -21,6 +21,7 @@
 //! - [`upstream`] connections to origins and shields, with limits and breakers
 //! - [`disk`] what of them outlives a restart
 //! - [`store`] stored responses, eviction, encodings
+//! - [`memory`] the memory budget, and bodies outside the cache
 //! - [`http`] parts of messages
 //! - [`purge`] which stored responses are invalid
 //! - [`tls`] certificates and session tickets of HTTPS
@@ -40,6 +41,7 @@ mod fetch;
 mod functions;
 mod http;
 mod http3;
+mod memory;
 pub mod purge;
 mod range;
 mod request;

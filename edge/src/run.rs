@@ -17,6 +17,7 @@ use meridian_config::shared::Location;
 use meridian_control_node::http3::Server;
 use meridian_control_node::http3::strays::Strays;
 use meridian_control_node::identity::Identity;
+use meridian_control_node::open_files::fit;
 use meridian_control_node::reload::Reloads;
 use meridian_control_node::sys::{self, Reserved, handover};
 use meridian_control_tls::error::SealError;
@@ -35,7 +36,6 @@ use tracing::info;
 
 use crate::admin::handlers::Admin;
 use crate::collapse::Collapse;
-use crate::collapse::arriving_body::InFlight;
 use crate::control_plane::purge_stream::Stream;
 use crate::control_plane::registration::Registrar;
 use crate::control_plane::replica_connection::Replica;
@@ -45,6 +45,7 @@ use crate::control_plane::site_updates::SiteBook;
 use crate::disk;
 use crate::downstream::accept::{Listener, listen};
 use crate::downstream::access_log::AccessLog;
+use crate::downstream::arrivals::Slots;
 use crate::downstream::connection::Load;
 use crate::downstream::counters::EdgeCounters;
 use crate::downstream::handshake::Handshakes;
@@ -55,6 +56,7 @@ use crate::functions::of_edge::EdgeFunctions;
 use crate::http::request_body_memory::BodyMemory;
 use crate::http::via::{OwnLoop, Via};
 use crate::http3::{self, OverQuic};
+use crate::memory::Memory;
 use crate::purge::control_lag::ControlLag;
 use crate::purge::cursors::Cursors;
 use crate::purge::epochs::Limits;
@@ -73,8 +75,9 @@ use crate::store::hit_estimate::{Ghosts, Room};
 use crate::store::not_stored::NotStored;
 use crate::sys::clock::{SharedClock, SystemClock};
 use crate::sys::memory_file::MemoryFiles;
-use crate::sys::net;
+use crate::sys::{net, open_files};
 use crate::tls::Tls;
+use crate::upkeep::memory::MemoryWatch;
 use crate::upkeep::sweep::Sweeper;
 use crate::upkeep::upkeep;
 use crate::upstream::peer_edges::Nodes;
@@ -112,6 +115,7 @@ pub struct Bound {
     reloads: Arc<Reloads<EdgeConfig>>,
     sweep_pause: Duration,
     admin_connections: usize,
+    memory: MemoryWatch,
     /// Number of compression threads.
     compressors: u16,
 }
@@ -192,7 +196,8 @@ pub fn bind(config: &EdgeConfig) -> Result<Bound, RunError> {
         book,
         reloads,
         sweep_pause,
-        admin_connections: at_most(config.admin_connections),
+        admin_connections: at_most(config.admin_connections).min(open_files::for_admin().max(1)),
+        memory: MemoryWatch::new(config),
         compressors,
     })
 }
@@ -232,6 +237,7 @@ pub(crate) fn build(
     let (journal, disk) = disk::open(config, limits, &clock);
     let (epochs, disk_validity) = (Arc::clone(&journal.epochs), Arc::clone(&journal.validity));
     let max_cursors = shield.map_or_else(default_max_cursors, |shield| shield.max_cursors);
+    let memory = Memory::new(config.cache.in_flight.get());
     Ok(Arc::new(Edge {
         via: via(&name)?,
         own_loop: OwnLoop::new(&name, rand::random()),
@@ -258,7 +264,6 @@ pub(crate) fn build(
         journal,
         disk_validity,
         not_stored: NotStored::default(),
-        in_flight: InFlight::new(config.cache.in_flight.get()),
         memory_files: MemoryFiles::new(config.cache.memory_files),
         body_memory: BodyMemory::new(config.accept.body_memory.get()),
         background: Arc::new(Semaphore::new(at_most(config.cache.max_background))),
@@ -266,7 +271,8 @@ pub(crate) fn build(
             config.accept.max_tunnels.get(),
             config.accept.tunnel_idle_timeout.get(),
         ),
-        compressor: Compressor::new(&config.compression),
+        compressor: Compressor::new(&config.compression, Arc::clone(&memory)),
+        memory,
         settings: Arc::new(ArcSwap::from_pointee(settings)),
         counters: EdgeCounters::default(),
         limit_log: LimitLog::default(),
@@ -359,14 +365,11 @@ impl Bound {
         Box::pin(self.served(stop))
     }
 
-    async fn served(self, stop: CancellationToken) -> Result<(), RunError> {
+    async fn served(mut self, stop: CancellationToken) -> Result<(), RunError> {
         let edge = self.edge;
         let nodes = NodeHandshakes::new(&edge.certificate);
-        // Each listener holds a permit while it waits for a client: with fewer, some would never accept one.
-        let listeners = self.fronts.len() * if edge.tls.is_some() { 2 } else { 1 };
-        let most = at_most(edge.settings().accept.max_connections)
-            .clamp(listeners, Semaphore::MAX_PERMITS);
-        let permits = Arc::new(Semaphore::new(most));
+        let slots = client_slots(&edge, self.fronts.len(), self.memory.limit());
+        self.memory.start(&edge);
         let Addresses { listen, tls, admin } = self.addresses;
         info!(%listen, tls = tls.map(display), %admin, "listening");
         let (mut tasks, serving) = (JoinSet::new(), TaskTracker::new());
@@ -376,7 +379,7 @@ impl Bound {
             let core = Core::new(&edge, index);
             let listener = Listener {
                 settings: Arc::clone(&edge.settings),
-                permits: Arc::clone(&permits),
+                slots: Arc::clone(&slots),
                 clock: Arc::clone(&edge.clock),
                 load,
                 handler: Clients(Arc::new(core)),
@@ -396,7 +399,7 @@ impl Bound {
         tasks.spawn(last_lines::write(Arc::clone(&edge), stop.clone(), serving.clone()));
         let admin = Listener {
             settings: Arc::clone(&edge.settings),
-            permits: Arc::new(Semaphore::new(self.admin_connections)),
+            slots: Slots::new(self.admin_connections, self.admin_connections, u64::MAX),
             clock: Arc::clone(&edge.clock),
             load: Arc::default(),
             handshakes: None,
@@ -418,6 +421,7 @@ impl Bound {
             tasks.spawn(follow(registrar, served.clone(), serving));
         }
         tasks.spawn(upkeep(Arc::clone(&edge), served.clone()));
+        tasks.spawn(self.memory.run(Arc::clone(&edge), Arc::clone(&slots.permits), served.clone()));
         tasks.spawn(succession::take_over(Arc::clone(&edge), served.clone()));
         let (sweeper, pause) = (Sweeper(edge), self.sweep_pause);
         tasks.spawn(async move { sweeper.run(pause, served).await });
@@ -425,6 +429,15 @@ impl Bound {
         drained.cancel();
         outcome.and(join(&mut admin_task, &stop).await)
     }
+}
+
+/// `accept.max_connections`, as far as the open file limit allows.
+fn client_slots(edge: &Edge, cores: usize, memory_limit: u64) -> Arc<Slots> {
+    let wanted = at_most(edge.settings().accept.max_connections);
+    let max = fit("accept.max_connections", wanted, open_files::for_clients(cores));
+    // Each listener holds a permit while it waits for a client: with fewer, some would never accept one.
+    let listeners = cores * if edge.tls.is_some() { 2 } else { 1 };
+    Slots::new(max.clamp(listeners, Semaphore::MAX_PERMITS), wanted, memory_limit)
 }
 
 /// Follows the control plane until `stop`, and leaves it when the last request has ended.

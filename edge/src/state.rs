@@ -27,7 +27,6 @@ use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
 use crate::collapse::Collapse;
-use crate::collapse::arriving_body::InFlight;
 use crate::disk::Disk;
 use crate::downstream::access_log::AccessLog;
 use crate::downstream::body::Body;
@@ -41,6 +40,7 @@ use crate::functions::of_edge::EdgeFunctions;
 use crate::http::host::{folded, without_port};
 use crate::http::request_body_memory::BodyMemory;
 use crate::http::via::{OwnLoop, Via};
+use crate::memory::Memory;
 use crate::purge::control_lag::ControlLag;
 use crate::purge::cursors::Cursors;
 use crate::purge::disk_validity::DiskValidity;
@@ -113,7 +113,7 @@ pub(crate) struct Edge {
     pub(crate) not_stored: NotStored,
     /// URLs to fetch before clients request them.
     pub(crate) pulls: Pulls,
-    pub(crate) in_flight: Arc<InFlight>,
+    pub(crate) memory: Arc<Memory>,
     pub(crate) memory_files: MemoryFiles,
     pub(crate) body_memory: BodyMemory,
     pub(crate) background: Arc<Semaphore>,

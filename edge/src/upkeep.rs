@@ -2,6 +2,7 @@
 //! pins, takes over the folder of the disk, keeps error pages, and looks for renewed certificates and saved
 //! functions.
 
+pub(crate) mod memory;
 mod origin_checks;
 pub(crate) mod sweep;
 

@@ -239,12 +239,7 @@ impl Upstream {
                     grace: config.rate_grace.get(),
                 },
             },
-            bulkhead: Bulkhead::new(Size {
-                max_requests: config.max_requests.get(),
-                max_queue: config.max_queue.get(),
-                reserve: config.client_reserve.get(),
-                uploads: config.upload_share.get(),
-            }),
+            bulkhead: Bulkhead::new(Size::of(config)),
             guard: Guard::new(config, liveness, clock.mono(), known.map(|known| &*known.guard)),
             silence: Silence::new(clock.mono()),
             checks: config.health.clone(),

@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use meridian_config::origin;
 use meridian_control_node::listener::limits::Limits;
+use meridian_control_node::open_files;
 
 /// Header fields per request: twice the limit of edges, because they add fields.
 const HEAD_FIELDS: usize = 256;
@@ -15,8 +16,10 @@ pub(crate) fn count(configured: u32) -> usize {
 
 /// Limits of a listener's connections.
 pub(crate) fn limits_of(config: &origin::Limits) -> Limits {
+    let wanted = count(config.max_connections.get());
     Limits {
-        connections: count(config.max_connections.get()),
+        // Each may read a file, and the admin listener needs some, too.
+        connections: open_files::fit("limits.max_connections", wanted, open_files::limit() / 3),
         head_size: config.max_header_size.to_usize(),
         head_fields: HEAD_FIELDS,
         streams: config.max_streams.get(),

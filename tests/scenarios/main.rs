@@ -29,6 +29,8 @@ mod links;
 mod load;
 mod lost_replies;
 mod memory;
+mod memory_limit;
+mod open_files;
 mod operating;
 mod pacelc;
 mod pings;

@@ -12,7 +12,8 @@ use crate::units::{ByteSize, HumanDuration};
 #[serde(default)]
 pub struct Accept {
     /// Maximum number of open connections of the whole edge. Further ones wait in the listen
-    /// backlog. Each core takes at least one, or two with `[tls]`.
+    /// backlog. Each core takes at least one, or two with `[tls]`. The edge lowers this to a little over
+    /// half of its open file limit (`ulimit -Hn`), and then closes idle connections to make room.
     /// Range: 1 to 1000000.
     pub max_connections: NonZeroU32,
     /// Number of requests after which the edge closes a connection gracefully.

@@ -81,6 +81,7 @@ impl Role for Edge {
         self.accept.check(&at.key("accept"), found);
         let is_behind_proxy = !self.accept.trusted_proxies.is_empty() || self.shield.is_some();
         self.geoip.check(is_behind_proxy, &at.key("geoip"), found);
+        self.memory.check(&at.key("memory"), found);
         self.cache.check(&at.key("cache"), found);
         if let Some(disk) = &self.disk {
             let state = self.control.as_ref().and_then(|follow| follow.state.as_deref());
@@ -389,6 +390,9 @@ impl Upstream {
         }
         let max = NonZeroU32::new(65_536).unwrap_or(NonZeroU32::MAX); // ports to one address
         within(&at.key("max_requests"), self.max_requests, NonZeroU32::MIN, max, found);
+        if let Some(slow) = self.max_slow_requests {
+            within(&at.key("max_slow_requests"), slow, NonZeroU32::MIN, max, found);
+        }
         let (min, max_bytes) = (ByteSize::kib(8), ByteSize::mib(1)); // same as for requests
         within(&at.key("max_header_size"), self.max_header_size, min, max_bytes, found);
         let max_headers = NonZeroU16::new(1_024).unwrap_or(NonZeroU16::MAX); // parsed on the stack

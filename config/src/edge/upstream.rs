@@ -64,11 +64,17 @@ pub struct Upstream {
     #[serde(default = "default_rate_grace")]
     pub rate_grace: HumanDuration,
     /// Maximum number of concurrent requests from this edge. Streams, and requests that wait
-    /// for a client that reads a large body slowly, release their slot. There may be as many again
-    /// of those.
+    /// for a client that reads a large body slowly, release their slot: see `max_slow_requests`.
     /// Range: 1 to 65536.
     #[serde(default = "default_max_requests")]
     pub max_requests: NonZeroU32,
+    /// Maximum number of streams and slow downloads in addition to `max_requests`. Further ones keep
+    /// their slot. Both together are lowered to a quarter of the open file limit.
+    /// Range: 1 to 65536.
+    /// Default: 4096, or `max_requests` if that is below 256 or above 4096.
+    /// Example: `1000`
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub max_slow_requests: Option<NonZeroU32>,
     /// Maximum number of requests waiting for a slot. Further ones are shed.
     /// Range: 1 to 1000000.
     #[serde(default = "default_max_queue")]
@@ -143,7 +149,18 @@ const FIRST_BYTE: HumanDuration = HumanDuration::secs(60);
 /// Time for the queue, the connection and a retry, in addition to the first byte.
 const MORE: Duration = Duration::from_secs(5);
 
+/// Default of `max_slow_requests`.
+const SLOW_REQUESTS: u32 = 4_096;
+
 impl Upstream {
+    /// `max_slow_requests` or its default. A lowered `max_requests` marks an origin with few connections.
+    pub fn slow_requests(&self) -> u32 {
+        let max = self.max_requests;
+        let default =
+            if max < default_max_requests() { max.get() } else { max.get().max(SLOW_REQUESTS) };
+        self.max_slow_requests.map_or(default, NonZeroU32::get)
+    }
+
     /// `[origin.tls]`, if it is enabled.
     pub fn secured(&self) -> Option<&OriginTls> {
         self.tls.as_ref().filter(|tls| tls.enabled)

@@ -19,7 +19,7 @@
 //! - [`stream`] the bytes of a connection, in clear text or over TLS
 //! - [`reload`] a changed configuration file; [`upgrade`] a request for a new process
 //! - [`identity`] the certificate of this node, and those that it accepts from others
-//! - [`sys`] clock, randomness and sockets, real or simulated
+//! - [`sys`] clock, randomness and sockets, real or simulated · [`open_files`] their limit
 //!
 //! Absent on purpose: application logic. This crate knows nothing about edges, caching, purges or
 //! storage.
@@ -41,6 +41,7 @@ pub mod listener;
 pub mod liveness;
 pub mod loopback;
 pub mod metrics_format;
+pub mod open_files;
 pub mod problem;
 pub mod reload;
 pub mod response;

@@ -320,6 +320,18 @@ pub fn limit_unsent(_: &TcpStream, _: u32) -> io::Result<()> {
     Ok(())
 }
 
+/// Limits the received bytes in the kernel, and with them the rate of the connection.
+#[cfg(not(feature = "simulation"))]
+pub fn limit_unread(stream: &TcpStream, bytes: u32) -> io::Result<()> {
+    socket2::SockRef::from(stream).set_recv_buffer_size(bytes as usize)
+}
+
+/// The simulated network has no such buffer.
+#[cfg(feature = "simulation")]
+pub fn limit_unread(_: &TcpStream, _: u32) -> io::Result<()> {
+    Ok(())
+}
+
 /// Makes `stream` close with RST instead of FIN.
 #[cfg(not(feature = "simulation"))]
 pub fn reset_when_closed(stream: &TcpStream) -> io::Result<()> {

@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use meridian_config::control as config;
 use meridian_control_node::listener::limits::Limits;
+use meridian_control_node::open_files;
 use meridian_control_node::sys::{self, TcpListener};
 use tokio::task::JoinSet;
 use tokio_util::sync::CancellationToken;
@@ -66,8 +67,10 @@ pub(crate) async fn listen(
 /// The connection limits of a listener.
 pub(crate) fn limits_of(config: &config::Limits) -> Limits {
     let patience = config.header_timeout.get();
+    let wanted = usize::try_from(config.max_connections.get()).unwrap_or(usize::MAX);
     Limits {
-        connections: usize::try_from(config.max_connections.get()).unwrap_or(usize::MAX),
+        // A front door has several listeners, and a connection to an edge for each client.
+        connections: open_files::fit("limits.max_connections", wanted, open_files::limit() / 5),
         head_size: config.max_header_size.to_usize(),
         head_fields: usize::from(config.max_headers.get()),
         streams: config.max_streams.get(),

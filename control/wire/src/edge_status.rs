@@ -35,6 +35,9 @@ pub struct EdgeStatus {
     pub sites: Vec<SiteStatus>,
     /// The memory cache.
     pub store: CacheStatus,
+    /// The memory budget.
+    #[serde(default)]
+    pub memory: MemoryStatus,
     /// The disk cache; `null` without one.
     #[serde(default)]
     pub disk: Option<DiskStatus>,
@@ -94,6 +97,66 @@ pub struct CacheStatus {
     /// Pinned URLs, which stay even if the cache is full.
     #[serde(default)]
     pub pinned_urls: u64,
+}
+
+/// The memory budget, and the parts that use it.
+#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize, JsonSchema)]
+pub struct MemoryStatus {
+    /// The limit.
+    pub limit_bytes: u64,
+    /// Where it comes from: `memory.limit`, `cgroup` or `machine`.
+    pub limit_source: String,
+    /// Memory in use, as measured.
+    pub used_bytes: u64,
+    /// What the edge does about it.
+    pub pressure: MemoryPressure,
+    /// What the cache may use now: `cache.capacity`, or less under pressure.
+    pub cache_capacity_bytes: u64,
+    /// Cached and pinned responses.
+    pub cache_bytes: u64,
+    /// Reserved for bodies that are arriving.
+    pub arriving_bytes: u64,
+    /// Evicted bodies that clients still read.
+    pub evicted_bytes: u64,
+    /// Buffered request bodies.
+    pub request_body_bytes: u64,
+    /// Reserved for running compression jobs.
+    pub compression_bytes: u64,
+    /// The processes of functions.
+    pub function_bytes: u64,
+    /// The kernel's socket buffers; 0 without a limit of cgroup version 2.
+    pub socket_bytes: u64,
+    /// The rest: connections, sites, indexes and the allocator.
+    pub other_bytes: u64,
+}
+
+impl MemoryStatus {
+    /// The parts by name.
+    pub const fn parts(&self) -> [(&'static str, u64); 8] {
+        [
+            ("cache", self.cache_bytes),
+            ("arriving", self.arriving_bytes),
+            ("evicted", self.evicted_bytes),
+            ("request_bodies", self.request_body_bytes),
+            ("compression", self.compression_bytes),
+            ("functions", self.function_bytes),
+            ("sockets", self.socket_bytes),
+            ("other", self.other_bytes),
+        ]
+    }
+}
+
+/// How close an edge is to its memory limit.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "snake_case")]
+pub enum MemoryPressure {
+    /// The cache may use `cache.capacity`.
+    #[default]
+    Normal,
+    /// The cache gets less.
+    High,
+    /// The cache is at its minimum, and new connections wait.
+    Critical,
 }
 
 /// The disk cache.

@@ -13,7 +13,7 @@ mod order;
 mod process;
 mod share;
 
-pub use crate::pool::options::Options;
+pub use crate::pool::options::{Options, Workers};
 
 use std::collections::HashMap;
 use std::sync::Arc;

@@ -245,7 +245,7 @@ impl Admin {
             cursor: self.edge.cursors.need(),
             evicted: counts.evicted,
             fetches: self.edge.collapse.flights(),
-            in_flight_bytes: self.edge.in_flight.used(),
+            in_flight_bytes: self.edge.memory.in_flight(),
             urls: counts.urls,
         })
     }

@@ -21,6 +21,7 @@ use prometheus_client::registry::{Registry, Unit};
 use crate::admin::disk_metrics;
 use crate::admin::function_metrics;
 use crate::admin::limit_metrics;
+use crate::admin::memory_metrics;
 use crate::admin::response_metrics;
 use crate::admin::seed_metrics;
 use crate::admin::shield_metrics;
@@ -74,6 +75,7 @@ impl Collector for Reader {
         self.guards(&mut encoder)?;
         self.breakers(&mut encoder)?;
         self.purges(&mut encoder)?;
+        memory_metrics::encode(&self.0.memory.status.lock().clone(), &mut encoder)?;
         function_metrics::encode(&self.0.sites.load(), &mut encoder)?;
         let pinned = self.0.store.counts().pinned;
         seed_metrics::encode(&self.0.pulls.counters, pinned, &mut encoder)?;
@@ -234,16 +236,16 @@ impl Reader {
         gauge(
             encoder,
             "edge_in_flight",
-            "Memory of bodies that are still arriving or being sent. At cache.in_flight, new ones \
+            "Memory of bodies that are arriving, or evicted but still being sent. At cache.in_flight, large ones \
              are not cached",
             bytes,
-            self.0.in_flight.used(),
+            self.0.memory.in_flight(),
         )?;
         gauge(
             encoder,
             "edge_memory_files",
             "Large cached bodies that the kernel sends without copying. At cache.memory_files, or \
-             a quarter of the process limit of open files, new ones are copied",
+             an eighth of the process limit of open files, new ones are copied",
             None,
             self.0.memory_files.used(),
         )?;

@@ -44,6 +44,7 @@ pub(crate) fn status(edge: &Edge, ready: bool) -> EdgeStatus {
             evictions: stored.evicted,
             pinned_urls: stored.pinned.0,
         },
+        memory: edge.memory.status.lock().clone(),
         disk: edge.disk.as_deref().map(disk_metrics::status),
         hit_ratio_estimates: by_memory,
         disk_hit_ratio_estimates: by_disk,

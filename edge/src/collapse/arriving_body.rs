@@ -16,7 +16,6 @@
 use std::collections::VecDeque;
 use std::future::poll_fn;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
 use std::task::{Context, Poll, Waker};
 
 use bytes::Bytes;
@@ -25,40 +24,13 @@ use parking_lot::{Mutex, MutexGuard};
 use slab::Slab;
 
 use crate::error::BodyError;
+use crate::memory::{Memory, Reservation};
 use crate::sys::memory_file::MIN_FILE_SIZE;
 
-/// Bytes that a spilled flow buffers for its slowest reader.
+/// Bytes that a spilled flow buffers for the slowest of several readers.
 pub(crate) const WINDOW: u64 = 256 * 1024;
-
-/// Bytes of all bodies in flight, with their limit (`cache.in_flight`).
-#[derive(Debug)]
-pub(crate) struct InFlight {
-    used: AtomicU64,
-    limit: u64,
-}
-
-impl InFlight {
-    pub(crate) fn new(limit: u64) -> Arc<Self> {
-        Arc::new(Self { used: AtomicU64::new(0), limit })
-    }
-
-    pub(crate) fn used(&self) -> u64 {
-        self.used.load(Ordering::Relaxed)
-    }
-
-    /// Reserves `n` bytes if they fit.
-    fn take(&self, n: u64) -> bool {
-        self.used
-            .fetch_update(Ordering::Relaxed, Ordering::Relaxed, |used| {
-                used.checked_add(n).filter(|used| *used <= self.limit)
-            })
-            .is_ok()
-    }
-
-    fn give_back(&self, n: u64) {
-        self.used.fetch_sub(n, Ordering::Relaxed);
-    }
-}
+/// The same for a single reader, which delays no other.
+const SINGLE_WINDOW: u64 = 16 * 1024;
 
 /// Bodies from this size on take noticeable time to store. Holding back the end of smaller ones
 /// would only wake all waiting readers twice.
@@ -68,14 +40,13 @@ const SLOW: u64 = MIN_FILE_SIZE as u64;
 #[derive(Debug)]
 pub(crate) struct Flow {
     state: Mutex<State>,
-    in_flight: Arc<InFlight>,
     /// Longer bodies are not kept (`cache.max_body`).
     max_kept: u64,
     /// The announced length of the complete body.
     length: Option<u64>,
 }
 
-#[derive(Debug, Default)]
+#[derive(Debug)]
 struct State {
     /// Chunks, starting with number `base`.
     chunks: VecDeque<Bytes>,
@@ -86,8 +57,7 @@ struct State {
     received: u64,
     /// Number of the last chunk, once it has arrived.
     last: Option<u64>,
-    /// Bytes reserved in `in_flight`.
-    accounted: u64,
+    reservation: Reservation,
     spilled: bool,
     end: Option<Result<(), BodyError>>,
     trailers: Option<HeaderMap>,
@@ -116,8 +86,27 @@ pub(crate) enum Pushed {
 }
 
 impl Flow {
-    pub(crate) fn new(in_flight: Arc<InFlight>, max_kept: u64, length: Option<u64>) -> Arc<Self> {
-        Arc::new(Self { state: Mutex::default(), in_flight, max_kept, length })
+    /// An announced `length` is reserved at once. Otherwise many large bodies would each get a part, and none would
+    /// be cached.
+    pub(crate) fn new(memory: &Arc<Memory>, max_kept: u64, length: Option<u64>) -> Arc<Self> {
+        let mut reservation = Reservation::new(Arc::clone(memory));
+        let spilled =
+            length.is_some_and(|length| length > max_kept || !reservation.grow_to(length));
+        let state = State {
+            chunks: VecDeque::new(),
+            base: 0,
+            held: 0,
+            received: 0,
+            last: None,
+            reservation,
+            spilled,
+            end: None,
+            trailers: None,
+            readers: Slab::new(),
+            pump: None,
+            growing: Vec::new(),
+        };
+        Arc::new(Self { state: Mutex::new(state), max_kept, length })
     }
 
     fn lock(&self) -> MutexGuard<'_, State> {
@@ -130,12 +119,8 @@ impl Flow {
         let n = chunk.len() as u64;
         state.received += n;
         if !state.spilled {
-            let keeps = state.received <= self.max_kept && self.in_flight.take(n);
-            if keeps {
-                state.accounted += n;
-            } else {
-                state.spilled = true;
-            }
+            let received = state.received;
+            state.spilled = received > self.max_kept || !state.reservation.grow_to(received);
         }
         state.held += n;
         state.chunks.push_back(chunk);
@@ -144,7 +129,7 @@ impl Flow {
         }
         let pushed = if state.spilled { Pushed::Spilled } else { Pushed::Kept };
         if state.spilled {
-            state.drop_read(&self.in_flight);
+            state.drop_read();
         }
         wake(state);
         pushed
@@ -174,8 +159,8 @@ impl Flow {
         if state.readers.is_empty() {
             return Poll::Ready(false);
         }
-        state.drop_read(&self.in_flight);
-        if state.held < WINDOW {
+        state.drop_read();
+        if state.held < if state.readers.len() > 1 { WINDOW } else { SINGLE_WINDOW } {
             return Poll::Ready(true);
         }
         state.pump = Some(context.waker().clone());
@@ -215,7 +200,7 @@ impl Flow {
     }
 
     /// Lets readers of a kept flow continue with `stored`, the same bytes in the memory of the
-    /// store. Slow readers then no longer count against the limit of bodies in flight.
+    /// store. The store accounts for them from then on.
     pub(crate) fn hand_over(&self, stored: &[Bytes]) {
         let mut state = self.lock();
         if state.spilled {
@@ -236,9 +221,7 @@ impl Flow {
             }
             piece = rest;
         }
-        let accounted = std::mem::take(&mut state.accounted);
-        drop(state);
-        self.in_flight.give_back(accounted);
+        state.reservation.shrink_to(0);
     }
 
     /// All chunks, if the flow has kept them.
@@ -275,13 +258,6 @@ impl Flow {
     }
 }
 
-impl Drop for Flow {
-    fn drop(&mut self) {
-        let accounted = self.lock().accounted;
-        self.in_flight.give_back(accounted);
-    }
-}
-
 impl State {
     /// Whether this chunk waits for the end. A spilled flow is not stored, so it does not wait.
     fn holds_back(&self, number: u64) -> bool {
@@ -290,7 +266,7 @@ impl State {
     }
 
     /// Drops chunks that every reader has, and releases their memory.
-    fn drop_read(&mut self, in_flight: &InFlight) {
+    fn drop_read(&mut self) {
         if !self.spilled {
             return;
         }
@@ -301,9 +277,7 @@ impl State {
             self.base += 1;
             self.held -= chunk.len() as u64;
         }
-        let surplus = self.accounted.saturating_sub(self.held);
-        self.accounted -= surplus;
-        in_flight.give_back(surplus);
+        self.reservation.shrink_to(self.held);
     }
 }
 
@@ -381,13 +355,13 @@ impl Drop for Reader {
 
 #[cfg(test)]
 mod tests {
-    use std::task::Waker;
+    use std::sync::atomic::{AtomicU64, Ordering};
 
     use super::*;
 
-    fn flow(in_flight: u64, max_kept: u64) -> (Arc<InFlight>, Arc<Flow>) {
-        let bound = InFlight::new(in_flight);
-        (Arc::clone(&bound), Flow::new(bound, max_kept, None))
+    fn flow(in_flight: u64, max_kept: u64) -> (Arc<Memory>, Arc<Flow>) {
+        let bound = Memory::new(in_flight);
+        (Arc::clone(&bound), Flow::new(&bound, max_kept, None))
     }
 
     fn next(reader: &mut Reader) -> Poll<Option<Result<Bytes, BodyError>>> {
@@ -422,7 +396,7 @@ mod tests {
         for (rest, max_kept, comes_at_once) in
             [(large, SLOW, false), (large, SLOW - 1, true), (large - 1, SLOW, true)]
         {
-            let flow = Flow::new(InFlight::new(u64::MAX), max_kept, Some(rest + 3));
+            let flow = Flow::new(&Memory::new(u64::MAX), max_kept, Some(rest + 3));
             let mut reader = flow.read().unwrap();
             flow.push(vec![0; usize::try_from(rest).unwrap()].into());
             assert!(next(&mut reader).is_ready());
@@ -458,16 +432,16 @@ mod tests {
             let (bound, flow) = flow(in_flight, max_kept);
             let mut reader = flow.read().unwrap();
             assert_eq!(flow.push(Bytes::from_static(b"onetwo")), Pushed::Kept);
-            assert_eq!(bound.used(), 6);
+            assert_eq!(bound.in_flight(), 6);
             assert_eq!(flow.push(Bytes::from_static(b"3")), Pushed::Spilled);
             assert!(flow.whole().is_none());
             assert!(flow.read().is_none(), "nobody joins a spilled flow");
             assert_eq!(next(&mut reader), chunk("onetwo"));
             assert_eq!(next(&mut reader), chunk("3"));
             assert_eq!(flow.push(Bytes::from_static(b"4")), Pushed::Spilled);
-            assert_eq!(bound.used(), 1, "what everybody has is given back");
+            assert_eq!(bound.in_flight(), 1, "what everybody has is given back");
             drop((reader, flow));
-            assert_eq!(bound.used(), 0);
+            assert_eq!(bound.in_flight(), 0);
         }
     }
 
@@ -533,10 +507,10 @@ mod tests {
             assert_eq!(next(&mut early), chunk("ab"));
             let mut whole = Bytes::from(parts.concat());
             let stored: Vec<Bytes> = pieces.iter().map(|len| whole.split_to(*len)).collect();
-            assert_eq!(bound.used(), 12);
+            assert_eq!(bound.in_flight(), 12);
             flow.hand_over(&stored);
             flow.end(Ok(()));
-            assert_eq!(bound.used(), 0);
+            assert_eq!(bound.in_flight(), 0);
             for (reader, from) in [(&mut early, 1), (&mut late, 0)] {
                 for part in &parts[from..] {
                     assert_eq!(next(reader), Poll::Ready(Some(Ok(Bytes::from_static(part)))));
@@ -544,7 +518,7 @@ mod tests {
                 assert_eq!(next(reader), Poll::Ready(None));
             }
             drop((early, late, flow));
-            assert_eq!(bound.used(), 0, "given back once");
+            assert_eq!(bound.in_flight(), 0, "given back once");
         }
     }
 
@@ -582,7 +556,7 @@ mod tests {
                 proptest::prop_assert_eq!(&*seen, &pushed);
             }
             drop((readers, flow));
-            proptest::prop_assert_eq!(bound.used(), 0);
+            proptest::prop_assert_eq!(bound.in_flight(), 0);
         }
     }
 }

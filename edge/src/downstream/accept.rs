@@ -13,15 +13,14 @@ use bytes::BytesMut;
 use meridian_config::edge::Accept;
 use meridian_config::network::ProxyProtocol;
 use meridian_control_node::listener::proxy_header::client_behind;
-use meridian_control_node::sys::{Reserved, TcpStream, handover};
+use meridian_control_node::sys::{Reserved, TcpStream, handover, millis};
 use parking_lot::Mutex;
-use tokio::sync::Semaphore;
 use tokio::task::{JoinError, JoinSet, yield_now};
 use tokio::time::{MissedTickBehavior, interval, timeout};
 use tokio_util::sync::CancellationToken;
 use tracing::{debug, warn};
 
-use crate::downstream::arrivals::{absorb, accept};
+use crate::downstream::arrivals::{Slots, absorb, accept};
 use crate::downstream::connection::{Connection, Load, Overdue, Patience};
 use crate::downstream::conversation::{Answering, Handler, Speaks, converse, secured};
 use crate::downstream::handshake::Handshakes;
@@ -57,7 +56,7 @@ pub(crate) struct Listener<H> {
     /// Its limits; a connection keeps most of those that it began with.
     pub(crate) settings: SharedSettings,
     /// Shared by all listeners of the process.
-    pub(crate) permits: Arc<Semaphore>,
+    pub(crate) slots: Arc<Slots>,
     pub(crate) clock: SharedClock,
     pub(crate) load: Arc<Load>,
     pub(crate) handler: H,
@@ -99,7 +98,7 @@ impl<H: Handler> Listener<H> {
                         tasks.spawn(self.conversation(awake, number, &open, stop.clone()));
                     }
                 }
-                accepted = accept(&socket, &self.permits) => match accepted {
+                accepted = accept(&socket, &self.slots) => match accepted {
                     Ok((stream, client, permit)) => {
                         number += 1;
                         self.handler.accepted();
@@ -159,7 +158,7 @@ impl<H: Handler> Listener<H> {
         let (limits, silence) = (self.limits(), self.settings.load().silence);
         let patience = Patience {
             head: limits.header_timeout.get(),
-            idle: limits.idle_timeout.get(),
+            idle: self.slots.idle_timeout(limits.idle_timeout.get()),
             send: limits.send_timeout.get(),
             silence,
             least_rate: LeastRate { bytes: limits.min_rate.get(), grace: limits.rate_grace.get() },
@@ -198,9 +197,8 @@ impl<H: Handler> Listener<H> {
 
     /// Ends the wait of connections without a task that are idle for too long.
     fn sweep_idle(&self, idle: &mut Silent<Idle>) {
-        let longest =
-            u64::try_from(self.limits().idle_timeout.get().as_millis()).unwrap_or(u64::MAX);
-        let time = self.clock.millis().saturating_sub(longest);
+        let longest = self.slots.idle_timeout(self.limits().idle_timeout.get());
+        let time = self.clock.millis().saturating_sub(millis(longest));
         idle.wake_if(|idle| idle.ends_before(time));
     }
 

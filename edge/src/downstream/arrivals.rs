@@ -5,18 +5,59 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
-use meridian_control_node::sys::{TcpListener, TcpStream};
+use meridian_control_node::sys::{TcpListener, TcpStream, limit_unsent};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tracing::warn;
+
+/// The idle timeout while there are no files for new connections.
+const CROWDED_IDLE: Duration = Duration::from_secs(1);
+/// Range of the unsent bytes that the kernel holds for a connection. Linux allows the max by default.
+const MIN_UNSENT: u32 = 32 << 10;
+const MAX_UNSENT: u32 = 4 << 20;
+
+/// The permits for connections, and what happens as they run out.
+#[derive(Debug)]
+pub(crate) struct Slots {
+    pub(crate) permits: Arc<Semaphore>,
+    max: usize,
+    /// The open file limit has lowered `max`.
+    pub(crate) lacks_files: bool,
+    memory_limit: u64,
+}
+
+impl Slots {
+    /// `max` permits in place of the `wanted` ones.
+    pub(crate) fn new(max: usize, wanted: usize, memory_limit: u64) -> Arc<Self> {
+        let permits = Arc::new(Semaphore::new(max));
+        Arc::new(Self { permits, max, lacks_files: max < wanted, memory_limit })
+    }
+
+    /// The `configured` idle timeout, or a short one if idle connections keep new clients out.
+    pub(super) fn idle_timeout(&self, configured: Duration) -> Duration {
+        let is_full = self.lacks_files && self.permits.available_permits() == 0;
+        if is_full { configured.min(CROWDED_IDLE) } else { configured }
+    }
+
+    /// What the kernel may hold unsent for a new connection. A cgroup charges that to the edge, and slow clients fill
+    /// it, so all connections share a part of the memory limit.
+    fn max_unsent(&self) -> Option<u32> {
+        let open = self.max.saturating_sub(self.permits.available_permits()).max(1);
+        let share = u32::try_from(self.memory_limit / 32 / open as u64).ok()?;
+        (share < MAX_UNSENT).then_some(share.max(MIN_UNSENT))
+    }
+}
 
 /// Cancel-safe: the permit is returned, and the connection stays in the backlog.
 pub(super) async fn accept(
     socket: &TcpListener,
-    permits: &Arc<Semaphore>,
+    slots: &Slots,
 ) -> io::Result<(TcpStream, SocketAddr, OwnedSemaphorePermit)> {
-    let permit = Arc::clone(permits).acquire_owned().await.map_err(io::Error::other)?;
+    let permit = Arc::clone(&slots.permits).acquire_owned().await.map_err(io::Error::other)?;
     let (stream, peer) = socket.accept().await?;
     stream.set_nodelay(true)?;
+    if let Some(max) = slots.max_unsent() {
+        drop(limit_unsent(&stream, max)); // it only saves memory
+    }
     Ok((stream, peer, permit))
 }
 

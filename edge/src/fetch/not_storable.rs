@@ -14,12 +14,11 @@ use crate::upstream::body::UpstreamBody;
 
 /// Why a response is not stored: HTTP or a rule forbids it, a stale response replaces it, it does
 /// not fit, or it varies by a field that only the edge sets.
-pub(crate) fn reason(by: Option<NotStorable>, refused: bool, fits: bool) -> Reason {
+pub(crate) fn reason(by: Option<NotStorable>, refused: bool, too_large: Option<Reason>) -> Reason {
     match by {
         Some(why) => Reason(why.token()),
         None if refused => Reason::SERVER_ERROR,
-        None if !fits => Reason::MAX_BODY,
-        None => Reason::VARY_BY_EDGE,
+        None => too_large.unwrap_or(Reason::VARY_BY_EDGE),
     }
 }
 

@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use meridian_config::edge::functions::Functions as Config;
 use meridian_edge_function::limits::Limits;
-use meridian_edge_function::pool::{Functions, Options};
+use meridian_edge_function::pool::{Functions, Options, Workers};
 
 use crate::functions::runtime::{MAX_FETCHES, Runtime};
 use crate::functions::shelf::Shelf;
@@ -18,6 +18,7 @@ pub(crate) struct EdgeFunctions {
     pub(crate) loading: Arc<dyn Runtime>,
     /// Their code.
     pub(crate) shelf: Arc<Shelf>,
+    pub(crate) workers: Workers,
 }
 
 fn count(number: NonZeroU32) -> usize {
@@ -44,10 +45,10 @@ fn limits(config: &Config) -> Limits {
 impl EdgeFunctions {
     /// No process is started before a function is used.
     pub(crate) fn new(cores: usize, config: &Config, shelf: &Arc<Shelf>) -> Self {
-        let limits = limits(config);
-        let one = |_| Arc::new(Functions::new(Options::new(limits.clone()))) as Arc<dyn Runtime>;
-        let shelf = Arc::clone(shelf);
-        Self { serving: (0..cores).map(one).collect(), loading: one(cores), shelf }
+        let options = Options::new(limits(config));
+        let one = |_| Arc::new(Functions::new(options.clone())) as Arc<dyn Runtime>;
+        let (shelf, workers) = (Arc::clone(shelf), options.workers.clone());
+        Self { serving: (0..cores).map(one).collect(), loading: one(cores), shelf, workers }
     }
 
     /// What runs them on a core.

@@ -37,6 +37,7 @@ use crate::respond::from_store::find_again;
 use crate::respond::negotiate::{first_forms, will_have_forms};
 use crate::respond::range_outcome::RangeOutcome;
 use crate::site::evaluate;
+use crate::state::Core;
 use crate::state::request_context::RequestContext;
 use crate::store::Stored;
 use crate::store::body::{Rope, StoredBody};
@@ -165,7 +166,7 @@ impl RangeFetch {
             }
         };
         let max_body = core.edge.settings().cache.max_body.get();
-        if !fetch::fits(core, response.body()) || of.range.length() > max_body {
+        if fetch::check_size(core, response.body()).is_err() || of.range.length() > max_body {
             return self.leave(response);
         }
         let body = response.into_body();
@@ -193,7 +194,7 @@ impl RangeFetch {
         let edge = &core.edge;
         let surrogate = fetch::prepare(site, &mut head, times);
         let (length, max_body) = (body.size_hint().exact(), edge.settings().cache.max_body.get());
-        let flow = Flow::new(Arc::clone(&edge.in_flight), max_body, length);
+        let flow = Flow::new(&edge.memory, max_body, length);
         let _ending = Ending(&flow);
         let tags = labels(&edge.epochs, &key.resource(), &surrogate, &head.headers);
         // Combined with others it may become a complete response, which can be compressed.
@@ -216,7 +217,7 @@ impl RangeFetch {
         let ended = fetch::pump(core, lead, body, &flow, length, leftover).await;
         match (ended, flow.whole(), self.arrived(of, flow.received())) {
             (Ok(()), Some(chunks), Some(of)) => {
-                let content = compacted(&flow, &chunks).await;
+                let content = compacted(core, &flow, &chunks).await;
                 let mark = Mark::new(lead.flight.filled(), partial.tags.clone());
                 let part = StoredBody::part(of, content.clone());
                 let stored = Stored::new(key, &partial.head, &surrogate, part, mark);
@@ -285,8 +286,8 @@ impl RangeFetch {
 }
 
 /// Copies the bytes of a flow for the store; its readers continue with the copy.
-async fn compacted(flow: &Flow, chunks: &[Bytes]) -> Rope {
-    let content = Rope::compact(chunks).await;
+async fn compacted(core: &Core, flow: &Flow, chunks: &[Bytes]) -> Rope {
+    let content = Rope::compact(chunks).await.tracked(&core.edge.memory);
     flow.hand_over(content.pieces());
     content
 }

@@ -185,7 +185,7 @@ impl SliceFetch {
         let tags = labels(&edge.epochs, &key.resource(), &surrogate, &head.headers);
         let mark = || Mark::new(lead.flight.filled(), tags.clone());
         let length = Some(of.range.length());
-        let flow = Flow::new(Arc::clone(&edge.in_flight), slicing.size, length);
+        let flow = Flow::new(&edge.memory, slicing.size, length);
         let _ending = Ending(&flow);
         // A slice is stored only with its validators; the other fields belong to the object.
         let mut slice_head = head.clone();
@@ -212,7 +212,7 @@ impl SliceFetch {
         let ended = ended.and_then(|()| flow.is_of(of.range.length()));
         match (ended, flow.whole()) {
             (Ok(()), Some(chunks)) => {
-                let body = StoredBody::compact(&chunks).await;
+                let body = StoredBody::compact(&chunks, &edge.memory).await;
                 flow.hand_over(body.pieces());
                 let stored = Stored::new(lead.key(), &slice_head, &HeaderMap::new(), body, mark());
                 edge.store.insert(&stored, &client.headers);

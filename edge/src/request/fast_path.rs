@@ -156,11 +156,10 @@ pub(crate) fn over_http2(core: &Arc<Core>, admitted: Admitted<'_>) -> Answer {
         let found = unchanged(core, &admitted)?;
         let body = match found.form.body {
             StoredBody::One(body) => Body::whole(body.clone()),
-            StoredBody::File(file) => Body::pieces(file.pieces().iter().cloned().collect()),
-            StoredBody::Disk(_)
-            | StoredBody::Many { .. }
-            | StoredBody::Parts(_)
-            | StoredBody::Sliced { .. } => return None,
+            body @ (StoredBody::File(..) | StoredBody::Many { .. }) => {
+                Body::pieces(body.pieces().iter().cloned().collect())
+            }
+            StoredBody::Disk(_) | StoredBody::Parts(_) | StoredBody::Sliced { .. } => return None,
         };
         let lines = &found.form.head.headers;
         let mut head = BytesMut::with_capacity(lines.room());
@@ -265,7 +264,10 @@ fn hit(core: &Core, admitted: &Admitted<'_>) -> Option<Hit> {
     let (copied, rest): (&[u8], _) = match form.body {
         StoredBody::One(body) if body.len() <= SMALL => (body, Rest::default()),
         StoredBody::One(body) => (&[], Rest::Bytes(body.clone())),
-        StoredBody::File(file) => (&[], Rest::File { file: Arc::clone(file), from: 0 }),
+        StoredBody::Many { rope, .. } if rope.pieces().len() == 1 => {
+            (&[], Rest::Bytes(rope.pieces().first()?.clone()))
+        }
+        StoredBody::File(file, _) => (&[], Rest::File { file: Arc::clone(file), from: 0 }),
         StoredBody::Disk(body)
             if SENDS_FILES
                 && !admitted.peer.connection.is_secured()

@@ -202,7 +202,7 @@ fn posted(
     let is_fresh = !site.rules.bypasses(matched)
         && head.lifetime_from.is_explicit()
         && head.ttl(times.received) > 0;
-    if !is_fresh || !fetch::fits(core, response.body()) {
+    if !is_fresh || fetch::check_size(core, response.body()).is_err() {
         return None;
     }
     let labels = labels(&core.edge.epochs, &key.resource(), fields, fields);

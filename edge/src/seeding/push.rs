@@ -137,8 +137,10 @@ async fn kept_by(core: &Arc<Core>, push: Push) -> Result<SeedOutcome, SeedOutcom
     for codings in fields.get_all(CONTENT_ENCODING) {
         request.append(ACCEPT_ENCODING, codings.clone());
     }
-    let (bytes, body) =
-        (body.len() as u64, StoredBody::kept(&[body], &core.edge.memory_files).await);
+    let (bytes, body) = (
+        body.len() as u64,
+        StoredBody::kept(&[body], &core.edge.memory_files, &core.edge.memory).await,
+    );
     let sha256 = digest(body.clone()).await.map_err(|error| later(error.to_string()))?;
     if url.sha256.is_some_and(|wanted| wanted != sha256) {
         return Err(never(format!("its sha256 is {sha256}, not the one in repr-digest")));

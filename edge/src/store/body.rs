@@ -14,6 +14,7 @@ use meridian_edge_rules::partial::{Content, ContentRange, Limits, Parts};
 use meridian_edge_rules::ranges::ByteRange;
 use tokio::task::yield_now;
 
+use crate::memory::{Cached, MIN_TRACKED, Memory};
 use crate::store::disk_body::DiskBody;
 use crate::sys::memory_file::{MemoryFile, MemoryFiles, PIECE};
 
@@ -25,10 +26,10 @@ const SMALL: usize = 64 << 10;
 pub(crate) enum StoredBody {
     /// Complete, in one piece.
     One(Bytes),
-    /// Complete, in several pieces.
-    Many { pieces: Arc<[Bytes]>, len: u64 },
+    /// Complete, in several pieces or in one large one.
+    Many { rope: Arc<Rope>, len: u64 },
     /// Complete, in a file.
-    File(Arc<MemoryFile>),
+    File(Arc<MemoryFile>, #[expect(dead_code, reason = "its drop marks the eviction")] Arc<Cached>),
     /// Complete, on disk.
     Disk(Arc<DiskBody>),
     /// Parts of it.
@@ -39,7 +40,11 @@ pub(crate) enum StoredBody {
 
 /// Bytes in pieces.
 #[derive(Debug, Clone, Default)]
-pub(crate) struct Rope(Vec<Bytes>);
+pub(crate) struct Rope {
+    pieces: Vec<Bytes>,
+    /// For the large bodies that the pieces belong to.
+    cached: Vec<Arc<Cached>>,
+}
 
 impl Rope {
     /// Copies `chunks` to exactly the memory that they need: a small chunk can keep a large read
@@ -67,11 +72,30 @@ impl Rope {
         if !piece.is_empty() {
             pieces.push(piece.freeze());
         }
-        Self(pieces)
+        Self::of(pieces)
+    }
+
+    pub(crate) const fn of(pieces: Vec<Bytes>) -> Self {
+        Self { pieces, cached: Vec::new() }
+    }
+
+    /// Lets `memory` account for it after its eviction, if it is large.
+    pub(crate) fn tracked(self, memory: &Arc<Memory>) -> Self {
+        let len = self.len();
+        if len < MIN_TRACKED {
+            return self;
+        }
+        let cached = memory.track(len, false);
+        let pieces = self.pieces.into_iter().map(|piece| cached.attach(piece)).collect();
+        Self { pieces, cached: vec![Arc::new(cached)] }
+    }
+
+    fn len(&self) -> u64 {
+        self.pieces.iter().map(|piece| piece.len() as u64).sum()
     }
 
     pub(crate) fn pieces(&self) -> &[Bytes] {
-        &self.0
+        &self.pieces
     }
 }
 
@@ -80,7 +104,7 @@ impl Content for Rope {
     fn cut(&self, range: ByteRange) -> Self {
         let mut start = 0_u64;
         let mut out = Vec::new();
-        for piece in &self.0 {
+        for piece in &self.pieces {
             let end = start + piece.len() as u64;
             if range.first <= start && end <= range.last + 1 {
                 out.push(piece.clone());
@@ -93,42 +117,45 @@ impl Content for Rope {
             }
             start = end;
         }
-        Self(out)
+        Self { pieces: out, cached: self.cached.clone() }
     }
 
     fn then(mut self, next: Self) -> Self {
-        let mut next = next.0.into_iter();
-        if let (Some(last), Some(first)) = (self.0.last_mut(), next.as_slice().first())
+        self.cached.extend(next.cached);
+        self.cached.sort_by_key(Arc::as_ptr);
+        self.cached.dedup_by_key(|cached| Arc::as_ptr(cached));
+        let mut next = next.pieces.into_iter();
+        if let (Some(last), Some(first)) = (self.pieces.last_mut(), next.as_slice().first())
             && last.len() + first.len() <= SMALL
         {
             *last = [last.as_ref(), first.as_ref()].concat().into();
             next.next();
         }
-        self.0.extend(next);
+        self.pieces.extend(next);
         self
     }
 }
 
 impl StoredBody {
     /// A complete body: in a file if it is large and `files` has room, else in memory.
-    pub(crate) async fn kept(chunks: &[Bytes], files: &MemoryFiles) -> Self {
-        match files.hold(chunks).await {
-            Some(file) => Self::File(Arc::new(file)),
-            None => Self::compact(chunks).await,
-        }
+    pub(crate) async fn kept(chunks: &[Bytes], files: &MemoryFiles, memory: &Arc<Memory>) -> Self {
+        let Some(file) = files.hold(chunks).await else {
+            return Self::compact(chunks, memory).await;
+        };
+        let cached = memory.track(file.len(), true);
+        Self::File(Arc::new(file.map_pieces(|piece| cached.attach(piece))), Arc::new(cached))
     }
 
     /// A complete body, copied by [`Rope::compact`].
-    pub(crate) async fn compact(chunks: &[Bytes]) -> Self {
-        Self::whole(Rope::compact(chunks).await)
+    pub(crate) async fn compact(chunks: &[Bytes], memory: &Arc<Memory>) -> Self {
+        Self::whole(Rope::compact(chunks).await.tracked(memory))
     }
 
-    fn whole(Rope(mut pieces): Rope) -> Self {
-        if pieces.len() > 1 {
-            let len = pieces.iter().map(|piece| piece.len() as u64).sum();
-            Self::Many { pieces: pieces.into(), len }
+    pub(crate) fn whole(mut rope: Rope) -> Self {
+        if rope.pieces.len() > 1 || !rope.cached.is_empty() {
+            Self::Many { len: rope.len(), rope: Arc::new(rope) }
         } else {
-            Self::One(pieces.pop().unwrap_or_default())
+            Self::One(rope.pieces.pop().unwrap_or_default())
         }
     }
 
@@ -153,7 +180,7 @@ impl StoredBody {
             Self::Parts(_)
             | Self::One(_)
             | Self::Many { .. }
-            | Self::File(_)
+            | Self::File(..)
             | Self::Disk(_)
             | Self::Sliced { .. } => None,
         }
@@ -164,7 +191,7 @@ impl StoredBody {
         match self {
             Self::One(bytes) => bytes.len() as u64,
             Self::Many { len, .. } | Self::Sliced { len, .. } => *len,
-            Self::File(file) => file.len(),
+            Self::File(file, _) => file.len(),
             Self::Disk(body) => body.len(),
             Self::Parts(parts) => parts.complete_length(),
         }
@@ -173,7 +200,7 @@ impl StoredBody {
     /// Number of bytes that are stored here.
     pub(crate) fn stored_bytes(&self) -> u64 {
         match self {
-            Self::One(_) | Self::Many { .. } | Self::File(_) | Self::Disk(_) => self.len(),
+            Self::One(_) | Self::Many { .. } | Self::File(..) | Self::Disk(_) => self.len(),
             Self::Parts(parts) => parts.bytes(),
             Self::Sliced { .. } => 0,
         }
@@ -182,7 +209,7 @@ impl StoredBody {
     /// Memory that these bytes take.
     pub(crate) fn weight(&self) -> u64 {
         match self {
-            Self::File(file) => file.len() + file.overhead(),
+            Self::File(file, _) => file.len() + file.overhead(),
             Self::Disk(_) => DiskBody::WEIGHT,
             Self::One(_) | Self::Many { .. } | Self::Parts(_) | Self::Sliced { .. } => {
                 self.stored_bytes()
@@ -192,7 +219,7 @@ impl StoredBody {
 
     /// Whether the complete body is stored here.
     pub(crate) const fn is_whole(&self) -> bool {
-        matches!(self, Self::One(_) | Self::Many { .. } | Self::File(_) | Self::Disk(_))
+        matches!(self, Self::One(_) | Self::Many { .. } | Self::File(..) | Self::Disk(_))
     }
 
     /// The `detail` in `Cache-Status`, unless it comes from memory.
@@ -208,7 +235,7 @@ impl StoredBody {
     /// Whether all of `range`, which must lie within the representation, is stored here.
     pub(crate) fn covers(&self, range: ByteRange) -> bool {
         match self {
-            Self::One(_) | Self::Many { .. } | Self::File(_) | Self::Disk(_) => true,
+            Self::One(_) | Self::Many { .. } | Self::File(..) | Self::Disk(_) => true,
             Self::Parts(parts) => parts.cover(range).is_some(),
             Self::Sliced { .. } => false,
         }
@@ -218,8 +245,8 @@ impl StoredBody {
     pub(crate) fn pieces(&self) -> &[Bytes] {
         match self {
             Self::One(bytes) => std::slice::from_ref(bytes),
-            Self::Many { pieces, .. } => pieces,
-            Self::File(file) => file.pieces(),
+            Self::Many { rope, .. } => rope.pieces(),
+            Self::File(file, _) => file.pieces(),
             Self::Disk(_) | Self::Parts(_) | Self::Sliced { .. } => &[],
         }
     }
@@ -235,10 +262,10 @@ impl StoredBody {
     /// The bytes of `range`, which must be in memory here.
     pub(crate) fn slice(&self, range: ByteRange) -> VecDeque<Bytes> {
         match self {
-            Self::One(_) | Self::Many { .. } | Self::File(_) => slice(self.pieces(), range),
+            Self::One(_) | Self::Many { .. } | Self::File(..) => slice(self.pieces(), range),
             Self::Parts(parts) => parts
                 .cover(range)
-                .map(|(content, range)| slice(&content.0, range))
+                .map(|(content, range)| slice(&content.pieces, range))
                 .unwrap_or_default(),
             Self::Disk(_) | Self::Sliced { .. } => VecDeque::new(),
         }
@@ -283,7 +310,7 @@ mod tests {
         ];
         for chunks in rows {
             let whole = chunks.concat();
-            let body = StoredBody::compact(&chunks).await;
+            let body = StoredBody::compact(&chunks, &Memory::new(0)).await;
             assert_eq!((body.len(), body.stored_bytes()), (whole.len() as u64, whole.len() as u64));
             assert!(body.pieces().iter().all(|piece| piece.len() <= PIECE));
             let last = whole.len().saturating_sub(1);
@@ -294,6 +321,22 @@ mod tests {
                     assert_eq!(slice.concat(), whole[first..=last], "{first}-{last}");
                 }
             }
+        }
+    }
+
+    #[tokio::test]
+    async fn large_bodies_are_in_flight_from_their_eviction_to_their_last_reader() {
+        let memory = Memory::new(0);
+        for (files, len) in [(1, PIECE), (0, PIECE), (1, 3 * PIECE), (0, 3 * PIECE)] {
+            let body =
+                StoredBody::kept(&[bytes(len).into()], &MemoryFiles::new(files), &memory).await;
+            let (revalidated, reader) = (body.clone(), body.slice(ByteRange { first: 5, last: 9 }));
+            drop(body);
+            assert_eq!(memory.evicted(), 0);
+            drop(revalidated);
+            assert_eq!(memory.evicted(), len as u64);
+            drop(reader);
+            assert_eq!((memory.in_flight(), memory.in_files()), (0, 0));
         }
     }
 

@@ -19,11 +19,15 @@ use parking_lot::{Condvar, Mutex, MutexGuard};
 use sha2::{Digest, Sha256};
 use tracing::warn;
 
+use crate::memory::Memory;
 use crate::store::Store;
-use crate::store::body::StoredBody;
+use crate::store::body::{Rope, StoredBody};
 use crate::store::encoder::{EncodeError, Levels, encode};
 use crate::store::encodings::{Bodies, Coded};
 use crate::sys::memory_file::PIECE;
+
+/// Memory of an encoder at usual levels, in addition to its input and output.
+const ENCODER: u64 = 4 << 20;
 
 /// The queue and its counters.
 #[derive(Debug)]
@@ -34,6 +38,10 @@ pub(crate) struct Compressor {
     length: AtomicUsize,
     most: usize,
     closed: AtomicBool,
+    /// Memory of the running jobs, and its limit.
+    used: AtomicU64,
+    room: AtomicU64,
+    bodies: Arc<Memory>,
     pub(crate) counters: Counters,
 }
 
@@ -46,7 +54,7 @@ pub(crate) struct Counters {
     pub(crate) bytes_in: AtomicU64,
     pub(crate) bytes_out: AtomicU64,
     pub(crate) useless: AtomicU64,
-    /// Jobs rejected because the queue was full.
+    /// Jobs rejected because the queue was full, or for lack of memory.
     pub(crate) shed: AtomicU64,
     pub(crate) failed: AtomicU64,
 }
@@ -71,13 +79,16 @@ impl Drop for Job {
 }
 
 impl Compressor {
-    pub(crate) fn new(config: &Config) -> Self {
+    pub(crate) fn new(config: &Config, bodies: Arc<Memory>) -> Self {
         Self {
             waiting: Mutex::default(),
             more: Condvar::new(),
             length: AtomicUsize::new(0),
             most: usize::try_from(config.queue.get()).unwrap_or(usize::MAX),
             closed: AtomicBool::new(false),
+            used: AtomicU64::new(0),
+            room: AtomicU64::new(u64::MAX),
+            bodies,
             counters: Counters::default(),
         }
     }
@@ -101,6 +112,16 @@ impl Compressor {
         } else {
             self.counters.shed.fetch_add(1, Ordering::Relaxed);
         }
+    }
+
+    /// Memory of the running jobs, estimated.
+    pub(crate) fn memory(&self) -> u64 {
+        self.used.load(Ordering::Relaxed)
+    }
+
+    /// Limits that memory. Jobs beyond it are dropped, and a later hit orders them again.
+    pub(crate) fn set_room(&self, room: u64) {
+        self.room.store(room, Ordering::Relaxed);
     }
 
     /// Number of queued jobs.
@@ -136,8 +157,19 @@ impl Compressor {
         }
     }
 
-    fn make(&self, mut job: Job, store: &Store) {
+    fn make(&self, job: Job, store: &Store) {
         let Some(bodies) = job.bodies.upgrade() else { return };
+        let needed = ENCODER + bodies.identity.len(); // the output is no longer than the input
+        let used = self.used.fetch_add(needed, Ordering::Relaxed) + needed;
+        if used <= self.room.load(Ordering::Relaxed) {
+            self.compress(job, &bodies, store);
+        } else {
+            self.counters.shed.fetch_add(1, Ordering::Relaxed);
+        }
+        self.used.fetch_sub(needed, Ordering::Relaxed);
+    }
+
+    fn compress(&self, mut job: Job, bodies: &Arc<Bodies<StoredBody>>, store: &Store) {
         let Some(pieces) = bodies.identity.load() else { return };
         let work = || encode(job.coding, job.levels, &pieces, || !self.is_closed());
         // A panic in an encoder must not end the edge.
@@ -148,11 +180,11 @@ impl Compressor {
         };
         match outcome {
             Ok(Ok(bytes)) => {
-                let coded = coded(bytes);
+                let coded = coded(&bytes, &self.bodies);
                 count(&self.counters.bytes_in, bodies.identity.len());
                 count(&self.counters.bytes_out, coded.length);
                 bodies.put(job.coding, coded);
-                store.weigh_again(&bodies);
+                store.weigh_again(bodies);
                 if let Some(made) = self.counters.made.get(job.coding.index()) {
                     count(made, 1);
                 }
@@ -179,16 +211,12 @@ impl Compressor {
     }
 }
 
-fn coded(bytes: Bytes) -> Coded<StoredBody> {
-    let hash = Sha256::digest(&bytes);
+fn coded(bytes: &[u8], memory: &Arc<Memory>) -> Coded<StoredBody> {
+    let hash = Sha256::digest(bytes);
     let digest = hash.first_chunk().map_or(0, |first| u64::from_be_bytes(*first));
     // Copies to exactly the memory that it needs.
-    let mut pieces: Vec<Bytes> = bytes.chunks(PIECE).map(Bytes::copy_from_slice).collect();
-    let body = if pieces.len() > 1 {
-        StoredBody::Many { pieces: pieces.into(), len: bytes.len() as u64 }
-    } else {
-        StoredBody::One(pieces.pop().unwrap_or_default())
-    };
+    let pieces = bytes.chunks(PIECE).map(Bytes::copy_from_slice).collect();
+    let body = StoredBody::whole(Rope::of(pieces).tracked(memory));
     Coded { length: bytes.len() as u64, body, digest }
 }
 
@@ -213,7 +241,8 @@ mod tests {
     const LEVELS: Levels = Levels { gzip: 6, br: 5, zstd: 7 };
 
     fn compressor(queue: u32) -> Compressor {
-        Compressor::new(&Config { queue: queue.try_into().unwrap(), ..Config::default() })
+        let config = Config { queue: queue.try_into().unwrap(), ..Config::default() };
+        Compressor::new(&config, Memory::new(0))
     }
 
     fn forms() -> Forms<StoredBody> {
@@ -243,6 +272,18 @@ mod tests {
         compressor.make(compressor.next().unwrap(), &store);
         assert!(first.bodies().coded(Coding::Gzip).is_some());
         assert!(second.bodies().coded(Coding::Gzip).is_some());
+    }
+
+    #[test]
+    fn jobs_without_memory_are_left_to_a_later_hit() {
+        let (compressor, store, forms) = (compressor(1), store(), forms());
+        for (room, is_made) in [(ENCODER + 1_999, false), (ENCODER + 2_000, true)] {
+            compressor.set_room(room);
+            compressor.order(forms.bodies(), Coding::Gzip, LEVELS);
+            compressor.make(compressor.next().unwrap(), &store);
+            assert_eq!(forms.bodies().coded(Coding::Gzip).is_some(), is_made);
+        }
+        assert_eq!((shed(&compressor), compressor.memory()), (1, 0));
     }
 
     #[test]

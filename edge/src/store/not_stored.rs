@@ -19,7 +19,7 @@ pub(crate) struct Reason(pub(crate) &'static str);
 impl Reason {
     /// The body exceeds `cache.max_body` or `cache.in_flight`.
     pub(crate) const MAX_BODY: Self = Self("max-body");
-    /// Bodies in flight leave no memory (`cache.in_flight`).
+    /// There is no memory for it now (`cache.in_flight`, `memory.limit`).
     pub(crate) const NO_ROOM: Self = Self("no-room");
     /// It varies by a field that only the edge sets.
     pub(crate) const VARY_BY_EDGE: Self = Self("vary-by-edge");

@@ -16,6 +16,11 @@ impl Store {
     /// Changes its size, and that of pinned responses in addition.
     pub(crate) fn resize(&self, capacity: u64, pinned: u64) {
         self.pins.set_most(pinned);
+        self.set_capacity(capacity);
+    }
+
+    /// Changes its size, and evicts what no longer fits.
+    pub(crate) fn set_capacity(&self, capacity: u64) {
         self.slots.resize(capacity, |event, slot, uses| self.changed(event, slot, uses));
     }
 

@@ -5,8 +5,8 @@
 //!
 //! # Invariants
 //! - A file never changes after it is made: it is sealed.
-//! - Their number is limited by `cache.memory_files`, and by one in [`SHARE`] of the files that the
-//!   process may open. Beyond that, bodies are kept in normal memory.
+//! - Their number is limited by `cache.memory_files`, and by their share of the open file limit.
+//!   Beyond that, bodies are kept in normal memory.
 
 use std::fs::File;
 use std::io::{self, Write as _};
@@ -15,10 +15,11 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use filebuffer::FileBuffer;
-use rustix::process::{Resource, getrlimit};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio::task::yield_now;
 use tracing::debug;
+
+use crate::sys::open_files;
 
 /// Larger bodies are split into pieces of this size, which limits allocations and the time of a
 /// copy.
@@ -26,8 +27,6 @@ pub(crate) const PIECE: usize = 1 << 20;
 /// Bodies from this size on get a file. Smaller ones gain little, and waste more of their last
 /// page.
 pub(crate) const MIN_FILE_SIZE: usize = 64 << 10;
-/// Memory files may take one in this many of the process's open files; the others are connections.
-const SHARE: u64 = 4;
 /// Size of a memory page.
 const PAGE: u64 = 4096;
 /// Kernel memory of a file in addition to its pages: inode, open file and mapping.
@@ -52,9 +51,8 @@ pub(crate) struct MemoryFile {
 
 impl MemoryFiles {
     pub(crate) fn new(limit: u32) -> Self {
-        let open = getrlimit(Resource::Nofile).current.unwrap_or(u64::MAX);
-        let places = usize::try_from((open / SHARE).min(limit.into())).unwrap_or(usize::MAX);
-        let places = places.min(Semaphore::MAX_PERMITS);
+        let places = usize::try_from(limit).unwrap_or(usize::MAX);
+        let places = places.min(open_files::for_memory_files()).min(Semaphore::MAX_PERMITS);
         Self { free: Arc::new(Semaphore::new(places)), places }
     }
 
@@ -131,6 +129,11 @@ fn seal(_file: &File) -> io::Result<()> {
 }
 
 impl MemoryFile {
+    /// Replaces each piece by one with the same bytes.
+    pub(crate) fn map_pieces(self, wrap: impl FnMut(Bytes) -> Bytes) -> Self {
+        Self { pieces: self.pieces.into_iter().map(wrap).collect(), ..self }
+    }
+
     pub(crate) const fn file(&self) -> &File {
         &self.file
     }

@@ -115,7 +115,9 @@ async fn begin_http2(upstream: &Upstream, stream: Stream) -> Result<Connection, 
     // What is slightly too large gets an error that says so.
     let head = upstream.limits.head.bytes.saturating_mul(2);
     let room = upstream.http2.as_ref().map(Connections::room).unwrap_or_default();
-    let begun = Connection::begin(stream, head, &upstream.clock, room).await;
+    let begun =
+        Connection::begin(stream, head, &upstream.clock, room, upstream.bulkhead.is_crowded())
+            .await;
     let connection = begun.map_err(|error| ended(io::Error::other(error)))?;
     if connection.knows_room().await {
         return Ok(connection);

@@ -95,7 +95,12 @@ impl Lease {
         context: &mut Context<'_>,
     ) -> Poll<Option<Result<Frame<Bytes>, Broken>>> {
         match &mut self.line {
-            Line::Http1(wire) => wire.poll_frame(context),
+            Line::Http1(wire) => {
+                if self.upstream.bulkhead.is_crowded() {
+                    wire.shrink_buffers(self.place.is_slow());
+                }
+                wire.poll_frame(context)
+            }
             Line::Http2(answer) => answer.poll_frame(context),
         }
     }

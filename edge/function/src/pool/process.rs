@@ -16,7 +16,7 @@ use tokio::net::UnixStream;
 use tokio::process::{Child, Command};
 use tokio::time::{Instant, timeout};
 
-use crate::pool::options::Options;
+use crate::pool::options::{Listed, Options};
 use crate::wire::{HEAD, ToWorker, Turn, framed, message};
 
 /// What a turn may have besides bodies: fields, and lines of the log.
@@ -34,6 +34,7 @@ pub(super) struct Process {
     total: Duration,
     /// Length limit of what it sends.
     longest: usize,
+    _listed: Option<Listed>,
 }
 
 /// Why there are no more turns.
@@ -56,7 +57,9 @@ impl Process {
         let child = tokio::task::spawn_blocking(move || command.spawn()).await??;
         socket.set_nonblocking(true)?;
         let longest = options.limits.body.saturating_mul(options.limits.fetches + 2) + BESIDES;
-        Ok(Self { child, socket: UnixStream::from_std(socket)?, total: Duration::ZERO, longest })
+        let socket = UnixStream::from_std(socket)?;
+        let listed = child.id().map(|pid| options.workers.add(pid));
+        Ok(Self { child, socket, total: Duration::ZERO, longest, _listed: listed })
     }
 
     /// Sends a message, and waits for what comes of it: `limit` of processor time, and `time` in any case.

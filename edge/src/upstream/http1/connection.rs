@@ -20,6 +20,7 @@ use http::{Method, Response, StatusCode};
 use http_body::{Frame, SizeHint};
 use memchr::memchr;
 use meridian_control_node::stream::Stream;
+use meridian_control_node::sys::limit_unread;
 use meridian_control_tls::handshake::HandshakeError;
 use tokio::io::{
     AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _, ReadBuf, ReadHalf, split,
@@ -39,6 +40,8 @@ use crate::upstream::request::OriginRequest;
 const ROOM: usize = 16 << 10;
 /// The largest read.
 const MAX_READ: u64 = 128 << 10;
+/// The kernel's receive buffer for a body with a slow client. Linux doubles it.
+const SLOW_RECEIVE_BUFFER: u32 = 32 << 10;
 
 /// Receives interim responses (RFC 9110 §15.2).
 pub(crate) type Interims<'a> = &'a (dyn Fn(StatusCode, &HeaderMap) + Sync);
@@ -56,9 +59,19 @@ pub(crate) struct Wire {
     /// The unread rest of the response.
     rest: Rest,
     is_last: bool,
+    buffers: Buffers,
     limits: HeadLimits,
     /// When it was opened.
     began: Instant,
+}
+
+/// How much of a body is buffered.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Buffers {
+    Large,
+    SmallReads,
+    /// In the kernel, too.
+    Small,
 }
 
 #[derive(Debug)]
@@ -100,6 +113,7 @@ impl Wire {
             to_head: false,
             rest: Rest::Length(0),
             is_last: false,
+            buffers: Buffers::Large,
             limits,
             began: now,
         })
@@ -114,7 +128,25 @@ impl Wire {
     pub(crate) fn idle(mut self: Box<Self>) -> Option<Box<Self>> {
         let is_over = self.outgoing.is_none() && self.rest.is_over() && self.came.is_empty();
         self.came = BytesMut::new();
-        (is_over && !self.is_last).then_some(self)
+        // The kernel does not grow a buffer again once it was set.
+        let is_fast = std::mem::replace(&mut self.buffers, Buffers::Large) != Buffers::Small;
+        (is_over && is_fast && !self.is_last).then_some(self)
+    }
+
+    /// Reads the rest of the body in small parts. If its client `is_slow`, the kernel buffers little, too.
+    pub(crate) fn shrink_buffers(&mut self, is_slow: bool) {
+        if self.buffers == Buffers::Large {
+            self.came = BytesMut::from(&self.came[..]);
+            self.buffers = Buffers::SmallReads;
+        }
+        if is_slow && self.buffers != Buffers::Small {
+            self.buffers = Buffers::Small;
+            if let Side::Whole(stream) = &self.stream
+                && let Some(socket) = stream.tcp()
+            {
+                drop(limit_unread(socket, SLOW_RECEIVE_BUFFER)); // it only saves memory
+            }
+        }
     }
 
     /// Whether it is still open, as far as known.
@@ -131,7 +163,7 @@ impl Wire {
         limit: Duration,
     ) -> Box<Self> {
         let Some(mut outgoing) = self.outgoing.take() else { return self };
-        let Self { stream, came, to_head, rest, limits, began, .. } = *self;
+        let Self { stream, came, to_head, rest, buffers, limits, began, .. } = *self;
         let stream = match stream {
             Side::Whole(stream) => {
                 let (read, mut write) = split(stream);
@@ -156,7 +188,17 @@ impl Wire {
             read @ Side::Read(_) => read,
         };
         let is_last = true;
-        Box::new(Self { stream, came, outgoing: None, to_head, rest, is_last, limits, began })
+        Box::new(Self {
+            stream,
+            came,
+            outgoing: None,
+            to_head,
+            rest,
+            is_last,
+            buffers,
+            limits,
+            began,
+        })
     }
 
     /// Starts an exchange. The request keeps its head, and gives its body away.
@@ -279,6 +321,7 @@ impl Wire {
         }
         if let Rest::Length(left) | Rest::Chunk(left) = self.rest
             && left > ROOM as u64
+            && self.buffers == Buffers::Large
         {
             let wanted = usize::try_from(left.min(MAX_READ)).unwrap_or(ROOM);
             if self.came.capacity() - self.came.len() < ROOM {

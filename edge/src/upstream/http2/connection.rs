@@ -33,6 +33,8 @@ pub(crate) const MAX_STREAMS: usize = 100;
 const UNTOLD: usize = usize::MAX - 1;
 /// Unread data of a response.
 const WINDOW: u32 = 256 << 10;
+/// The same on connections that are opened while many responses wait for slow clients.
+const SMALL_WINDOW: u32 = 64 << 10;
 /// Unread data of all responses of a connection: of [`MAX_STREAMS`].
 const WHOLE_WINDOW: u32 = WINDOW * 100;
 /// Unsent data of a request.
@@ -69,6 +71,7 @@ impl Connection {
         head: usize,
         clock: &SharedClock,
         known: Arc<AtomicUsize>,
+        is_crowded: bool,
     ) -> hyper::Result<Self> {
         let (stop, refusal) = (CancellationToken::new(), Arc::new(OnceLock::new()));
         let tasks = Tasks(stop.clone());
@@ -81,7 +84,7 @@ impl Connection {
         };
         let (sender, connection) = Builder::new(tasks.clone())
             .initial_max_send_streams(UNTOLD)
-            .initial_stream_window_size(WINDOW)
+            .initial_stream_window_size(if is_crowded { SMALL_WINDOW } else { WINDOW })
             .initial_connection_window_size(WHOLE_WINDOW)
             .max_send_buf_size(UNSENT)
             .max_header_list_size(u32::try_from(head).unwrap_or(u32::MAX))

@@ -7,18 +7,28 @@
 //! permit for one of a separate margin.
 //!
 //! # Invariants
-//! - At most `max_requests` are in flight, plus the same number in the margin.
+//! - At most `max_requests` are in flight, plus `max_slow_requests` in the margin.
 //! - At most `max_requests` minus the reserve are background work.
 //! - At most the upload share are uploads, but one is always allowed.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, Ordering};
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
+use meridian_config::edge::Upstream as Config;
+use meridian_control_node::open_files::fit;
 use parking_lot::Mutex;
 use tokio::sync::{Notify, OwnedSemaphorePermit, Semaphore, TryAcquireError};
 
+use crate::sys::open_files;
 use crate::upstream::resilience::permit::{Permit, Seen};
+
+/// A client is slow once its body has waited this long for it in total.
+const SLOW_AFTER: Duration = Duration::from_secs(1);
+/// The same while other requests wait for a permit. It must be well below `queue_timeout`.
+const SLOW_AFTER_WITH_QUEUE: Duration = Duration::from_millis(100);
+/// From this many slow clients on, bodies get small buffers.
+const CROWD: usize = 32;
 
 /// The permits of one origin, shared by all cores.
 #[derive(Debug)]
@@ -35,6 +45,7 @@ pub(crate) struct Bulkhead {
     /// Permits withheld by the adaptive limit.
     withheld: Mutex<Vec<OwnedSemaphorePermit>>,
     max_requests: u32,
+    max_slow: u32,
     reserve: u32,
     waiting: AtomicU32,
     /// Notified when a request starts to wait.
@@ -48,6 +59,7 @@ pub(crate) struct Bulkhead {
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Size {
     pub(crate) max_requests: u32,
+    pub(crate) max_slow: u32,
     pub(crate) max_queue: u32,
     /// The share of permits that background work leaves to clients.
     pub(crate) reserve: f64,
@@ -70,19 +82,39 @@ pub(crate) struct Full {
     pub(crate) limit: u32,
 }
 
+impl Size {
+    /// The limits of `config`, within the files that an origin may use.
+    pub(crate) fn of(config: &Config) -> Self {
+        let fit = |key, wanted: u32, files: usize| {
+            u32::try_from(fit(key, wanted as usize, files)).unwrap_or(wanted)
+        };
+        let files = open_files::for_origins();
+        let max_requests = fit("origin.max_requests", config.max_requests.get(), files / 2);
+        let files = files.saturating_sub(max_requests as usize);
+        Self {
+            max_requests,
+            max_slow: fit("origin.max_slow_requests", config.slow_requests(), files),
+            max_queue: config.max_queue.get(),
+            reserve: config.client_reserve.get(),
+            uploads: config.upload_share.get(),
+        }
+    }
+}
+
 impl Bulkhead {
     pub(crate) fn new(size: Size) -> Arc<Self> {
-        let Size { max_requests, max_queue, reserve, uploads } = size;
+        let Size { max_requests, max_slow, max_queue, reserve, uploads } = size;
         let reserve = part(max_requests, reserve);
         let semaphore = |places: u32| Arc::new(Semaphore::new(places as usize));
         Arc::new(Self {
             places: semaphore(max_requests),
             background: semaphore(max_requests.saturating_sub(reserve)),
             uploads: semaphore(part(max_requests, uploads).max(1)),
-            margin: semaphore(max_requests),
+            margin: semaphore(max_slow),
             bodies: Mutex::default(),
             withheld: Mutex::default(),
             max_requests,
+            max_slow,
             reserve,
             waiting: AtomicU32::new(0),
             joined: Notify::new(),
@@ -145,8 +177,24 @@ impl Bulkhead {
 
     /// Moves requests with slow clients to the margin, as far as it has room.
     pub(crate) fn relieve(&self, now: Instant) {
+        self.move_to_margin(SLOW_AFTER, now);
+    }
+
+    /// The same, sooner, if requests wait for their permits.
+    pub(crate) fn relieve_queue(&self, now: Instant) {
+        if self.waiting() > 0 {
+            self.move_to_margin(SLOW_AFTER_WITH_QUEUE, now);
+        }
+    }
+
+    /// Whether so many bodies wait for slow clients that their buffers add up.
+    pub(crate) fn is_crowded(&self) -> bool {
+        (self.max_slow as usize).saturating_sub(self.margin.available_permits()) >= CROWD
+    }
+
+    fn move_to_margin(&self, slow_after: Duration, now: Instant) {
         let margin = || Arc::clone(&self.margin).try_acquire_owned().ok();
-        self.bodies.lock().retain(|body| !body.exchange(margin, now));
+        self.bodies.lock().retain(|body| !body.exchange(margin, slow_after, now));
     }
 
     /// Waits until a request waits for a permit.
@@ -218,19 +266,29 @@ impl Drop for Waiter<'_> {
 
 #[cfg(test)]
 mod tests {
-    use std::time::Duration;
-
     use super::*;
 
     fn bulkhead(max_requests: u32, max_queue: u32, reserve: f64) -> Arc<Bulkhead> {
-        Bulkhead::new(Size { max_requests, max_queue, reserve, uploads: 0.5 })
+        Bulkhead::new(Size {
+            max_requests,
+            max_slow: max_requests,
+            max_queue,
+            reserve,
+            uploads: 0.5,
+        })
     }
 
     #[tokio::test]
     async fn uploads_leave_permits_and_queue_to_others() {
         let rows = [(4, 0.5, 2), (4, 0.0, 1), (4, 1.0, 4), (1, 0.5, 1), (10, 0.25, 3)];
         for (places, uploads, want) in rows {
-            let size = Size { max_requests: places, max_queue: 4, reserve: 0.0, uploads };
+            let size = Size {
+                max_requests: places,
+                max_slow: places,
+                max_queue: 4,
+                reserve: 0.0,
+                uploads,
+            };
             let bulkhead = Bulkhead::new(size);
             let mut held = Vec::new();
             while let Ok(place) = bulkhead.enter_now(Rank::Upload) {

@@ -11,9 +11,6 @@ use std::time::{Duration, Instant};
 use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::OwnedSemaphorePermit;
 
-/// A client counts as slow after this total waiting time.
-const PATIENCE: Duration = Duration::from_secs(1);
-
 /// The permit for one request; returned on drop.
 #[derive(Debug)]
 pub(crate) struct Permit(Arc<Mutex<State>>);
@@ -31,6 +28,8 @@ struct State {
     /// Start of the current such time.
     idle_since: Option<Instant>,
     is_seen: bool,
+    /// It was exchanged.
+    is_slow: bool,
 }
 
 impl State {
@@ -43,7 +42,13 @@ impl State {
 impl Permit {
     pub(crate) fn new(permit: OwnedSemaphorePermit, of_kind: Option<OwnedSemaphorePermit>) -> Self {
         let (permits, idle) = ((permit, of_kind), Duration::ZERO);
-        Self(Arc::new(Mutex::new(State { permits, idle, idle_since: None, is_seen: false })))
+        Self(Arc::new(Mutex::new(State {
+            permits,
+            idle,
+            idle_since: None,
+            is_seen: false,
+            is_slow: false,
+        })))
     }
 
     /// Reports available data: until more is requested, the edge waits for the client. From the
@@ -55,6 +60,11 @@ impl Permit {
         (!was_seen).then(|| Seen(Arc::downgrade(&self.0)))
     }
 
+    /// Whether its client is slow.
+    pub(crate) fn is_slow(&self) -> bool {
+        lock(&self.0).is_slow
+    }
+
     /// Reports that the client wants more data: the edge waits for the origin.
     pub(crate) fn goes_on(&self, now: Instant) {
         let mut state = lock(&self.0);
@@ -63,20 +73,22 @@ impl Permit {
 }
 
 impl Seen {
-    /// Exchanges it for one of `margin` if its client is slow. `true`: the bulkhead can forget this
-    /// permit.
+    /// Exchanges it for one of `margin` if it has waited `slow_after` for its client in total. `true`: the
+    /// bulkhead can forget this permit.
     pub(crate) fn exchange(
         &self,
         margin: impl Fn() -> Option<OwnedSemaphorePermit>,
+        slow_after: Duration,
         now: Instant,
     ) -> bool {
         let Some(place) = self.0.upgrade() else { return true };
         let mut state = lock(&place);
-        if state.idle(now) < PATIENCE {
+        if state.idle(now) < slow_after {
             return false;
         }
         let other = margin().map(|permit| mem::replace(&mut state.permits, (permit, None)));
-        other.is_some()
+        state.is_slow = other.is_some();
+        state.is_slow
     }
 }
 

@@ -1,0 +1,258 @@
+//! Accounts for the memory of bodies outside the cache: those that are arriving, and evicted ones that clients
+//! still read. [`budget`] decides how much they and the cache may use.
+//!
+//! # Invariants
+//! - Evicted bodies use up the limit of arriving ones. So slow clients cannot keep more and more of them alive:
+//!   further large responses are passed through instead.
+//! - Small and medium bodies each have a share that large ones cannot take, so pages and images are still cached then.
+
+pub(crate) mod budget;
+
+use std::sync::Arc;
+use std::sync::atomic::Ordering::Relaxed;
+use std::sync::atomic::{AtomicBool, AtomicU64};
+
+use bytes::Bytes;
+use meridian_control_wire::edge_status::MemoryStatus;
+use parking_lot::Mutex;
+
+use crate::sys::memory_file::{MIN_FILE_SIZE, PIECE};
+
+/// Bodies from this size on are tracked after their eviction. A smaller one is no more than its connection's buffers.
+pub(crate) const MIN_TRACKED: u64 = MIN_FILE_SIZE as u64;
+
+/// Size classes of bodies.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Class {
+    Small,
+    Medium,
+    Large,
+}
+
+impl Class {
+    const fn of(length: u64) -> Self {
+        if length < MIN_TRACKED {
+            Self::Small
+        } else if length <= PIECE as u64 {
+            Self::Medium
+        } else {
+            Self::Large
+        }
+    }
+}
+
+/// See the module.
+#[derive(Debug, Default)]
+pub(crate) struct Memory {
+    /// Arriving and evicted bytes of each class.
+    small: AtomicU64,
+    medium: AtomicU64,
+    large: AtomicU64,
+    /// The evicted ones among them.
+    evicted: AtomicU64,
+    /// `cache.in_flight`, or less under pressure.
+    in_flight_limit: AtomicU64,
+    /// What small and medium bodies may each use beyond that limit.
+    share: AtomicU64,
+    /// Bytes in memory files, cached or evicted. They are not part of the heap.
+    files: AtomicU64,
+    /// The latest measurement.
+    pub(crate) status: Mutex<MemoryStatus>,
+}
+
+impl Memory {
+    pub(crate) fn new(in_flight: u64) -> Arc<Self> {
+        let memory = Self::default();
+        memory.set_limits(in_flight, in_flight / 8);
+        Arc::new(memory)
+    }
+
+    pub(crate) fn set_limits(&self, in_flight: u64, share: u64) {
+        self.in_flight_limit.store(in_flight, Relaxed);
+        self.share.store(share, Relaxed);
+    }
+
+    /// Bytes of arriving and evicted bodies.
+    pub(crate) fn in_flight(&self) -> u64 {
+        self.small.load(Relaxed) + self.medium.load(Relaxed) + self.large.load(Relaxed)
+    }
+
+    pub(crate) fn evicted(&self) -> u64 {
+        self.evicted.load(Relaxed)
+    }
+
+    pub(crate) fn in_files(&self) -> u64 {
+        self.files.load(Relaxed)
+    }
+
+    /// Whether a body of this length could be reserved now.
+    pub(crate) fn has_room(&self, length: u64) -> bool {
+        self.fits(Class::of(length), length)
+    }
+
+    fn fits(&self, class: Class, more: u64) -> bool {
+        let is_within = |used: u64, max: &AtomicU64| used.saturating_add(more) <= max.load(Relaxed);
+        is_within(self.in_flight(), &self.in_flight_limit)
+            || (class != Class::Large && is_within(self.used_by(class).load(Relaxed), &self.share))
+    }
+
+    const fn used_by(&self, class: Class) -> &AtomicU64 {
+        match class {
+            Class::Small => &self.small,
+            Class::Medium => &self.medium,
+            Class::Large => &self.large,
+        }
+    }
+
+    /// Starts to track a body of `length` bytes that is meant for the cache.
+    pub(crate) fn track(self: &Arc<Self>, length: u64, is_file: bool) -> Cached {
+        if is_file {
+            self.files.fetch_add(length, Relaxed);
+        }
+        let (memory, is_evicted) = (Arc::clone(self), AtomicBool::new(false));
+        Cached(Arc::new(Allocation { memory, length, is_file, is_evicted }))
+    }
+}
+
+/// Memory for an arriving body, released on drop.
+#[derive(Debug)]
+pub(crate) struct Reservation {
+    memory: Arc<Memory>,
+    class: Class,
+    bytes: u64,
+}
+
+impl Reservation {
+    pub(crate) const fn new(memory: Arc<Memory>) -> Self {
+        Self { memory, class: Class::Small, bytes: 0 }
+    }
+
+    /// Grows to at least `bytes`, if they fit.
+    pub(crate) fn grow_to(&mut self, bytes: u64) -> bool {
+        let before = self.bytes;
+        if bytes <= before {
+            return true;
+        }
+        // Adding before checking keeps two cores from taking the same room.
+        self.set(Class::of(bytes), bytes);
+        let fits = self.memory.fits(self.class, 0);
+        if !fits {
+            self.set(Class::of(before), before);
+        }
+        fits
+    }
+
+    /// Releases all but `bytes`.
+    pub(crate) fn shrink_to(&mut self, bytes: u64) {
+        if bytes < self.bytes {
+            self.set(self.class, bytes);
+        }
+    }
+
+    fn set(&mut self, class: Class, bytes: u64) {
+        if self.bytes > 0 {
+            self.memory.used_by(self.class).fetch_sub(self.bytes, Relaxed);
+        }
+        if bytes > 0 {
+            self.memory.used_by(class).fetch_add(bytes, Relaxed);
+        }
+        (self.class, self.bytes) = (class, bytes);
+    }
+}
+
+impl Drop for Reservation {
+    fn drop(&mut self) {
+        self.shrink_to(0);
+    }
+}
+
+/// The cache's reference to a body. Once it is dropped, the body is evicted until its last piece is dropped, too.
+#[derive(Debug)]
+pub(crate) struct Cached(Arc<Allocation>);
+
+#[derive(Debug)]
+struct Allocation {
+    memory: Arc<Memory>,
+    length: u64,
+    is_file: bool,
+    is_evicted: AtomicBool,
+}
+
+/// Bytes of a tracked body.
+struct Piece<T> {
+    bytes: T,
+    _allocation: Arc<Allocation>,
+}
+
+impl<T: AsRef<[u8]>> AsRef<[u8]> for Piece<T> {
+    fn as_ref(&self) -> &[u8] {
+        self.bytes.as_ref()
+    }
+}
+
+impl Cached {
+    /// Makes `bytes` a piece of this body.
+    pub(crate) fn attach(&self, bytes: impl AsRef<[u8]> + Send + 'static) -> Bytes {
+        Bytes::from_owner(Piece { bytes, _allocation: Arc::clone(&self.0) })
+    }
+}
+
+impl Drop for Cached {
+    fn drop(&mut self) {
+        let Allocation { memory, length, is_evicted, .. } = &*self.0;
+        is_evicted.store(true, Relaxed);
+        memory.used_by(Class::of(*length)).fetch_add(*length, Relaxed);
+        memory.evicted.fetch_add(*length, Relaxed);
+    }
+}
+
+impl Drop for Allocation {
+    fn drop(&mut self) {
+        if *self.is_evicted.get_mut() {
+            self.memory.used_by(Class::of(self.length)).fetch_sub(self.length, Relaxed);
+            self.memory.evicted.fetch_sub(self.length, Relaxed);
+        }
+        if self.is_file {
+            self.memory.files.fetch_sub(self.length, Relaxed);
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const MIB: u64 = 1 << 20;
+
+    fn reserve(memory: &Arc<Memory>, bytes: u64) -> Option<Reservation> {
+        let mut reservation = Reservation::new(Arc::clone(memory));
+        reservation.grow_to(bytes).then_some(reservation)
+    }
+
+    #[test]
+    fn evicted_bodies_use_the_limit_until_their_last_piece_is_dropped() {
+        let memory = Memory::new(16 * MIB);
+        let cached = memory.track(12 * MIB, true);
+        let piece = cached.attach(vec![1, 2, 3]).slice(1..);
+        assert_eq!((memory.in_flight(), memory.in_files()), (0, 12 * MIB));
+        drop(cached);
+        assert_eq!((memory.in_flight(), memory.evicted()), (12 * MIB, 12 * MIB));
+        assert!(memory.has_room(4 * MIB) && !memory.has_room(4 * MIB + 1));
+        drop(piece);
+        assert_eq!((memory.in_flight(), memory.evicted(), memory.in_files()), (0, 0, 0));
+    }
+
+    #[test]
+    fn large_bodies_leave_a_share_to_each_smaller_class() {
+        let memory = Memory::new(16 * MIB);
+        let large = reserve(&memory, 16 * MIB).unwrap();
+        assert!(reserve(&memory, MIB + 1).is_none());
+        let medium = [reserve(&memory, MIB).unwrap(), reserve(&memory, MIB).unwrap()];
+        assert!(reserve(&memory, MIN_TRACKED).is_none());
+        let mut growing = reserve(&memory, MIN_TRACKED - 1).unwrap();
+        assert!(!growing.grow_to(MIN_TRACKED), "it would join a class without room");
+        assert_eq!(memory.in_flight(), 18 * MIB + MIN_TRACKED - 1);
+        drop((large, medium, growing));
+        assert_eq!(memory.in_flight(), 0);
+    }
+}

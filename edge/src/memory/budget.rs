@@ -1,0 +1,142 @@
+//! Divides `memory.limit`. Connections, functions and the like take what they need. The cache and arriving bodies
+//! get the rest.
+//!
+//! The total is measured rather than added up, so that nothing escapes it.
+
+use meridian_control_wire::edge_status::MemoryPressure;
+
+/// What the configuration asks for.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct Wanted {
+    /// `memory.limit`, or its default.
+    pub(crate) limit: u64,
+    /// `cache.capacity`.
+    pub(crate) capacity: u64,
+    /// `cache.in_flight`.
+    pub(crate) in_flight: u64,
+}
+
+/// Memory in use.
+#[derive(Debug, Clone, Copy, Default)]
+pub(crate) struct Usage {
+    /// Measured; it includes the other members.
+    pub(crate) total: u64,
+    /// Without pinned responses, which cannot be evicted.
+    pub(crate) cache: u64,
+    pub(crate) arriving: u64,
+    pub(crate) evicted: u64,
+}
+
+/// The limits that apply until the next measurement.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) struct Limits {
+    pub(crate) capacity: u64,
+    pub(crate) in_flight: u64,
+    /// For each class of smaller bodies.
+    pub(crate) share: u64,
+    pub(crate) compression: u64,
+    pub(crate) pressure: MemoryPressure,
+}
+
+/// See the module.
+#[derive(Debug, Default)]
+pub(crate) struct Budget {
+    /// The recent peak of bodies. The allocator returns freed memory late. Taking that for use by others
+    /// would shrink the cache again and again.
+    recent_bodies: u64,
+}
+
+impl Budget {
+    /// Call it about ten times a second.
+    pub(crate) fn divide(&mut self, wanted: Wanted, usage: Usage) -> Limits {
+        let Wanted { limit, capacity, in_flight } = wanted;
+        let bodies = usage.cache + usage.arriving + usage.evicted;
+        let freed = self.recent_bodies.saturating_sub(bodies);
+        self.recent_bodies = bodies + freed - freed.div_ceil(16);
+        // The last eighth is for the kernel, and for growth between two measurements.
+        let target = limit - limit / 8;
+        let others = usage.total.saturating_sub(self.recent_bodies);
+        let room = target.saturating_sub(others + usage.evicted);
+        // An arriving body exists twice while it is copied to the cache.
+        let arriving = in_flight.min(room / 4);
+        let min_capacity = capacity.min(limit / 16);
+        let overflow = usage.evicted.saturating_sub(in_flight);
+        let left = capacity.saturating_sub(overflow).min(room - 2 * arriving).max(min_capacity);
+        let pressure = if usage.total > limit - limit / 16 && left == min_capacity {
+            MemoryPressure::Critical
+        } else if left < capacity {
+            MemoryPressure::High
+        } else {
+            MemoryPressure::Normal
+        };
+        let (share, compression) = (in_flight.min(limit / 8) / 8, (room / 4).max(limit / 32));
+        Limits { capacity: left, in_flight: arriving, share, compression, pressure }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use proptest::prelude::*;
+
+    use super::*;
+
+    const MIB: u64 = 1 << 20;
+
+    const fn wanted(limit: u64) -> Wanted {
+        Wanted { limit: limit * MIB, capacity: 256 * MIB, in_flight: 128 * MIB }
+    }
+
+    const fn usage(others: u64, cache: u64, evicted: u64) -> Usage {
+        let total = (others + cache + evicted) * MIB;
+        Usage { total, cache: cache * MIB, arriving: 0, evicted: evicted * MIB }
+    }
+
+    #[test]
+    fn the_cache_gets_what_others_leave() {
+        use MemoryPressure::{Critical, High, Normal};
+        for (limit, usage, capacity, in_flight, pressure) in [
+            (768, usage(40, 256, 0), 256, 128, Normal),
+            (512, usage(48, 0, 0), 200, 100, High),
+            (512, usage(248, 200, 0), 100, 50, High),
+            (512, usage(48, 100, 200), 100, 50, High),
+            (512, usage(440, 32, 0), 32, 2, High),
+            (512, usage(460, 32, 0), 32, 0, Critical),
+            // Even with memory to spare, bodies stay within capacity plus in_flight.
+            (65_536, usage(40, 256, 200), 184, 128, High),
+        ] {
+            let limits = Budget::default().divide(wanted(limit), usage);
+            let got = (limits.capacity / MIB, limits.in_flight / MIB, limits.pressure);
+            assert_eq!(got, (capacity, in_flight, pressure), "{limit}: {usage:?}");
+        }
+    }
+
+    /// The capacity after half a second in which the allocator returns nothing of what the cache frees.
+    fn shrink_with_late_release(forgets_peak: bool) -> u64 {
+        let (mut budget, mut usage) = (Budget::default(), usage(248, 200, 0));
+        for _ in 0..5 {
+            if forgets_peak {
+                budget = Budget::default();
+            }
+            usage.cache = usage.cache.min(budget.divide(wanted(512), usage).capacity);
+        }
+        usage.cache / MIB
+    }
+
+    #[test]
+    fn freed_memory_does_not_shrink_the_cache_again() {
+        assert!(shrink_with_late_release(false) > 85);
+        assert_eq!(shrink_with_late_release(true), 32, "the broken variant empties it");
+    }
+
+    proptest! {
+        #[test]
+        fn the_limits_fit_unless_the_cache_is_at_its_min(
+            limit in 64..4_096_u64, others in 0..4_096_u64, cache in 0..256_u64, evicted in 0..400_u64,
+        ) {
+            let limits = Budget::default().divide(wanted(limit), usage(others, cache, evicted));
+            let peak = (others + evicted) * MIB + limits.capacity + 2 * limits.in_flight;
+            prop_assert!(peak < limit * MIB || limits.capacity == limit * MIB / 16);
+            prop_assert!(limits.capacity <= 256 * MIB && limits.in_flight <= 128 * MIB);
+        }
+    }
+}

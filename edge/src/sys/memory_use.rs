@@ -1,0 +1,117 @@
+//! Memory limits and use, as Linux reports them. Values that cannot be read are `None`.
+
+use std::fs::{self, File};
+use std::os::unix::fs::FileExt as _;
+use std::path::{Path, PathBuf};
+
+/// The cgroups that limit this process: its own first, then their ancestors.
+#[derive(Debug, Default)]
+pub(crate) struct Cgroups(Vec<PathBuf>);
+
+impl Cgroups {
+    pub(crate) fn of_process() -> Self {
+        let membership = fs::read_to_string("/proc/self/cgroup").unwrap_or_default();
+        Self::below(Path::new("/sys/fs/cgroup"), &membership)
+    }
+
+    /// `membership` has the format of `/proc/self/cgroup`. In a container its paths may not exist, and the
+    /// root is the container's cgroup.
+    fn below(root: &Path, membership: &str) -> Self {
+        let mut folders = Vec::new();
+        for line in membership.lines() {
+            let mut parts = line.splitn(3, ':').skip(1);
+            let (Some(controllers), Some(path)) = (parts.next(), parts.next()) else { continue };
+            let mount = match controllers {
+                "" => root.to_owned(),
+                v1 if v1.split(',').any(|name| name == "memory") => root.join("memory"),
+                _ => continue,
+            };
+            let path = Path::new(path.trim_start_matches('/'));
+            folders.extend(path.ancestors().map(|path| mount.join(path)));
+        }
+        folders.retain(|folder| folder.is_dir());
+        Self(folders)
+    }
+
+    /// The lowest of their limits. Beyond `memory.high` the kernel throttles the process.
+    pub(crate) fn limit(&self) -> Option<u64> {
+        const NAMES: [&str; 3] = ["memory.max", "memory.high", "memory.limit_in_bytes"];
+        let files = self.0.iter().flat_map(|folder| NAMES.map(|name| folder.join(name)));
+        let limits = files.filter_map(|file| fs::read_to_string(file).ok()?.trim().parse().ok());
+        limits.filter(|limit| *limit < 1 << 60).min() // version 1 writes "unlimited" as a huge number
+    }
+
+    /// Socket buffers, which version 2 charges to the cgroup.
+    pub(crate) fn sockets(&self) -> Option<u64> {
+        let stat = fs::read_to_string(self.0.first()?.join("memory.stat")).ok()?;
+        stat.lines().find_map(|line| line.strip_prefix("sock ")?.parse().ok())
+    }
+}
+
+/// The memory of the machine.
+pub(crate) fn read_machine_memory() -> Option<u64> {
+    let info = fs::read_to_string("/proc/meminfo").ok()?;
+    let total = info.lines().find_map(|line| line.strip_prefix("MemTotal:"))?;
+    total.split_whitespace().next()?.parse::<u64>().ok()?.checked_mul(1024)
+}
+
+/// Reads the heap and stacks of a process, without files that are mapped. It stays open, so that reading needs
+/// neither a free file descriptor nor an allocation.
+#[derive(Debug)]
+pub(crate) struct HeapReader(File);
+
+impl HeapReader {
+    pub(crate) fn open(pid: u32) -> Option<Self> {
+        File::open(format!("/proc/{pid}/statm")).ok().map(Self)
+    }
+
+    pub(crate) fn read(&self) -> Option<u64> {
+        let mut text = [0; 128];
+        let length = self.0.read_at(&mut text, 0).ok()?;
+        let mut pages = str::from_utf8(text.get(..length)?).ok()?.split(' ').skip(1);
+        let mut next = || pages.next()?.parse::<u64>().ok();
+        let (resident, shared) = (next()?, next()?);
+        Some(resident.saturating_sub(shared) * rustix::param::page_size() as u64)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn cgroups(membership: &str, files: &[(&str, &str)]) -> (Option<u64>, Option<u64>) {
+        let root = tempfile::tempdir().unwrap();
+        for (name, text) in files {
+            let file = root.path().join(name);
+            fs::create_dir_all(file.parent().unwrap()).unwrap();
+            fs::write(file, text).unwrap();
+        }
+        let cgroups = Cgroups::below(root.path(), membership);
+        (cgroups.limit(), cgroups.sockets())
+    }
+
+    #[test]
+    fn finds_the_lowest_cgroup_limit() {
+        let service = [
+            ("a/b/memory.max", "max\n"),
+            ("a/b/memory.stat", "anon 5\nsock 4096\nsock_throttled 1\n"),
+            ("a/memory.max", "700\n"),
+            ("a/memory.high", "600\n"),
+            ("other/memory.max", "1\n"),
+        ];
+        assert_eq!(cgroups("0::/a/b\n", &service), (Some(600), Some(4096)));
+        assert_eq!(cgroups("0::/\n", &[("memory.max", "512\n")]), (Some(512), None));
+        let docker = "5:cpu:/x\n4:memory:/docker/1f\n0::/\n";
+        let v1 = |limit| cgroups(docker, &[("memory/memory.limit_in_bytes", limit)]).0;
+        assert_eq!((v1("300\n"), v1("9223372036854771712\n")), (Some(300), None));
+        assert_eq!(cgroups("", &[]), (None, None));
+    }
+
+    #[test]
+    fn reads_the_heap_of_a_process() {
+        let reader = HeapReader::open(std::process::id()).unwrap();
+        let block = std::hint::black_box(vec![1_u8; 64 << 20]);
+        let heap = reader.read().unwrap();
+        assert!(heap >= block.len() as u64 && heap < read_machine_memory().unwrap(), "{heap}");
+    }
+}

@@ -1,0 +1,30 @@
+//! How an edge divides the files that it may open, so that clients cannot use up those for origins
+//! and health checks.
+
+use meridian_control_node::open_files::limit;
+
+/// Logs, configuration, the disk, the control plane and the sockets of functions.
+const BASE: usize = 64;
+/// Listeners and pollers of one core.
+const PER_CORE: usize = 12;
+
+/// Files for cached bodies.
+pub(crate) fn for_memory_files() -> usize {
+    limit() / 8
+}
+
+/// Connections to an origin.
+pub(crate) fn for_origins() -> usize {
+    limit() / 4
+}
+
+/// Connections to the admin listener.
+pub(crate) fn for_admin() -> usize {
+    limit() / 32
+}
+
+/// Client connections: the rest.
+pub(crate) fn for_clients(cores: usize) -> usize {
+    let taken = for_memory_files() + for_origins() + for_admin() + BASE + PER_CORE * cores;
+    limit().saturating_sub(taken)
+}

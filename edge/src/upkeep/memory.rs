@@ -1,0 +1,173 @@
+//! Keeps the edge within `memory.limit`: measures what it uses, and applies [`crate::memory::budget`].
+
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use std::time::Duration;
+
+use meridian_config::edge::Edge as EdgeConfig;
+use meridian_control_wire::edge_status::{MemoryPressure, MemoryStatus};
+use tokio::sync::{OwnedSemaphorePermit, Semaphore};
+use tokio::time::sleep;
+use tokio_util::sync::CancellationToken;
+use tracing::warn;
+
+use crate::error::RunError;
+use crate::memory::budget::{Budget, Limits, Usage, Wanted};
+use crate::state::Edge;
+use crate::sys::memory_use::{Cgroups, HeapReader, read_machine_memory};
+
+const INTERVAL: Duration = Duration::from_millis(100);
+/// Cgroups and functions are read at every so many intervals, because that opens files.
+const SLOW_EVERY: u32 = 10;
+/// Connections that are accepted under any pressure: a limit that is too low must not take the edge down.
+const MIN_CONNECTIONS: usize = 256;
+
+/// See the module.
+#[derive(Debug)]
+pub(crate) struct MemoryWatch {
+    /// The lower of `memory.limit` and the machine's memory, and which of them it is.
+    fixed_limit: (u64, &'static str),
+    /// The same with the cgroup's limit, which may change.
+    limit: (u64, &'static str),
+    in_flight: u64,
+    cgroups: Cgroups,
+    heap: Option<HeapReader>,
+    functions: u64,
+    sockets: u64,
+    budget: Budget,
+    /// Permits for connections that are held back under critical pressure.
+    withheld: Option<OwnedSemaphorePermit>,
+}
+
+impl MemoryWatch {
+    pub(crate) fn new(config: &EdgeConfig) -> Self {
+        let machine = (read_machine_memory().unwrap_or(u64::MAX), "machine");
+        let configured = config.memory.limit.map(|limit| (limit.get(), "memory.limit"));
+        let fixed_limit = configured.map_or(machine, |configured| configured.min(machine));
+        let mut watch = Self {
+            fixed_limit,
+            limit: fixed_limit,
+            in_flight: config.cache.in_flight.get(),
+            cgroups: Cgroups::of_process(),
+            heap: HeapReader::open(std::process::id()),
+            functions: 0,
+            sockets: 0,
+            budget: Budget::default(),
+            withheld: None,
+        };
+        watch.read_cgroups();
+        watch
+    }
+
+    pub(crate) const fn limit(&self) -> u64 {
+        self.limit.0
+    }
+
+    /// Applies the budget before the first request, and warns if `cache.capacity` does not fit into it.
+    pub(crate) fn start(&mut self, edge: &Edge) {
+        if cfg!(feature = "simulation") {
+            return;
+        }
+        let (capacity, (limit, source)) = (self.apply(edge).capacity, self.limit);
+        if capacity < edge.settings().cache.capacity.get() {
+            warn!(capacity, limit, source, "cache.capacity is lowered to fit the memory limit");
+        }
+    }
+
+    /// Runs until `stop`. `connections` has a permit for each client connection.
+    ///
+    /// # Errors
+    /// Never.
+    pub(crate) async fn run(
+        mut self,
+        edge: Arc<Edge>,
+        connections: Arc<Semaphore>,
+        stop: CancellationToken,
+    ) -> Result<(), RunError> {
+        if cfg!(feature = "simulation") {
+            stop.cancelled().await; // real memory would make a seed unrepeatable
+        }
+        let mut round = 0;
+        while stop.run_until_cancelled(sleep(INTERVAL)).await.is_some() {
+            round = (round + 1) % SLOW_EVERY;
+            if round == 0 {
+                self.read_cgroups();
+                let heaps = edge.functions.workers.pids().into_iter().filter_map(HeapReader::open);
+                self.functions = heaps.filter_map(|heap| heap.read()).sum();
+            }
+            let pressure = self.apply(&edge).pressure;
+            self.limit_connections(&edge, &connections, pressure);
+            // Responses that are passed through for lack of memory must not block their origin.
+            let now = edge.clock.mono();
+            for upstream in &edge.settings().upstreams {
+                upstream.bulkhead.relieve_queue(now);
+            }
+        }
+        Ok(())
+    }
+
+    fn read_cgroups(&mut self) {
+        let of_cgroup = self.cgroups.limit().map(|limit| (limit, "cgroup"));
+        self.limit = of_cgroup.map_or(self.fixed_limit, |limit| limit.min(self.fixed_limit));
+        // Without a limit, the cgroup may be that of a whole session.
+        self.sockets = of_cgroup.and_then(|_| self.cgroups.sockets()).unwrap_or(0);
+    }
+
+    fn apply(&mut self, edge: &Edge) -> Limits {
+        let (memory, counts) = (&edge.memory, edge.store.counts());
+        let evicted = memory.evicted();
+        let arriving = memory.in_flight().saturating_sub(evicted);
+        let (cache, request_bodies) = (counts.bytes + counts.pinned.1, edge.body_memory.used());
+        let compression = edge.compressor.memory();
+        let counted = cache + arriving + evicted + request_bodies + compression;
+        let heap = self.heap.as_ref().and_then(HeapReader::read);
+        let own = heap.map_or(counted, |heap| heap + memory.in_files());
+        let total = own + self.functions + self.sockets;
+        let capacity = edge.settings().cache.capacity.get();
+        let wanted = Wanted { limit: self.limit(), capacity, in_flight: self.in_flight };
+        let usage = Usage { total, cache: counts.bytes, arriving, evicted };
+        let limits = self.budget.divide(wanted, usage);
+        memory.set_limits(limits.in_flight, limits.share);
+        edge.store.set_capacity(limits.capacity);
+        edge.compressor.set_room(limits.compression);
+        let mut status = memory.status.lock();
+        if status.limit_source != self.limit.1 {
+            self.limit.1.clone_into(&mut status.limit_source);
+        }
+        *status = MemoryStatus {
+            limit_bytes: self.limit(),
+            limit_source: std::mem::take(&mut status.limit_source),
+            used_bytes: total,
+            pressure: limits.pressure,
+            cache_capacity_bytes: limits.capacity,
+            cache_bytes: cache,
+            arriving_bytes: arriving,
+            evicted_bytes: evicted,
+            request_body_bytes: request_bodies,
+            compression_bytes: compression,
+            function_bytes: self.functions,
+            socket_bytes: self.sockets,
+            other_bytes: own.saturating_sub(counted),
+        };
+        limits
+    }
+
+    /// Under critical pressure the number of connections does not grow.
+    fn limit_connections(
+        &mut self,
+        edge: &Edge,
+        permits: &Arc<Semaphore>,
+        pressure: MemoryPressure,
+    ) {
+        if pressure != MemoryPressure::Critical {
+            self.withheld = None;
+        } else if self.withheld.is_none() {
+            let open = usize::try_from(edge.counters.connections.load(Ordering::Relaxed));
+            let allowed = MIN_CONNECTIONS.saturating_sub(open.unwrap_or(0));
+            let surplus = permits.available_permits().saturating_sub(allowed);
+            let surplus = u32::try_from(surplus).unwrap_or(u32::MAX);
+            self.withheld = Arc::clone(permits).try_acquire_many_owned(surplus).ok();
+            edge.log_limit("memory.limit", None, "new connections wait until others close");
+        }
+    }
+}

@@ -1,0 +1,178 @@
+//! Slow downloads of large files stay within the memory limits, and other clients do not notice them.
+
+use std::fs;
+use std::net::SocketAddr;
+
+use bytes::Bytes;
+use meridian_config::edge::Edge;
+use meridian_config::units::{ByteSize, HumanDuration};
+use meridian_tests::client::Client;
+use meridian_tests::edge::EdgeProcess;
+use meridian_tests::origin::{ScriptedOrigin, ok};
+use meridian_tests::process::{memory, raise_open_files};
+use meridian_tests::wait::{PATIENCE, eventually};
+use serde_json::Value;
+use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
+use tokio::net::{TcpSocket, TcpStream};
+
+const MIB: u64 = 1 << 20;
+/// More than socket buffers take.
+const FILE: usize = 8 << 20;
+
+/// An origin that answers every unscripted path with a file.
+async fn files() -> ScriptedOrigin {
+    let origin = ScriptedOrigin::start().await;
+    origin.otherwise(ok(Bytes::from(vec![b'x'; FILE])).header("cache-control", "max-age=600"));
+    origin
+}
+
+/// An edge that does not close the connections of clients that have paused.
+async fn edge(origin: &ScriptedOrigin, change: impl FnOnce(&mut Edge)) -> EdgeProcess {
+    EdgeProcess::start(origin, |edge| {
+        edge.accept.send_timeout = HumanDuration::secs(3_600);
+        edge.accept.min_rate = ByteSize::bytes(0);
+        edge.cache.max_body = ByteSize::mib(16);
+        change(edge);
+    })
+    .await
+}
+
+/// A client that has read the response head, and no more.
+struct Paused {
+    stream: TcpStream,
+    head: String,
+}
+
+impl Paused {
+    async fn start(edge: &EdgeProcess, path: &str) -> Self {
+        let address: SocketAddr = edge.url().trim_start_matches("http://").parse().unwrap();
+        let socket = TcpSocket::new_v4().unwrap();
+        socket.set_recv_buffer_size(64 << 10).unwrap();
+        let mut stream = socket.connect(address).await.unwrap();
+        let request =
+            format!("GET {path} HTTP/1.1\r\nhost: {address}\r\nconnection: close\r\n\r\n");
+        stream.write_all(request.as_bytes()).await.unwrap();
+        let mut head = Vec::new();
+        while !head.ends_with(b"\r\n\r\n") {
+            head.push(stream.read_u8().await.unwrap());
+        }
+        let head = String::from_utf8(head).unwrap();
+        assert!(head.starts_with("HTTP/1.1 200"), "{path}: {head}");
+        Self { stream, head }
+    }
+
+    async fn finish(mut self) {
+        let mut body = Vec::new();
+        self.stream.read_to_end(&mut body).await.unwrap();
+        assert!(body == vec![b'x'; FILE], "{} bytes after {}", body.len(), self.head);
+    }
+}
+
+async fn read_status(edge: &EdgeProcess) -> Value {
+    Client::get(&format!("{}/v1/status", edge.admin())).await.json()["memory"].clone()
+}
+
+/// The heap and the memory files of a process, as the kernel reports them.
+fn measure(pid: u32) -> u64 {
+    let descriptors = fs::read_dir(format!("/proc/{pid}/fd")).unwrap().flatten();
+    let is_body = |link: &fs::DirEntry| {
+        fs::read_link(link.path()).is_ok_and(|to| to.to_string_lossy().contains("memfd:"))
+    };
+    let files = descriptors.filter(is_body).filter_map(|link| fs::metadata(link.path()).ok());
+    memory(pid, "RssAnon") + files.map(|file| file.len()).sum::<u64>()
+}
+
+/// Starts 24 downloads with a cache for two. Returns them, and how many files were cached for a while.
+async fn download_past_the_cache(edge: &EdgeProcess) -> (Vec<Paused>, usize) {
+    let (mut downloads, mut cached) = (Vec::new(), 0);
+    for number in 0..24 {
+        let download = Paused::start(edge, &format!("/{number}")).await;
+        cached += usize::from(!download.head.contains("no-room"));
+        eventually("the file is cached or passed through", PATIENCE, async || {
+            (edge.metric("edge_fetches").await == 0.0).then_some(())
+        })
+        .await;
+        downloads.push(download);
+    }
+    (downloads, cached)
+}
+
+#[tokio::test]
+async fn evicted_bodies_that_clients_read_use_up_the_in_flight_limit() {
+    let origin = files().await;
+    let page = ok(vec![b'p'; 200_000]).header("cache-control", "max-age=600");
+    origin.script("/page", page);
+    let with_limit = async |in_flight| {
+        edge(&origin, |edge| {
+            edge.cache.capacity = ByteSize::mib(20);
+            edge.cache.in_flight = ByteSize::mib(in_flight);
+        })
+        .await
+    };
+    let mut bounded = with_limit(32).await;
+    let (pid, mut client) = (bounded.process().pid(), Client::http1(bounded.url()).await.unwrap());
+    let before = measure(pid);
+    let (downloads, cached) = download_past_the_cache(&bounded).await;
+    assert_eq!(cached, 6, "two in the cache, and four evicted");
+    let growth = measure(pid) - before;
+    assert!(growth < 100 * MIB, "{growth} bytes");
+    eventually("the status shows them", PATIENCE, async || {
+        (read_status(&bounded).await["evicted_bytes"] == 32 * MIB).then_some(())
+    })
+    .await;
+    client.path("/page").await;
+    assert!(client.path("/page").await.cache_status().contains("hit"));
+    for download in downloads {
+        download.finish().await;
+    }
+    eventually("the memory is released", PATIENCE, async || {
+        (bounded.metric("edge_in_flight_bytes").await == 0.0).then_some(())
+    })
+    .await;
+
+    // The broken variant has room for all of them.
+    let mut unbounded = with_limit(1_024).await;
+    let (_downloads, cached) = download_past_the_cache(&unbounded).await;
+    assert!(cached == 24 && measure(unbounded.process().pid()) > 24 * FILE as u64);
+}
+
+#[tokio::test]
+async fn the_cache_shrinks_to_fit_the_memory_limit() {
+    let origin = files().await;
+    let mut edge = edge(&origin, |edge| edge.memory.limit = Some(ByteSize::mib(128))).await;
+    for number in 0..24 {
+        assert_eq!(edge.get(&format!("/{number}")).await.body.len(), FILE);
+        let used = measure(edge.process().pid());
+        assert!(used < 128 * MIB, "{used} bytes after {number} files");
+    }
+    let status = read_status(&edge).await;
+    assert_eq!(
+        (&status["limit_source"], &status["pressure"]),
+        (&"memory.limit".into(), &"high".into())
+    );
+    assert!(edge.metric("edge_store_bytes").await > FILE as f64, "it still caches: {status}");
+    assert_eq!(edge.metric("edge_memory_limit_bytes").await, (128 * MIB) as f64);
+    assert_eq!(edge.metric("edge_memory_pressure").await, 1.0);
+    assert!(edge.process().stderr().contains("cache.capacity is lowered"));
+}
+
+/// More slow downloads than twice `origin.max_requests`, next to a client with misses.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn hundreds_of_slow_downloads_leave_the_origin_to_other_clients() {
+    raise_open_files();
+    let origin = files().await;
+    let mut edge = edge(&origin, |edge| edge.memory.limit = Some(ByteSize::mib(256))).await;
+    let (mut downloads, mut client) = (Vec::new(), Client::http1(edge.url()).await.unwrap());
+    for number in 0..600 {
+        downloads.push(Paused::start(&edge, &format!("/{number}")).await);
+        let page = format!("/page/{number}");
+        origin.script(&page, ok("page").header("cache-control", "max-age=600"));
+        assert_eq!(client.path(&page).await.text(), "page");
+    }
+    assert!(client.path("/page/599").await.cache_status().contains("hit"));
+    let used = measure(edge.process().pid());
+    assert!(used < 256 * MIB, "{used} bytes: {}", read_status(&edge).await);
+    for download in downloads.into_iter().step_by(100) {
+        download.finish().await;
+    }
+}
