@@ -58,6 +58,14 @@ pub fn openapi() -> serde_json::Value {
     api::routes::document()
 }
 
+/// Checks the file of `acme.external_account.hmac_key_file`. Blocks.
+///
+/// # Errors
+/// What is wrong with the file, without the key.
+pub fn check_hmac_key(file: &std::path::Path) -> Result<(), String> {
+    certificates::binding::read_hmac_key(file).map(drop)
+}
+
 /// Like [`run`], with the configuration of `reloads` and all that it takes over later.
 ///
 /// # Errors

@@ -17,13 +17,15 @@ spec:
   replicas: 2
   strategy:
     rollingUpdate: {maxUnavailable: 0, maxSurge: 1}
+  # The load balancer has found the new pod before an old one leaves.
+  minReadySeconds: 20
   selector: {matchLabels: *edge}
   template:
     metadata: {labels: *edge}
     spec:
       automountServiceAccountToken: false
       enableServiceLinks: false
-      terminationGracePeriodSeconds: 30
+      terminationGracePeriodSeconds: 50
       securityContext:
         runAsNonRoot: true
         runAsUser: 65532
@@ -55,8 +57,9 @@ spec:
             - {name: admin, containerPort: 9080}
           livenessProbe: {httpGet: {path: /healthz, port: admin}, periodSeconds: 10, failureThreshold: 6}
           readinessProbe: {httpGet: {path: /readyz, port: admin}, periodSeconds: 2}
-          # Continues to answer until clients are sent elsewhere.
-          lifecycle: {preStop: {sleep: {seconds: 5}}}
+          # Continues to answer until clients are sent elsewhere: the load balancer's health check of this
+          # node has to fail first.
+          lifecycle: {preStop: {sleep: {seconds: 25}}}
           resources:
             requests: {cpu: 500m, memory: 512Mi}
             limits: {memory: 768Mi}
@@ -89,6 +92,7 @@ metadata:
   namespace: meridian
 spec:
   type: LoadBalancer
+  externalTrafficPolicy: Local # keeps client addresses, for rate limits, networks and GeoIP
   selector:
     app.kubernetes.io/name: meridian
     app.kubernetes.io/component: edge

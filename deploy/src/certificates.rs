@@ -38,8 +38,9 @@ pub(crate) fn table(certificates: &[CertificateStatus], all: bool) -> String {
         Some(format!("\n{}: no new certificate: {}", one.site, one.failure.as_ref()?))
     });
     let left_out = shown.iter().filter(|one| !one.left_out.is_empty()).map(|one| {
+        let why = one.rejection.as_ref().map(|why| format!(": {why}")).unwrap_or_default();
         format!(
-            "\n{}: the CA cannot validate {}, which has no certificate",
+            "\n{}: the CA cannot validate {}, which has no certificate{why}",
             one.site,
             some(&one.left_out)
         )

@@ -24,7 +24,7 @@ pub(crate) enum FetchError {
     /// No process listens at the address, or the network is unreachable.
     #[error("{upstream} refused the connection")]
     ConnectionRefused { upstream: String, source: io::Error },
-    #[error("{upstream} has no address")]
+    #[error("{upstream} has no address: {source}")]
     DnsError { upstream: String, source: io::Error },
     /// The connection did not become one of TLS.
     #[error("TLS with {upstream} failed: {source}")]

@@ -68,6 +68,7 @@ impl Process {
             .env("HOME", logs)
             .env_remove("XDG_DATA_HOME")
             .env_remove("OTEL_EXPORTER_OTLP_ENDPOINT")
+            .env_remove("OTEL_EXPORTER_OTLP_TRACES_ENDPOINT")
             .envs(variables.iter().copied())
             .stdin(Stdio::piped())
             .stdout(File::create(&stdout).unwrap())

@@ -25,7 +25,8 @@ pub struct Acme {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub contact: Option<String>,
     /// The CA's certificate profile. If empty, the CA uses its default. Let's Encrypt's
-    /// `"shortlived"` is valid for six days, and is the only one for IP addresses.
+    /// `"shortlived"` is valid for six days, and is the only one for IP addresses. It and
+    /// `"tlsserver"` allow 25 hosts per certificate, other profiles 100.
     #[serde(default)]
     pub profile: String,
     /// How the CA validates a name. IP addresses are always validated over HTTP.
@@ -43,6 +44,21 @@ pub struct Acme {
     /// Example: `"roots.pem"`
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub roots: Option<PathBuf>,
+    /// See [`ExternalAccount`].
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub external_account: Option<ExternalAccount>,
+}
+
+/// External account binding (EAB), for CAs that issue only to their customers, such as Google Trust
+/// Services. It is used once, to register the cluster's account.
+#[derive(Debug, Clone, PartialEq, Deserialize, Serialize)]
+pub struct ExternalAccount {
+    /// The key ID from the CA.
+    /// Example: `"kid-1"`
+    pub key_id: String,
+    /// The file with the HMAC key from the CA: one line of base64url.
+    /// Example: `"eab-key"`
+    pub hmac_key_file: PathBuf,
 }
 
 /// How a CA validates a name. IP addresses are always validated over HTTP.
@@ -100,6 +116,14 @@ impl Acme {
         if let Some(roots) = &self.roots {
             path(&key("roots"), roots, found);
         }
+        if let Some(ExternalAccount { key_id, hmac_key_file }) = &self.external_account {
+            let at = key("external_account");
+            if key_id.is_empty() || !is_visible(key_id) {
+                let rule = "must be the key ID from the CA, without spaces";
+                found.push(at.key("key_id").breaks(key_id, rule));
+            }
+            path(&at.key("hmac_key_file"), hmac_key_file, found);
+        }
         if consistency.config != Engine::Cp {
             let rule = "must be \"cp\" with [acme]: replicas without consensus would each order \
                         certificates, and exhaust the rate limits of the CA";
@@ -112,6 +136,9 @@ impl Acme {
         resolve(&mut self.encryption_key_file, folder);
         if let Some(roots) = &mut self.roots {
             resolve(roots, folder);
+        }
+        if let Some(account) = &mut self.external_account {
+            resolve(&mut account.hmac_key_file, folder);
         }
     }
 }

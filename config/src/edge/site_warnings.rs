@@ -20,6 +20,9 @@ impl Site {
             found.push(at.key("origins").index(index).breaks(name, text));
         }
         for (index, rule) in self.rule.iter().enumerate() {
+            if let Some(cors) = &rule.cors {
+                cors.add_warnings(&at.key("rule").index(index).key("cors"), &mut found);
+            }
             for (status, page) in rule.error_pages.iter().flatten() {
                 let Some(protecting) = self.find_protecting_rule(page) else { continue };
                 let text =

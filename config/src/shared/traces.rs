@@ -19,11 +19,11 @@ use crate::violation::{KeyPath, Violation};
 #[serde(default)]
 pub struct Traces {
     /// The URL of the collector.
-    /// Default: `OTEL_EXPORTER_OTLP_ENDPOINT`.
+    /// Default: `OTEL_EXPORTER_OTLP_TRACES_ENDPOINT`, or else `OTEL_EXPORTER_OTLP_ENDPOINT`.
     /// Example: `"http://127.0.0.1:4318"`
     pub endpoint: Option<String>,
     /// The fraction of traces started on this node that are recorded.
-    /// Default: `OTEL_TRACES_SAMPLER_ARG`, or else 0.01.
+    /// Default: `OTEL_TRACES_SAMPLER` and `OTEL_TRACES_SAMPLER_ARG`, or else 0.01.
     /// Example: `0.01`
     pub sample: Option<Ratio>,
     /// What to do with the `traceparent` header of a client.
@@ -37,7 +37,7 @@ pub struct Traces {
     /// Example: `"cdn"`
     pub service: Option<String>,
     /// Headers for requests to the collector. If this and `header_files` are empty,
-    /// `OTEL_EXPORTER_OTLP_HEADERS` applies.
+    /// `OTEL_EXPORTER_OTLP_TRACES_HEADERS` or `OTEL_EXPORTER_OTLP_HEADERS` applies.
     /// Example: `{ x-tenant = "cdn" }`
     pub headers: BTreeMap<String, String>,
     /// Like `headers`, for secrets: each value is read from a file.

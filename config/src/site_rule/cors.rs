@@ -11,7 +11,7 @@ use crate::violation::{KeyPath, Violation};
 #[derive(Debug, Clone, PartialEq, Deserialize, Serialize)]
 #[serde(default)]
 pub struct Cors {
-    /// The allowed web origins, or `"*"` for all.
+    /// The allowed web origins, or `"*"` for all. A default port, such as `:443`, is ignored.
     /// Example: `["https://app.example", "https://*.app.example"]`
     pub origins: Vec<String>,
     /// Allowed methods, in addition to GET, HEAD and POST.
@@ -74,6 +74,41 @@ impl Cors {
         let (min, max) = (HumanDuration::millis(0), HumanDuration::secs(86_400));
         within(&at.key("max_age"), self.max_age, min, max, found);
     }
+
+    /// Entries that no browser matches. They allow nothing, and released versions accept them, so
+    /// they are not errors.
+    pub(crate) fn add_warnings(&self, at: &KeyPath<'_>, found: &mut Vec<Violation>) {
+        for (index, origin) in self.origins.iter().enumerate() {
+            if has_invalid_port(origin) {
+                let text = "never matches: a port is a number up to 65535 without leading zeros";
+                found.push(at.key("origins").index(index).breaks(origin, text));
+            }
+        }
+        for (key, names) in [("methods", &self.methods), ("expose", &self.expose)] {
+            for (index, name) in names.iter().enumerate() {
+                let text = if name == "*" && self.credentials {
+                    "is not a wildcard in requests with credentials: list the names"
+                } else if key == "methods" && is_miscased_method(name) {
+                    "never matches: browsers send this method in upper case"
+                } else {
+                    continue;
+                };
+                found.push(at.key(key).index(index).breaks(name, text));
+            }
+        }
+    }
+}
+
+fn has_invalid_port(origin: &str) -> bool {
+    let host = origin.split_once("://").map_or("", |(_, host)| host);
+    let after_address = host.rsplit_once(']').map_or(host, |(_, rest)| rest);
+    let port = after_address.split_once(':').map(|(_, port)| port);
+    port.is_some_and(|port| !port.parse::<u16>().is_ok_and(|number| number.to_string() == port))
+}
+
+/// Browsers convert these methods to upper case, and then compare case-sensitively.
+fn is_miscased_method(name: &str) -> bool {
+    ["DELETE", "OPTIONS", "PUT"].iter().any(|one| name.eq_ignore_ascii_case(one) && name != *one)
 }
 
 fn is_web_origin(text: &str) -> bool {
@@ -82,4 +117,29 @@ fn is_web_origin(text: &str) -> bool {
     let is_host = !name.is_empty()
         && name.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"-._:[]".contains(&byte));
     is_host && !scheme.is_empty() && scheme.bytes().all(|byte| byte.is_ascii_alphanumeric())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn warns_of_entries_that_never_match() {
+        let rows = [
+            ("origins = ['https://a:443', 'http://[::1]:81', 'http://[::1]', 'null']", 0),
+            ("origins = ['https://a:', 'https://a:0443', 'https://a:70000', 'http://[::1]:x']", 4),
+            ("origins = ['*']\nmethods = ['*', 'PUT', 'patch']\nexpose = ['*', 'put']", 0),
+            ("origins = ['*']\nmethods = ['put', 'Delete']", 2),
+            ("origins = ['https://a']\ncredentials = true\nheaders = ['*']", 0),
+            ("origins = ['https://a']\ncredentials = true\nmethods = ['*']\nexpose = ['*']", 2),
+        ];
+        for (text, want) in rows {
+            let cors: Cors = toml::from_str(text).unwrap();
+            let (at, mut found) = (KeyPath::root("site"), Vec::new());
+            cors.check(&at, &mut found);
+            assert!(found.is_empty(), "{text} must still load");
+            cors.add_warnings(&at, &mut found);
+            assert_eq!(found.len(), want, "{text}");
+        }
+    }
 }

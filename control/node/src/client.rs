@@ -92,6 +92,10 @@ impl CallError {
     }
 }
 
+async fn connect_until(address: &str, deadline: Instant) -> io::Result<sys::TcpStream> {
+    sys::connect_within(address, deadline.saturating_duration_since(sys::now())).await
+}
+
 impl Connection {
     /// Connects to `address`, which is `host:port`, in clear text.
     ///
@@ -111,7 +115,8 @@ impl Connection {
         address: &str,
         deadline: Instant,
     ) -> Result<Self, CallError> {
-        Self::over(identity.connect(address, role), address, identity, deadline).await
+        let connecting = identity.connect_by(address, role, || connect_until(address, deadline));
+        Self::over(connecting, address, identity, deadline).await
     }
 
     /// Connects to the node with this role at `address`, as a program that has no certificate.
@@ -125,7 +130,7 @@ impl Connection {
         deadline: Instant,
     ) -> Result<Self, CallError> {
         let connecting = async {
-            let stream = Stream::Clear(sys::connect(address).await?);
+            let stream = Stream::Clear(connect_until(address, deadline).await?);
             stream.secure(Arc::clone(&trusted.0), role.server_name()).await
         };
         Self::over(connecting, address, &Identity::default(), deadline).await
@@ -141,7 +146,7 @@ impl Connection {
         deadline: Instant,
     ) -> Result<Self, CallError> {
         let connecting = async {
-            let secured = connector.connect_http1(sys::connect(address).await?).await;
+            let secured = connector.connect_http1(connect_until(address, deadline).await?).await;
             secured.map(Stream::from).map_err(io::Error::other)
         };
         Self::over(connecting, address, &Identity::default(), deadline).await

@@ -13,7 +13,7 @@
 //! - [`tokens`] bearer tokens and their secrets
 //! - [`problem`] errors as `application/problem+json`; [`response`] responses that no cache stores
 //! - [`metrics_format`] `/metrics` in the format that a request asks for
-//! - [`client`] requests to another process, limited in time and size
+//! - [`client`] requests to another process, limited in time and size; [`retry_after`] when to repeat one
 //! - [`liveness`] detects an edge that hangs, and resumes its responses elsewhere
 //! - [`trace_context`] which trace a request belongs to; [`traces`] records them
 //! - [`stream`] the bytes of a connection, in clear text or over TLS
@@ -45,6 +45,7 @@ pub mod open_files;
 pub mod problem;
 pub mod reload;
 pub mod response;
+pub mod retry_after;
 pub mod stream;
 pub mod sys;
 pub mod tokens;

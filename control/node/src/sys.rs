@@ -5,7 +5,12 @@
 //! code is the same as in production.
 
 pub mod datagrams;
+#[cfg(not(feature = "simulation"))]
+mod dial;
+pub mod dns_error;
 pub mod handover;
+#[cfg(not(feature = "simulation"))]
+mod resolver;
 
 use std::io;
 use std::net::SocketAddr;
@@ -288,8 +293,32 @@ pub async fn blocking<T: Send + 'static>(
     Ok(work())
 }
 
-/// Connects to `address`, which is `host:port`. The caller limits the time.
+/// [`connect_within`], for callers that do not know their timeout.
 pub async fn connect(address: &str) -> io::Result<TcpStream> {
+    connect_within(address, Duration::from_secs(30)).await
+}
+
+/// Connects to `address`, which is `host:port`. The caller enforces `limit`; here it paces the attempts
+/// at the addresses of a name, and ends a slow lookup with a [`dns_error::DnsError`].
+#[cfg(not(feature = "simulation"))]
+pub async fn connect_within(address: &str, limit: Duration) -> io::Result<TcpStream> {
+    use std::sync::{Arc, LazyLock};
+
+    use crate::sys::resolver::{Resolver, query_system};
+
+    static RESOLVER: LazyLock<Arc<Resolver>> = LazyLock::new(|| Resolver::new(query_system, now));
+    let stream = match address.parse::<SocketAddr>() {
+        Ok(address) => TcpStream::connect(address).await?,
+        // Boxed, to keep the futures of all callers small.
+        Err(_name) => Box::pin(dial::dial(&RESOLVER, address, limit)).await?,
+    };
+    stream.set_nodelay(true)?;
+    Ok(stream)
+}
+
+/// Connects on the simulated network, where a name has one address.
+#[cfg(feature = "simulation")]
+pub async fn connect_within(address: &str, _limit: Duration) -> io::Result<TcpStream> {
     let stream = TcpStream::connect(address).await?;
     stream.set_nodelay(true)?;
     Ok(stream)

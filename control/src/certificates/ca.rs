@@ -16,7 +16,9 @@ use meridian_control_tls::authority::signing_request;
 use tokio_rustls::rustls::pki_types::pem::PemObject;
 use tokio_rustls::rustls::pki_types::{PrivateKeyDer, PrivatePkcs8KeyDer};
 
+use crate::certificates::binding::Binding;
 use crate::certificates::records::Seconds;
+use crate::certificates::throttle::{ThrottleAware, Throttled};
 
 /// Makes connections to the CA.
 pub(crate) type Connect = Arc<dyn Fn() -> Box<dyn HttpClient> + Send + Sync>;
@@ -33,6 +35,7 @@ pub(crate) struct Ca {
     pub(crate) profile: String,
     /// How it checks names.
     pub(crate) challenge: ChallengeType,
+    pub(crate) binding: Option<Binding>,
     pub(crate) connect: Connect,
 }
 
@@ -57,26 +60,40 @@ pub(crate) struct Trouble {
     pub(crate) why: String,
     /// The order is void: another one has to begin.
     pub(crate) is_void: bool,
+    /// The CA's `Retry-After`.
+    pub(crate) retry_after: Option<Seconds>,
+    /// The names because of which the CA refused a new order.
+    pub(crate) rejected: Vec<String>,
 }
 
 impl Trouble {
     /// The order can go on later.
     pub(crate) fn passing(why: impl Into<String>) -> Self {
-        Self { why: why.into(), is_void: false }
+        Self { why: why.into(), is_void: false, retry_after: None, rejected: Vec::new() }
     }
 
-    fn void(why: impl Into<String>) -> Self {
-        Self { why: why.into(), is_void: true }
+    pub(crate) fn void(why: impl Into<String>) -> Self {
+        Self { is_void: true, ..Self::passing(why) }
     }
 
     /// From an error while `doing` something.
     fn of(doing: &str, error: &Error) -> Self {
+        if let Error::Other(other) = error
+            && let Some(throttled) = other.downcast_ref::<Throttled>()
+        {
+            let cause = throttled.problem.as_ref().map_or_else(|| throttled.to_string(), said);
+            let why = format!("the CA postpones {doing}: {cause}");
+            return Self {
+                retry_after: Some(throttled.retry_after.as_secs()),
+                ..Self::passing(why)
+            };
+        }
         match error {
             Error::Api(problem) => {
                 let why = format!("the CA refuses {doing}: {}", said(problem));
                 // Not ready: another leader has finished the order, and its certificate is waiting.
                 let passes = ["rateLimited", "serverInternal", "badNonce", "orderNotReady"];
-                Self { why, is_void: !passes.contains(&kind(problem)) }
+                Self { is_void: !passes.contains(&kind(problem)), ..Self::passing(why) }
             }
             other => Self::passing(format!("{doing} failed and will be retried: {other}")),
         }
@@ -87,6 +104,24 @@ impl Trouble {
 fn kind(problem: &Problem) -> &str {
     let kind = problem.r#type.as_deref().unwrap_or("unknown");
     kind.strip_prefix("urn:ietf:params:acme:error:").unwrap_or(kind)
+}
+
+/// Those of `names` that `problem` rejects. For a single one, CAs send no subproblem but quote it.
+fn find_rejected(problem: &Problem, names: &[String]) -> Vec<String> {
+    let is_rejection = |kind: Option<&String>| {
+        let kinds = [":rejectedIdentifier", ":unsupportedIdentifier"];
+        kind.is_some_and(|kind| kinds.iter().any(|known| kind.ends_with(known)))
+    };
+    let is_whole_rejection = is_rejection(problem.r#type.as_ref());
+    let detail = problem.detail.as_deref().filter(|_| is_whole_rejection).unwrap_or_default();
+    let is_rejected = |name: &&String| {
+        let in_subproblem = problem.subproblems.iter().any(|one| {
+            one.identifier == Some(identifier(name))
+                && (is_whole_rejection || is_rejection(one.r#type.as_ref()))
+        });
+        in_subproblem || detail.contains(&format!("\"{name}\""))
+    };
+    names.iter().filter(is_rejected).cloned().collect()
 }
 
 /// What to do about a problem, and what the CA said.
@@ -103,7 +138,7 @@ fn said(problem: &Problem) -> String {
         "caa" => "the CAA records of this domain forbid this CA",
         "rateLimited" => "a rate limit of the CA is reached",
         "rejectedIdentifier" => "the CA does not issue certificates for this name",
-        "externalAccountRequired" => "this CA requires an account that was created on its web site",
+        "externalAccountRequired" => "set acme.external_account to the credentials from this CA",
         "invalidProfile" => "the CA does not offer the profile in acme.profile",
         _ => "",
     };
@@ -124,17 +159,48 @@ impl Ca {
         let trouble = |error| Trouble { is_void: false, ..Trouble::of(&doing, &error) };
         let der = PrivatePkcs8KeyDer::from_pem_slice(key.as_bytes())
             .map_err(|_may_show_it| Trouble::passing("the key in tls/account is damaged"))?;
-        let signer = Key::from_pkcs8_der(der.clone_key()).map_err(trouble)?;
-        let key = (signer, PrivateKeyDer::Pkcs8(der));
-        let builder = Account::builder_with_http((self.connect)());
-        let made = builder.create_from_key(key, directory.to_owned()).await;
-        let (account, _credentials) = made.map_err(trouble)?;
+        let account = match self.open_account(directory, &der).await {
+            // The advice for validations would mislead here.
+            Err(Error::Api(problem))
+                if self.binding.is_some() && kind(&problem) == "unauthorized" =>
+            {
+                let why = format!("the CA refuses {doing}: check acme.external_account; {problem}");
+                return Err(Trouble::passing(why));
+            }
+            account => account.map_err(trouble)?,
+        };
         if let Some(contact) = &self.contact
             && let Err(error) = account.update_contacts(&[contact.as_str()]).await
         {
             tracing::warn!(%error, "the CA rejects acme.contact; certificates are ordered anyway");
         }
         Ok(account)
+    }
+
+    async fn open_account(
+        &self,
+        directory: &str,
+        der: &PrivatePkcs8KeyDer<'static>,
+    ) -> Result<Account, Error> {
+        let http = || Box::new(ThrottleAware((self.connect)()));
+        let builder = || Account::builder_with_http(http());
+        let key = || {
+            let signer = Key::from_pkcs8_der(der.clone_key());
+            signer.map(|signer| (signer, PrivateKeyDer::Pkcs8(der.clone_key())))
+        };
+        // The credentials are for this replica's CA, which may not be the one in use.
+        let Some(binding) = self.binding.as_ref().filter(|_| directory == self.directory) else {
+            return Ok(builder().create_from_key(key()?, directory.to_owned()).await?.0);
+        };
+        match builder().from_key(key()?, directory.to_owned()).await {
+            Err(Error::Api(problem))
+                if ["accountDoesNotExist", "externalAccountRequired"].contains(&kind(&problem)) => {
+            }
+            found => return Ok(found?.0),
+        }
+        let (http, contact) = (http(), self.contact.as_deref());
+        binding.register(&*http, directory, der.secret_pkcs8_der(), contact).await?;
+        Ok(builder().from_key(key()?, directory.to_owned()).await?.0)
     }
 
     /// Opens an order for `names`, and returns its URL. `replaces` is the certificate that it renews.
@@ -159,7 +225,13 @@ impl Ca {
             },
             None => account.new_order(&order()).await,
         };
-        let opened = opened.map_err(|error| Trouble::of("an order", &error))?;
+        let opened = opened.map_err(|error| {
+            let rejected = match &error {
+                Error::Api(problem) => find_rejected(problem, names),
+                _ => Vec::new(),
+            };
+            Trouble { rejected, ..Trouble::of("an order", &error) }
+        })?;
         Ok(opened.url().to_owned())
     }
 
@@ -230,10 +302,8 @@ async fn look(order: &mut Order, usual: &ChallengeType) -> Result<(), Trouble> {
         if let Some(mut challenge) = authorization.challenge(check_of(&host, usual))
             && challenge.status == ChallengeStatus::Pending
         {
-            challenge.set_ready().await.map_err(|error| match &error {
-                Error::Api(problem) => Trouble::void(format!("{host}: {}", said(problem))),
-                _ => Trouble::of("the request to validate a challenge", &error),
-            })?;
+            let doing = format!("the request to validate {host}");
+            challenge.set_ready().await.map_err(|error| Trouble::of(&doing, &error))?;
         }
     }
     Ok(())

@@ -63,7 +63,11 @@ pub(crate) struct CaOrder {
 /// What edges know for a token.
 type Fetch = Box<dyn Fn(&str) -> Option<Proof> + Send + Sync>;
 
+/// Replaces the response to a path and payload.
+type Intercept = Box<dyn Fn(&str, &Value) -> Option<Response<Full<Bytes>>> + Send + Sync>;
+
 pub(crate) struct MockCa {
+    pub(crate) intercept: Mutex<Intercept>,
     pub(crate) orders: Mutex<Vec<CaOrder>>,
     /// Refuses every proof with this kind of error.
     pub(crate) refuses: Mutex<Option<&'static str>>,
@@ -88,6 +92,7 @@ impl MockCa {
     ) -> Self {
         let since = std::time::Duration::from_secs(now());
         Self {
+            intercept: Mutex::new(Box::new(|_, _| None)),
             orders: Mutex::default(),
             refuses: Mutex::default(),
             window: None,
@@ -111,6 +116,9 @@ impl MockCa {
     }
 
     fn answer(&self, path: &str, payload: &Value) -> Response<Full<Bytes>> {
+        if let Some(response) = self.intercept.lock()(path, payload) {
+            return response;
+        }
         let url = |path: &str| format!("https://ca.example/{path}");
         let mut steps = path.trim_start_matches('/').split('/');
         let (what, rest) = (steps.next().unwrap(), steps.next().unwrap_or_default());
@@ -231,7 +239,7 @@ impl MockCa {
     }
 }
 
-fn reply(status: u16, body: &Value, location: &str) -> Response<Full<Bytes>> {
+pub(crate) fn reply(status: u16, body: &Value, location: &str) -> Response<Full<Bytes>> {
     let answer = Response::builder().status(status).header("replay-nonce", "n");
     let answer = if location.is_empty() { answer } else { answer.header("location", location) };
     answer.body(Full::from(body.to_string())).unwrap()

@@ -16,6 +16,9 @@ pub(crate) const WEEK: Seconds = 7 * DAY;
 /// Pauses after failures in a row; the last one repeats.
 const PAUSES: [Seconds; 5] = [MINUTE, 10 * MINUTE, HOUR, 6 * HOUR, DAY];
 
+/// The expiry shortens pauses down to this. Let's Encrypt allows five failed validations per hour.
+const MIN_URGENT_PAUSE: Seconds = 15 * MINUTE;
+
 /// Certificates for the same names in a week. CAs allow five: one is left for an emergency.
 const MAX_SAME: usize = 4;
 /// Certificates of one site in a week, for a site whose names change again and again.
@@ -37,12 +40,28 @@ pub(crate) enum Step {
     AskWindow,
     /// Store since when a site needs no certificate, or that it needs one again.
     Note,
+    /// Forget which hosts the CA has rejected, so that they are ordered again.
+    RetryRejected,
     /// Forget a site that needs no certificate any more.
     Forget,
 }
 
 /// The next step for `site` at `now`. `elsewhere` is when other sites got certificates for the same names.
 pub(crate) fn next(site: &Site, elsewhere: &[Seconds], now: Seconds) -> Step {
+    let rejected = site.order.rejected.as_ref().filter(|_| !site.rejected.is_empty());
+    // Other names would restart the backoff of a failing order.
+    let is_settled = site.order.open.is_none() && site.order.failure.is_none();
+    let rejected = rejected.filter(|_| is_settled || site.names.is_empty());
+    let Some(rejected) = rejected else { return next_for_names(site, elsewhere, now) };
+    let retry = credible(rejected.at.saturating_add(DAY), now);
+    match next_for_names(site, elsewhere, now) {
+        _ if retry <= now => Step::RetryRejected,
+        Step::Wait(at) => Step::Wait(at.min(retry)),
+        step => step,
+    }
+}
+
+fn next_for_names(site: &Site, elsewhere: &[Seconds], now: Seconds) -> Step {
     let order = &site.order;
     if site.names.is_empty() {
         return unwanted(site, now);
@@ -123,10 +142,17 @@ fn unwanted(site: &Site, now: Seconds) -> Step {
     }
 }
 
-/// The pause after so many failures in a row.
-pub(crate) fn pause(failures: u32) -> Seconds {
+/// The pause after so many failures in a row: at most a tenth of the time until the current certificate
+/// `expires`. After that it grows again, since the site may be abandoned.
+pub(crate) fn pause(failures: u32, expires: Option<Seconds>, now: Seconds) -> Seconds {
     let index = usize::try_from(failures.saturating_sub(1)).unwrap_or(usize::MAX);
-    PAUSES.get(index).copied().unwrap_or(DAY)
+    let max = expires.map_or(DAY, |expires| (expires.abs_diff(now) / 10).max(MIN_URGENT_PAUSE));
+    PAUSES.get(index).copied().unwrap_or(DAY).min(max)
+}
+
+/// The pause for a `Retry-After`. A longer one would not be [`credible`].
+pub(crate) fn pause_as_requested(retry_after: Seconds) -> Seconds {
+    retry_after.clamp(MINUTE, DAY)
 }
 
 /// A moment between `start` and `end`, chosen by a random number.
@@ -342,7 +368,7 @@ mod tests {
 
     #[test]
     fn pauses_grow_to_a_day() {
-        let pauses: Vec<_> = (1..=7).map(pause).collect();
+        let pauses: Vec<_> = (1..=7).map(|failures| pause(failures, None, NOW)).collect();
         assert_eq!(pauses, [MINUTE, 10 * MINUTE, HOUR, 6 * HOUR, DAY, DAY, DAY]);
         assert_eq!([moment(5, 5, 9), moment(5, 8, 9), moment(9, 5, 3)], [5, 5, 9]);
         let asked = [None, Some(1), Some(9 * DAY)].map(|wish| next_question(0, wish));

@@ -48,6 +48,9 @@ pub(crate) fn directory_in_use(seals: &Seals, tls: &Registers) -> Option<String>
 
 /// Names in one certificate. CAs allow no more.
 const MAX_NAMES: usize = 100;
+/// Profiles of Let's Encrypt that allow only [`MAX_NAMES_IF_SMALL`].
+const SMALL_PROFILES: [&str; 2] = [SHORT_LIVED, "tlsserver"];
+const MAX_NAMES_IF_SMALL: usize = 25;
 
 /// The account at the CA.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -77,6 +80,19 @@ pub(crate) struct Order {
     pub(crate) ask_window: Seconds,
     /// Since when the site needs no certificate.
     pub(crate) unwanted_since: Option<Seconds>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) rejected: Option<Rejected>,
+}
+
+/// Hosts that a CA refuses to issue certificates for. Orders omit them.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Rejected {
+    pub(crate) names: Vec<String>,
+    /// The directory of that CA.
+    pub(crate) directory: String,
+    /// The time and reason of the last rejection.
+    pub(crate) at: Seconds,
+    pub(crate) why: String,
 }
 
 /// An order that is not finished.
@@ -125,6 +141,8 @@ pub(crate) struct Site {
     pub(crate) names: Vec<String>,
     /// Its hosts that no certificate can be ordered for.
     pub(crate) left_out: Vec<String>,
+    /// Those of them that the CA has rejected.
+    pub(crate) rejected: Vec<String>,
     /// The directory of the CA that is asked for it now.
     pub(crate) directory: String,
     pub(crate) order: Order,
@@ -144,6 +162,25 @@ impl Site {
     /// The open order, unless it is at another CA: a new one takes its place then.
     pub(crate) fn order_at_ca(&self) -> Option<&Open> {
         self.order.open.as_ref().filter(|open| self.is_of_ca(open.directory.as_ref()))
+    }
+
+    /// Leaves out the names that the CA has rejected, and those above the limit of `profile`.
+    fn select_names(&mut self, profile: &str) {
+        let rejected = self.order.rejected.as_ref().filter(|one| one.directory == self.directory);
+        if let Some(rejected) = rejected {
+            self.rejected =
+                self.names.extract_if(.., |name| rejected.names.contains(name)).collect();
+            self.left_out.extend(self.rejected.iter().cloned());
+        }
+        let max = if SMALL_PROFILES.contains(&profile) { MAX_NAMES_IF_SMALL } else { MAX_NAMES };
+        if self.names.len() > max {
+            // A new host must not displace one that has HTTPS.
+            if let Some(certificate) = &self.certificate {
+                self.names.sort_by_cached_key(|name| !certificate.names.contains(name));
+            }
+            self.left_out.extend(self.names.split_off(max));
+            self.names.sort();
+        }
     }
 
     fn is_of_ca(&self, directory: Option<&String>) -> bool {
@@ -207,10 +244,7 @@ fn names_of(site: &Value, profile: &str) -> (Vec<String>, Vec<String>) {
     let mut hosts: Vec<String> = hosts.map(|host| as_in_certificates(host.as_str())).collect();
     hosts.sort();
     hosts.dedup();
-    let (mut names, mut others): (Vec<_>, Vec<_>) =
-        hosts.into_iter().partition(|host| is_provable(host, profile));
-    others.extend(names.split_off(names.len().min(MAX_NAMES)));
-    (names, others)
+    hosts.into_iter().partition(|host| is_provable(host, profile))
 }
 
 fn address(host: &str) -> Option<IpAddr> {
@@ -281,6 +315,9 @@ pub(crate) fn read(
         };
         all.insert(name.to_owned(), site);
     }
+    for site in all.values_mut().flatten() {
+        site.select_names(profile);
+    }
     all
 }
 
@@ -288,7 +325,7 @@ pub(crate) fn read(
 mod tests {
     use serde_json::json;
 
-    use super::names_of;
+    use super::{Site, names_of};
 
     #[test]
     fn orders_only_names_that_can_be_proven() {
@@ -301,8 +338,11 @@ mod tests {
         let (names, _) = names_of(&site, "shortlived");
         assert_eq!(names, ["127.0.0.1", "2001:db8::1", "shop.example", "xn--bcher-kva.example"]);
         let many: Vec<_> = (0..120).map(|n| format!("{n:03}.example")).collect();
-        let (names, left_out) = names_of(&json!({"certificate": "acme", "hosts": many}), "");
-        assert_eq!((names.len(), left_out.len()), (100, 20));
+        for (profile, max) in [("", 100), ("shortlived", 25), ("tlsserver", 25)] {
+            let mut site = Site { names: many.clone(), ..Site::default() };
+            site.select_names(profile);
+            assert_eq!((&site.names[..], &site.left_out[..]), many.split_at(max));
+        }
         for other in [json!({"hosts": ["a.example"]}), json!({"certificate": "files"}), json!(null)]
         {
             assert_eq!(names_of(&other, ""), (vec![], vec![]));

@@ -32,9 +32,10 @@ use tokio::task::JoinSet;
 
 use crate::certificates::board::Board;
 use crate::certificates::ca::{Ca, Challenge, Trouble, finish};
-use crate::certificates::plan::{MAX_OF_SITE, Step, WEEK, moment, next, next_question, pause};
+use crate::certificates::failure::record_failure;
+use crate::certificates::plan::{MAX_OF_SITE, Step, WEEK, moment, next, next_question};
 use crate::certificates::records::{
-    ACCOUNT, Account, Failure, Issued, ORDER, Open, Order, Seconds, Site, Unreadable, Window,
+    ACCOUNT, Account, Issued, ORDER, Open, Order, Seconds, Site, Unreadable, Window,
     directory_in_use, fingerprint, opened, read, sealed,
 };
 use crate::certificates::ticket_secrets;
@@ -51,13 +52,8 @@ const AT_ONCE: usize = 4;
 const MAX_STEPS: usize = 8;
 /// How often a new order is stored again, a second apart, while the replicas take no changes.
 const MAX_STORES: usize = 15;
-/// Failures in a row, over some hours, after which an open order is given up: some CAs do not say clearly that they
-/// have forgotten it.
-const MAX_FAILURES: u32 = 5;
 /// The longest chain of certificates, in bytes: a register fits into a frame for edges.
 const MAX_CHAIN: usize = 256 << 10;
-/// The longest reason for a failure that is kept, in characters.
-const MAX_WHY: usize = 2_000;
 /// Pause after an error of this replica, and the longest pause of the leader.
 const MINUTE: Seconds = 60;
 /// Pause while the replicas take no changes.
@@ -252,13 +248,17 @@ impl<B: Board> Renewer<B> {
             Step::Begin => self.begin(name, site).await,
             Step::Proceed => match self.proceed(name, &site).await {
                 Ok(chain) => self.issued(name, site, chain).await,
-                Err(Halt::Trouble(trouble)) => self.failed(name, trouble).await,
+                Err(Halt::Trouble(trouble)) => self.failed(name, &trouble).await,
                 Err(halt) => Err(halt),
             },
             Step::AskWindow => self.ask_window(name, site).await,
             Step::Note => {
                 let unwanted_since = site.names.is_empty().then(|| self.board.now());
                 let order = Order { unwanted_since, ..site.order };
+                self.put_order(name, &order, site.ordered_at).await.map(drop)
+            }
+            Step::RetryRejected => {
+                let order = Order { rejected: None, ..site.order };
                 self.put_order(name, &order, site.ordered_at).await.map(drop)
             }
             Step::Forget => {
@@ -336,7 +336,7 @@ impl<B: Board> Renewer<B> {
                 let order = Order { issued: self.counted(&order), open: None, ..order };
                 self.put_order(name, &order, ordered_at).await?;
                 let why = format!("the CA sent a certificate that cannot be used: {why}");
-                return self.failed(name, Trouble { why, is_void: true }).await;
+                return self.failed(name, &Trouble::void(why)).await;
             }
         };
         if site.certificate.as_ref() != Some(&certificate) {
@@ -345,7 +345,8 @@ impl<B: Board> Renewer<B> {
         }
         let Site { order, ordered_at, .. } = self.site(name)?;
         let issued = self.counted(&order);
-        let order = Order { names: order.names, issued, window: order.window, ..Order::default() };
+        let Order { names, window, rejected, .. } = order;
+        let order = Order { names, issued, window, rejected, ..Order::default() };
         self.put_order(name, &order, ordered_at).await?;
         let expires = humantime::format_rfc3339_seconds(
             std::time::UNIX_EPOCH + Duration::from_secs(certificate.expires),
@@ -365,18 +366,11 @@ impl<B: Board> Renewer<B> {
     }
 
     /// Stores a failure, and when to try again.
-    async fn failed(&self, name: &str, trouble: Trouble) -> Result<(), Halt> {
+    async fn failed(&self, name: &str, trouble: &Trouble) -> Result<(), Halt> {
         self.lock().take(); // the CA may have other URLs now
-        let Site { order, ordered_at, .. } = self.site(name)?;
-        let at = self.board.now();
-        let failures = order.failures.saturating_add(1);
-        let pause = pause(failures);
-        let Trouble { why, is_void } = trouble;
-        let why = readable(&why);
-        tracing::warn!(site = name, why, next_in_seconds = pause, "certificate order failed");
-        let open = order.open.filter(|_| !is_void && failures < MAX_FAILURES);
-        let failure = Some(Failure { at, why });
-        let order = Order { open, failures, failure, not_before: at + pause, ..order };
+        let site = self.site(name)?;
+        let ordered_at = site.ordered_at;
+        let order = record_failure(name, site, trouble, self.board.now());
         self.put_order(name, &order, ordered_at).await.map(drop)
     }
 
@@ -400,7 +394,8 @@ impl<B: Board> Renewer<B> {
                 let at = moment(start, end, sys::random_u64());
                 order.window = Some(same.unwrap_or(Window { of: id, start, end, at }));
             }
-            Err(Trouble { why, .. }) => {
+            Err(Trouble { why, retry_after, .. }) => {
+                again = retry_after;
                 self.lock().take();
                 tracing::warn!(site = name, why, "the CA provides no renewal information");
             }
@@ -559,12 +554,6 @@ async fn joined(working: &mut JoinSet<Seconds>) -> Option<Seconds> {
         tracing::error!(%error, "certificate renewal task failed");
         Seconds::MAX
     }))
-}
-
-/// A reason for logs and terminals. CAs quote what the servers that they asked have sent.
-fn readable(why: &str) -> String {
-    let visible = why.chars().map(|one| if one.is_control() { ' ' } else { one });
-    visible.take(MAX_WHY).collect()
 }
 
 /// The certificate that an order renews, if the CA wants to know. Not after a failure: it may have caused it.

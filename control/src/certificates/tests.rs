@@ -1,5 +1,7 @@
 //! The leader's work with a CA in memory and a clock that only moves when the leader waits: leaders that die, renewal, limits, failures.
 
+mod refusals;
+
 use std::collections::BTreeMap;
 use std::fs::{self, Permissions};
 use std::os::unix::fs::PermissionsExt;
@@ -206,6 +208,7 @@ impl World {
         let ca = Arc::clone(&self.ca);
         let ca = Ca {
             directory: directory.to_owned(),
+            binding: None,
             contact: None,
             profile: String::new(),
             challenge: ChallengeType::Http01,

@@ -29,7 +29,7 @@ fn is_wanted(view: &CertificateStatus) -> bool {
     view.failure.is_some() || !view.names.is_empty() || !view.left_out.is_empty()
 }
 
-fn view(site: String, known: Result<Site, Unreadable>) -> CertificateStatus {
+pub(super) fn view(site: String, known: Result<Site, Unreadable>) -> CertificateStatus {
     let at = |seconds: Seconds| Moment::at(Duration::from_secs(seconds));
     let found = match known {
         Ok(found) => found,
@@ -43,8 +43,10 @@ fn view(site: String, known: Result<Site, Unreadable>) -> CertificateStatus {
         Some(_) => Some(found.order.not_before),
         None => Some(renewal(&found)).filter(|at| *at > 0), // 0: now
     };
+    let rejected = found.order.rejected.as_ref().filter(|_| !found.rejected.is_empty());
     CertificateStatus {
         site,
+        rejection: rejected.map(|rejected| rejected.why.clone()),
         expires: found.certificate.as_ref().map(|certificate| at(certificate.expires)),
         next: renews.map(at),
         failure: failure.map(|failure| failure.why.clone()),

@@ -56,8 +56,15 @@ async fn ordering(authority: &Authority, encryption_key_file: PathBuf) -> Replic
     let directory = "https://ca.example/".to_owned(); // never asked: nothing is due
     let (contact, roots, profile) = (None, None, String::new());
     let challenge = Challenge::default();
-    replica.config.acme =
-        Some(Acme { directory, contact, profile, challenge, encryption_key_file, roots });
+    replica.config.acme = Some(Acme {
+        directory,
+        contact,
+        profile,
+        challenge,
+        encryption_key_file,
+        roots,
+        external_account: None,
+    });
     replica.resume().await
 }
 

@@ -168,8 +168,15 @@ async fn secrets_are_sent_sealed_and_never_shown() {
         let directory = "https://ca.example/".to_owned(); // no site wants a certificate
         let (contact, roots, profile) = (None, None, String::new());
         let challenge = Challenge::default();
-        config.acme =
-            Some(Acme { directory, contact, profile, challenge, encryption_key_file, roots });
+        config.acme = Some(Acme {
+            directory,
+            contact,
+            profile,
+            challenge,
+            encryption_key_file,
+            roots,
+            external_account: None,
+        });
     })
     .await;
     let edge = FakeEdge::start(replica.address, "fra-1", "fra").await;

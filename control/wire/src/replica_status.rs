@@ -85,6 +85,9 @@ pub struct CertificateStatus {
     /// Hosts of the site that the CA cannot issue a certificate for.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub left_out: Vec<String>,
+    /// Why the CA last rejected some of them. They are ordered again daily.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub rejection: Option<String>,
 }
 
 /// One replica, as another one sees it.

@@ -88,6 +88,9 @@ impl StartCheck<'_> {
             "acme.encryption_key_file"
         };
         self.read(key, control.encryption_key_file(), Seals::read);
+        let account = control.acme.as_ref().and_then(|acme| acme.external_account.as_ref());
+        let file = account.map(|account| &account.hmac_key_file);
+        self.read("acme.external_account.hmac_key_file", file, meridian_control::check_hmac_key);
         self.check_steering(&control.steering);
         self.check_traces(&control.telemetry);
     }

@@ -26,6 +26,7 @@ enum Origins {
 impl Origins {
     fn of(text: &str) -> Self {
         let text = text.to_ascii_lowercase();
+        let text = strip_default_port(&text);
         match text.split_once('*') {
             Some(("", "")) => Self::All,
             Some((scheme, host)) => Self::Below(scheme.into(), host.into()),
@@ -47,6 +48,16 @@ impl Origins {
             }
         }
     }
+}
+
+/// Browsers omit the default port from `Origin` (RFC 6454 §6.2).
+fn strip_default_port(origin: &str) -> &str {
+    let port = match origin.split_once("://") {
+        Some(("https", _)) => ":443",
+        Some(("http", _)) => ":80",
+        _ => return origin,
+    };
+    origin.strip_suffix(port).unwrap_or(origin)
 }
 
 fn list<'t>(names: impl Iterator<Item = &'t str>) -> HeaderValue {
@@ -81,7 +92,7 @@ impl Cors {
 
     fn allows(&self, origin: &HeaderValue) -> bool {
         let origin = origin.to_str().unwrap_or_default().to_ascii_lowercase();
-        self.origins.iter().any(|known| known.has(&origin))
+        self.origins.iter().any(|known| known.has(strip_default_port(&origin)))
     }
 
     /// What the response to a request with these fields says, in place of what its origin server does. Caches of
@@ -151,6 +162,12 @@ mod tests {
             ("https://*.app.example", "https://.app.example", false),
             ("https://*.app.example", "https://evil.example:1.app.example", false),
             ("https://*.app.example", "https://evilapp.example", false),
+            ("https://app.example:443", "https://app.example", true),
+            ("https://app.example:443", "https://app.example:443", true),
+            ("https://*.app.example:443", "https://a.app.example", true),
+            ("HTTP://app.example:80", "http://app.example", true),
+            ("http://app.example:443", "http://app.example", false),
+            ("https://app.example:8443", "https://app.example", false),
             ("null", "null", true),
             ("https://app.example", "null", false),
         ];

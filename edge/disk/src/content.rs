@@ -122,12 +122,14 @@ impl Content {
         // Before another part ends, which would give the folder back.
         let writer = Writer::new(Arc::clone(&self.stock), Arc::clone(&self.queue), options);
         let (stock, queue) = (Arc::clone(&self.stock), Arc::clone(&self.queue));
+        let seconds = Arc::clone(&self.readers.seconds);
         stock.folder.begin_writing();
         let load_and_beat = move || {
             load(&stock, &queue);
             stock.folder.end_writing(true);
             drop(stock);
             while beat.is_some_and(|beat| queue.rest(beat)) {
+                seconds.fetch_add(1, Ordering::Relaxed);
                 queue.beat();
             }
         };
@@ -303,6 +305,7 @@ impl Content {
     /// Lets a second pass for the writer.
     #[cfg(test)]
     pub(crate) fn beat(&self) {
+        self.readers.seconds.fetch_add(1, Ordering::Relaxed);
         self.queue.beat();
         self.flush();
     }

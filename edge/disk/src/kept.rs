@@ -4,7 +4,7 @@ use std::io::{self, ErrorKind};
 use std::ops::Range;
 use std::os::fd::{AsFd as _, BorrowedFd};
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::{AtomicU32, Ordering};
 
 use bytes::{Bytes, BytesMut};
 
@@ -16,6 +16,8 @@ use crate::segment::Segment;
 const MAX_WAITING: usize = 64 << 10;
 /// Bytes of a body that are read at once.
 const MAX_READ: u64 = 4 << 20;
+/// In place of a second, for a piece that has not been verified.
+const NEVER: u32 = u32::MAX;
 
 /// A record as it was written.
 #[derive(Debug)]
@@ -60,8 +62,9 @@ pub(crate) fn kept(
             KeptBody::Memory(bytes.map_or_else(Bytes::new, |bytes| Bytes::copy_from_slice(&bytes)))
         } else {
             let pieces = pieces.by_ref().take(count);
-            let pieces: Vec<_> = pieces.map(|piece| (piece, AtomicBool::new(false))).collect();
-            let body = Body { segment: Arc::clone(segment), offset, len, pieces };
+            let pieces: Vec<_> = pieces.map(|piece| (piece, AtomicU32::new(NEVER))).collect();
+            let seconds = Arc::clone(&readers.seconds);
+            let body = Body { segment: Arc::clone(segment), offset, len, pieces, seconds };
             KeptBody::File(FileRange { body: Arc::new(body), readers: Arc::clone(readers) })
         });
     }
@@ -83,8 +86,10 @@ struct Body {
     /// The place of its record.
     offset: u32,
     len: u64,
-    /// Each with whether it was found whole once.
-    pieces: Vec<(Piece, AtomicBool)>,
+    /// Each with the second in which it was last read and verified.
+    pieces: Vec<(Piece, AtomicU32)>,
+    /// The current second; 0 until they are counted.
+    seconds: Arc<AtomicU32>,
 }
 
 impl FileRange {
@@ -121,7 +126,7 @@ impl FileRange {
 
     /// Whether each part of the body was found whole once.
     pub fn was_whole(&self) -> bool {
-        self.body.pieces.iter().all(|(_, is_whole)| is_whole.load(Ordering::Relaxed))
+        self.body.pieces.iter().all(|(_, verified)| verified.load(Ordering::Relaxed) != NEVER)
     }
 
     /// Whether a part of the body is known to be whole, and is in memory.
@@ -147,7 +152,7 @@ fn busy() -> io::Error {
 
 impl Body {
     /// The pieces that have a range.
-    fn pieces(&self, range: &Range<u64>) -> io::Result<&[(Piece, AtomicBool)]> {
+    fn pieces(&self, range: &Range<u64>) -> io::Result<&[(Piece, AtomicU32)]> {
         let is_within = range.start <= range.end && range.end <= self.len;
         let place = |at: u64| usize::try_from(at).unwrap_or(usize::MAX);
         let first = place(range.start / PIECE as u64);
@@ -161,18 +166,22 @@ impl Body {
     fn is_ready(&self, range: &Range<u64>) -> bool {
         let start = u64::from(self.offset) * UNIT;
         self.pieces(range).is_ok_and(|pieces| {
-            let is_ready = |(piece, is_whole): &(Piece, AtomicBool)| {
-                is_whole.load(Ordering::Relaxed) && self.segment.is_ready(start + piece.at)
+            let now = self.seconds.load(Ordering::Relaxed);
+            let is_ready = |(piece, verified): &(Piece, AtomicU32)| {
+                let verified = verified.load(Ordering::Relaxed);
+                // Where the system cannot report it, a piece that was just read is assumed in memory.
+                let is_recent = now > 0 && verified == now;
+                verified != NEVER && self.segment.is_ready(start + piece.at).unwrap_or(is_recent)
             };
             pieces.iter().all(is_ready)
         })
     }
 
-    fn piece(&self, piece: &(Piece, AtomicBool)) -> io::Result<Bytes> {
-        let (piece, is_whole) = piece;
+    fn piece(&self, piece: &(Piece, AtomicU32)) -> io::Result<Bytes> {
+        let (piece, verified) = piece;
         let read = self.segment.piece(self.offset, *piece, &Bytes::new());
         if read.is_ok() {
-            is_whole.store(true, Ordering::Relaxed);
+            verified.store(self.seconds.load(Ordering::Relaxed), Ordering::Relaxed);
         } else {
             self.segment.count_error();
             self.segment.spoil(self.offset);

@@ -3,6 +3,8 @@
 use std::collections::VecDeque;
 use std::fmt;
 use std::panic::{AssertUnwindSafe, catch_unwind};
+use std::sync::Arc;
+use std::sync::atomic::AtomicU32;
 
 use parking_lot::{Condvar, Mutex, MutexGuard};
 use tracing::error;
@@ -15,6 +17,8 @@ pub(crate) type Job = Box<dyn FnOnce(bool) + Send>;
 pub(crate) struct Readers {
     line: Mutex<Line>,
     wake: Condvar,
+    /// Seconds since the lists were loaded, counted by the beat: this crate reads no clock.
+    pub(crate) seconds: Arc<AtomicU32>,
 }
 
 #[derive(Default)]

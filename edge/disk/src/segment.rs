@@ -11,11 +11,12 @@ use std::collections::BTreeSet;
 use std::fs::File;
 use std::io::{self, ErrorKind};
 use std::path::PathBuf;
-use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU32, AtomicU64, Ordering};
+use std::sync::{Arc, Once};
 
 use bytes::Bytes;
 use parking_lot::Mutex;
+use rustix::io::Errno;
 
 use crate::files::{Files, fill};
 use crate::folder::Folder;
@@ -146,9 +147,22 @@ impl Segment {
         Ok(Bytes::from(bytes))
     }
 
-    /// Whether the byte at `at` is in memory.
-    pub(crate) fn is_ready(&self, at: u64) -> bool {
-        matches!(self.files.read_ready(&self.file, &mut [0], at), Ok(1))
+    /// Whether the byte at `at` is in memory. `None` if the file system does not support the
+    /// question, as overlayfs and tmpfs do not.
+    pub(crate) fn is_ready(&self, at: u64) -> Option<bool> {
+        static LOGGED: Once = Once::new();
+        match self.files.read_ready(&self.file, &mut [0], at) {
+            Err(error) if Errno::from_io_error(&error) == Some(Errno::OPNOTSUPP) => {
+                LOGGED.call_once(|| {
+                    tracing::info!(
+                        "the disk cache's file system lacks RWF_NOWAIT, so hits cost more CPU; \
+                         prefer a volume with ext4 or XFS"
+                    );
+                });
+                None
+            }
+            read => Some(matches!(read, Ok(1))),
+        }
     }
 
     /// The front of the record at `offset`, which has `units` or less, and the bytes that were read

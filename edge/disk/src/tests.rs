@@ -5,6 +5,7 @@ mod faults;
 mod folders;
 mod golden;
 mod histories;
+mod residency;
 mod restarts;
 mod room;
 

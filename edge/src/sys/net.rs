@@ -4,8 +4,6 @@
 //! other code of this package is the same as in production.
 
 use std::io;
-#[cfg(not(feature = "simulation"))]
-use std::net::SocketAddr;
 use std::ops::Range;
 #[cfg(all(not(feature = "simulation"), target_os = "linux"))]
 use std::os::fd::{AsFd as _, BorrowedFd};
@@ -13,15 +11,9 @@ use std::task::{Context, Poll};
 use std::time::Duration;
 
 use meridian_control_node::http2::service::Transport;
-#[cfg(feature = "simulation")]
-use meridian_control_node::sys;
-use meridian_control_node::sys::TcpStream;
+use meridian_control_node::sys::{self, TcpStream};
 use meridian_edge_disk::FileRange;
 use tokio::sync::oneshot;
-#[cfg(not(feature = "simulation"))]
-use tokio::task::JoinSet;
-#[cfg(not(feature = "simulation"))]
-use tokio::time::timeout;
 
 use crate::sys::memory_file::MemoryFile;
 
@@ -30,35 +22,14 @@ use crate::sys::memory_file::MemoryFile;
 const MAX_SENT: usize = 1 << 20;
 
 /// Unsent bytes that the kernel buffers for an origin.
-#[cfg(all(not(feature = "simulation"), target_os = "linux"))]
 const UNSENT: u32 = 128 << 10;
 
-/// Limit of the addresses of a name that are tried.
-#[cfg(not(feature = "simulation"))]
-const MAX_ADDRESSES: usize = 8;
-
-/// After this time without an answer, the next address is tried as well (RFC 8305 §5).
-#[cfg(not(feature = "simulation"))]
-const HEAD_START: Duration = Duration::from_millis(250);
-
-/// Connects to an origin, `host:port`. Each address of its name gets a share of `limit`.
-///
-/// Unsent data stays in the edge rather than in the kernel. Otherwise a slow origin that is still
-/// reading would look stalled for many seconds.
-pub(crate) async fn connect(address: &str, limit: Duration) -> io::Result<TcpStream> {
-    #[cfg(feature = "simulation")]
-    let (stream, _) = (sys::connect(address).await?, limit);
-    #[cfg(not(feature = "simulation"))]
-    let stream = {
-        let addresses: Vec<_> =
-            tokio::net::lookup_host(address).await?.take(MAX_ADDRESSES).collect();
-        first(&addresses, limit).await?
-    };
-    #[cfg(all(not(feature = "simulation"), target_os = "linux"))]
-    if let Err(error) = socket2::SockRef::from(&stream).set_tcp_notsent_lowat(UNSENT) {
+/// Keeps unsent data for an origin in the edge rather than in the kernel. Otherwise a slow origin that
+/// is still reading would look stalled for many seconds.
+pub(crate) fn limit_unsent(stream: &TcpStream) {
+    if let Err(error) = sys::limit_unsent(stream, UNSENT) {
         tracing::debug!(%error, "could not limit the kernel's send buffer");
     }
-    Ok(stream)
 }
 
 /// Has the system end `stream` when the other machine has confirmed nothing of what it was sent for `limit`.
@@ -73,40 +44,6 @@ pub(crate) fn end_unconfirmed(stream: &TcpStream, limit: Duration) {
 /// Simulated machines do not vanish, and other systems have no such limit.
 #[cfg(any(feature = "simulation", not(target_os = "linux")))]
 pub(crate) fn end_unconfirmed(_: &TcpStream, _: Duration) {}
-
-/// The first connection to one of `addresses`. Each is tried when the one before has failed or has used up
-/// its share; that attempt goes on meanwhile.
-#[cfg(not(feature = "simulation"))]
-async fn first(addresses: &[SocketAddr], limit: Duration) -> io::Result<TcpStream> {
-    let shares = u32::try_from(addresses.len()).unwrap_or(u32::MAX).max(1);
-    let head_start = HEAD_START.min(limit / shares);
-    let (mut trying, mut waiting) = (JoinSet::new(), addresses.iter().copied());
-    let mut failed = io::Error::new(io::ErrorKind::NotFound, "the name has no address");
-    loop {
-        let next = waiting.next();
-        if let Some(address) = next {
-            if addresses.len() == 1 {
-                return connect_to(address).await;
-            }
-            trying.spawn(connect_to(address));
-        }
-        let most = if next.is_some() { head_start } else { limit };
-        match timeout(most, trying.join_next()).await {
-            Ok(Some(Ok(Ok(stream)))) => return Ok(stream),
-            Ok(Some(Ok(Err(error)))) => failed = error,
-            Ok(Some(Err(ended))) => failed = io::Error::other(ended),
-            Ok(None) => return Err(failed),
-            Err(_elapsed) => {}
-        }
-    }
-}
-
-#[cfg(not(feature = "simulation"))]
-async fn connect_to(address: SocketAddr) -> io::Result<TcpStream> {
-    let stream = TcpStream::connect(address).await?;
-    stream.set_nodelay(true)?;
-    Ok(stream)
-}
 
 /// A client's socket.
 pub(crate) trait Socket: Transport {
@@ -279,59 +216,4 @@ where
     let (tell, ended) = oneshot::channel();
     drop(tokio::spawn(async move { drop(tell.send(work.await)) }));
     Ok(ended)
-}
-
-#[cfg(test)]
-#[cfg(not(feature = "simulation"))]
-mod tests {
-    use std::net::{Ipv4Addr, TcpListener};
-
-    use socket2::{Domain, Socket, Type};
-
-    use super::*;
-
-    const LIMIT: Duration = Duration::from_secs(2);
-
-    /// An address that refuses connections. The socket keeps other processes from its port.
-    fn reserve_address() -> (Socket, SocketAddr) {
-        let socket = Socket::new(Domain::IPV4, Type::STREAM, None).unwrap();
-        socket.bind(&SocketAddr::from((Ipv4Addr::LOCALHOST, 0)).into()).unwrap();
-        let address = socket.local_addr().unwrap().as_socket().unwrap();
-        (socket, address)
-    }
-
-    /// An address that does not answer: its listener is full.
-    fn silent() -> (Socket, Vec<std::net::TcpStream>, SocketAddr) {
-        let (socket, address) = reserve_address();
-        socket.listen(0).unwrap();
-        let moment = Duration::from_millis(100);
-        let connect = || std::net::TcpStream::connect_timeout(&address, moment).ok();
-        let taken = std::iter::from_fn(connect).collect();
-        (socket, taken, address)
-    }
-
-    #[tokio::test]
-    async fn every_address_has_its_share_of_the_time() {
-        let there = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).unwrap();
-        let good = there.local_addr().unwrap();
-        let (_reserved, refused) = reserve_address();
-        let (_socket, _taken, silent) = silent();
-        let rows: [(&[SocketAddr], bool); 7] = [
-            (&[good], true),
-            (&[refused, good], true),
-            (&[silent, good], true),
-            (&[silent, silent, refused, silent, good], true),
-            (&[silent, refused], false),
-            (&[refused], false),
-            (&[], false),
-        ];
-        for (addresses, want) in rows {
-            // A limit that must not be reached is long enough for any stall.
-            let limit = if want { 30 * LIMIT } else { LIMIT };
-            let connected = timeout(limit, first(addresses, limit)).await;
-            let peer =
-                connected.ok().and_then(Result::ok).map(|stream| stream.peer_addr().unwrap());
-            assert_eq!(peer, want.then_some(good), "{addresses:?}");
-        }
-    }
 }

@@ -4,6 +4,8 @@ use std::io;
 use std::time::Duration;
 
 use meridian_control_node::stream::Stream;
+use meridian_control_node::sys;
+use meridian_control_node::sys::dns_error::DnsError;
 use meridian_control_tls::handshake::HandshakeError;
 use meridian_control_tls::node_role::NodeRole;
 
@@ -150,13 +152,14 @@ fn late(upstream: &Upstream, limit: Duration) -> FetchError {
 async fn open(upstream: &Upstream, offer: Offer, limit: Duration) -> Result<Stream, FetchError> {
     let name = || upstream.name.clone();
     let failed = |source| {
-        if is_of_name(&source) {
+        if DnsError::is_cause_of(&source) {
             FetchError::DnsError { upstream: name(), source }
         } else {
             FetchError::ConnectionRefused { upstream: name(), source }
         }
     };
-    let dial = || net::connect(&upstream.address, limit);
+    let dial =
+        || async { sys::connect_within(&upstream.address, limit).await.inspect(net::limit_unsent) };
     if let Some(certificate) = &upstream.certificate {
         let opened = certificate.connect_by(&upstream.address, NodeRole::Edge, dial).await;
         return opened.map_err(failed);
@@ -170,11 +173,4 @@ async fn open(upstream: &Upstream, offer: Offer, limit: Duration) -> Result<Stre
     };
     let refused = |source: HandshakeError| FetchError::NoTls { upstream: name(), source };
     secured.map(Stream::from).map_err(refused)
-}
-
-/// A failed DNS lookup has no OS error code. Nor has a failed handshake: it has invalid data, or ends early.
-fn is_of_name(error: &io::Error) -> bool {
-    let others =
-        [io::ErrorKind::TimedOut, io::ErrorKind::InvalidData, io::ErrorKind::UnexpectedEof];
-    error.raw_os_error().is_none() && !others.contains(&error.kind())
 }

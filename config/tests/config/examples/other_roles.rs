@@ -82,6 +82,10 @@ pub(crate) fn full_control() -> Control {
             challenge: Challenge::TlsAlpn01,
             encryption_key_file: "s".into(),
             roots: Some("r".into()),
+            external_account: Some(control::acme::ExternalAccount {
+                key_id: "k".to_owned(),
+                hmac_key_file: "h".into(),
+            }),
         }),
         identity: full_identity(),
         limits: control::Limits::default(),

@@ -88,6 +88,11 @@ fn checks_acme() {
             ),
             ("acme.directory = 'http://ca.example' & acme.encryption_key_file = 's'", directory),
             ("acme.directory = 'https:///dir' & acme.encryption_key_file = 's'", directory),
+            (&row("acme.external_account = { key_id = 'k', hmac_key_file = 'h' }"), ""),
+            (
+                &row("acme.external_account = { key_id = '', hmac_key_file = 'h' }"),
+                "acme.external_account.key_id = '': must be the key ID from the CA, without spaces",
+            ),
             (&row("acme.contact = 'mailto:ops@shop.example'"), ""),
             (
                 &row("acme.contact = 'ops'"),

@@ -18,6 +18,7 @@ use opentelemetry_http::{HttpClient, HttpError};
 use parking_lot::{Mutex, MutexGuard};
 
 use crate::client::{CallError, Connection};
+use crate::retry_after::parse_retry_after;
 use crate::sys;
 
 /// Time limit of a request, including the connection: what OpenTelemetry recommends.
@@ -35,6 +36,8 @@ pub(super) struct Failure {
     pub(super) cause: String,
     /// Whether the same batch may be taken later.
     pub(super) may_repeat: bool,
+    /// How long the collector wants no requests.
+    pub(super) retry_after: Option<Duration>,
 }
 
 /// Shared with the exporter, to which the library does not pass the cause on.
@@ -124,7 +127,9 @@ impl Collector {
         if self.is_grpc {
             cause.push_str("; port 4317 is usually for gRPC, and 4318 for HTTP");
         }
-        Some(Failure { cause, may_repeat })
+        let response = outcome.as_ref().ok().filter(|_| may_repeat);
+        let retry_after = response.and_then(|one| parse_retry_after(one.headers(), sys::wall()));
+        Some(Failure { cause, may_repeat, retry_after })
     }
 }
 

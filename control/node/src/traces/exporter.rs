@@ -43,6 +43,9 @@ const GATHER: Duration = Duration::from_secs(1);
 const ATTEMPTS: u32 = 4;
 const PAUSE: Duration = Duration::from_secs(1);
 
+/// Max pause that a collector can request with `Retry-After`.
+const MAX_RETRY_AFTER: Duration = Duration::from_secs(300);
+
 /// The way to the thread.
 #[derive(Debug)]
 pub(super) struct Exporter {
@@ -172,22 +175,24 @@ impl Worker {
             return;
         }
         let count = u64::try_from(batch.len()).unwrap_or(u64::MAX);
-        let mut pause = PAUSE;
+        let (mut pause, ending) = (PAUSE, self.ending.clone());
         for left in (0..ATTEMPTS).rev() {
             let is_last = left == 0 || self.ending.is_cancelled();
             let Err(failure) = self.export(batch.clone()).await else {
                 self.counts.sent.fetch_add(count, Ordering::Relaxed);
                 return;
             };
+            let requested = failure.retry_after.unwrap_or_default().min(MAX_RETRY_AFTER);
             if is_last || !failure.may_repeat {
-                break;
+                self.counts.lost.fetch_add(count, Ordering::Relaxed);
+                // It applies to the next batch too.
+                ending.run_until_cancelled(sleep(requested)).await;
+                return;
             }
             // At the end there is one more attempt, without a pause.
-            let ending = self.ending.clone();
-            ending.run_until_cancelled(sleep(sys::jittered(pause))).await;
+            ending.run_until_cancelled(sleep(sys::jittered(pause).max(requested))).await;
             pause *= 2;
         }
-        self.counts.lost.fetch_add(count, Ordering::Relaxed);
     }
 
     async fn export(&mut self, batch: Vec<SpanData>) -> Result<(), Failure> {
@@ -200,7 +205,7 @@ impl Worker {
             return Ok(());
         };
         // Without a failure of its client, the library itself has refused the batch.
-        let other = || Failure { cause: error.to_string(), may_repeat: false };
+        let other = || Failure { cause: error.to_string(), may_repeat: false, retry_after: None };
         let failure = failure.unwrap_or_else(other);
         if !std::mem::replace(&mut self.is_failing, true) {
             let (collector, error) = (&self.url, &failure.cause);

@@ -18,6 +18,13 @@ const SAMPLE: f64 = 0.01;
 /// Size limit of a file with a header field, in bytes.
 const MAX_FILE: u64 = 16_384;
 
+const EXPORTER: &str = "OTEL_TRACES_EXPORTER";
+
+/// Variables for traces, each with the one for all signals that it overrides.
+const ENDPOINT: [&str; 2] = ["OTEL_EXPORTER_OTLP_TRACES_ENDPOINT", "OTEL_EXPORTER_OTLP_ENDPOINT"];
+const PROTOCOL: [&str; 2] = ["OTEL_EXPORTER_OTLP_TRACES_PROTOCOL", "OTEL_EXPORTER_OTLP_PROTOCOL"];
+const HEADERS: [&str; 2] = ["OTEL_EXPORTER_OTLP_TRACES_HEADERS", "OTEL_EXPORTER_OTLP_HEADERS"];
+
 /// What a process is called in its traces.
 #[derive(Debug, Clone, Copy)]
 pub struct Process<'a> {
@@ -84,8 +91,11 @@ impl Settings {
         process: &Process<'_>,
         variable: impl Fn(&str) -> Option<String>,
     ) -> Result<Option<Self>, TracesError> {
-        let is_disabled = variable("OTEL_SDK_DISABLED");
-        if is_disabled.is_some_and(|value| value.eq_ignore_ascii_case("true")) {
+        let is = |name, want| variable(name).is_some_and(|value| value.eq_ignore_ascii_case(want));
+        if is("OTEL_SDK_DISABLED", "true") || is(EXPORTER, "none") {
+            if config.endpoint.is_some() {
+                tracing::warn!("traces are off: OTEL_SDK_DISABLED or {EXPORTER} disables them");
+            }
             return Ok(None);
         }
         let Some(endpoint) = endpoint(config, &variable)? else { return Ok(None) };
@@ -119,22 +129,51 @@ fn endpoint(
     config: &Traces,
     variable: impl Fn(&str) -> Option<String>,
 ) -> Result<Option<Endpoint>, TracesError> {
-    const ENDPOINT: &str = "OTEL_EXPORTER_OTLP_ENDPOINT";
-    const PROTOCOL: &str = "OTEL_EXPORTER_OTLP_PROTOCOL";
     let wrong = |name, why: &str| TracesError::Variable { name, why: why.to_owned() };
     if let Some(endpoint) = &config.endpoint {
         return Ok(endpoint.parse().ok()); // checked with the configuration
     }
-    let Some(text) = variable(ENDPOINT) else { return Ok(None) };
-    if variable(PROTOCOL).is_some_and(|protocol| protocol != "http/protobuf") {
-        return Err(wrong(PROTOCOL, "must be http/protobuf, the only protocol that is supported"));
+    let Some((name, text)) = find_variable(ENDPOINT, &variable) else { return Ok(None) };
+    let has_otlp = |list: &str| list.split(',').any(|one| one.trim().eq_ignore_ascii_case("otlp"));
+    if variable(EXPORTER).is_some_and(|list| !has_otlp(&list)) {
+        return Err(wrong(EXPORTER, "must be otlp or none"));
     }
-    text.parse().map(Some).map_err(|rule| wrong(ENDPOINT, rule))
+    if let Some((name, protocol)) = find_variable(PROTOCOL, &variable)
+        && protocol != "http/protobuf"
+    {
+        return Err(wrong(name, "must be http/protobuf, the only protocol that is supported"));
+    }
+    let mut endpoint: Endpoint = text.parse().map_err(|rule| wrong(name, rule))?;
+    if name == ENDPOINT[0] {
+        // This one is the full URL, not a base for `/v1/traces`.
+        endpoint.path = format!("/{}", text.splitn(4, '/').nth(3).unwrap_or_default());
+    }
+    Ok(Some(endpoint))
 }
 
+/// The first of `names` that is set, with its value.
+fn find_variable(
+    names: [&'static str; 2],
+    variable: impl Fn(&str) -> Option<String>,
+) -> Option<(&'static str, String)> {
+    names.into_iter().find_map(|name| Some((name, variable(name)?)))
+}
+
+/// Every sampler follows the decision of a parent span, whatever its name.
 fn sample_of(variable: impl Fn(&str) -> Option<String>) -> Result<f64, TracesError> {
     const NAME: &str = "OTEL_TRACES_SAMPLER_ARG";
-    let Some(text) = variable(NAME) else { return Ok(SAMPLE) };
+    let sampler = variable("OTEL_TRACES_SAMPLER").map(|name| name.to_ascii_lowercase());
+    let default = match sampler.as_deref().map(|name| name.trim_start_matches("parentbased_")) {
+        Some("always_on") => return Ok(1.0),
+        Some("always_off") => return Ok(0.0),
+        Some("traceidratio") => 1.0,
+        Some(sampler) => {
+            tracing::warn!(sampler, "ignored OTEL_TRACES_SAMPLER: this sampler is not supported");
+            SAMPLE
+        }
+        None => SAMPLE,
+    };
+    let Some(text) = variable(NAME) else { return Ok(default) };
     let share = text.trim().parse::<f64>().ok().filter(|share| (0.0..=1.0).contains(share));
     let why = || format!("{text}: must be a number from 0 to 1");
     share.ok_or_else(|| TracesError::Variable { name: NAME, why: why() })
@@ -173,8 +212,7 @@ fn add_variable(
     fields: &mut HeaderMap,
     variable: impl Fn(&str) -> Option<String>,
 ) -> Result<(), TracesError> {
-    const NAME: &str = "OTEL_EXPORTER_OTLP_HEADERS";
-    let text = variable(NAME).unwrap_or_default();
+    let Some((source, text)) = find_variable(HEADERS, variable) else { return Ok(()) };
     for member in text.split(',').map(str::trim).filter(|member| !member.is_empty()) {
         let field = member.split_once('=').and_then(|(name, value)| {
             let value = percent_encoding::percent_decode_str(value.trim()).decode_utf8().ok()?;
@@ -182,7 +220,7 @@ fn add_variable(
         });
         if !field.is_some_and(|(name, value)| add(fields, name, &value)) {
             let why = "must be name=value, with commas between several".to_owned();
-            return Err(TracesError::Variable { name: NAME, why });
+            return Err(TracesError::Variable { name: source, why });
         }
     }
     Ok(())
@@ -228,6 +266,45 @@ mod tests {
         assert!(read(&Traces::default(), &[]).unwrap().is_none());
         let disabled = [ENDPOINT, ("OTEL_SDK_DISABLED", "true")];
         assert!(read(&Traces::default(), &disabled).unwrap().is_none());
+        let none = [ENDPOINT, ("OTEL_TRACES_EXPORTER", "none")];
+        assert!(read(&Traces::default(), &none).unwrap().is_none());
+    }
+
+    #[test]
+    fn prefers_the_variables_for_traces() {
+        for (url, path) in [("http://traces:1/a/b/", "/a/b/"), ("http://traces:1", "/")] {
+            let variables = [
+                ("OTEL_EXPORTER_OTLP_TRACES_ENDPOINT", url),
+                ("OTEL_EXPORTER_OTLP_TRACES_PROTOCOL", "http/protobuf"),
+                ("OTEL_EXPORTER_OTLP_TRACES_HEADERS", "x-a=traces"),
+                ("OTEL_TRACES_EXPORTER", "console, otlp"),
+                ("OTEL_EXPORTER_OTLP_PROTOCOL", "grpc"),
+                ("OTEL_EXPORTER_OTLP_HEADERS", "x-a=all"),
+                ENDPOINT,
+            ];
+            for variables in [&variables[..4], &variables] {
+                let settings = read(&Traces::default(), variables).unwrap().unwrap();
+                assert_eq!(settings.fields[HOST], "traces:1");
+                assert_eq!(settings.fields["x-a"], "traces");
+                assert_eq!(settings.endpoint.path, path);
+            }
+        }
+    }
+
+    #[test]
+    fn follows_the_sampler_variable() {
+        let rows = [
+            ("always_on", "1"),
+            ("parentbased_always_off", "0"),
+            ("parentbased_traceidratio", "0.5"),
+            ("xray", "0.5"),
+        ];
+        for (sampler, want) in rows {
+            let variables =
+                [ENDPOINT, ("OTEL_TRACES_SAMPLER", sampler), ("OTEL_TRACES_SAMPLER_ARG", "0.5")];
+            let settings = read(&Traces::default(), &variables).unwrap().unwrap();
+            assert_eq!(settings.sample.to_string(), want, "{sampler}");
+        }
     }
 
     #[test]
@@ -272,6 +349,10 @@ mod tests {
             ("OTEL_EXPORTER_OTLP_PROTOCOL", "grpc"),
             ("OTEL_EXPORTER_OTLP_HEADERS", "secret"),
             ("OTEL_TRACES_SAMPLER_ARG", "2"),
+            ("OTEL_EXPORTER_OTLP_TRACES_ENDPOINT", "collector"),
+            ("OTEL_EXPORTER_OTLP_TRACES_PROTOCOL", "grpc"),
+            ("OTEL_EXPORTER_OTLP_TRACES_HEADERS", "secret"),
+            ("OTEL_TRACES_EXPORTER", "zipkin"),
         ];
         for (name, value) in rows {
             let error = read(&Traces::default(), &[ENDPOINT, (name, value)]).unwrap_err();

@@ -157,6 +157,17 @@ fn repeats_what_a_busy_collector_refuses() {
 }
 
 #[test]
+fn waits_as_long_as_the_collector_requests() {
+    let (address, sizes) = collector(&["429 Slow Down\r\nretry-after: 3", "200 OK"]);
+    let tracer = tracer(address, 1.0, ClientTraces::Continue, 1);
+    let start = crate::sys::now();
+    drop(tracer.work("a", None));
+    assert_eq!(sizes.recv_timeout(PATIENCE).unwrap(), sizes.recv_timeout(PATIENCE).unwrap());
+    // Without the header, gathering and the first pause take 2.2 s at most.
+    assert!(crate::sys::now() - start >= Duration::from_secs(3));
+}
+
+#[test]
 fn counts_what_a_collector_does_not_want() {
     let (address, sizes) = collector(&["400 Bad Request"]);
     let tracer = tracer(address, 1.0, ClientTraces::Continue, 1);

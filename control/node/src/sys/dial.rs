@@ -1,0 +1,103 @@
+//! Connects to a name by racing its addresses (RFC 8305).
+//!
+//! If none of the cached addresses accepts, the name is looked up again and its new addresses join
+//! the race: a restarted container often has another one.
+
+use std::io;
+use std::net::SocketAddr;
+use std::sync::Arc;
+use std::time::Duration;
+
+use tokio::net::TcpStream;
+use tokio::task::JoinSet;
+use tokio::time::{sleep, timeout};
+
+use crate::sys::resolver::{MIN_INTERVAL, Resolver};
+
+/// Max addresses of one lookup that are tried.
+const MAX_ADDRESSES: usize = 16;
+/// Without an answer for this long, the next address is tried as well (RFC 8305 §5).
+const ATTEMPT_DELAY: Duration = Duration::from_millis(250);
+
+/// Connects to `host:port`. Attempts are paced so that each starts within `limit`.
+pub(super) async fn dial(
+    resolver: &Arc<Resolver>,
+    address: &str,
+    limit: Duration,
+) -> io::Result<TcpStream> {
+    let parts = address.rsplit_once(':').and_then(|(host, port)| Some((host, port.parse().ok()?)));
+    let invalid = || io::Error::new(io::ErrorKind::InvalidInput, "the address is not host:port");
+    let (host, port) = parts.ok_or_else(invalid)?;
+    let mut cached = resolver.resolve(host, limit).await.map_err(io::Error::other)?;
+    cached.truncate(MAX_ADDRESSES);
+    // One more share is for the addresses of a new lookup.
+    let shares = u32::try_from(cached.len() + 1).unwrap_or(u32::MAX);
+    let delay = ATTEMPT_DELAY.min(limit / shares);
+    let mut race = Race { port, delay, attempts: JoinSet::new(), error: None };
+    if let Some(stream) = race.start_each(&cached).await {
+        return Ok(stream);
+    }
+    if let Some(lookup) = resolver.refresh(host, MIN_INTERVAL) {
+        tokio::select! {
+            () = lookup.done.cancelled() => {}
+            stream = race.finish() => match stream {
+                Some(stream) => return Ok(stream),
+                // A silent name server must not turn a refusal into a timeout.
+                None => {
+                    let wait = resolver.grace_left(&lookup).min(delay);
+                    timeout(wait, lookup.done.cancelled()).await.ok();
+                }
+            },
+        }
+    }
+    let mut fresh = resolver.order_addresses(host);
+    fresh.retain(|address| !cached.contains(address));
+    fresh.truncate(MAX_ADDRESSES);
+    if let Some(stream) = race.start_each(&fresh).await {
+        return Ok(stream);
+    }
+    let stream = race.finish().await;
+    stream.ok_or_else(|| race.error.unwrap_or_else(|| io::ErrorKind::NotConnected.into()))
+}
+
+/// Connection attempts, which end when this is dropped.
+struct Race {
+    port: u16,
+    delay: Duration,
+    attempts: JoinSet<io::Result<TcpStream>>,
+    error: Option<io::Error>,
+}
+
+impl Race {
+    /// Starts an attempt for each address: the next one after a failure or after the delay.
+    async fn start_each(&mut self, addresses: &[SocketAddr]) -> Option<TcpStream> {
+        for mut address in addresses.iter().copied() {
+            address.set_port(self.port);
+            self.attempts.spawn(TcpStream::connect(address));
+            let delay = sleep(self.delay);
+            tokio::select! {
+                stream = self.join_next() => if stream.is_some() { return stream },
+                () = delay => {}
+            }
+        }
+        None
+    }
+
+    /// Waits until an attempt succeeds or all have failed. Cancel safe.
+    async fn finish(&mut self) -> Option<TcpStream> {
+        while !self.attempts.is_empty() {
+            if let Some(stream) = self.join_next().await {
+                return Some(stream);
+            }
+        }
+        None
+    }
+
+    async fn join_next(&mut self) -> Option<TcpStream> {
+        let result = self.attempts.join_next().await?.map_err(io::Error::other);
+        result.and_then(|connected| connected).map_err(|error| self.error = Some(error)).ok()
+    }
+}
+
+#[cfg(test)]
+mod tests;
