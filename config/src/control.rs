@@ -16,7 +16,8 @@ use crate::control::seeds::Seeds;
 use crate::control::steering::{Dns, Steering};
 use crate::countries::country;
 use crate::identity::Identity;
-use crate::network::{Network, ProxyProtocol};
+use crate::network::ProxyProtocol;
+use crate::network_set::NetworkSet;
 use crate::places::{Place, named_place};
 use crate::shared::traces::Traces;
 use crate::shared::{Location, Log, Peers, Token};
@@ -335,7 +336,7 @@ pub struct Front {
     /// they may name the client in a PROXY protocol header.
     /// Example: `["10.0.0.0/8"]`
     #[serde(default)]
-    pub trusted_proxies: Vec<Network>,
+    pub trusted_proxies: NetworkSet,
     /// Whether trusted proxies send a PROXY protocol header. Use `"required"` behind a TCP load
     /// balancer: if it sends no header, a client could send its own. Use `"off"` behind an HTTP
     /// proxy.

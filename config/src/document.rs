@@ -1,34 +1,64 @@
 //! A TOML file, with the position of each value.
 //!
-//! Finds values; [`crate::decode`] interprets them.
+//! Finds values; [`crate::decode`] interprets them. Included files are merged into the document of the
+//! main file, so that all checks see one configuration.
 
 use std::ops::Range;
+use std::path::Path;
 
 use toml::Spanned;
-use toml::de::{DeTable, DeValue};
+use toml::de::{DeArray, DeTable, DeValue};
 
 use crate::key::{Key, Step};
+use crate::limits::DUPLICATES;
 use crate::old_names::find_renamed;
 use crate::renamed::join_path;
+use crate::site_secrets::SEALED;
+use crate::sources::Sources;
 use crate::text::look_alike;
-use crate::violation::{KeyPath, Violation, shown};
+use crate::violation::{KeyPath, MAX_VIOLATIONS, Violation, shown};
 
 /// A valid TOML file.
+#[derive(Clone)]
 pub(crate) struct Document<'t> {
-    text: &'t str,
-    lines: Lines,
+    main: Text<'t>,
+    /// The included files, in the order of `sources`. The span of a value refers to its own file.
+    included: Vec<Text<'t>>,
+    sources: Sources,
     root: DeTable<'t>,
     /// The path of the root table in a node's file: empty, or `site` for a site on its own.
     base: &'static str,
 }
 
+#[derive(Clone)]
+struct Text<'t> {
+    text: &'t str,
+    lines: Lines,
+}
+
 impl<'t> Document<'t> {
+    /// Parses the `text` of a node's file.
+    pub(crate) fn parse_file(file: &str, text: &'t str) -> Result<Self, Vec<Violation>> {
+        let is_key = |line: &str| !line.trim_start().starts_with('#');
+        let sealed = text.lines().position(|line| is_key(line) && line.contains(SEALED));
+        if let Some(before) = sealed {
+            let rule = "contains a value that the control plane has encrypted: write the plaintext secret instead";
+            return Err(vec![Violation {
+                line: Some(before + 1),
+                ..KeyPath::root(file).lacks(rule)
+            }]);
+        }
+        Self::parse(file, text, MAX_VIOLATIONS)
+    }
+
     /// Parses `text`, or returns at most `max` syntax errors.
     pub(crate) fn parse(file: &str, text: &'t str, max: usize) -> Result<Self, Vec<Violation>> {
         let (root, errors) = DeTable::parse_recoverable(text);
         let lines = Lines::of(text);
         if errors.is_empty() {
-            return Ok(Self { text, lines, root: root.into_inner(), base: "" });
+            let (main, root) = (Text { text, lines }, root.into_inner());
+            let (included, sources) = (Vec::new(), Sources::default());
+            return Ok(Self { main, included, sources, root, base: "" });
         }
         let violation = |error: toml::de::Error| {
             let line = error.span().map(|span| lines.at(span.start));
@@ -42,6 +72,78 @@ impl<'t> Document<'t> {
     /// The table of the whole file.
     pub(crate) fn root(&self) -> &DeTable<'t> {
         &self.root
+    }
+
+    /// The size of the main file in bytes.
+    pub(crate) fn size(&self) -> usize {
+        self.main.text.len()
+    }
+
+    /// Which included file each part comes from.
+    pub(crate) fn sources(&self) -> &Sources {
+        &self.sources
+    }
+
+    /// Adds the entries of `other`, the included `file` in `folder`, which may have only the
+    /// `allowed` keys. Returns the violations of `other`.
+    pub(crate) fn merge(
+        &mut self,
+        mut other: Self,
+        file: &str,
+        folder: &Path,
+        allowed: &[&str],
+    ) -> Vec<Violation> {
+        let index = self.sources.add_file(file, folder);
+        let mut found = Vec::new();
+        let mut reject = |key: &Key, span: Range<usize>, rule: String| {
+            let line = Some(other.main.lines.at(span.start));
+            found.push(Violation { line, ..KeyPath::at(file, key).lacks(rule) });
+        };
+        other.root.remove("include");
+        for (name, value) in other.root {
+            let (key, span) = (Key::default().name(name.get_ref()), name.span());
+            if !allowed.contains(&&**name.get_ref()) {
+                let allowed = allowed.join(", ");
+                let rule =
+                    format!("cannot be in an included file, which may have: {allowed}, include");
+                reject(&key, span, rule);
+                continue;
+            }
+            let is_map = *name.get_ref() == "peers";
+            let empty = if is_map {
+                DeValue::Table(DeTable::new())
+            } else {
+                DeValue::Array(DeArray::new())
+            };
+            let name = Spanned::new(0..0, name.into_inner());
+            let merged = self.root.entry(name).or_insert(Spanned::new(0..0, empty));
+            match (merged.get_mut(), value.into_inner()) {
+                (DeValue::Array(merged), DeValue::Array(elements)) => {
+                    for (position, element) in elements.into_iter().enumerate() {
+                        self.sources.add_entry(key.index(merged.len()), index, key.index(position));
+                        merged.push(element);
+                    }
+                }
+                (DeValue::Table(merged), DeValue::Table(entries)) => {
+                    for (name, value) in entries {
+                        let entry = key.name(name.get_ref());
+                        if merged.contains_key(&**name.get_ref()) {
+                            let first = self.sources.find_name(&entry).unwrap_or("the main file");
+                            reject(&entry, name.span(), format!("is already set in {first}"));
+                        } else {
+                            self.sources.add_entry(entry.clone(), index, entry);
+                            merged.insert(name, value);
+                        }
+                    }
+                }
+                (_, DeValue::Table(_)) if is_map => {} // the main file is wrong, which decoding reports
+                (_, DeValue::Array(_)) if !is_map => {}
+                _ if is_map => reject(&key, span, "must be a table".to_owned()),
+                _ => reject(&key, span, format!("must be an array of tables: write [[{key}]]")),
+            }
+        }
+        self.included.push(other.main);
+        found
     }
 
     /// Treats the document as the table at `base` of a node's file.
@@ -68,22 +170,36 @@ impl<'t> Document<'t> {
         spelled
     }
 
-    /// Adds the line and the value as written to a violation.
-    pub(crate) fn locate(&self, violation: &mut Violation) {
-        let Some((at, value)) = self.find(&violation.at) else {
+    /// Adds the file, the line and the value as written to a violation.
+    pub(crate) fn locate(&self, mut violation: Violation) -> Violation {
+        if let Some((at, value)) = self.find(&violation.at) {
+            let Text { text, lines } = self.find_text(&violation.at);
+            let is_header = |text: &&str| text.starts_with("[[") && !value.get_ref().is_array();
+            let written = text.get(value.span()).filter(|text| !is_header(text));
+            let written = written.filter(|_| !value.get_ref().is_table());
+            violation.line = Some(lines.at(at.start));
+            violation.value = written.and_then(|text| shown(&violation.at, text));
+        } else {
             violation.by_default = violation.value.is_some();
             violation.line = self.nearest_line(&violation.at);
-            return;
-        };
-        violation.line = Some(self.lines.at(at.start));
-        let table = value.get_ref().is_table() || self.written(value).is_none();
-        let text = self.written(value).filter(|_| !table);
-        violation.value = text.and_then(|text| shown(&violation.at, text));
+        }
+        // An index into the merged array would mean nothing to the user.
+        if let Some(first) = violation.with.first()
+            && violation.rule.starts_with(DUPLICATES)
+            && !self.sources.is_empty()
+            && let Some(line) =
+                self.nearest_line(first).filter(|_| first.steps().len() == 3 && !first.is_element())
+        {
+            let file = self.sources.find_name(first).unwrap_or(&violation.file);
+            violation.rule = format!("{DUPLICATES} at line {line} of {file}");
+        }
+        self.sources.relocate(violation)
     }
 
-    fn written(&self, value: &Spanned<DeValue<'_>>) -> Option<&str> {
-        let text = self.text.get(value.span())?;
-        (!text.starts_with("[[") || value.get_ref().is_array()).then_some(text)
+    /// The file that has `key`.
+    fn find_text(&self, key: &Key) -> &Text<'t> {
+        let file = self.sources.find(key).and_then(|(file, _)| self.included.get(file));
+        file.unwrap_or(&self.main)
     }
 
     /// The line of the innermost table or array that should hold `key`; not the root.
@@ -91,7 +207,7 @@ impl<'t> Document<'t> {
         let steps = key.steps();
         (1..steps.len()).rev().find_map(|length| {
             let found = self.walk(steps.get(..length)?)?;
-            Some(self.lines.at(found.0.start))
+            Some(self.find_text(key).lines.at(found.0.start))
         })
     }
 
@@ -125,6 +241,7 @@ fn entry<'d, 't>(table: &'d DeTable<'t>, name: &str) -> Option<Entry<'d, 't>> {
 }
 
 /// Positions of the line ends of a text.
+#[derive(Clone)]
 struct Lines(Vec<usize>);
 
 impl Lines {

@@ -12,6 +12,7 @@ use crate::edge::disk::Disk;
 use crate::edge::functions::Functions;
 use crate::edge::geoip::GeoIp;
 use crate::edge::memory::Memory;
+use crate::edge::metrics::Metrics;
 use crate::edge::password_checks::PasswordChecks;
 use crate::edge::purge::Purge;
 use crate::edge::seeding::Seeding;
@@ -32,6 +33,7 @@ pub mod disk;
 pub mod functions;
 pub mod geoip;
 pub mod memory;
+pub mod metrics;
 pub mod origin_tls;
 pub mod password_checks;
 pub mod purge;
@@ -63,6 +65,12 @@ pub struct Edge {
     /// or `meridian reload` applies changes.
     #[serde(default)]
     pub watch: bool,
+    /// Files with further `[[site]]`, `[[origin]]`, `[[certificate]]`, `[[token]]` and `[peers]`
+    /// entries, or with an `include` of their own. `*` matches any part of a name, and matches are
+    /// read in sorted order. Relative paths start at the directory of the file that contains them.
+    /// Example: `["sites/*.toml"]`
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub include: Vec<PathBuf>,
     /// The city that is displayed for this edge: 1 to 100 bytes.
     /// Default: the city of `region`, if that is in the table of places.
     /// Example: `"Frankfurt"`
@@ -179,6 +187,9 @@ pub struct Edge {
     /// See [`AccessLog`].
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub access_log: Option<AccessLog>,
+    /// See [`Metrics`].
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub metrics: Option<Metrics>,
     /// See [`Traces`].
     #[serde(default)]
     pub telemetry: Traces,

@@ -26,6 +26,11 @@ impl Key {
         self.step(Step::Index(index))
     }
 
+    /// The key that `steps` lead to from this one.
+    pub(crate) fn join(&self, steps: &[Step]) -> Self {
+        Self([self.steps(), steps].concat())
+    }
+
     fn step(&self, step: Step) -> Self {
         Self(self.0.iter().cloned().chain([step]).collect())
     }

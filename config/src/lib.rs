@@ -1,6 +1,8 @@
 //! Configuration files: their keys, units, defaults and checks.
 //!
 //! - [`load`]: reads a file as a checked role; [`violation`]: errors
+//! - [`mod@file`]: the text of a file; [`include`](mod@include): the files that it includes; [`sources`]: which file
+//!   a part comes from
 //! - [`together`]: rules for the files of several nodes
 //! - [`reload`]: what a changed file changes in a running node
 //! - [`old_names`]: the old names of keys; [`renamed`]: converts between old and new
@@ -12,8 +14,8 @@
 //! - [`identity`]: the certificate of a node
 //! - [`loopback`]: which requests a loopback listener refuses, to protect it from web pages
 //! - [`tls`]: HTTPS for clients, at edges and front doors
-//! - [`shared`]: tables of all roles; [`units`], [`network`], [`pattern`], [`media`], [`query`]:
-//!   values
+//! - [`shared`]: tables of all roles; [`units`], [`network`], [`network_set`], [`pattern`],
+//!   [`media`], [`query`]: values
 //! - [`text`]: text files as people save them, for every reader of such a file; [`rows`]: tables
 //! - [`places`]: points of presence and the round-trip times between them; [`countries`]
 //!
@@ -24,13 +26,16 @@
 //! The doc comments of the configuration structs are the source of the reference page, the example
 //! files and the JSON Schemas. `tests/config/generated.rs` describes their format.
 //!
-//! Absent on purpose: sockets, tasks, and other files. Whether a port is free, a folder exists or a
+//! Absent on purpose: sockets, tasks, and files other than configuration. Whether a port is free, a folder exists or a
 //! token file is valid is checked by the code that uses it, before it binds any listener.
 
+pub mod file;
+pub mod include;
 pub mod load;
 pub mod old_names;
 pub mod reload;
 pub mod renamed;
+pub mod sources;
 pub mod together;
 pub mod violation;
 
@@ -48,6 +53,7 @@ pub mod identity;
 pub mod loopback;
 pub mod media;
 pub mod network;
+pub mod network_set;
 pub mod pattern;
 pub mod places;
 pub mod query;

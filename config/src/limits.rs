@@ -117,6 +117,9 @@ pub(crate) fn read_token(
     }
 }
 
+/// How the rule of [`unique`] begins.
+pub(crate) const DUPLICATES: &str = "duplicates the entry";
+
 /// Checks that `names` of the array at `at` are unique; `key` is the name's key in an element.
 pub(crate) fn unique<'n>(
     at: &KeyPath<'_>,
@@ -131,7 +134,7 @@ pub(crate) fn unique<'n>(
     let mut first: BTreeMap<&str, usize> = BTreeMap::new();
     for (index, name) in names.into_iter().enumerate() {
         if let Some(earlier) = first.get(name) {
-            let rule = format!("duplicates the entry at index {earlier}");
+            let rule = format!("{DUPLICATES} at index {earlier}");
             found.push(place(index).breaks(&name, rule).with(&place(*earlier)));
         } else {
             first.insert(name, index);

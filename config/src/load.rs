@@ -2,7 +2,8 @@
 //!
 //! Environment variables are inserted first ([`crate::environment`]).
 //!
-//! Opens only the given file: token files and folders are checked by the code that uses them.
+//! Opens only the given file and those that it includes: token files and folders are checked by the
+//! code that uses them.
 
 use std::path::Path;
 
@@ -10,18 +11,12 @@ use crate::control::{Control, Front};
 use crate::decode::decode;
 use crate::document::Document;
 use crate::edge::Edge;
-use crate::environment::expanded;
+use crate::file::read_text;
+use crate::include::{INCLUDE, read_included};
 use crate::origin::Origin;
 use crate::role::Role;
-use crate::site_secrets::SEALED;
-use crate::text::{TextError, text_in};
-use crate::violation::{KeyPath, Violation, Violations};
-
-/// Size limit of a file: a hundred times that of a long one.
-const MAX_FILE_SIZE: u64 = 1 << 20;
-
-/// Limit of reported violations.
-const MAX_VIOLATIONS: usize = 100;
+use crate::sources::Sources;
+use crate::violation::{KeyPath, MAX_VIOLATIONS, Violation, Violations};
 
 /// Reads the file at `path` as the role `T`. Relative paths in it start at its folder.
 pub fn load<T: Role>(path: &Path) -> Result<T, Violations> {
@@ -32,7 +27,8 @@ pub fn load<T: Role>(path: &Path) -> Result<T, Violations> {
 pub fn parse<T: Role>(text: &str, path: &Path) -> Result<T, Violations> {
     let file = path.display().to_string();
     let document = document(&file, text)?;
-    judge(&file, path, &document).map_err(|found| violations(&file, found))
+    let (role, _) = judge(&file, path, &document).map_err(|found| violations(&file, found))?;
+    Ok(role)
 }
 
 /// Checks a role built in code; errors name it `file`.
@@ -81,15 +77,24 @@ pub fn load_any(path: &Path) -> Result<AnyRole, Violations> {
     parse_any(&read_text(path)?, path)
 }
 
+/// Like [`load_any`], for callers with checks of their own, which must name the right file.
+pub fn load_any_with_sources(path: &Path) -> Result<(AnyRole, Sources), Violations> {
+    judge_any(&read_text(path)?, path)
+}
+
 /// Like [`load_any`], for `text` instead of the file at `path`, which need not exist.
 pub fn parse_any(text: &str, path: &Path) -> Result<AnyRole, Violations> {
+    judge_any(text, path).map(|(role, _)| role)
+}
+
+fn judge_any(text: &str, path: &Path) -> Result<(AnyRole, Sources), Violations> {
     let file = path.display().to_string();
     let document = document(&file, text)?;
     let tries = [
-        judge(&file, path, &document).map(|role| AnyRole::Edge(Box::new(role))),
-        judge(&file, path, &document).map(|role| AnyRole::Origin(Box::new(role))),
-        judge(&file, path, &document).map(|role| AnyRole::Control(Box::new(role))),
-        judge(&file, path, &document).map(|role| AnyRole::Front(Box::new(role))),
+        judge(&file, path, &document).map(|(role, from)| (AnyRole::Edge(Box::new(role)), from)),
+        judge(&file, path, &document).map(|(role, from)| (AnyRole::Origin(Box::new(role)), from)),
+        judge(&file, path, &document).map(|(role, from)| (AnyRole::Control(Box::new(role)), from)),
+        judge(&file, path, &document).map(|(role, from)| (AnyRole::Front(Box::new(role)), from)),
     ];
     let mut best: Option<Vec<Violation>> = None;
     for outcome in tries {
@@ -109,32 +114,55 @@ fn misfit(found: &[Violation]) -> (usize, usize) {
 }
 
 fn document<'t>(file: &str, text: &'t str) -> Result<Document<'t>, Violations> {
-    let is_key = |line: &str| !line.trim_start().starts_with('#');
-    let sealed = text.lines().position(|line| is_key(line) && line.contains(SEALED));
-    if let Some(before) = sealed {
-        let rule = "contains a value that the control plane has encrypted: write the plaintext secret instead";
-        return Err(Violation { line: Some(before + 1), ..KeyPath::root(file).lacks(rule) }.into());
-    }
-    Document::parse(file, text, MAX_VIOLATIONS).map_err(|found| violations(file, found))
+    Document::parse_file(file, text).map_err(|found| violations(file, found))
 }
 
-/// Reads and checks a role; violations are in the order of the file.
-fn judge<T: Role>(file: &str, path: &Path, document: &Document<'_>) -> Result<T, Vec<Violation>> {
+/// Reads and checks a role, with the files that it includes.
+fn judge<T: Role>(
+    file: &str,
+    path: &Path,
+    document: &Document<'_>,
+) -> Result<(T, Sources), Vec<Violation>> {
+    if T::INCLUDABLE.is_empty() || !document.root().contains_key(INCLUDE) {
+        return judge_merged(file, path, document);
+    }
+    let included = read_included(path, document)?;
+    let (mut merged, mut found) = (document.clone(), Vec::new());
+    for one in &included {
+        let broken = match Document::parse_file(&one.name, &one.text) {
+            Ok(other) => merged.merge(other, &one.name, &one.folder, T::INCLUDABLE),
+            Err(broken) => broken,
+        };
+        found.extend(broken.into_iter().map(Violation::mark_included));
+    }
+    // Without a part, the checks would report all references to it.
+    if found.is_empty() { judge_merged(file, path, &merged) } else { Err(found) }
+}
+
+/// Violations are in the order of the files and their lines.
+fn judge_merged<T: Role>(
+    file: &str,
+    path: &Path,
+    document: &Document<'_>,
+) -> Result<(T, Sources), Vec<Violation>> {
     let mut decoded = decode::<T>(file, document, MAX_VIOLATIONS);
     let mut broken = Vec::new();
     if let Some(role) = &decoded.value {
         role.check(&KeyPath::root(file), &mut broken);
     }
     decoded.add_checked(document, broken);
-    let mut found = decoded.found;
-    for violation in &mut found {
-        document.locate(violation);
-    }
-    found.sort_by(|a, b| (a.line, &a.at).cmp(&(b.line, &b.at)));
+    let sources = document.sources();
+    let mut found: Vec<_> = decoded.found.into_iter().map(|one| document.locate(one)).collect();
+    found.sort_by_cached_key(|one| {
+        (sources.find(&one.at).map(|(file, _)| file), one.line, one.at.clone())
+    });
     match decoded.value {
         Some(mut role) if found.is_empty() => {
+            for (array, index, folder) in sources.list_elements() {
+                role.resolve_element(array, index, folder);
+            }
             role.resolve(path.parent().unwrap_or(Path::new("")));
-            Ok(role)
+            Ok((role, sources.clone()))
         }
         _ => Err(found),
     }
@@ -152,17 +180,4 @@ fn violations(file: &str, mut found: Vec<Violation>) -> Violations {
             )
             .into(),
     }
-}
-
-/// Reads the text of a file.
-pub fn read_text(path: &Path) -> Result<String, Violations> {
-    let file = path.display().to_string();
-    let text = text_in(path, MAX_FILE_SIZE).map_err(|error| {
-        let rule = match error {
-            TextError::TooLong { .. } => "must be at most 1MiB".to_owned(),
-            error => error.to_string(),
-        };
-        Violations::from(KeyPath::root(&file).lacks(rule))
-    })?;
-    expanded(&file, &text, |name| std::env::var(name).ok())
 }

@@ -36,6 +36,7 @@ pub(crate) const EDGE: &[&str] = &[
     "control.token_file",
     "disk.capacity",
     "geoip",
+    "include",
     "log",
     "origin",
     "peers",

@@ -128,7 +128,11 @@ pub fn respell_violation(violation: &str, site: &Value) -> String {
 /// new one. So the reports for a file of an earlier release stay as they were.
 pub fn respell_reloaded(keys: &mut [String], text: &str) {
     let mut written = Vec::new();
-    find_names(DeTable::parse_recoverable(text).0.get_ref(), "", &mut written);
+    let root = DeTable::parse_recoverable(text).0.into_inner();
+    if root.contains_key("include") {
+        return; // no earlier release has this key, and `text` lacks the names in included files
+    }
+    find_names(&root, "", &mut written);
     let is_new = |key: &Renamed| written.iter().any(|name| name.key == key && !name.is_old);
     for key in keys {
         let mut table = String::new();

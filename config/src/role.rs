@@ -15,12 +15,18 @@ pub trait Role: DeserializeOwned + Serialize {
     /// The keys that a reload applies, each with all keys below it: see [`crate::reload`].
     const LIVE: &'static [&'static str];
 
+    /// The tables and arrays of tables that an included file may have. Empty: the role has no `include`.
+    const INCLUDABLE: &'static [&'static str] = &[];
+
     /// Adds violations of ranges, and of rules for several keys. Types have checked single values
     /// before.
     fn check(&self, at: &KeyPath<'_>, found: &mut Vec<Violation>);
 
     /// Makes relative paths start at `folder`.
     fn resolve(&mut self, folder: &Path);
+
+    /// Makes the relative paths in one element of an [includable](Self::INCLUDABLE) array start at `folder`.
+    fn resolve_element(&mut self, _array: &str, _index: usize, _folder: &Path) {}
 
     /// Keys below [`Self::LIVE`] that need a restart with this configuration.
     fn fixed(&self) -> Vec<String> {

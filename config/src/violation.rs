@@ -9,6 +9,9 @@ use serde::Serialize;
 use crate::key::Key;
 use crate::site_secrets;
 
+/// Limit of reported violations.
+pub(crate) const MAX_VIOLATIONS: usize = 100;
+
 /// A value that breaks a rule.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Violation {
@@ -24,6 +27,8 @@ pub struct Violation {
     pub rule: String,
     /// The line in the file, counted from 1, if there is one.
     pub line: Option<usize>,
+    /// `file` is included by the one that was loaded.
+    pub is_included: bool,
     /// The key in steps.
     pub(crate) at: Key,
     /// Other keys that the rule involves.
@@ -41,6 +46,10 @@ impl Violation {
     pub fn with(mut self, other: &KeyPath<'_>) -> Self {
         self.with.push(other.key.clone());
         self
+    }
+
+    pub(crate) fn mark_included(self) -> Self {
+        Self { is_included: true, ..self }
     }
 }
 
@@ -188,6 +197,7 @@ impl<'a> KeyPath<'a> {
             by_default: false,
             rule,
             line: None,
+            is_included: false,
             at: self.key.clone(),
             with: Vec::new(),
             misfit: false,

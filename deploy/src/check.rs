@@ -4,7 +4,8 @@ mod start;
 
 use std::path::{Path, PathBuf};
 
-use meridian_config::load::{AnyRole, load_any};
+use meridian_config::load::{AnyRole, load_any, load_any_with_sources};
+use meridian_config::sources::Sources;
 use meridian_config::tls::CertificateFiles;
 use meridian_config::together::check_together;
 use meridian_config::violation::{KeyPath, Violation, Violations};
@@ -86,17 +87,17 @@ fn check_files(paths: &[PathBuf], reads_named: bool) -> Checked {
     let mut good: Vec<(String, AnyRole)> = Vec::new();
     for path in paths {
         let file = path.display().to_string();
-        let checked = load_any(path).and_then(|role| {
+        let checked = load_any_with_sources(path).and_then(|(role, sources)| {
             if reads_named {
-                certificates(path, &role)?;
+                certificates(path, &role, &sources)?;
                 check_start(&file, &role)?;
             }
-            Ok(role)
+            Ok((role, sources))
         });
         match checked {
-            Ok(role) => {
+            Ok((role, sources)) => {
                 files.push(checked_file(path, Some(&role)));
-                warnings.extend(found_in(&collect_warnings(&file, &role)));
+                warnings.extend(found_in(&collect_warnings(&file, &role, &sources)));
                 good.push((file, role));
             }
             Err(found) => {
@@ -111,14 +112,16 @@ fn check_files(paths: &[PathBuf], reads_named: bool) -> Checked {
     Checked { ok: violations.is_empty(), files, violations, warnings }
 }
 
-fn collect_warnings(file: &str, role: &AnyRole) -> Vec<Violation> {
+fn collect_warnings(file: &str, role: &AnyRole, sources: &Sources) -> Vec<Violation> {
     let AnyRole::Edge(edge) = role else { return Vec::new() };
     let at = KeyPath::root(file).key("site");
-    edge.site.iter().enumerate().flat_map(|(index, site)| site.warnings(&at.index(index))).collect()
+    let sites = edge.site.iter().enumerate();
+    let warnings = sites.flat_map(|(index, site)| site.warnings(&at.index(index)));
+    warnings.map(|warning| sources.relocate(warning)).collect()
 }
 
 /// Checks the files of certificates as the node will read them.
-fn certificates(path: &Path, role: &AnyRole) -> Result<(), Violations> {
+fn certificates(path: &Path, role: &AnyRole, sources: &Sources) -> Result<(), Violations> {
     let files = match role {
         AnyRole::Edge(edge) => edge.certificate.as_slice(),
         AnyRole::Front(front) => front.certificate.as_slice(),
@@ -132,7 +135,7 @@ fn certificates(path: &Path, role: &AnyRole) -> Result<(), Violations> {
             let in_chain = |error| TlsError::File { path: chain.clone(), source: Box::new(error) };
             certificate.valid_at(now).map_err(in_chain)
         });
-        Some(here.index(index).lacks(usable.err()?.to_string()))
+        Some(sources.relocate(here.index(index).lacks(usable.err()?.to_string())))
     });
     Violations::none_of(broken.collect())
 }
@@ -235,6 +238,26 @@ mod tests {
         assert!(found[1].contains("old.pem: the certificate expired on"), "{found:?}");
         assert!(found[2].contains("old.key: the private key belongs to another"), "{found:?}");
         assert_eq!(found.len(), 3, "{found:?}");
+    }
+
+    #[test]
+    fn names_the_included_file_of_a_warning_or_certificate() {
+        let dir = tempfile::tempdir().unwrap();
+        let (edge, included) = (dir.path().join("edge.toml"), dir.path().join("sites/a.toml"));
+        let main = "name = 'e'\nregion = 'fra'\nlisten = '127.0.0.1:1'\nadmin = '127.0.0.1:2'\n\
+                    tls = { listen = '127.0.0.1:3' }\ninclude = ['sites/*.toml']\n\
+                    peers = { o = 'o:1', p = 'p:1' }\norigin = [{ name = 'o' }, { name = 'p' }]\n\
+                    site = [{ name = 'main', default = true, origins = ['o'] }]";
+        let site = "certificate = [{ chain = 'c.pem', key = 'k.pem' }]\n\
+                    [[site]]\nname = 'a'\nhosts = ['a']\norigins = ['o', 'p']\n\
+                    rule = [{ name = 'r', when = { path = ['/p/*'] }, origin = 'p' }]";
+        fs::create_dir(dir.path().join("sites")).unwrap();
+        fs::write(&edge, main).unwrap();
+        fs::write(&included, site).unwrap();
+        for (reads_named, key) in [(false, "site[0].origins[1]"), (true, "certificate[0]")] {
+            let found = text(&check_files(std::slice::from_ref(&edge), reads_named));
+            assert!(found.contains(&format!("{}: {key}", included.display())), "{found}");
+        }
     }
 
     #[test]

@@ -22,6 +22,7 @@ mod reload;
 mod response_metrics;
 pub(crate) mod routes;
 mod seed_metrics;
+mod series_limit;
 mod shield_metrics;
 mod signatures;
 mod sites;

@@ -315,13 +315,16 @@ pub(crate) fn policy(site: &SiteConfig) -> Policy {
 /// All sites of an edge.
 pub(crate) struct Sites {
     by_host: HashMap<String, Arc<Site>, FixedState>,
+    /// Shields find the site of every request here.
+    by_name: HashMap<String, Arc<Site>, FixedState>,
     default: Option<Arc<Site>>,
     all: Vec<Arc<Site>>,
 }
 
 impl Sites {
     pub(crate) fn new(configured: Vec<(SiteConfig, Arc<Site>)>) -> Self {
-        let mut sites = Self { by_host: HashMap::default(), default: None, all: Vec::default() };
+        let (by_host, by_name) = (HashMap::default(), HashMap::default());
+        let mut sites = Self { by_host, by_name, default: None, all: Vec::default() };
         for (config, site) in configured {
             for host in &config.hosts {
                 sites.by_host.insert(host.as_str().to_owned(), Arc::clone(&site));
@@ -329,6 +332,7 @@ impl Sites {
             if config.default {
                 sites.default = Some(Arc::clone(&site));
             }
+            sites.by_name.insert(site.name.clone(), Arc::clone(&site));
             sites.all.push(site);
         }
         sites
@@ -356,7 +360,7 @@ impl Sites {
     }
 
     pub(crate) fn named(&self, name: &str) -> Option<&Arc<Site>> {
-        self.all.iter().find(|site| site.name == name)
+        self.by_name.get(name)
     }
 
     pub(crate) fn all(&self) -> &[Arc<Site>] {

@@ -29,6 +29,7 @@ pub(crate) mod shield_response;
 pub(crate) mod shields;
 pub(crate) mod stale_patience;
 
+use std::collections::HashMap;
 use std::fmt;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -142,16 +143,25 @@ pub(crate) struct Earlier<'a> {
     pub(crate) upstreams: &'a [Arc<Upstream>],
 }
 
+type ByName<'a> = HashMap<&'a str, (&'a UpstreamConfig, &'a Arc<Upstream>)>;
+
 impl<'a> Earlier<'a> {
+    fn index_by_name(self) -> ByName<'a> {
+        // `Upstream::all` keeps the order of the configuration.
+        let pairs = self.config.origin.iter().zip(self.upstreams);
+        pairs.map(|pair| (pair.1.name.as_str(), pair)).collect()
+    }
+
     /// The upstream with the name of `origin`, and whether it can go on as it is.
     fn find(
         self,
+        by_name: &ByName<'a>,
         origin: &UpstreamConfig,
         config: &EdgeConfig,
     ) -> Option<(&'a Arc<Upstream>, bool)> {
-        let known = self.upstreams.iter().find(|known| known.name == origin.name.as_str())?;
+        let &(before, known) = by_name.get(origin.name.as_str())?;
         let address = |config: &EdgeConfig| config.peers.get(&origin.name).cloned();
-        let is_same = self.config.origin.contains(origin)
+        let is_same = before == origin
             && address(self.config) == address(config)
             && self.config.shield == config.shield;
         Some((known, is_same))
@@ -172,7 +182,11 @@ impl Upstream {
         earlier: Option<Earlier<'_>>,
     ) -> Result<Vec<Arc<Self>>, RunError> {
         let (peers, shields) = (&config.peers, config.shield.as_ref());
-        let new = |origin| match earlier.and_then(|earlier| earlier.find(origin, config)) {
+        let earlier = earlier.map(|earlier| (earlier, earlier.index_by_name()));
+        let new = |origin| match earlier
+            .as_ref()
+            .and_then(|(earlier, by_name)| earlier.find(by_name, origin, config))
+        {
             Some((known, true)) => Ok(Arc::clone(known)),
             known => {
                 let known = known.map(|(known, _)| &**known);

@@ -137,7 +137,7 @@ fn protected(layer: &'static Layer) -> impl FnOnce(&mut Edge) {
             let function = format!("file = {:?}\n{when}", layer.function);
             edge.site[0].function = Some(toml::from_str(&function).unwrap());
         }
-        edge.accept.trusted_proxies = vec!["127.0.0.1".parse().unwrap()];
+        edge.accept.trusted_proxies = vec!["127.0.0.1".parse().unwrap()].into();
         edge.site[0].upgrade = vec!["websocket".parse().unwrap()];
         rules(&text)(edge);
     }

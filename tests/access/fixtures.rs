@@ -41,7 +41,7 @@ pub(crate) fn site(text: &str) -> impl FnOnce(&mut Edge) + use<> {
     let site =
         toml::from_str(&format!("name = 'default'\ndefault = true\n{origins}\n{text}")).unwrap();
     move |edge| {
-        edge.accept.trusted_proxies = vec!["127.0.0.1".parse().unwrap()];
+        edge.accept.trusted_proxies = vec!["127.0.0.1".parse().unwrap()].into();
         edge.site[0] = site;
     }
 }

@@ -154,7 +154,7 @@ async fn only_trusted_proxies_may_name_their_client_before_the_request() {
     for (trusted, status, client) in [(true, 200, "192.0.2.7"), (false, 400, "")] {
         let edge = EdgeProcess::start(&origin, |edge| {
             edge.accept.trusted_proxies =
-                if trusted { vec!["127.0.0.0/8".parse().unwrap()] } else { Vec::new() };
+                if trusted { vec!["127.0.0.0/8".parse().unwrap()] } else { Vec::new() }.into();
         })
         .await;
         let text = raw::exchange(edge.url(), request, raw::is_whole).await;

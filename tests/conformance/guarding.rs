@@ -21,7 +21,7 @@ async fn ask(edge: &EdgeProcess, method: Method, path: &str, fields: &[(&str, &s
 
 /// The requests of tests come through a trusted proxy, which says whose they are.
 fn behind_proxy(edge: &mut Edge) {
-    edge.accept.trusted_proxies = vec!["127.0.0.1".parse().unwrap()];
+    edge.accept.trusted_proxies = vec!["127.0.0.1".parse().unwrap()].into();
 }
 
 #[tokio::test]

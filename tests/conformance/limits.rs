@@ -250,7 +250,7 @@ async fn silent_connections_do_not_delay_shutdown() {
     for trusted in [vec![], vec!["127.0.0.0/8".parse().unwrap()]] {
         let mut edge = EdgeProcess::start(&origin, |edge| {
             edge.accept.drain_timeout = HumanDuration::secs(3_600);
-            edge.accept.trusted_proxies = trusted;
+            edge.accept.trusted_proxies = trusted.into();
         })
         .await;
         let silent = TcpStream::connect(authority(&edge)).await.unwrap();

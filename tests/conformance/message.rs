@@ -266,7 +266,7 @@ async fn extends_forwarding_fields_of_trusted_proxies() {
         });
     }
     let edge = EdgeProcess::start(&origin, |edge| {
-        edge.accept.trusted_proxies = vec!["127.0.0.0/8".parse().unwrap()];
+        edge.accept.trusted_proxies = vec!["127.0.0.0/8".parse().unwrap()].into();
     })
     .await;
     let url = format!("{}/a", edge.url());

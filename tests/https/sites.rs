@@ -66,7 +66,7 @@ async fn proxies_say_what_their_clients_use() {
     origin.script("/a", ok("a"));
     let edge = EdgeProcess::secured(&origin, &[LOCAL], |edge| {
         demand(ClearText::Only)(edge);
-        edge.accept.trusted_proxies = vec!["127.0.0.1".parse().unwrap()];
+        edge.accept.trusted_proxies = vec!["127.0.0.1".parse().unwrap()].into();
     })
     .await;
     for server in [edge.url(), edge.https()] {

@@ -90,7 +90,7 @@ async fn a_proxy_names_its_client_before_the_handshake() {
     let origin = ScriptedOrigin::start().await;
     origin.script("/a", ok("a"));
     let edge = EdgeProcess::secured(&origin, &[LOCAL], |edge| {
-        edge.accept.trusted_proxies = vec!["127.0.0.1".parse().unwrap()];
+        edge.accept.trusted_proxies = vec!["127.0.0.1".parse().unwrap()].into();
     })
     .await;
     let headers =

@@ -3,9 +3,10 @@
 //! - [`backups`] copies of the control plane, and the way back
 //! - [`reload`] changed configuration files · [`upgrade`] a new program
 //! - [`status`] problems of nodes · [`single_edge`] commands without a control plane
-//! - [`traces`] what a collector of traces learns
+//! - [`traces`] what a collector of traces learns · [`large`] many sites and networks
 
 mod backups;
+mod large;
 mod reload;
 mod single_edge;
 mod status;

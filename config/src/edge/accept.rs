@@ -4,7 +4,8 @@ use std::num::{NonZeroU16, NonZeroU32};
 
 use serde::{Deserialize, Serialize};
 
-use crate::network::{Network, ProxyProtocol};
+use crate::network::ProxyProtocol;
+use crate::network_set::NetworkSet;
 use crate::units::{ByteSize, HumanDuration};
 
 /// Limits and timeouts for client connections.
@@ -74,7 +75,7 @@ pub struct Accept {
     /// connection with a PROXY protocol header (version 1 or 2). The headers are dropped from
     /// such a connection, and from requests of other clients.
     /// Example: `["10.0.0.0/8"]`
-    pub trusted_proxies: Vec<Network>,
+    pub trusted_proxies: NetworkSet,
     /// Whether trusted proxies send a PROXY protocol header. Use `"required"` behind a TCP load
     /// balancer: if it sends no header, a client could send its own. Use `"off"` behind an HTTP
     /// proxy.
@@ -114,7 +115,7 @@ impl Default for Accept {
             body_size: ByteSize::tib(1),             // streamed; image layers take gigabytes
             body_memory: ByteSize::mib(64),          // a thousand bodies of the maximum size
             drain_timeout: HumanDuration::secs(10),  // below the 30 s that orchestrators allow
-            trusted_proxies: Vec::new(),             // any client can send these fields
+            trusted_proxies: NetworkSet::default(),  // any client can send these fields
             proxy_protocol: ProxyProtocol::Optional,
             max_tunnels: some(1_024), // each needs two connections
             tunnel_idle_timeout: HumanDuration::secs(120), // twice the interval of browsers' pings

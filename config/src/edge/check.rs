@@ -1,6 +1,6 @@
 //! Checks of an edge's configuration that types cannot express.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::num::{NonZeroU16, NonZeroU32};
 use std::path::Path;
 
@@ -34,6 +34,8 @@ const MAX_LANGUAGES: usize = 64;
 impl Role for Edge {
     const NAME: &'static str = "edge";
     const LIVE: &'static [&'static str] = reload::EDGE;
+    const INCLUDABLE: &'static [&'static str] =
+        &["site", "origin", "certificate", "token", "peers"];
 
     fn fixed(&self) -> Vec<String> {
         let replicas = self.control.iter().flat_map(|control| &control.replicas);
@@ -105,16 +107,16 @@ impl Role for Edge {
         if let Some(log) = &self.access_log {
             log.check(&at.key("access_log"), found);
         }
+        if let Some(metrics) = &self.metrics {
+            metrics.check(&at.key("metrics"), found);
+        }
         self.check_sites(at, found);
         self.telemetry.check(&at.key("telemetry"), found);
     }
 
     fn resolve(&mut self, folder: &Path) {
-        tls::resolve_files(self.tls.as_mut(), &mut self.certificate, folder);
+        tls::resolve_files(self.tls.as_mut(), &mut [], folder);
         self.geoip.resolve(folder);
-        for token in &mut self.token {
-            resolve(&mut token.file, folder);
-        }
         if let Some(follow) = &mut self.control {
             resolve(&mut follow.token_file, folder);
             for path in follow.state.iter_mut().chain(&mut follow.encryption_key_file) {
@@ -134,12 +136,41 @@ impl Role for Edge {
         if let Some(log) = &mut self.access_log {
             log.resolve(folder);
         }
-        for tls in self.origin.iter_mut().filter_map(|origin| origin.tls.as_mut()) {
-            tls.resolve(folder);
+        let arrays = [
+            ("site", self.site.len()),
+            ("origin", self.origin.len()),
+            ("certificate", self.certificate.len()),
+            ("token", self.token.len()),
+        ];
+        for (array, length) in arrays {
+            (0..length).for_each(|index| self.resolve_element(array, index, folder));
         }
-        let functions = self.site.iter_mut().filter_map(|site| site.function.as_mut());
-        for file in functions.filter_map(|function| function.file.as_mut()) {
-            resolve(file, folder);
+    }
+
+    fn resolve_element(&mut self, array: &str, index: usize, folder: &Path) {
+        match array {
+            "site" => {
+                let function = self.site.get_mut(index).and_then(|site| site.function.as_mut());
+                if let Some(file) = function.and_then(|function| function.file.as_mut()) {
+                    resolve(file, folder);
+                }
+            }
+            "origin" => {
+                let origin = self.origin.get_mut(index);
+                if let Some(tls) = origin.and_then(|origin| origin.tls.as_mut()) {
+                    tls.resolve(folder);
+                }
+            }
+            "certificate" => {
+                let files = self.certificate.get_mut(index..=index);
+                tls::resolve_files(None, files.unwrap_or_default(), folder);
+            }
+            "token" => {
+                if let Some(token) = self.token.get_mut(index) {
+                    resolve(&mut token.file, folder);
+                }
+            }
+            _ => {}
         }
     }
 }
@@ -203,6 +234,7 @@ impl Edge {
         unique(&here, Some("name"), self.site.iter().map(|site| site.name.as_str()), found);
         let mut default: Option<(usize, &SiteName)> = None;
         let mut claimed = BTreeMap::new();
+        let origins: BTreeSet<&NodeName> = self.origin.iter().map(|origin| &origin.name).collect();
         for (index, site) in self.site.iter().enumerate() {
             let place = here.index(index);
             if let Some((first, name)) = default.filter(|_| site.default) {
@@ -221,7 +253,7 @@ impl Edge {
                     claimed.insert(host, (&site.name, place));
                 }
             }
-            site.check(&self.origin, at, &place, found);
+            site.check(&origins, at, &place, found);
             self.check_redirect(site, at, &place, found);
             self.check_countries(site, at, &place, found);
             let has_authority = self.tls.as_ref().is_none_or(|tls| tls.local_authority.is_some());
@@ -423,7 +455,7 @@ impl Upstream {
 impl Site {
     fn check(
         &self,
-        origins: &[Upstream],
+        origins: &BTreeSet<&NodeName>,
         root: &KeyPath<'_>,
         at: &KeyPath<'_>,
         found: &mut Vec<Violation>,
@@ -431,7 +463,7 @@ impl Site {
         self.check_alone(at, found);
         for (key, names) in [("origins", &self.origins), ("backup_origins", &self.backup_origins)] {
             for (index, name) in names.iter().enumerate() {
-                if !origins.iter().any(|origin| origin.name == *name) {
+                if !origins.contains(name) {
                     let rule = format!("names no [[origin]]: add one with name = \"{name}\"");
                     let violation = at.key(key).index(index).breaks(name, rule);
                     found.push(violation.with(&root.key("origin")));

@@ -11,10 +11,7 @@ use crate::edge::Site;
 use crate::old_names::SITE;
 use crate::site_secrets::{has_sealed, touched};
 use crate::units::SiteName;
-use crate::violation::{KeyPath, Violation, Violations};
-
-/// Limit of reported violations.
-const MAX_VIOLATIONS: usize = 100;
+use crate::violation::{KeyPath, MAX_VIOLATIONS, Violation, Violations};
 
 /// Reads `value` as the site `name`, which the value may omit.
 ///
@@ -88,10 +85,9 @@ fn read(name: &str, value: &Value, source: Source) -> Result<Site, Violations> {
         .rooted_at(SITE);
     let site = judged(&key, &document, &mut found);
     found.retain(|violation| source == Source::New || !violation.fails_closed);
-    for violation in &mut found {
-        document.locate(violation);
-        violation.line = None; // lines of a generated text mean nothing
-    }
+    // Lines of a generated text mean nothing.
+    let locate = |violation| Violation { line: None, ..document.locate(violation) };
+    let mut found: Vec<Violation> = found.into_iter().map(locate).collect();
     found.extend(misnamed);
     found.sort_by(|a, b| a.at.cmp(&b.at));
     found.truncate(MAX_VIOLATIONS);

@@ -3,7 +3,7 @@
 use serde::{Deserialize, Serialize};
 
 use crate::countries::country;
-use crate::network::Network;
+use crate::network_set::NetworkSet;
 use crate::violation::{KeyPath, Violation};
 
 /// Access control by IP address and country. Other clients get a 403. If `allow` or
@@ -14,10 +14,10 @@ use crate::violation::{KeyPath, Violation};
 pub struct Networks {
     /// Networks or addresses that are allowed.
     /// Example: `["10.0.0.0/8"]`
-    pub allow: Vec<Network>,
+    pub allow: NetworkSet,
     /// Networks or addresses that are blocked, even if they are also allowed.
     /// Example: `["10.1.0.0/16"]`
-    pub deny: Vec<Network>,
+    pub deny: NetworkSet,
     /// Countries that are allowed, as two-letter codes.
     /// Example: `["DE"]`
     pub allow_countries: Vec<String>,
@@ -33,9 +33,9 @@ pub struct Networks {
 #[serde(default)]
 struct Written {
     #[serde(skip_serializing_if = "Option::is_none")]
-    allow: Option<Vec<Network>>,
+    allow: Option<NetworkSet>,
     #[serde(skip_serializing_if = "Option::is_none")]
-    deny: Option<Vec<Network>>,
+    deny: Option<NetworkSet>,
     #[serde(skip_serializing_if = "Option::is_none")]
     allow_countries: Option<Vec<String>>,
     #[serde(skip_serializing_if = "Option::is_none")]

@@ -121,7 +121,8 @@ fn disabled_lines_have_valid_values() {
         "leads to a path that this rule does not match",
     ];
     for file in FILES.iter() {
-        let text = enable_all(&format!("{}.toml", file.role));
+        // The directory of an `include` must exist.
+        let text = enable_all(&format!("{}.toml", file.role)).replace("\"sites/*", "\"src/*");
         for violation in (file.load)(&text).err().into_iter().flatten() {
             assert!(conflicts.iter().any(|part| violation.rule.contains(part)), "{violation}");
         }

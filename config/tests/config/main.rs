@@ -2,6 +2,7 @@
 
 mod examples;
 mod generated;
+mod include;
 mod laws;
 mod renamed;
 mod violations;

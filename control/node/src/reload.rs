@@ -11,7 +11,8 @@ use std::sync::Arc;
 use bytes::Bytes;
 use http::header::{CACHE_CONTROL, CONTENT_TYPE};
 use http::{HeaderValue, Response, StatusCode};
-use meridian_config::load::{check, parse, read_text};
+use meridian_config::file::read_text;
+use meridian_config::load::{check, parse};
 use meridian_config::reload::{Changes, changes};
 use meridian_config::renamed::respell_reloaded;
 use meridian_config::role::Role;
@@ -254,9 +255,11 @@ fn refusal(error: &ReloadError) -> Response<Bytes> {
             let broken = found.iter().map(|one| Broken {
                 key: &one.key,
                 value: one.value.as_deref(),
-                rule: match one.line {
-                    Some(line) => format!("{} (line {line})", one.rule),
-                    None => one.rule.clone(),
+                rule: match (one.line, one.is_included) {
+                    (Some(line), true) => format!("{} (line {line} of {})", one.rule, one.file),
+                    (Some(line), false) => format!("{} (line {line})", one.rule),
+                    (None, true) => format!("{} (in {})", one.rule, one.file),
+                    (None, false) => one.rule.clone(),
                 },
             });
             ("the file is not valid: see violations".to_owned(), broken.collect())

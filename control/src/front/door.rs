@@ -15,7 +15,6 @@ use std::time::{Duration, Instant};
 use arc_swap::ArcSwap;
 use http::{Response, header};
 use meridian_config::control::Front;
-use meridian_config::network::Network;
 use meridian_config::units::{Address, NodeName};
 use meridian_control_node::http3::offer::Http3;
 use meridian_control_node::identity::Identity;
@@ -98,10 +97,9 @@ impl Door {
     /// Tells a client over HTTPS that this front door speaks HTTP/3 (`Alt-Svc`), in the place of what an origin says
     /// of itself. A proxy would tell its own clients.
     pub(super) fn announce<B>(&self, connection: &Connection, answer: &mut Response<B>) {
-        let is_proxy = |proxy: &Network| proxy.contains(connection.from());
         if let Some(http3) = &self.http3
             && connection.handshake().is_some()
-            && !self.config.trusted_proxies.iter().any(is_proxy)
+            && !self.config.trusted_proxies.contains(connection.from())
         {
             answer.headers_mut().insert(header::ALT_SVC, http3.announcement.clone());
         }

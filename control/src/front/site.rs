@@ -107,7 +107,7 @@ impl Answers for Site {
     type Body = Passed;
 
     fn trusts_proxy(&self, address: IpAddr) -> bool {
-        self.0.door.config.trusted_proxies.iter().any(|network| network.contains(address))
+        self.0.door.config.trusted_proxies.contains(address)
     }
 
     fn proxy_protocol(&self) -> ProxyProtocol {

@@ -444,7 +444,7 @@ impl Door {
             site_timeout: HumanDuration::secs(300),
             probe_timeout: HumanDuration::secs(300),
             secret_file: None,
-            trusted_proxies: Vec::new(),
+            trusted_proxies: Vec::new().into(),
             admin: any_port(),
             admin_hosts: Vec::new(),
             holder: None,

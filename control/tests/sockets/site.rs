@@ -138,7 +138,8 @@ impl Stage {
             config.site = Some("127.0.0.1:0".parse().unwrap());
             config.secret_file = Some(secret);
             config.tls = Some(tls);
-            config.trusted_proxies = proxies.iter().map(|text| text.parse().unwrap()).collect();
+            let proxies: Vec<_> = proxies.iter().map(|text| text.parse().unwrap()).collect();
+            config.trusted_proxies = proxies.into();
         })
         .await;
         eventually("both edges are known", async || {

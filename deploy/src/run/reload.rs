@@ -1,12 +1,12 @@
-//! When a node reads its configuration again: at SIGHUP, and after a change of the file if it has `watch = true`.
+//! When a node reads its configuration again: at SIGHUP, and with `watch = true` after a change of the file
+//! or of one that it includes.
 
 use std::convert::Infallible;
-use std::fs::{self, File};
-use std::io::{self, Read};
 use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
+use meridian_config::include::Fingerprint;
 use meridian_config::load::load;
 use meridian_config::role::Role;
 use meridian_control_node::reload::Reloads;
@@ -20,9 +20,6 @@ use crate::service_manager;
 /// Interval of the looks at a watched file.
 const LOOK: Duration = Duration::from_secs(1);
 
-/// So much of a file is compared: more than a configuration may have.
-const LARGEST: u64 = 2 << 20;
-
 /// A node that runs with the configuration in `file`.
 ///
 /// # Errors
@@ -34,24 +31,23 @@ pub(crate) fn from_file<C: Role + Clone + Send + 'static>(
 }
 
 /// What is in the file of a node that has just read it. Blocks.
-pub(super) fn read<C: Role + Clone + Send + 'static>(reloads: &Reloads<C>) -> Option<Vec<u8>> {
-    content(reloads.file()?).ok()
+pub(super) fn read<C: Role + Clone + Send + 'static>(reloads: &Reloads<C>) -> Option<Fingerprint> {
+    Fingerprint::take(reloads.file()?, None).ok()
 }
 
 /// Reloads when `asked` says so, and when the file has changed while `watches` says that it counts by itself. `read` is
 /// what the node has started with. Never completes.
 pub(super) async fn follow<C: Role + Clone + Send + 'static>(
     reloads: Arc<Reloads<C>>,
-    read: Option<Vec<u8>>,
+    read: Option<Fingerprint>,
     asked: Arc<Notify>,
     watches: fn(&C) -> bool,
 ) -> Infallible {
-    let mut watched = Watched::default();
-    watched.counts(read);
+    let mut watched = Watched { known: read.clone(), last: read };
     loop {
         tokio::select! {
             () = asked.notified() => {
-                watched.counts(seen(&reloads).await);
+                watched.counts(seen(&reloads, None).await);
                 service_manager::reloading();
                 reload(&reloads, "SIGHUP").await;
                 service_manager::reloaded();
@@ -59,7 +55,7 @@ pub(super) async fn follow<C: Role + Clone + Send + 'static>(
             // Also while the file is not watched: `POST /v1/reload` may change that.
             () = sleep(LOOK) => {
                 if reloads.look(watches) != Some(false)
-                    && seen(&reloads).await.is_some_and(|content| watched.saw(content))
+                    && seen(&reloads, watched.last.clone()).await.is_some_and(|content| watched.saw(content))
                 {
                     reload(&reloads, "watch").await;
                 }
@@ -74,30 +70,33 @@ async fn reload<C: Role + Clone + Send + 'static>(reloads: &Arc<Reloads<C>>, by:
 }
 
 /// What is in the file. `None`: there is none, or it is just being replaced.
-async fn seen<C: Role + Clone + Send + 'static>(reloads: &Reloads<C>) -> Option<Vec<u8>> {
+async fn seen<C: Role + Clone + Send + 'static>(
+    reloads: &Reloads<C>,
+    last: Option<Fingerprint>,
+) -> Option<Fingerprint> {
     let file = reloads.file()?.to_owned();
-    sys::blocking(move || content(&file).ok()).await.ok()?
+    sys::blocking(move || Fingerprint::take(&file, last).ok()).await.ok()?
 }
 
 /// A file that is looked at again and again. An editor may be writing it: a change counts when two looks have seen
 /// the same.
-#[derive(Debug, Default)]
-struct Watched {
+#[derive(Debug)]
+struct Watched<T> {
     /// What counts, or was refused.
-    known: Option<Vec<u8>>,
+    known: Option<T>,
     /// What the last look saw.
-    last: Option<Vec<u8>>,
+    last: Option<T>,
 }
 
-impl Watched {
+impl<T: Clone + PartialEq> Watched<T> {
     /// The node reads it now.
-    fn counts(&mut self, content: Option<Vec<u8>>) {
+    fn counts(&mut self, content: Option<T>) {
         self.known.clone_from(&content);
         self.last = content;
     }
 
     /// Whether `content` is a change that counts.
-    fn saw(&mut self, content: Vec<u8>) -> bool {
+    fn saw(&mut self, content: T) -> bool {
         let is_settled = self.last.as_ref() == Some(&content);
         let is_known = self.known.as_ref().is_none_or(|known| *known == content);
         if is_settled || self.known.is_none() {
@@ -108,22 +107,13 @@ impl Watched {
     }
 }
 
-fn content(file: &Path) -> io::Result<Vec<u8>> {
-    if !fs::metadata(file)?.is_file() {
-        return Err(io::ErrorKind::InvalidInput.into()); // a pipe is read once, and may block
-    }
-    let mut content = Vec::new();
-    File::open(file)?.take(LARGEST).read_to_end(&mut content)?;
-    Ok(content)
-}
-
 #[cfg(test)]
 mod tests {
     use super::Watched;
 
     #[test]
     fn a_file_counts_when_it_is_written() {
-        let mut watched = Watched::default();
+        let mut watched = Watched { known: None, last: None };
         let looks = [
             ("one", false), // what the node has started with
             ("one", false),
@@ -139,7 +129,7 @@ mod tests {
             ("", false),
         ];
         for (look, (content, counts)) in looks.into_iter().enumerate() {
-            assert_eq!(watched.saw(content.as_bytes().to_vec()), counts, "look {look}: {content}");
+            assert_eq!(watched.saw(content), counts, "look {look}: {content}");
         }
     }
 }

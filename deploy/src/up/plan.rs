@@ -241,7 +241,7 @@ impl Planner<'_> {
             site_timeout: HumanDuration::secs(300),
             probe_timeout: default_probe_timeout(),
             secret_file: Some(self.dir.node_secret_file()),
-            trusted_proxies: self.options.trusted_proxies.clone(),
+            trusted_proxies: self.options.trusted_proxies.clone().into(),
             proxy_protocol: ProxyProtocol::Optional,
             admin,
             admin_hosts: Vec::new(),
@@ -381,6 +381,8 @@ impl Planner<'_> {
             name: edge.name.clone(),
             region: region(edge.place),
             watch: false,
+            include: Vec::new(),
+            metrics: None,
             city: Some(edge.place.city.to_owned()),
             location: Some(edge.place.location),
             listen,
@@ -395,7 +397,7 @@ impl Planner<'_> {
             certificate: Vec::new(),
             accept: Accept {
                 drain_timeout: EDGE_DRAIN,
-                trusted_proxies: self.options.trusted_proxies.clone(),
+                trusted_proxies: self.options.trusted_proxies.clone().into(),
                 ..Accept::default()
             },
             geoip: GeoIp::default(),

@@ -2,7 +2,7 @@
 
 use std::net::IpAddr;
 
-use meridian_config::network::Network;
+use meridian_config::network_set::NetworkSet;
 use meridian_config::site_rule::networks::Networks as Config;
 
 use crate::countries::Country;
@@ -12,8 +12,8 @@ use crate::countries::Country;
 pub struct Networks {
     /// A stored rule with empty lists, which lets no client in.
     is_blank: bool,
-    allow: Box<[Network]>,
-    deny: Box<[Network]>,
+    allow: NetworkSet,
+    deny: NetworkSet,
     allow_countries: Box<[Country]>,
     deny_countries: Box<[Country]>,
 }
@@ -36,8 +36,8 @@ impl Networks {
             |codes: &[String]| codes.iter().filter_map(|code| Country::of(code)).collect();
         (!config.is_open()).then(|| Self {
             is_blank: config.is_blank,
-            allow: config.allow.as_slice().into(),
-            deny: config.deny.as_slice().into(),
+            allow: config.allow.clone(),
+            deny: config.deny.clone(),
             allow_countries: countries(&config.allow_countries),
             deny_countries: countries(&config.deny_countries),
         })
@@ -49,15 +49,14 @@ impl Networks {
         address: IpAddr,
         country: impl FnOnce() -> Option<Country>,
     ) -> Option<Denial> {
-        let is_in = |networks: &[Network]| networks.iter().any(|network| network.contains(address));
         let names_countries = !self.allow_countries.is_empty() || !self.deny_countries.is_empty();
         let country = names_countries.then(country).flatten();
         let is_of = |countries: &[Country]| country.is_some_and(|one| countries.contains(&one));
-        if is_in(&self.deny) || is_of(&self.deny_countries) {
+        if self.deny.contains(address) || is_of(&self.deny_countries) {
             return Some(Denial::Listed);
         }
         let is_open = !self.is_blank && self.allow.is_empty() && self.allow_countries.is_empty();
-        if is_open || is_in(&self.allow) || is_of(&self.allow_countries) {
+        if is_open || self.allow.contains(address) || is_of(&self.allow_countries) {
             return None;
         }
         let is_unknown = !self.allow_countries.is_empty() && country.is_none();

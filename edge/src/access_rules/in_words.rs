@@ -5,6 +5,9 @@ use meridian_config::site_rule::SiteRule;
 
 use crate::access_rules::{passwords, signed};
 
+/// Max number of networks that are shown of one list.
+const MAX_NETWORKS: usize = 20;
+
 /// In the order in which they come.
 pub(crate) fn in_words(rule: &SiteRule) -> Vec<String> {
     let redirect = rule.redirect.as_ref().map(|redirect| match redirect.to.as_str() {
@@ -16,11 +19,10 @@ pub(crate) fn in_words(rule: &SiteRule) -> Vec<String> {
         to => format!("rewrite to {to}"),
     });
     let networks = rule.networks.as_ref().map(|networks| {
-        let plain = |list: &[Network]| list.iter().map(ToString::to_string).collect();
         let lists = [
-            ("only from", plain(&networks.allow)),
+            ("only from", list_networks(&networks.allow)),
             ("only from", networks.allow_countries.clone()),
-            ("not from", plain(&networks.deny)),
+            ("not from", list_networks(&networks.deny)),
             ("not from", networks.deny_countries.clone()),
         ];
         let words = lists.into_iter().filter_map(|(words, list): (_, Vec<String>)| {
@@ -44,6 +46,12 @@ pub(crate) fn in_words(rule: &SiteRule) -> Vec<String> {
     let (signed, passwords) = (signed::words(rule), passwords::words(rule));
     let all = [networks, cors, signed, passwords, redirect, rewrite, fields, pages];
     all.into_iter().flatten().collect()
+}
+
+fn list_networks(networks: &[Network]) -> Vec<String> {
+    let hidden = networks.len().saturating_sub(MAX_NETWORKS);
+    let shown = networks.iter().take(MAX_NETWORKS).map(ToString::to_string);
+    shown.chain((hidden > 0).then(|| format!("and {hidden} more"))).collect()
 }
 
 fn or(before: &str, text: &str, without: &str) -> String {

@@ -7,19 +7,32 @@ use prometheus_client::metrics::MetricType;
 use prometheus_client::metrics::counter::ConstCounter;
 use prometheus_client::registry::Unit;
 
+use crate::admin::series_limit::{Labels, SeriesLimit};
 use crate::functions::record::Ending;
 use crate::functions::version::short;
 use crate::site::Sites;
 
-pub(super) fn encode(sites: &Sites, encoder: &mut DescriptorEncoder<'_>) -> fmt::Result {
-    let functions = || {
-        let all = sites.all().iter();
-        all.filter_map(|site| Some((site.name.as_str(), site.function.as_deref()?)))
-    };
-    if functions().next().is_none() {
+pub(super) fn encode(
+    sites: &Sites,
+    limit: &mut SeriesLimit,
+    encoder: &mut DescriptorEncoder<'_>,
+) -> fmt::Result {
+    let functions: Vec<_> = sites
+        .all()
+        .iter()
+        .filter_map(|site| Some((site.name.as_str(), site.function.as_ref()?.record.versions())))
+        .collect();
+    if functions.is_empty() {
         return Ok(());
     }
-    let mut metric = encoder.encode_descriptor(
+    let versions = || {
+        functions.iter().flat_map(|(site, versions)| {
+            versions.iter().map(|(name, counters)| {
+                (Labels::new(site).with_part("version", short(name)), counters)
+            })
+        })
+    };
+    let metric = encoder.encode_descriptor(
         "edge_function_requests",
         "Requests to the function of a site, by version and outcome. A rise of threw: `meridian \
          function logs` has the errors. A rise of stopped, memory or shed: it exceeds its limits \
@@ -27,28 +40,19 @@ pub(super) fn encode(sites: &Sites, encoder: &mut DescriptorEncoder<'_>) -> fmt:
         None,
         MetricType::Counter,
     )?;
-    for (site, function) in functions() {
-        for (name, counters) in function.record.versions() {
-            for ending in Ending::ALL {
-                let labels =
-                    [("site", site), ("version", short(&name)), ("outcome", ending.token())];
-                let count = ConstCounter::new(counters.of(ending));
-                count.encode(metric.encode_family(&labels)?)?;
-            }
-        }
-    }
+    let rows = versions().flat_map(|(labels, counters)| {
+        Ending::ALL.map(|ending| (labels.with_kind("outcome", ending.token()), counters.of(ending)))
+    });
+    limit.encode_counters("edge_function_requests", metric, rows)?;
     let mut metric = encoder.encode_descriptor(
         "edge_function_cpu",
         "CPU time of the function of a site, by version. Not included in the CPU time of the edge",
         Some(&Unit::Seconds),
         MetricType::Counter,
     )?;
-    for (site, function) in functions() {
-        for (name, counters) in function.record.versions() {
-            let labels = [("site", site), ("version", short(&name))];
-            let time = ConstCounter::new(counters.time().as_secs_f64());
-            time.encode(metric.encode_family(&labels)?)?;
-        }
+    let rows = versions().map(|(labels, counters)| (labels, [counters.time().as_secs_f64()]));
+    for (labels, [seconds]) in limit.fold_counters("edge_function_cpu", rows) {
+        ConstCounter::new(seconds).encode(metric.encode_family(&labels)?)?;
     }
     Ok(())
 }

@@ -4,39 +4,44 @@ use std::fmt;
 use std::sync::atomic::Ordering;
 
 use meridian_edge_access::limit::decide::Limit;
-use prometheus_client::encoding::{DescriptorEncoder, EncodeMetric};
+use prometheus_client::encoding::DescriptorEncoder;
 use prometheus_client::metrics::MetricType;
-use prometheus_client::metrics::counter::ConstCounter;
-use prometheus_client::metrics::gauge::ConstGauge;
 
+use crate::admin::series_limit::{Labels, SeriesLimit};
 use crate::site::Sites;
 
 /// Nothing for sites without limits.
-pub(crate) fn encode(sites: &Sites, encoder: &mut DescriptorEncoder<'_>) -> fmt::Result {
+pub(crate) fn encode(
+    sites: &Sites,
+    series: &mut SeriesLimit,
+    encoder: &mut DescriptorEncoder<'_>,
+) -> fmt::Result {
     let limits = || {
         let sites = sites.all().iter();
-        sites.flat_map(|site| site.limits().map(|limit| (site.name.as_str(), limit)))
+        sites.flat_map(|site| {
+            site.limits()
+                .map(|limit| (Labels::new(&site.name).with_part("limit", &limit.name), limit))
+        })
     };
     if limits().next().is_none() {
         return Ok(());
     }
-    let mut metric = encoder.encode_descriptor(
+    let metric = encoder.encode_descriptor(
         "edge_limit_refusals",
         "Requests refused by a rate limit of a site: too many per period (rate), or too many in \
          flight. A rise: a client sends too many requests, or the limit is too strict",
         None,
         MetricType::Counter,
     )?;
-    for (site, limit) in limits() {
+    let rows = limits().flat_map(|(labels, limit)| {
         let counts = limit.counts();
-        for (reason, count) in [("rate", &counts.over_rate), ("in_flight", &counts.over_in_flight)]
-        {
-            let labels = [("site", site), ("limit", &*limit.name), ("reason", reason)];
-            let value = ConstCounter::new(count.load(Ordering::Relaxed));
-            value.encode(metric.encode_family(&labels)?)?;
-        }
-    }
-    let mut metric = encoder.encode_descriptor(
+        let reasons = [("rate", &counts.over_rate), ("in_flight", &counts.over_in_flight)];
+        reasons.map(|(reason, count)| {
+            (labels.with_kind("reason", reason), count.load(Ordering::Relaxed))
+        })
+    });
+    series.encode_counters("edge_limit_refusals", metric, rows)?;
+    let metric = encoder.encode_descriptor(
         "edge_limit_shared",
         "Requests counted in the shared overflow counter because max_counters was reached. A rise: \
          many clients at once, or one that requests random paths. A higher max_counters takes \
@@ -44,10 +49,9 @@ pub(crate) fn encode(sites: &Sites, encoder: &mut DescriptorEncoder<'_>) -> fmt:
         None,
         MetricType::Counter,
     )?;
-    for (site, limit) in limits() {
-        let value = ConstCounter::new(limit.counts().shared.load(Ordering::Relaxed));
-        value.encode(metric.encode_family(&[("site", site), ("limit", &*limit.name)])?)?;
-    }
+    let rows =
+        limits().map(|(labels, limit)| (labels, limit.counts().shared.load(Ordering::Relaxed)));
+    series.encode_counters("edge_limit_shared", metric, rows)?;
     type Gauge = (&'static str, &'static str, fn(&Limit) -> usize);
     let gauges: [Gauge; 2] = [
         (
@@ -61,11 +65,9 @@ pub(crate) fn encode(sites: &Sites, encoder: &mut DescriptorEncoder<'_>) -> fmt:
         }),
     ];
     for (name, help, read) in gauges {
-        let mut metric = encoder.encode_descriptor(name, help, None, MetricType::Gauge)?;
-        for (site, limit) in limits() {
-            let value = ConstGauge::new(u64::try_from(read(limit)).unwrap_or(u64::MAX));
-            value.encode(metric.encode_family(&[("site", site), ("limit", &*limit.name)])?)?;
-        }
+        let metric = encoder.encode_descriptor(name, help, None, MetricType::Gauge)?;
+        let rows = limits().map(|(labels, limit)| (labels, read(limit) as u64));
+        series.encode_gauges(metric, rows, |_, a, b| a + b)?;
     }
     Ok(())
 }

@@ -4,6 +4,7 @@
 
 mod control_plane;
 pub(crate) mod estimate;
+mod origins;
 
 use std::fmt;
 use std::sync::Arc;
@@ -11,8 +12,9 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 use meridian_control_node::traces;
 use meridian_edge_rules::coding::Coding;
+use parking_lot::Mutex;
 use prometheus_client::collector::Collector;
-use prometheus_client::encoding::{DescriptorEncoder, EncodeMetric, MetricEncoder};
+use prometheus_client::encoding::{DescriptorEncoder, EncodeMetric};
 use prometheus_client::metrics::MetricType;
 use prometheus_client::metrics::counter::ConstCounter;
 use prometheus_client::metrics::gauge::ConstGauge;
@@ -24,27 +26,32 @@ use crate::admin::limit_metrics;
 use crate::admin::memory_metrics;
 use crate::admin::response_metrics;
 use crate::admin::seed_metrics;
+use crate::admin::series_limit::{Labels, SeriesLimit};
 use crate::admin::shield_metrics;
 use crate::admin::tls_metrics;
 use crate::downstream::connection::Overdue;
-use crate::error::FetchError;
 use crate::site::outcome::Outcome;
 use crate::state::Edge;
 use crate::sys::process_metrics;
-use crate::upstream::Upstream;
-use crate::upstream::resilience::breaker::{Phase, Reason};
-use crate::upstream::resilience::guard::Guard;
 
 /// A registry that reads the counters of `edge` on each request.
 pub(crate) fn registry(edge: Arc<Edge>) -> Registry {
     let mut registry = Registry::default();
     registry.register_collector(Box::new(process_metrics::Reader(Arc::clone(&edge.runtimes))));
-    registry.register_collector(Box::new(Reader(edge)));
+    let max = edge.settings().max_label_values;
+    let limits =
+        Limits { sites: SeriesLimit::new("site", max), origins: SeriesLimit::new("upstream", max) };
+    registry.register_collector(Box::new(Reader(edge, Mutex::new(limits))));
     traces::register(registry.sub_registry_with_prefix("edge"));
     registry
 }
 
-struct Reader(Arc<Edge>);
+struct Reader(Arc<Edge>, Mutex<Limits>);
+
+struct Limits {
+    sites: SeriesLimit,
+    origins: SeriesLimit,
+}
 
 impl fmt::Debug for Reader {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
@@ -54,12 +61,15 @@ impl fmt::Debug for Reader {
 
 impl Collector for Reader {
     fn encode(&self, mut encoder: DescriptorEncoder<'_>) -> fmt::Result {
-        self.requests(&mut encoder)?;
-        response_metrics::encode(&self.0.sites.load(), self.0.access.lost(), &mut encoder)?;
-        limit_metrics::encode(&self.0.sites.load(), &mut encoder)?;
+        let (mut limits, sites) = (self.1.lock(), self.0.sites.load_full());
+        limits.sites.update_owners(sites.all().iter().map(|site| site.name.as_str()));
+        self.requests(&mut limits.sites, &mut encoder)?;
+        response_metrics::encode(&sites, &mut limits.sites, self.0.access.lost(), &mut encoder)?;
+        limit_metrics::encode(&sites, &mut limits.sites, &mut encoder)?;
         self.connections(&mut encoder)?;
         if let Some(tls) = &self.0.tls {
-            tls_metrics::encode(tls, self.0.clock.now().wall, &mut encoder)?;
+            let max_names = self.0.settings().max_label_values;
+            tls_metrics::encode(tls, max_names, self.0.clock.now().wall, &mut encoder)?;
         }
         if let Some(expires) = self.0.certificate.expires() {
             tls_metrics::encode_own(expires, self.0.clock.now().wall, &mut encoder)?;
@@ -71,23 +81,17 @@ impl Collector for Reader {
         }
         self.estimate(&mut encoder)?;
         self.compression(&mut encoder)?;
-        self.upstreams(&mut encoder)?;
-        self.guards(&mut encoder)?;
-        self.breakers(&mut encoder)?;
+        self.encode_origins(&mut limits.origins, &mut encoder)?;
         self.purges(&mut encoder)?;
         memory_metrics::encode(&self.0.memory.status.lock().clone(), &mut encoder)?;
-        function_metrics::encode(&self.0.sites.load(), &mut encoder)?;
+        function_metrics::encode(&sites, &mut limits.sites, &mut encoder)?;
         let pinned = self.0.store.counts().pinned;
         seed_metrics::encode(&self.0.pulls.counters, pinned, &mut encoder)?;
         if let Some(nodes) = &self.0.nodes {
             shield_metrics::encode(&nodes.counters, &mut encoder)?;
         }
-        self.control(&mut encoder)
+        self.control(&mut limits.sites, &mut encoder)
     }
-}
-
-fn total(values: impl Iterator<Item = u64>) -> ConstCounter<u64> {
-    ConstCounter::new(values.sum())
 }
 
 pub(crate) fn load(value: &AtomicU64) -> u64 {
@@ -111,34 +115,38 @@ fn gauge(
 }
 
 impl Reader {
-    fn requests(&self, encoder: &mut DescriptorEncoder<'_>) -> fmt::Result {
+    fn requests(
+        &self,
+        limit: &mut SeriesLimit,
+        encoder: &mut DescriptorEncoder<'_>,
+    ) -> fmt::Result {
         let sites = self.0.sites.load();
-        let mut metric = encoder.encode_descriptor(
+        let metric = encoder.encode_descriptor(
             "edge_requests",
             "Answered requests by site and cache outcome. A rise of uri-miss or stale with a \
              constant number of hits: the cache is too small, or TTLs are too short",
             None,
             MetricType::Counter,
         )?;
-        for site in sites.all() {
-            for outcome in Outcome::ALL {
-                let value = site.counters.iter().map(|core| core.outcome(outcome));
-                let labels = [("site", site.name.as_str()), ("cache", outcome.token())];
-                total(value).encode(metric.encode_family(&labels)?)?;
-            }
-        }
-        let mut metric = encoder.encode_descriptor(
+        let rows = sites.all().iter().flat_map(|site| {
+            Outcome::ALL.map(|outcome| {
+                let value = site.counters.iter().map(|core| core.outcome(outcome)).sum::<u64>();
+                (Labels::new(&site.name).with_kind("cache", outcome.token()), value)
+            })
+        });
+        limit.encode_counters("edge_requests", metric, rows)?;
+        let metric = encoder.encode_descriptor(
             "edge_server_errors",
             "Responses with a status of 500 or more, from the origin or the edge itself. \
              edge_fetch_errors_total has the reason",
             None,
             MetricType::Counter,
         )?;
-        for site in sites.all() {
-            let value = site.counters.iter().map(|core| load(&core.server_errors));
-            let labels = [("site", site.name.as_str())];
-            total(value).encode(metric.encode_family(&labels)?)?;
-        }
+        let rows = sites.all().iter().map(|site| {
+            let value = site.counters.iter().map(|core| load(&core.server_errors)).sum::<u64>();
+            (Labels::new(&site.name), value)
+        });
+        limit.encode_counters("edge_server_errors", metric, rows)?;
         counter(
             encoder,
             "edge_misdirected_requests",
@@ -315,189 +323,6 @@ impl Reader {
             None,
             compressor.length(),
         )
-    }
-
-    fn upstreams(&self, encoder: &mut DescriptorEncoder<'_>) -> fmt::Result {
-        type Read = fn(&Upstream) -> u64;
-        let counters: [(&str, &str, Read); 3] = [
-            (
-                "edge_upstream_requests",
-                "Attempts at an origin, including connects, retries and replays",
-                |upstream| load(&upstream.counters.requests),
-            ),
-            ("edge_upstream_body_bytes", "Body bytes received from an origin", |upstream| {
-                load(&upstream.counters.body_bytes)
-            }),
-            (
-                "edge_upstream_connections_opened",
-                "Connections opened to an origin. Near the count of requests: it closes them after each request",
-                |upstream| load(&upstream.counters.connections),
-            ),
-        ];
-        for (name, help, read) in counters {
-            let metric = encoder.encode_descriptor(name, help, None, MetricType::Counter)?;
-            self.each_upstream(metric, |upstream| ConstCounter::new(read(upstream)))?;
-        }
-        let gauges: [(&str, &str, Read); 3] = [
-            (
-                "edge_upstream_in_flight",
-                "Requests in flight to an origin. At its max_requests, further ones wait",
-                |upstream| u64::from(upstream.bulkhead.in_flight()),
-            ),
-            (
-                "edge_upstream_queue",
-                "Requests that wait for an origin. At its max_queue, further ones are shed with 503",
-                |upstream| u64::from(upstream.bulkhead.waiting()),
-            ),
-            ("edge_upstream_idle_connections", "Idle connections to an origin", |upstream| {
-                upstream.idle() as u64
-            }),
-        ];
-        for (name, help, read) in gauges {
-            let metric = encoder.encode_descriptor(name, help, None, MetricType::Gauge)?;
-            self.each_upstream(metric, |upstream| ConstGauge::new(read(upstream)))?;
-        }
-        let mut metric = encoder.encode_descriptor(
-            "edge_fetch_errors",
-            "Requests without a usable response by origin and reason (RFC 9209 §2.3). Check the \
-             origin, then the network to it",
-            None,
-            MetricType::Counter,
-        )?;
-        for upstream in &self.0.settings().upstreams {
-            for (token, count) in FetchError::TOKENS.iter().zip(&upstream.counters.errors) {
-                let labels = [("upstream", upstream.name.as_str()), ("error", *token)];
-                ConstCounter::new(load(count)).encode(metric.encode_family(&labels)?)?;
-            }
-        }
-        Ok(())
-    }
-
-    /// Metrics of retries, health checks, deadlines and breakers.
-    fn guards(&self, encoder: &mut DescriptorEncoder<'_>) -> fmt::Result {
-        type Read = fn(&Guard) -> u64;
-        let counters: [(&str, &str, Read); 6] = [
-            (
-                "edge_upstream_asked",
-                "Requests to an origin, without retries and replays. The ratio of attempts to \
-                 these is the amplification",
-                |guard| load(&guard.counters.asked),
-            ),
-            (
-                "edge_upstream_retries",
-                "Retried requests. A rise: the origin fails now and then",
-                |guard| load(&guard.counters.retried),
-            ),
-            (
-                "edge_upstream_retries_denied",
-                "Retries that the budget refused. A rise: the origin fails all the time",
-                |guard| load(&guard.counters.unbudgeted),
-            ),
-            (
-                "edge_upstream_replays",
-                "Requests sent again because a reused connection had closed. A rise: the origin \
-                 closes idle connections before idle_timeout, without announcing it",
-                |guard| load(&guard.counters.replayed),
-            ),
-            (
-                "edge_breaker_refusals",
-                "Requests that an open breaker rejected. Clients got a stale response or a 503. \
-                 Check the origin",
-                |guard| load(&guard.counters.refused),
-            ),
-            (
-                "edge_upstream_failed_checks",
-                "Failed health checks. Look at the origin and at health.path",
-                |guard| load(&guard.counters.checks_failed),
-            ),
-        ];
-        for (name, help, read) in counters {
-            let metric = encoder.encode_descriptor(name, help, None, MetricType::Counter)?;
-            self.each_upstream(metric, |upstream| ConstCounter::new(read(&upstream.guard)))?;
-        }
-        let now = self.0.clock.mono();
-        let metric = encoder.encode_descriptor(
-            "edge_upstream_up",
-            "1 while an origin is healthy, else 0: it is used last",
-            None,
-            MetricType::Gauge,
-        )?;
-        self.each_upstream(metric, |upstream| {
-            ConstGauge::new(u64::from(upstream.guard.is_up(now)))
-        })?;
-        let metric = encoder.encode_descriptor(
-            "edge_upstream_first_byte_timeout",
-            "Timeout for the response headers. If it is adaptive, a rise means a slower origin",
-            Some(&Unit::Seconds),
-            MetricType::Gauge,
-        )?;
-        self.each_upstream(metric, |upstream| {
-            ConstGauge::new(upstream.guard.first_byte(now).as_secs_f64())
-        })
-    }
-
-    fn breakers(&self, encoder: &mut DescriptorEncoder<'_>) -> fmt::Result {
-        let mut metric = encoder.encode_descriptor(
-            "edge_breaker_state",
-            "1 for the current state of an origin's breaker, 0 for the others. Open: the origin \
-             gets no requests",
-            None,
-            MetricType::Gauge,
-        )?;
-        let now = self.0.clock.mono();
-        for upstream in &self.0.settings().upstreams {
-            let breaker = upstream.guard.breaker(now);
-            for state in Phase::ALL {
-                let labels = [("upstream", upstream.name.as_str()), ("state", state.token())];
-                let is = ConstGauge::new(u64::from(state == breaker.phase));
-                is.encode(metric.encode_family(&labels)?)?;
-            }
-        }
-        let mut metric = encoder.encode_descriptor(
-            "edge_breaker_reason",
-            "1 for the reason of the last transition of an origin's breaker, 0 for the others",
-            None,
-            MetricType::Gauge,
-        )?;
-        for upstream in &self.0.settings().upstreams {
-            let why = upstream.guard.breaker(now).why;
-            for reason in Reason::ALL {
-                let labels = [("upstream", upstream.name.as_str()), ("reason", reason.token())];
-                let is = ConstGauge::new(u64::from(Some(reason) == why));
-                is.encode(metric.encode_family(&labels)?)?;
-            }
-        }
-        let mut metric = encoder.encode_descriptor(
-            "edge_breaker_changes",
-            "Transitions of an origin's breaker by reason. A steady rise: the origin is unstable",
-            None,
-            MetricType::Counter,
-        )?;
-        for upstream in &self.0.settings().upstreams {
-            for (reason, count) in Reason::ALL.iter().zip(&upstream.guard.counters.changes) {
-                let labels = [("upstream", upstream.name.as_str()), ("reason", reason.token())];
-                ConstCounter::new(load(count)).encode(metric.encode_family(&labels)?)?;
-            }
-        }
-        let metric = encoder.encode_descriptor(
-            "edge_breaker_probes",
-            "Requests that a half-open breaker let through to test the origin",
-            None,
-            MetricType::Counter,
-        )?;
-        self.each_upstream(metric, |upstream| ConstCounter::new(upstream.guard.breaker(now).probes))
-    }
-
-    fn each_upstream<M: EncodeMetric>(
-        &self,
-        mut metric: MetricEncoder<'_>,
-        read: impl Fn(&Upstream) -> M,
-    ) -> fmt::Result {
-        for upstream in &self.0.settings().upstreams {
-            let labels = [("upstream", upstream.name.as_str())];
-            read(upstream).encode(metric.encode_family(&labels)?)?;
-        }
-        Ok(())
     }
 
     fn purges(&self, encoder: &mut DescriptorEncoder<'_>) -> fmt::Result {

@@ -3,19 +3,26 @@
 use std::fmt;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::Duration;
 
 use prometheus_client::encoding::{DescriptorEncoder, EncodeMetric, NoLabelSet};
 use prometheus_client::metrics::MetricType;
 use prometheus_client::metrics::counter::ConstCounter;
 use prometheus_client::registry::Unit;
 
+use crate::admin::series_limit::{Labels, SeriesLimit, to_count};
 use crate::site::counters::SiteCounters;
 use crate::site::response_counters::{Durations, LIMITS, STATUSES};
 use crate::site::{Site, Sites};
 
-pub(super) fn encode(sites: &Sites, lost: u64, encoder: &mut DescriptorEncoder<'_>) -> fmt::Result {
-    responses(sites, encoder)?;
-    durations(sites, encoder)?;
+pub(super) fn encode(
+    sites: &Sites,
+    limit: &mut SeriesLimit,
+    lost: u64,
+    encoder: &mut DescriptorEncoder<'_>,
+) -> fmt::Result {
+    responses(sites, limit, encoder)?;
+    durations(sites, limit, encoder)?;
     let metric = encoder.encode_descriptor(
         "edge_access_log_lost",
         "Access log lines that were not written. A rise: the disk is full, the file cannot be \
@@ -30,37 +37,46 @@ fn read(count: &AtomicU64) -> u64 {
     count.load(Ordering::Relaxed)
 }
 
-fn responses(sites: &Sites, encoder: &mut DescriptorEncoder<'_>) -> fmt::Result {
-    let mut metric = encoder.encode_descriptor(
+fn responses(
+    sites: &Sites,
+    limit: &mut SeriesLimit,
+    encoder: &mut DescriptorEncoder<'_>,
+) -> fmt::Result {
+    let metric = encoder.encode_descriptor(
         "edge_responses",
         "Responses to clients by site and status class. A rise of 5xx: edge_fetch_errors_total has \
          the reason. A rise of 4xx: links are broken, or clients are refused",
         None,
         MetricType::Counter,
     )?;
-    for site in sites.all() {
-        for (at, class) in STATUSES.into_iter().enumerate() {
+    let rows = sites.all().iter().flat_map(|site| {
+        STATUSES.into_iter().enumerate().map(move |(at, class)| {
             let count = |core: &Arc<SiteCounters>| core.responses.statuses.get(at).map_or(0, read);
-            let labels = [("site", site.name.as_str()), ("status", class)];
-            let count = ConstCounter::new(site.counters.iter().map(count).sum::<u64>());
-            count.encode(metric.encode_family(&labels)?)?;
-        }
-    }
-    let mut metric = encoder.encode_descriptor(
+            (
+                Labels::new(&site.name).with_kind("status", class),
+                site.counters.iter().map(count).sum::<u64>(),
+            )
+        })
+    });
+    limit.encode_counters("edge_responses", metric, rows)?;
+    let metric = encoder.encode_descriptor(
         "edge_sent",
         "Body bytes sent to clients, by site, including tunnels",
         Some(&Unit::Bytes),
         MetricType::Counter,
     )?;
-    for site in sites.all() {
+    let rows = sites.all().iter().map(|site| {
         let sent = site.counters.iter().map(|core| read(&core.responses.sent)).sum::<u64>();
-        let labels = [("site", site.name.as_str())];
-        ConstCounter::new(sent).encode(metric.encode_family(&labels)?)?;
-    }
-    Ok(())
+        (Labels::new(&site.name), sent)
+    });
+    limit.encode_counters("edge_sent", metric, rows)
 }
 
-fn durations(sites: &Sites, encoder: &mut DescriptorEncoder<'_>) -> fmt::Result {
+fn durations(
+    sites: &Sites,
+    limit: &mut SeriesLimit,
+    encoder: &mut DescriptorEncoder<'_>,
+) -> fmt::Result {
     let mut metric = encoder.encode_descriptor(
         "edge_request_duration",
         "Time from a request to the last byte of its response, by site; hit: from the cache, miss: \
@@ -72,29 +88,29 @@ fn durations(sites: &Sites, encoder: &mut DescriptorEncoder<'_>) -> fmt::Result 
     type Read = fn(&SiteCounters) -> &Durations;
     let kinds: [(&str, Read); 2] =
         [("hit", |core| &core.responses.hits), ("miss", |core| &core.responses.misses)];
-    for site in sites.all() {
-        for (cache, kind) in kinds {
-            let (sum, classes) = added(site, kind);
-            let labels = [("site", site.name.as_str()), ("cache", cache)];
-            let count = classes.iter().map(|(_, count)| count).sum();
-            let mut metric = metric.encode_family(&labels)?;
-            metric.encode_histogram::<NoLabelSet>(sum, count, &classes, None)?;
-        }
+    let rows = sites.all().iter().flat_map(|site| {
+        kinds.map(|(cache, kind)| {
+            (Labels::new(&site.name).with_kind("cache", cache), added(site, kind))
+        })
+    });
+    for (labels, [sum, counts @ ..]) in limit.fold_counters("edge_request_duration", rows) {
+        let bounds = LIMITS.iter().map(Duration::as_secs_f64).chain([f64::INFINITY]);
+        let classes: Vec<(f64, u64)> = bounds.zip(counts.map(to_count)).collect();
+        let count = classes.iter().map(|(_, count)| count).sum();
+        metric
+            .encode_family(&labels)?
+            .encode_histogram::<NoLabelSet>(sum, count, &classes, None)?;
     }
     Ok(())
 }
 
-/// The sum of all cores, and their counts with the limit of each class.
-fn added(site: &Site, read: fn(&SiteCounters) -> &Durations) -> (f64, Vec<(f64, u64)>) {
-    let limits = LIMITS.iter().map(|limit| limit.as_secs_f64()).chain([f64::INFINITY]);
-    let mut classes: Vec<(f64, u64)> = limits.map(|limit| (limit, 0)).collect();
-    let mut sum = 0.0;
+/// The seconds of all cores, followed by the count of each class.
+fn added(site: &Site, read: fn(&SiteCounters) -> &Durations) -> [f64; LIMITS.len() + 2] {
+    let mut totals = [0.0; LIMITS.len() + 2];
     for core in site.counters.iter() {
         let (seconds, counts) = read(core).read();
-        sum += seconds;
-        for ((_, total), count) in classes.iter_mut().zip(counts) {
-            *total += count;
-        }
+        let values = [seconds].into_iter().chain(counts.map(|count| count as f64));
+        totals.iter_mut().zip(values).for_each(|(total, value)| *total += value);
     }
-    (sum, classes)
+    totals
 }

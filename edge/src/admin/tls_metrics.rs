@@ -11,10 +11,12 @@ use prometheus_client::metrics::counter::ConstCounter;
 use prometheus_client::metrics::gauge::ConstGauge;
 use prometheus_client::registry::Unit;
 
+use crate::admin::series_limit::OTHER;
 use crate::tls::{Ending, Tls, since_1970};
 
 pub(crate) fn encode(
     tls: &Tls,
+    max_names: usize,
     now: SystemTime,
     encoder: &mut DescriptorEncoder<'_>,
 ) -> fmt::Result {
@@ -46,7 +48,14 @@ pub(crate) fn encode(
         MetricType::Gauge,
     )?;
     let now = since_1970(now).as_secs_f64();
-    for (name, expires) in tls.names.expiries() {
+    let mut expiries: Vec<_> = tls.names.expiries().into_iter().collect();
+    if expiries.len() > max_names {
+        // Alerts need the names that expire first.
+        expiries.sort_by_key(|(_, expires)| *expires);
+        let other = expiries.drain(max_names..).next();
+        expiries.extend(other.map(|(_, expires)| (OTHER.to_owned(), expires)));
+    }
+    for (name, expires) in expiries {
         let labels = [("name", name.as_str())];
         ConstGauge::new(expires.as_secs_f64() - now).encode(metric.encode_family(&labels)?)?;
     }

@@ -323,7 +323,7 @@ async fn client_of<H: Handler>(
     peer: SocketAddr,
     early: &mut BytesMut,
 ) -> Option<SocketAddr> {
-    if !limits.trusted_proxies.iter().any(|proxy| proxy.contains(peer.ip())) {
+    if !limits.trusted_proxies.contains(peer.ip()) {
         return Some(peer);
     }
     let mode = match limits.proxy_protocol {

@@ -17,6 +17,7 @@ mod output;
 mod queue;
 mod writer;
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::thread;
@@ -128,7 +129,9 @@ impl AccessLog {
     pub(crate) fn mask<'s>(&self, sites: impl IntoIterator<Item = &'s Site>) {
         let rules = sites.into_iter().flat_map(|site| &site.rule);
         let names = rules.filter_map(|rule| Some(rule.signed.as_ref()?.parameter.clone()));
-        self.desk.signatures.store(Arc::new(names.collect()));
+        // Sorted and unique, because each logged parameter is looked up in them.
+        let names: BTreeSet<String> = names.collect();
+        self.desk.signatures.store(Arc::new(names.into_iter().collect()));
     }
 
     /// The logs that want a line of the next request at this core, if any does.

@@ -36,6 +36,8 @@ pub(crate) struct Settings {
     pub(crate) upstreams: Vec<Arc<Upstream>>,
     /// The upstreams that are asked before the origins.
     pub(crate) shields: Shields,
+    /// `metrics.max_label_values`.
+    pub(crate) max_label_values: usize,
     /// The tokens of operators.
     pub(crate) tokens: Arc<Tokens>,
     /// Where the countries of clients are known from.
@@ -105,7 +107,9 @@ impl Settings {
         upstreams: Vec<Arc<Upstream>>,
         countries: Arc<ClientCountries>,
     ) -> Result<Self, RunError> {
+        let max_label_values = config.metrics.clone().unwrap_or_default().max_label_values;
         Ok(Self {
+            max_label_values: usize::try_from(max_label_values.get()).unwrap_or(usize::MAX),
             silence: silence(&config.accept, &upstreams),
             accept: Arc::new(config.accept.clone()),
             cache: config.cache.clone(),
@@ -119,7 +123,7 @@ impl Settings {
 
     /// Whether `peer` is one of `accept.trusted_proxies`.
     pub(crate) fn trusts(&self, peer: IpAddr) -> bool {
-        self.accept.trusted_proxies.iter().any(|network| network.contains(peer))
+        self.accept.trusted_proxies.contains(peer)
     }
 }
 

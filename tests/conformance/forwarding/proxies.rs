@@ -15,7 +15,7 @@ const REAL_IP: (&str, &str) = ("x-real-ip", "192.0.2.7");
 
 #[expect(clippy::unwrap_used, reason = "a panic is a test's verdict")]
 fn trust_loopback(edge: &mut Edge) {
-    edge.accept.trusted_proxies = vec!["127.0.0.0/8".parse().unwrap()];
+    edge.accept.trusted_proxies = vec!["127.0.0.0/8".parse().unwrap()].into();
 }
 
 /// Serves a cacheable page with the port and prefix that the origin got.

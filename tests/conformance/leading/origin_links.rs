@@ -215,7 +215,7 @@ async fn the_prefix_of_a_proxy_stays_before_the_mapped_path() {
     origin.script("/b/x", redirect_to("/shop/b/y"));
     let edge = EdgeProcess::start(&origin, |edge| {
         configure(edge);
-        edge.accept.trusted_proxies = vec!["127.0.0.0/8".parse().unwrap()];
+        edge.accept.trusted_proxies = vec!["127.0.0.0/8".parse().unwrap()].into();
     })
     .await;
     let url = format!("{}/a/x", edge.url());

@@ -97,7 +97,7 @@ async fn a_strict_edge_takes_no_token_in_clear_text_from_elsewhere() {
     let edge = EdgeProcess::start(&origin, |edge| {
         edge.token = tokens(&home);
         edge.identity = Some(Identity { own, authority, strict: true });
-        edge.accept.trusted_proxies = vec!["127.0.0.0/8".parse().unwrap()];
+        edge.accept.trusted_proxies = vec!["127.0.0.0/8".parse().unwrap()].into();
     })
     .await;
     let request = format!(

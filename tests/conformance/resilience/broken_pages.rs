@@ -14,7 +14,7 @@ use tokio::task::JoinSet;
 
 /// Clients are who they say they are, failures are not shared, and what is open stays so.
 fn patient(edge: &mut Edge) {
-    edge.accept.trusted_proxies = vec!["127.0.0.1".parse().unwrap()];
+    edge.accept.trusted_proxies = vec!["127.0.0.1".parse().unwrap()].into();
     edge.site[0].failure_ttl = Some(HumanDuration::millis(0));
     edge.origin[0].retry.enabled = Some(false);
     edge.origin[0].breaker.cool_down = HumanDuration::secs(600);

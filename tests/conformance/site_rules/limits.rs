@@ -153,7 +153,7 @@ async fn only_trusted_proxies_name_clients() {
     let origin = origin().await;
     for (proxies, others) in [(vec![], 0), (vec!["127.0.0.1".parse().unwrap()], 2)] {
         let edge = EdgeProcess::start(&origin, |edge| {
-            edge.accept.trusted_proxies = proxies;
+            edge.accept.trusted_proxies = proxies.into();
             rules("[[rule]]\nname = 'all'\nrate_limits = [{ rate = '2/h' }]")(edge);
         })
         .await;

@@ -102,7 +102,7 @@ async fn a_connection_that_may_carry_several_clients_gets_no_login() {
     let origin = start_origin().await;
     let direct = EdgeProcess::before(&origin.address(), |_| {}).await;
     let proxied = EdgeProcess::before(&origin.address(), |edge| {
-        edge.accept.trusted_proxies = vec!["127.0.0.1".parse().unwrap()];
+        edge.accept.trusted_proxies = vec!["127.0.0.1".parse().unwrap()].into();
     })
     .await;
     let rows = [

@@ -8,6 +8,7 @@ use meridian_config::edge::compression::{Coding, Compression, Compressor};
 use meridian_config::edge::disk::Disk;
 use meridian_config::edge::functions::Functions;
 use meridian_config::edge::geoip::GeoIp;
+use meridian_config::edge::metrics::Metrics;
 use meridian_config::edge::origin_tls::{OriginTls, Scheme};
 use meridian_config::edge::password_checks::PasswordChecks;
 use meridian_config::edge::purge::Purge;
@@ -64,6 +65,8 @@ pub(crate) fn full_edge() -> Edge {
         name: "e".parse().unwrap(),
         region: "fra".parse().unwrap(),
         watch: true,
+        include: vec!["i".into()],
+        metrics: Some(Metrics::default()),
         city: Some("F".to_owned()),
         location: Some(Location(1.5, 2.0)),
         listen: "127.0.0.1:1".parse().unwrap(),
@@ -278,8 +281,8 @@ pub(crate) fn full_rule() -> SiteRule {
         rewrite: Some("/".to_owned()),
         networks: Some(Networks {
             is_blank: false,
-            allow: vec!["10.0.0.0/8".parse().unwrap()],
-            deny: vec!["10.1.0.0/16".parse().unwrap()],
+            allow: vec!["10.0.0.0/8".parse().unwrap()].into(),
+            deny: vec!["10.1.0.0/16".parse().unwrap()].into(),
             allow_countries: one("DE"),
             deny_countries: one("FR"),
         }),

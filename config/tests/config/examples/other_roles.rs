@@ -108,7 +108,7 @@ pub(crate) fn full_front() -> Front {
         site_timeout: HumanDuration::secs(1),
         probe_timeout: HumanDuration::secs(2),
         secret_file: Some("s".into()),
-        trusted_proxies: vec!["10.0.0.0/8".parse().unwrap()],
+        trusted_proxies: vec!["10.0.0.0/8".parse().unwrap()].into(),
         admin: "127.0.0.1:2".parse().unwrap(),
         admin_hosts: vec!["a".parse().unwrap()],
         holder: Some("h".into()),

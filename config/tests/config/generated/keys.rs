@@ -386,6 +386,7 @@ fn read_kind(source: &Source, type_name: &TypeName, module: &str, path: &str) ->
         "Vec" => Kind::List(Box::new(inner())),
         "BTreeMap" => Kind::Map(Box::new(inner())),
         "Peers" => Kind::Map(boxed("Address")),
+        "NetworkSet" => Kind::List(boxed("Network")),
         "SecretFields" => Kind::List(boxed("String")),
         name => match scalar(name) {
             Some(scalar) => Kind::Scalar(scalar),

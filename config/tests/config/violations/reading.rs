@@ -143,10 +143,10 @@ fn explains_unreadable_files() {
     assert!(reported().starts_with("line 1: \"name = "), "{}", reported());
     assert!(reported().ends_with("is not UTF-8: save the file as UTF-8"), "{}", reported());
 
-    fs::write(&file, vec![b'#'; 1 << 20]).unwrap();
+    fs::write(&file, vec![b'#'; 32 << 20]).unwrap();
     assert!(reported().starts_with("admin: is required"), "{}", reported()); // at the limit: read
-    fs::write(&file, vec![b'#'; (1 << 20) + 1]).unwrap();
-    assert_eq!(reported(), "must be at most 1MiB");
+    fs::write(&file, vec![b'#'; (32 << 20) + 1]).unwrap();
+    assert_eq!(reported(), "must be at most 32MiB");
 
     fs::write(&file, "name = \"a\"\nname = \"b\"\n\nlisten = \n").unwrap();
     let lines: Vec<Option<usize>> =

@@ -5,7 +5,7 @@ use std::net::IpAddr;
 use http::header::{self, HeaderName};
 use http::uri::Authority;
 use http::{HeaderValue, Request, Version};
-use meridian_config::network::Network;
+use meridian_config::network_set::NetworkSet;
 use meridian_control_node::forwarded::client_before;
 
 pub(super) const X_FORWARDED_HOST: HeaderName = HeaderName::from_static("x-forwarded-host");
@@ -33,10 +33,10 @@ impl Client {
         request: &Request<B>,
         address: IpAddr,
         is_https: bool,
-        trusted: &[Network],
+        trusted: &NetworkSet,
     ) -> Self {
         let fields = request.headers();
-        let is_proxy = |address| trusted.iter().any(|network| network.contains(address));
+        let is_proxy = |address| trusted.contains(address);
         let is_trusted = is_proxy(address);
         let reported = |name: &HeaderName| fields.get(name).filter(|_| is_trusted).cloned();
         let nearest = is_trusted.then(|| client_before(fields, is_proxy)).flatten();
@@ -82,7 +82,7 @@ mod tests {
 
     #[test]
     fn only_trusted_proxies_say_where_a_client_is() {
-        let trusted = ["10.0.0.0/8".parse().unwrap()];
+        let trusted = vec!["10.0.0.0/8".parse().unwrap()].into();
         let rows = [
             // X-Forwarded-For, the connection's address, where steering starts
             ("192.0.2.7", "10.0.0.1", "192.0.2.7"),

@@ -180,7 +180,7 @@ mod tests {
             request.headers_mut().append(name, value.parse().unwrap());
         }
         let from = "192.0.2.7".parse().unwrap();
-        let client = Client::of(&request, from, false, &[trusted.parse().unwrap()]);
+        let client = Client::of(&request, from, false, &vec![trusted.parse().unwrap()].into());
         let (mut head, ()) = request.into_parts();
         let sender = Sender::new("front-1", Some("0123456789abcdef"), 8443);
         sender.introduce(&mut head, &client, upgrades);

@@ -15,7 +15,7 @@ use toml::{Table, Value};
 use crate::error::CommandError;
 use crate::up::error::UpError;
 
-/// Size limit of a settings file, the same as for configuration files.
+/// Size limit of a settings file.
 const MAX_SIZE: u64 = 1 << 20;
 
 /// The tables of a control replica that a file may change.

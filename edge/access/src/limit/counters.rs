@@ -135,7 +135,10 @@ impl Counters {
 
     /// Removes those whose idle time is over. Requests do that, too, while there are any.
     pub fn sweep(&self) {
-        self.table.run_pending_tasks();
+        // An edge calls this every second for each limit of each site, and most are idle.
+        if self.used() > 0 {
+            self.table.run_pending_tasks();
+        }
     }
 }
 

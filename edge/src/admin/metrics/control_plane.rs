@@ -8,13 +8,18 @@ use prometheus_client::metrics::MetricType;
 use prometheus_client::metrics::gauge::ConstGauge;
 use prometheus_client::registry::Unit;
 
-use crate::admin::metrics::{Reader, counter, gauge, load, total};
+use crate::admin::metrics::{Reader, counter, gauge, load};
+use crate::admin::series_limit::{Labels, SeriesLimit};
 use crate::site::counters::Lagging;
 
 impl Reader {
     /// The age of the purge state; infinite before the first purges are known. An edge without a
     /// control plane does not have this metric.
-    fn staleness(&self, encoder: &mut DescriptorEncoder<'_>) -> fmt::Result {
+    fn staleness(
+        &self,
+        limit: &mut SeriesLimit,
+        encoder: &mut DescriptorEncoder<'_>,
+    ) -> fmt::Result {
         if self.0.ready_after.is_none() {
             return Ok(());
         }
@@ -36,25 +41,29 @@ impl Reader {
             )?;
             ConstGauge::new(left.as_secs_f64()).encode(metric)?;
         }
-        let mut metric = encoder.encode_descriptor(
+        let metric = encoder.encode_descriptor(
             "edge_control_lag_requests",
             "Requests for which max_control_lag was exceeded, by the effect of control_loss. A \
              rise: the control plane is unreachable",
             None,
             MetricType::Counter,
         )?;
-        for site in self.0.sites.load().all() {
-            for done in Lagging::ALL {
+        let sites = self.0.sites.load();
+        let rows = sites.all().iter().flat_map(|site| {
+            Lagging::ALL.map(|done| {
                 let value = site.counters.iter().map(|core| core.lagging(done).map_or(0, load));
-                let labels = [("site", site.name.as_str()), ("done", done.token())];
-                total(value).encode(metric.encode_family(&labels)?)?;
-            }
-        }
-        Ok(())
+                (Labels::new(&site.name).with_kind("done", done.token()), value.sum::<u64>())
+            })
+        });
+        limit.encode_counters("edge_control_lag_requests", metric, rows)
     }
 
-    pub(crate) fn control(&self, encoder: &mut DescriptorEncoder<'_>) -> fmt::Result {
-        self.staleness(encoder)?;
+    pub(super) fn control(
+        &self,
+        limit: &mut SeriesLimit,
+        encoder: &mut DescriptorEncoder<'_>,
+    ) -> fmt::Result {
+        self.staleness(limit, encoder)?;
         gauge(
             encoder,
             "edge_control_reachable",

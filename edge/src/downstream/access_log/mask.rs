@@ -21,7 +21,7 @@ const PARTS: [&str; 8] =
 /// What a signature of this CDN has before its end ([`meridian_edge_access::signature`]).
 const MAC: &[u8] = b"~mac=";
 
-/// Writes a query. `own`: the parameters with the signatures of all sites.
+/// Writes a query. `own`: the parameters with the signatures of all sites, sorted.
 pub(super) fn query(out: &mut Vec<u8>, query: &[u8], own: &[String]) {
     for (at, pair) in query.split(|byte| *byte == b'&').enumerate() {
         if at > 0 {
@@ -66,7 +66,7 @@ pub(super) fn url<'u>(url: &'u [u8], own: Option<&[String]>) -> Cow<'u, [u8]> {
 
 fn is_secret(name: &[u8], own: &[String]) -> bool {
     let name: Cow<'_, [u8]> = percent_decode(name).into();
-    if own.iter().any(|own| own.as_bytes() == &*name) {
+    if own.binary_search_by(|own| own.as_bytes().cmp(&name)).is_ok() {
         return true;
     }
     let letters = name.iter().filter(|byte| byte.is_ascii_alphanumeric());

@@ -1,0 +1,70 @@
+//! Expands the patterns of `include`: paths in which `*` matches any part of one name.
+
+use std::ffi::OsStr;
+use std::fs;
+use std::io::{self, ErrorKind};
+use std::path::{Path, PathBuf};
+
+use crate::pattern::stars_match;
+
+/// Max number of included files, and of matches of one pattern.
+pub(super) const MAX_FILES: usize = 100_000;
+
+/// The files that match `pattern`, sorted, and relative to `base` unless `pattern` is absolute. A
+/// path without `*` is returned whether it exists or not. Errors are rules for a violation.
+pub(super) fn expand(base: &Path, pattern: &Path) -> Result<Vec<PathBuf>, String> {
+    let mut paths = vec![PathBuf::new()];
+    let mut has_star = false;
+    for part in pattern {
+        let Some(wildcard) = part.to_str().filter(|part| part.contains('*')) else {
+            paths.iter_mut().for_each(|path| path.push(part));
+            continue;
+        };
+        let mut matches = Vec::new();
+        for path in &paths {
+            let folder = base.join(path);
+            match list_names(&folder, wildcard) {
+                Ok(names) => matches.extend(names.iter().map(|name| path.join(name))),
+                Err(error) if has_star && is_absent(&error) => {}
+                Err(error) => {
+                    return Err(format!("cannot list the directory {}: {error}", folder.display()));
+                }
+            }
+            if matches.len() > MAX_FILES {
+                return Err(format!("must match at most {MAX_FILES} files"));
+            }
+        }
+        (paths, has_star) = (matches, true);
+    }
+    if has_star {
+        // A broken link or an unreadable file stays, so that reading it fails.
+        paths.retain(|path| match fs::symlink_metadata(base.join(path)) {
+            Ok(found) if found.is_symlink() => !base.join(path).is_dir(),
+            Ok(found) => !found.is_dir(),
+            Err(error) => !is_absent(&error),
+        });
+    }
+    paths.sort_unstable();
+    Ok(paths)
+}
+
+fn is_absent(error: &io::Error) -> bool {
+    matches!(error.kind(), ErrorKind::NotFound | ErrorKind::NotADirectory)
+}
+
+/// As in a shell, `*` does not match a leading dot: editors and Kubernetes put such files there.
+fn list_names(folder: &Path, wildcard: &str) -> io::Result<Vec<PathBuf>> {
+    let is_match = |name: &OsStr| {
+        let name = name.to_string_lossy();
+        (wildcard.starts_with('.') || !name.starts_with('.')) && stars_match(wildcard, &name)
+    };
+    let mut names = Vec::new();
+    // `join` makes the empty path readable.
+    for entry in fs::read_dir(folder.join("."))? {
+        let name = entry?.file_name();
+        if is_match(&name) && names.len() <= MAX_FILES {
+            names.push(name.into());
+        }
+    }
+    Ok(names)
+}

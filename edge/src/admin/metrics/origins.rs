@@ -1,0 +1,240 @@
+//! Metrics of origins and shields. For those beyond `metrics.max_label_values`, a state is the worst of all.
+
+use std::fmt;
+
+use prometheus_client::encoding::{DescriptorEncoder, MetricEncoder};
+use prometheus_client::metrics::MetricType;
+use prometheus_client::registry::Unit;
+
+use crate::admin::metrics::{Reader, load};
+use crate::admin::series_limit::{Labels, SeriesLimit};
+use crate::error::FetchError;
+use crate::upstream::Upstream;
+use crate::upstream::resilience::breaker::{Phase, Reason};
+use crate::upstream::resilience::guard::Guard;
+
+impl Reader {
+    pub(super) fn encode_origins(
+        &self,
+        limit: &mut SeriesLimit,
+        encoder: &mut DescriptorEncoder<'_>,
+    ) -> fmt::Result {
+        let settings = self.0.settings();
+        // Shields come first: they are few, and serve all sites.
+        let shields = settings.upstreams.iter().filter(|upstream| upstream.is_shield);
+        limit.update_owners(
+            shields.chain(&settings.upstreams).map(|upstream| upstream.name.as_str()),
+        );
+        self.upstreams(limit, encoder)?;
+        self.guards(limit, encoder)?;
+        self.breakers(limit, encoder)
+    }
+
+    fn upstreams(
+        &self,
+        limit: &mut SeriesLimit,
+        encoder: &mut DescriptorEncoder<'_>,
+    ) -> fmt::Result {
+        type Read = fn(&Upstream) -> u64;
+        let settings = self.0.settings();
+        let all = || settings.upstreams.iter();
+        let counters: [(&str, &str, Read); 3] = [
+            (
+                "edge_upstream_requests",
+                "Attempts at an origin, including connects, retries and replays",
+                |upstream| load(&upstream.counters.requests),
+            ),
+            ("edge_upstream_body_bytes", "Body bytes received from an origin", |upstream| {
+                load(&upstream.counters.body_bytes)
+            }),
+            (
+                "edge_upstream_connections_opened",
+                "Connections opened to an origin. Near the count of requests: it closes them after each request",
+                |upstream| load(&upstream.counters.connections),
+            ),
+        ];
+        for (name, help, read) in counters {
+            let metric = encoder.encode_descriptor(name, help, None, MetricType::Counter)?;
+            self.encode_counter(name, limit, metric, read)?;
+        }
+        let gauges: [(&str, &str, Read); 3] = [
+            (
+                "edge_upstream_in_flight",
+                "Requests in flight to an origin. At its max_requests, further ones wait",
+                |upstream| u64::from(upstream.bulkhead.in_flight()),
+            ),
+            (
+                "edge_upstream_queue",
+                "Requests that wait for an origin. At its max_queue, further ones are shed with 503",
+                |upstream| u64::from(upstream.bulkhead.waiting()),
+            ),
+            ("edge_upstream_idle_connections", "Idle connections to an origin", |upstream| {
+                upstream.idle() as u64
+            }),
+        ];
+        for (name, help, read) in gauges {
+            let metric = encoder.encode_descriptor(name, help, None, MetricType::Gauge)?;
+            limit.encode_gauges(
+                metric,
+                all().map(|upstream| (label(upstream), read(upstream))),
+                |_, a, b| a + b,
+            )?;
+        }
+        let metric = encoder.encode_descriptor(
+            "edge_fetch_errors",
+            "Requests without a usable response by origin and reason (RFC 9209 §2.3). Check the \
+             origin, then the network to it",
+            None,
+            MetricType::Counter,
+        )?;
+        let rows = all().flat_map(|upstream| {
+            let errors = FetchError::TOKENS.iter().zip(&upstream.counters.errors);
+            errors.map(|(token, count)| (label(upstream).with_kind("error", token), load(count)))
+        });
+        limit.encode_counters("edge_fetch_errors", metric, rows)
+    }
+
+    /// Metrics of retries, health checks, deadlines and breakers.
+    fn guards(&self, limit: &mut SeriesLimit, encoder: &mut DescriptorEncoder<'_>) -> fmt::Result {
+        type Read = fn(&Guard) -> u64;
+        let counters: [(&str, &str, Read); 6] = [
+            (
+                "edge_upstream_asked",
+                "Requests to an origin, without retries and replays. The ratio of attempts to \
+                 these is the amplification",
+                |guard| load(&guard.counters.asked),
+            ),
+            (
+                "edge_upstream_retries",
+                "Retried requests. A rise: the origin fails now and then",
+                |guard| load(&guard.counters.retried),
+            ),
+            (
+                "edge_upstream_retries_denied",
+                "Retries that the budget refused. A rise: the origin fails all the time",
+                |guard| load(&guard.counters.unbudgeted),
+            ),
+            (
+                "edge_upstream_replays",
+                "Requests sent again because a reused connection had closed. A rise: the origin \
+                 closes idle connections before idle_timeout, without announcing it",
+                |guard| load(&guard.counters.replayed),
+            ),
+            (
+                "edge_breaker_refusals",
+                "Requests that an open breaker rejected. Clients got a stale response or a 503. \
+                 Check the origin",
+                |guard| load(&guard.counters.refused),
+            ),
+            (
+                "edge_upstream_failed_checks",
+                "Failed health checks. Look at the origin and at health.path",
+                |guard| load(&guard.counters.checks_failed),
+            ),
+        ];
+        for (name, help, read) in counters {
+            let metric = encoder.encode_descriptor(name, help, None, MetricType::Counter)?;
+            self.encode_counter(name, limit, metric, |upstream| read(&upstream.guard))?;
+        }
+        let (now, settings) = (self.0.clock.mono(), self.0.settings());
+        let all = || settings.upstreams.iter();
+        let metric = encoder.encode_descriptor(
+            "edge_upstream_up",
+            "1 while an origin is healthy, else 0: it is used last",
+            None,
+            MetricType::Gauge,
+        )?;
+        let rows = all().map(|upstream| (label(upstream), u64::from(upstream.guard.is_up(now))));
+        limit.encode_gauges(metric, rows, |_, a, b| a.min(b))?;
+        let metric = encoder.encode_descriptor(
+            "edge_upstream_first_byte_timeout",
+            "Timeout for the response headers. If it is adaptive, a rise means a slower origin",
+            Some(&Unit::Seconds),
+            MetricType::Gauge,
+        )?;
+        let rows =
+            all().map(|upstream| (label(upstream), upstream.guard.first_byte(now).as_secs_f64()));
+        limit.encode_gauges(metric, rows, |_, a, b| a.max(b))
+    }
+
+    fn breakers(
+        &self,
+        limit: &mut SeriesLimit,
+        encoder: &mut DescriptorEncoder<'_>,
+    ) -> fmt::Result {
+        let metric = encoder.encode_descriptor(
+            "edge_breaker_state",
+            "1 for the current state of an origin's breaker, 0 for the others. Open: the origin \
+             gets no requests",
+            None,
+            MetricType::Gauge,
+        )?;
+        let (now, settings) = (self.0.clock.mono(), self.0.settings());
+        let all = || settings.upstreams.iter();
+        let rows = all().flat_map(|upstream| {
+            let phase = upstream.guard.breaker(now).phase;
+            Phase::ALL.map(|state| {
+                (label(upstream).with_kind("state", state.token()), u64::from(state == phase))
+            })
+        });
+        // `_other` is closed only if all its breakers are, which the alert relies on.
+        let merge = |labels: Labels<'_>, a: u64, b: u64| {
+            if labels.has_kind(Phase::Closed.token()) { a.min(b) } else { a.max(b) }
+        };
+        limit.encode_gauges(metric, rows, merge)?;
+        let metric = encoder.encode_descriptor(
+            "edge_breaker_reason",
+            "1 for the reason of the last transition of an origin's breaker, 0 for the others",
+            None,
+            MetricType::Gauge,
+        )?;
+        let rows = all().flat_map(|upstream| {
+            let why = upstream.guard.breaker(now).why;
+            Reason::ALL.map(|reason| {
+                (
+                    label(upstream).with_kind("reason", reason.token()),
+                    u64::from(Some(reason) == why),
+                )
+            })
+        });
+        limit.encode_gauges(metric, rows, |_, a, b| a.max(b))?;
+        let metric = encoder.encode_descriptor(
+            "edge_breaker_changes",
+            "Transitions of an origin's breaker by reason. A steady rise: the origin is unstable",
+            None,
+            MetricType::Counter,
+        )?;
+        let rows = all().flat_map(|upstream| {
+            let changes = Reason::ALL.iter().zip(&upstream.guard.counters.changes);
+            changes.map(|(reason, count)| {
+                (label(upstream).with_kind("reason", reason.token()), load(count))
+            })
+        });
+        limit.encode_counters("edge_breaker_changes", metric, rows)?;
+        let metric = encoder.encode_descriptor(
+            "edge_breaker_probes",
+            "Requests that a half-open breaker let through to test the origin",
+            None,
+            MetricType::Counter,
+        )?;
+        self.encode_counter("edge_breaker_probes", limit, metric, |upstream| {
+            upstream.guard.breaker(now).probes
+        })
+    }
+
+    fn encode_counter(
+        &self,
+        name: &'static str,
+        limit: &mut SeriesLimit,
+        metric: MetricEncoder<'_>,
+        read: impl Fn(&Upstream) -> u64,
+    ) -> fmt::Result {
+        let settings = self.0.settings();
+        let rows = settings.upstreams.iter().map(|upstream| (label(upstream), read(upstream)));
+        limit.encode_counters(name, metric, rows)
+    }
+}
+
+fn label(upstream: &Upstream) -> Labels<'_> {
+    Labels::new(&upstream.name)
+}
