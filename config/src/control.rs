@@ -213,7 +213,7 @@ pub struct Journal {
     /// Range: 1 to 100000000.
     pub max_keys: NonZeroU32,
     /// Maximum number of configuration registers, including deleted ones that edges have yet to
-    /// learn about.
+    /// learn about. A site uses one, and two more with an ACME certificate.
     /// Range: 1 to 100000.
     pub max_registers: NonZeroU32,
     /// Maximum size of one register, such as a site, as JSON.
@@ -239,10 +239,10 @@ impl Default for Journal {
             max_folded: some(50_000), // about 10 MB of memory
             key_expiry: HumanDuration::secs(86_400), // a later repetition is a new order
             max_keys: some(1_000_000), // a day at eleven per second
-            max_registers: some(1_000),
+            max_registers: some(50_000), // 10,000 sites with their certificates and functions
             register_size: ByteSize::kib(64), // a site with long lists takes a few KiB
-            max_queue: some(1_024),           // one sync writes this many
-            page_cache: ByteSize::mib(16),    // tables are read at startup and later only written
+            max_queue: some(1_024), // one sync writes this many
+            page_cache: ByteSize::mib(16), // tables are read at startup and later only written
             min_free: ByteSize::mib(16), // a full write-ahead log, and its move to the database
         }
     }

@@ -174,7 +174,7 @@ pub async fn bind(config: Control) -> Result<Bound, RunError> {
     let (name, limits) = (config.name.clone(), config.stream.clone());
     let (lease, purges) = (config.health.lease.get(), Arc::clone(stores.of(Class::Purges)));
     let beside = config.consistency.exchanges_beside_purges(Class::Config);
-    let beside = beside.then(|| Arc::clone(stores.of(Class::Config)));
+    let beside = ap.clone().filter(|_| beside);
     let hub = Hub::new(purges, beside, name, limits, lease, Arc::clone(&metrics));
     ledger.govern(&hub);
     if let (Some(store), Choice::Ap) = (&ap, config.consistency.purges) {

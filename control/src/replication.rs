@@ -7,7 +7,7 @@
 //! - [`machine`] applies commands to its tables on [`disk`], the same in every engine; its pure parts
 //!   are [`folded_purges`], [`config_registers`] and [`incarnations`] · [`steady_clock`] the time of
 //!   commands
-//! - [`log_extent`] how much a log may have
+//! - [`log_extent`] how much a log may have · [`shared_map`] the map of registers, which is cheap to copy
 //! - [`version`] which changes each replica can read, while they are upgraded one by one
 //! - [`edge_observer`] reports changes of registered edges · `fault_injection` only in simulations
 
@@ -30,6 +30,7 @@ mod log_extent;
 pub(crate) mod machine;
 pub(crate) mod quorum_status;
 pub(crate) mod raft;
+mod shared_map;
 pub(crate) mod single;
 pub(crate) mod steady_clock;
 pub(crate) mod store;

@@ -36,9 +36,10 @@ use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
 use crate::edges::delivery::{Delivered, Member, Progress};
-use crate::edges::feed::beside::{Beside, Sites, Teller, changed};
+use crate::edges::feed::beside::{Teller, changed};
 use crate::edges::leases::Leases;
 use crate::metrics::ControlMetrics;
+use crate::replication::ap::store::ApStore;
 use crate::replication::machine::frame_of;
 use crate::replication::store::{
     ControlStore, CursorState, Denied, LogPosition, Recent, Snapshot, is_site,
@@ -58,7 +59,7 @@ const RETRY: Duration = Duration::from_millis(50);
 pub(crate) struct Hub {
     store: Arc<dyn ControlStore>,
     /// Set if sites are in another store than `store`.
-    beside: Option<Arc<Beside>>,
+    beside: Option<Arc<ApStore>>,
     server: NodeName,
     limits: Limits,
     metrics: Arc<ControlMetrics>,
@@ -75,7 +76,7 @@ impl Hub {
     /// Streams of `store`, and of another store for the sites if `beside` is set.
     pub(crate) fn new(
         store: Arc<dyn ControlStore>,
-        beside: Option<Arc<dyn ControlStore>>,
+        beside: Option<Arc<ApStore>>,
         server: NodeName,
         limits: Limits,
         lease: Duration,
@@ -84,7 +85,7 @@ impl Hub {
         let tracked = usize::try_from(limits.tracked.get()).unwrap_or(usize::MAX);
         Arc::new(Self {
             store,
-            beside: beside.map(Beside::new),
+            beside,
             server,
             limits,
             metrics,
@@ -180,7 +181,7 @@ impl Hub {
     /// Where to start the stream of an edge with this `cursor`.
     pub(crate) async fn start(&self, cursor: Option<Cursor>) -> Result<Start, Denied> {
         if let Some(beside) = &self.beside {
-            beside.catch_up().await?;
+            beside.catch_up().await?; // an edge from another replica must not get older sites
         }
         let Some(cursor) = cursor else { return Ok(Start::Empty) };
         let numbering = self.store.numbering();
@@ -239,7 +240,7 @@ impl Hub {
             edge,
             pieces,
             ended,
-            sites: self.beside.as_ref().map(Beside::teller),
+            sites: self.beside.as_ref().map(Teller::new),
             at,
             reported: None,
             spoke: sys::now(),
@@ -379,7 +380,7 @@ impl Feeder {
 
     fn write_sites(&mut self, cursor: &Cursor, out: &mut Vec<u8>) {
         match &mut self.sites {
-            Some(teller) => write_each(Sites::clone(&teller.all()), cursor, out),
+            Some(teller) => write_each(teller.all(), cursor, out),
             None => write_each(self.hub.store.sites(self.at), cursor, out),
         }
     }

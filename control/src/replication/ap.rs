@@ -1,7 +1,7 @@
 //! Replicas that accept changes without a majority, and exchange them: the available mode (AP).
 //!
 //! - Pure: `vector` (version vectors), `arrivals` (local order of operations), `siblings`
-//!   (registers that keep concurrent writes), `merge` (the effective value of siblings), `reach`
+//!   (registers that keep concurrent writes), `registers` (all of them), `merge` (the effective value of siblings), `reach`
 //!   (what other replicas have, and how recent that knowledge is)
 //! - `operation`: an accepted change. `draft`: applies it to the tables in `rows`, within one
 //!   transaction. `log`: the state in memory and on disk. `writer`: the writing task
@@ -30,6 +30,7 @@ mod mismatches;
 pub(crate) mod open;
 pub(crate) mod operation;
 mod reach;
+pub(crate) mod registers;
 mod rows;
 pub(crate) mod siblings;
 pub(crate) mod store;

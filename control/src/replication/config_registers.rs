@@ -8,22 +8,26 @@
 //! - A removed proof for a CA makes room for the next new register, whether that is needed or not:
 //!   each order leaves some. Edges learn of it from the log, or drop what a snapshot does not have.
 
-use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use meridian_control_tls::site_tls::PROOF;
 
 use crate::replication::command::{Condition, Refused, Revision};
+use crate::replication::shared_map::SharedMap;
 use crate::replication::store::is_site;
 
-/// The registers of a replica. A clone copies the keys, but not the values.
+/// The registers of a replica. Clones share their entries.
 #[derive(Debug, Clone, Default)]
-pub(crate) struct Registers(BTreeMap<String, Arc<Revision>>);
+pub(crate) struct Registers {
+    all: SharedMap<String, Arc<Revision>>,
+    /// The keys of deleted ones by their revision, so that finding the oldest scans nothing.
+    deleted: SharedMap<(u64, String), ()>,
+}
 
 impl Registers {
     /// The value of `key`, unless it is deleted.
     pub(crate) fn live(&self, key: &str) -> Option<&Arc<Revision>> {
-        self.0.get(key).filter(|revision| revision.value.is_some())
+        self.all.get(key).filter(|revision| revision.value.is_some())
     }
 
     /// Whether `key` may change, and which deleted register has to make room.
@@ -44,37 +48,44 @@ impl Registers {
         if !holds {
             return Err(Refused::Conflict { found });
         }
-        if self.0.contains_key(key) {
+        if self.all.get(key).is_some() {
             return Ok(None);
         }
-        let proofs = self.0.range(PROOF.to_owned()..);
+        let proofs = self.all.iter_from(PROOF);
         let proof = oldest_removed(proofs.take_while(|(key, _)| key.starts_with(PROOF)));
-        if proof.is_some() || self.0.len() < most {
+        if proof.is_some() || self.all.len() < most {
             return Ok(proof);
         }
-        oldest_removed(self.0.iter()).map(Some).ok_or(Refused::Full)
+        self.deleted.iter().next().map(|((_, key), ())| Some(key.clone())).ok_or(Refused::Full)
     }
 
     /// Sets a register; also used after a restart.
     pub(crate) fn put(&mut self, key: String, revision: Arc<Revision>) {
-        self.0.insert(key, revision);
+        self.forget(&key);
+        if revision.value.is_none() {
+            self.deleted.insert((revision.seq, key.clone()), ());
+        }
+        self.all.insert(key, revision);
     }
 
     /// Forgets a deleted register.
     pub(crate) fn forget(&mut self, key: &str) {
-        self.0.remove(key);
+        if let Some(revision) = self.all.get(key) {
+            self.deleted.remove(&(revision.seq, key.to_owned()));
+            self.all.remove(key);
+        }
     }
 
     /// Existing registers with this key prefix.
     pub(crate) fn under(&self, prefix: &str) -> impl Iterator<Item = (&String, &Arc<Revision>)> {
-        let from = self.0.range(prefix.to_owned()..);
+        let from = self.all.iter_from(prefix);
         let under = from.take_while(move |(key, _)| key.starts_with(prefix));
         under.filter(|(_, revision)| revision.value.is_some())
     }
 
     /// Registers for edges whose last change is at or before `upto`.
     pub(crate) fn sites(&self, upto: u64) -> impl Iterator<Item = (&String, &Arc<Revision>)> {
-        self.0.iter().filter(move |(key, revision)| is_site(key) && revision.seq <= upto)
+        self.all.iter().filter(move |(key, revision)| is_site(key) && revision.seq <= upto)
     }
 }
 
@@ -144,6 +155,10 @@ mod tests {
         put(&mut registers, "x", 9, false);
         put(&mut registers, "y", 8, false);
         assert_eq!(registers.judge("b", &Condition::Any, 3), Ok(Some("y".to_owned())));
+        put(&mut registers, "y", 10, true);
+        assert_eq!(registers.judge("b", &Condition::Any, 3), Ok(Some("x".to_owned())));
+        registers.forget("x");
+        assert_eq!(registers.judge("b", &Condition::Any, 2), Err(Refused::Full));
     }
 
     #[test]

@@ -74,7 +74,7 @@ pub(crate) struct Machine {
 struct State {
     marks: Marks,
     lives: Arc<Incarnations>,
-    registers: Arc<Registers>,
+    registers: Registers,
     folded: Arc<Folded>,
     log_bytes: u64,
     /// The engine's notes of the last change.
@@ -92,7 +92,7 @@ impl State {
         Self {
             marks,
             lives: Arc::new(lives),
-            registers: Arc::new(known),
+            registers: known,
             folded: Arc::new(Folded::restored(folded, marks.floor)),
             log_bytes,
             notes,
@@ -104,7 +104,7 @@ impl State {
         Draft {
             marks: self.marks,
             lives: Arc::clone(&self.lives),
-            registers: Arc::clone(&self.registers),
+            registers: self.registers.clone(),
             folded: Arc::clone(&self.folded),
             log_bytes: self.log_bytes,
             entries: Vec::new(),
@@ -420,14 +420,14 @@ impl Machine {
 
     /// The registers for edges whose last change is at or before `upto`, including deleted ones.
     pub(crate) fn sites(&self, upto: u64) -> Vec<(String, Option<Value>)> {
-        let registers = Arc::clone(&self.state_of().registers);
+        let registers = self.state_of().registers.clone();
         let sites = registers.sites(upto);
         sites.map(|(key, revision)| (key.clone(), revision.value.clone())).collect()
     }
 
     /// Existing registers with this key prefix.
     pub(crate) fn registers(&self, prefix: &str) -> Vec<(String, Arc<Revision>)> {
-        let registers = Arc::clone(&self.state_of().registers);
+        let registers = self.state_of().registers.clone();
         registers.under(prefix).map(|(key, held)| (key.clone(), Arc::clone(held))).collect()
     }
 

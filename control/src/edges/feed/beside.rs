@@ -10,82 +10,42 @@ use std::collections::BTreeMap;
 use std::future::pending;
 use std::sync::Arc;
 
-use parking_lot::Mutex;
 use serde_json::Value;
 use tokio::sync::watch;
 
-use crate::replication::store::{ControlStore, Denied};
+use crate::replication::ap::registers::Registers;
+use crate::replication::ap::siblings::Register;
+use crate::replication::ap::store::ApStore;
+use crate::replication::store::is_site;
 
-/// All sites; `None` for a removed one.
+/// Sites by key; `None` for a removed one.
 pub(crate) type Sites = BTreeMap<String, Option<Value>>;
-
-/// The sites of an AP store.
-#[derive(Debug)]
-pub(crate) struct Beside {
-    store: Arc<dyn ControlStore>,
-    known: Mutex<Known>,
-}
-
-/// The sites at the last read, because most changes of the store do not concern them.
-#[derive(Debug, Default)]
-struct Known {
-    /// Numbering and entry at that time.
-    at: Option<(u64, u64)>,
-    sites: Arc<Sites>,
-}
-
-impl Beside {
-    pub(crate) fn new(store: Arc<dyn ControlStore>) -> Arc<Self> {
-        Arc::new(Self { store, known: Mutex::default() })
-    }
-
-    /// Fetches what other reachable replicas know, so that an edge that comes from one of them does
-    /// not get older sites.
-    pub(crate) async fn catch_up(&self) -> Result<(), Denied> {
-        self.store.catch_up().await
-    }
-
-    /// Tracks what one stream has sent.
-    pub(crate) fn teller(self: &Arc<Self>) -> Teller {
-        Teller { last: self.store.last(), beside: Arc::clone(self), reported: Arc::default() }
-    }
-
-    fn now(&self) -> Arc<Sites> {
-        // The position is read first: newer data is then read again later.
-        let at = (self.store.numbering(), self.store.state().last);
-        let mut known = self.known.lock();
-        if known.at != Some(at) {
-            let sites: Sites = self.store.sites(at.1).into_iter().collect();
-            if *known.sites != sites {
-                known.sites = Arc::new(sites);
-            }
-            known.at = Some(at);
-        }
-        Arc::clone(&known.sites)
-    }
-}
 
 /// The sites that one stream has sent.
 #[derive(Debug)]
 pub(crate) struct Teller {
-    beside: Arc<Beside>,
+    store: Arc<ApStore>,
     last: watch::Receiver<u64>,
-    reported: Arc<Sites>,
+    reported: Registers,
 }
 
 impl Teller {
+    pub(crate) fn new(store: &Arc<ApStore>) -> Self {
+        Self { last: store.log.last(), store: Arc::clone(store), reported: Registers::default() }
+    }
+
     /// All sites, which then count as sent.
-    pub(crate) fn all(&mut self) -> Arc<Sites> {
-        self.last.mark_unchanged();
-        self.reported = self.beside.now();
-        Arc::clone(&self.reported)
+    pub(crate) fn all(&mut self) -> Sites {
+        self.reported = Registers::default();
+        self.changes()
     }
 
     /// Changed sites, which then count as sent.
     pub(crate) fn changes(&mut self) -> Sites {
-        let before = Arc::clone(&self.reported);
-        let now = self.all();
-        if Arc::ptr_eq(&before, &now) { Sites::new() } else { changes(&before, &now) }
+        self.last.mark_unchanged();
+        let log = &self.store.log;
+        let before = std::mem::replace(&mut self.reported, log.all_registers());
+        find_changes(&before, &self.reported, |key, register| log.counting(key, register))
     }
 }
 
@@ -99,31 +59,65 @@ pub(crate) async fn changed(teller: &mut Option<Teller>) {
     }
 }
 
-/// The differences between `before` and `now`.
-fn changes(before: &Sites, now: &Sites) -> Sites {
-    let gone = before.keys().filter(|key| !now.contains_key(*key)).map(|key| (key.clone(), None));
-    let new = now.iter().filter(|(key, value)| before.get(*key) != Some(value));
-    gone.chain(new.map(|(key, value)| (key.clone(), value.clone()))).collect()
+/// The sites whose effective value, which `merge` computes, differs between `before` and `now`.
+fn find_changes(
+    before: &Registers,
+    now: &Registers,
+    merge: impl Fn(&str, &Register) -> Option<Value>,
+) -> Sites {
+    let keys = now.find_changes(before).into_iter().filter(|key| is_site(key));
+    let change = |key: &String| {
+        let [old, new] = [before, now].map(|all| all.get(key).map(|one| merge(key, one)));
+        (old != new).then(|| (key.clone(), new.flatten()))
+    };
+    keys.filter_map(change).collect()
 }
 
 #[cfg(test)]
 mod tests {
+    use std::cell::Cell;
+
     use serde_json::json;
 
-    use super::{Sites, changes};
+    use super::*;
+    use crate::replication::ap::siblings::Write;
+    use crate::replication::ap::vector::{Dot, Vector};
+
+    fn write(registers: &mut Registers, name: &str, value: Option<u64>) {
+        let mut register = Register::default();
+        register.take(Arc::new(Write {
+            dot: Dot { at: "c".to_owned(), n: 1 },
+            value: value.map(|value| json!(value)),
+            seen: Vector::default(),
+            rank: 1,
+            fork: None,
+            by: String::new(),
+            at_ms: 0,
+        }));
+        registers.insert(format!("site/{name}"), Arc::new(register));
+    }
 
     #[test]
-    fn sends_changed_and_removed_sites() {
-        let sites = |all: &[(&str, Option<u64>)]| -> Sites {
-            let site = |(key, value): &(&str, Option<u64>)| {
-                ((*key).to_owned(), value.map(|value| json!(value)))
-            };
-            all.iter().map(site).collect()
+    fn sends_changed_and_removed_sites_without_reading_the_others() {
+        let merges = Cell::new(0);
+        let merge = |_: &str, register: &Register| {
+            merges.set(merges.get() + 1);
+            register.siblings()[0].value.clone()
         };
-        let before = sites(&[("a", Some(1)), ("b", Some(1)), ("c", Some(1)), ("d", None)]);
-        let now = sites(&[("a", Some(1)), ("b", Some(2)), ("d", None), ("e", Some(1))]);
-        assert_eq!(changes(&before, &now), sites(&[("b", Some(2)), ("c", None), ("e", Some(1))]));
-        assert_eq!(changes(&now, &now), Sites::new());
-        assert_eq!(changes(&Sites::new(), &now), now);
+        let mut before = Registers::default();
+        (0..1_000).for_each(|n| write(&mut before, &n.to_string(), Some(1)));
+        write(&mut before, "deleted", None);
+        let mut now = before.clone();
+        write(&mut now, "1", Some(1));
+        write(&mut now, "2", Some(2));
+        write(&mut now, "3", None);
+        now.remove("site/4");
+        write(&mut now, "new", Some(1));
+        let want = [("2", Some(json!(2))), ("3", None), ("4", None), ("new", Some(json!(1)))];
+        let want = Sites::from(want.map(|(name, value)| (format!("site/{name}"), value)));
+        assert_eq!(find_changes(&before, &now, merge), want);
+        assert_eq!(find_changes(&now, &now, merge), Sites::new());
+        assert_eq!(merges.get(), 8);
+        assert_eq!(find_changes(&Registers::default(), &now, merge).len(), now.len());
     }
 }

@@ -263,7 +263,7 @@ impl Draft {
         if value.is_none() && !is_there {
             return Err(Rejected::Absent);
         }
-        if !self.known.registers.contains_key(key)
+        if self.known.registers.get(key).is_none()
             && self.known.registers.len() >= count(terms.bounds.registers)
         {
             return Err(Rejected::Full);
@@ -413,11 +413,11 @@ impl Draft {
         key: String,
         write: Arc<Write>,
     ) -> Result<What, Fault> {
-        let registers = Arc::make_mut(&mut self.known.registers);
-        let register = registers.entry(key.clone()).or_default();
-        Arc::make_mut(register).take(write);
-        disk.put_siblings(&key, register)?;
-        let value = if is_site(&key) { counting(&key, register, &terms.rules) } else { None };
+        let mut register = self.known.registers.get(&key).cloned().unwrap_or_default();
+        Arc::make_mut(&mut register).take(write);
+        disk.put_siblings(&key, &register)?;
+        let value = if is_site(&key) { counting(&key, &register, &terms.rules) } else { None };
+        self.known.registers.insert(key.clone(), register);
         Ok(What::Config { key, value })
     }
 
@@ -551,13 +551,12 @@ impl Draft {
             return Ok(());
         }
         let is_over = |register: &Register| {
-            !register.is_there()
-                && register.siblings().iter().all(|one| terms.is_everywhere(&one.dot))
+            register.siblings().iter().all(|one| terms.is_everywhere(&one.dot))
         };
-        let over = self.known.registers.iter().find(|(_, one)| is_over(one));
+        let over = self.known.registers.iter_deleted().find(|(_, one)| is_over(one));
         if let Some(key) = over.map(|(key, _)| key.clone()) {
             disk.forget_register(&key)?;
-            Arc::make_mut(&mut self.known.registers).remove(&key);
+            self.known.registers.remove(&key);
         }
         Ok(())
     }

@@ -143,8 +143,9 @@ fn join_registers(
         knew.join(register.seen());
         knew
     };
-    let registers = Arc::make_mut(&mut here.registers);
-    let keys: BTreeSet<String> = registers.keys().chain(there.registers.keys()).cloned().collect();
+    let registers = &mut here.registers;
+    let keys: BTreeSet<String> =
+        registers.iter().chain(there.registers.iter()).map(|(key, _)| key.clone()).collect();
     for key in keys {
         let one = registers.get(&key).unwrap_or(&nothing);
         let other = there.registers.get(&key).unwrap_or(&nothing);

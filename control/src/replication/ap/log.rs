@@ -28,6 +28,7 @@ use crate::replication::ap::draft::{Applied, Draft, Gap, LocalChange, Terms};
 use crate::replication::ap::join::{self, Copied};
 use crate::replication::ap::merge::{Rules, counting};
 use crate::replication::ap::operation::{Done, Logged, key_in, place_in};
+use crate::replication::ap::registers::Registers;
 use crate::replication::ap::rows::{self, Arrival, Known, Mismatch};
 use crate::replication::ap::siblings::Register;
 use crate::replication::ap::vector::{Dot, Vector, life_of};
@@ -430,9 +431,14 @@ impl Log {
         self.state_of().known.registers.get(key).cloned()
     }
 
+    /// All registers, including deleted ones.
+    pub(crate) fn all_registers(&self) -> Registers {
+        self.state_of().known.registers.clone()
+    }
+
     /// The existing registers.
     pub(crate) fn registers(&self) -> Vec<(String, Arc<Register>)> {
-        let registers = Arc::clone(&self.state_of().known.registers);
+        let registers = self.all_registers();
         let there = registers.iter().filter(|(_, one)| one.is_there());
         there.map(|(key, one)| (key.clone(), Arc::clone(one))).collect()
     }
@@ -451,7 +457,7 @@ impl Log {
 
     /// Registers with conflicting siblings.
     pub(crate) fn conflicts(&self) -> Vec<(String, Arc<Register>)> {
-        let registers = Arc::clone(&self.state_of().known.registers);
+        let registers = self.all_registers();
         let differ = registers.iter().filter(|(_, one)| one.is_in_conflict());
         differ.map(|(key, one)| (key.clone(), Arc::clone(one))).collect()
     }
@@ -483,7 +489,7 @@ impl Log {
         let (entries, _) = unreadable(sys::blocking(read).await)?;
         let (low_water, registers, holds) = {
             let state = self.state_of();
-            let registers = Arc::clone(&state.known.registers);
+            let registers = state.known.registers.clone();
             (state.known.marks.low_water, registers, holds(numbering, &state))
         };
         // Checked after reading: entries may have been removed or renumbered meanwhile.
@@ -527,7 +533,7 @@ impl Log {
 
     /// The registers for edges, including deleted ones.
     pub(crate) fn sites(&self) -> Vec<(String, Option<Value>)> {
-        let registers = Arc::clone(&self.state_of().known.registers);
+        let registers = self.all_registers();
         let sites = registers.iter().filter(|(key, _)| is_site(key));
         sites.map(|(key, one)| (key.clone(), self.counting(key, one))).collect()
     }

@@ -18,6 +18,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::replication::ap::arrivals::Arrivals;
 use crate::replication::ap::operation::Chain;
+use crate::replication::ap::registers::Registers;
 use crate::replication::ap::siblings::Register;
 use crate::replication::ap::vector::{Dot, Vector};
 use crate::replication::edge_observer::{EdgeRow, EdgesSaved};
@@ -88,7 +89,7 @@ pub(crate) struct Known {
     pub(crate) base: Vector,
     /// The bytes of the entries in the log.
     pub(crate) log_bytes: u64,
-    pub(crate) registers: Arc<BTreeMap<String, Arc<Register>>>,
+    pub(crate) registers: Registers,
     pub(crate) edges: Arc<BTreeMap<NodeName, Vec<Enrolled>>>,
     /// Orders to drain that were not cancelled.
     pub(crate) drains: Arc<BTreeMap<Region, Vec<Dot>>>,
@@ -199,7 +200,7 @@ pub(crate) fn read(transaction: &ReadTransaction) -> Result<(Known, Arrivals), F
         let text = region.value().to_owned();
         drains.insert(named("intents", &text)?, parsed("intents", &text, row.value().as_bytes())?);
     }
-    let mut registers = BTreeMap::new();
+    let mut registers = Registers::default();
     for row in transaction.open_table(REGISTERS)?.iter()? {
         let (key, row) = row?;
         registers.insert(key.value().to_owned(), parsed("registers", &key.value(), row.value())?);
@@ -210,7 +211,7 @@ pub(crate) fn read(transaction: &ReadTransaction) -> Result<(Known, Arrivals), F
         sources: noted(&notes, SOURCES)?,
         base,
         log_bytes: 0,
-        registers: Arc::new(registers),
+        registers,
         edges: Arc::new(edges),
         drains: Arc::new(drains),
         folded: Arc::new(Folded::restored(folded, marks.floor)),

@@ -34,7 +34,7 @@ const STEPS: usize = 5_000;
 pub(crate) struct Draft {
     pub(crate) marks: Marks,
     pub(crate) lives: Arc<Incarnations>,
-    pub(crate) registers: Arc<Registers>,
+    pub(crate) registers: Registers,
     pub(crate) folded: Arc<Folded>,
     /// The bytes of the entries in the log.
     pub(crate) log_bytes: u64,
@@ -162,15 +162,14 @@ impl Draft {
         if value.is_none() && self.registers.live(&key).is_none() {
             return Ok(Outcome::Refused(Refused::Absent));
         }
-        let registers = Arc::make_mut(&mut self.registers);
         if let Some(gone) = gone {
-            registers.forget(&gone);
+            self.registers.forget(&gone);
             disk.forget_register(&gone)?;
         }
         let seq = self.marks.last.saturating_add(1);
         let revision = Arc::new(Revision { value: value.clone(), seq });
         disk.put_register(&key, &revision)?;
-        registers.put(key.clone(), Arc::clone(&revision));
+        self.registers.put(key.clone(), Arc::clone(&revision));
         self.append(disk, by, What::Config { key, value })?;
         Ok(Outcome::Changed(revision))
     }

@@ -1,0 +1,51 @@
+//! The registers of an AP replica, including deleted ones. Pure state.
+
+use std::sync::Arc;
+
+use crate::replication::ap::siblings::Register;
+use crate::replication::shared_map::SharedMap;
+
+/// See the module. Clones share their entries.
+#[derive(Debug, Clone, Default)]
+pub(crate) struct Registers {
+    all: SharedMap<String, Arc<Register>>,
+    /// The deleted ones again, so that finding one does not scan all registers.
+    deleted: SharedMap<String, Arc<Register>>,
+}
+
+impl Registers {
+    pub(crate) fn len(&self) -> usize {
+        self.all.len()
+    }
+
+    pub(crate) fn get(&self, key: &str) -> Option<&Arc<Register>> {
+        self.all.get(key)
+    }
+
+    pub(crate) fn iter(&self) -> impl Iterator<Item = (&String, &Arc<Register>)> {
+        self.all.iter()
+    }
+
+    pub(crate) fn iter_deleted(&self) -> impl Iterator<Item = (&String, &Arc<Register>)> {
+        self.deleted.iter()
+    }
+
+    pub(crate) fn insert(&mut self, key: String, register: Arc<Register>) {
+        if register.is_there() {
+            self.deleted.remove(&key);
+        } else {
+            self.deleted.insert(key.clone(), Arc::clone(&register));
+        }
+        self.all.insert(key, register);
+    }
+
+    pub(crate) fn remove(&mut self, key: &str) {
+        self.all.remove(key);
+        self.deleted.remove(key);
+    }
+
+    /// The keys that were written or forgotten since `before` was cloned.
+    pub(crate) fn find_changes<'r>(&'r self, before: &'r Self) -> Vec<&'r String> {
+        self.all.find_changes(&before.all)
+    }
+}
