@@ -309,8 +309,8 @@ pub struct Follow {
     /// Range: 100ms to 1m.
     #[serde(default = "default_lag_timeout", alias = "patience")]
     pub lag_timeout: HumanDuration,
-    /// A starting edge is ready (`/readyz`) when it has caught up with the purges, or after this
-    /// time if it cannot.
+    /// A starting edge is ready (`/readyz`) when it has caught up with the purges and sites, or
+    /// after this time in which no replica has sent it sites. It waits at most 5 minutes longer.
     /// Range: 10ms to 1h.
     #[serde(default = "default_ready_after")]
     pub ready_after: HumanDuration,

@@ -344,6 +344,7 @@ fn registrar(
         url: public,
         admin: url("admin_url", &config.admin_url, addresses.admin)?,
         disk: None,
+        catching_up: false,
     };
     let replicas = replicas.collect::<Result<_, _>>()?;
     let seeder = Seeder::new(Arc::clone(edge), &config.seeding);

@@ -322,10 +322,11 @@ pub(crate) struct Sites {
 }
 
 impl Sites {
-    pub(crate) fn new(configured: Vec<(SiteConfig, Arc<Site>)>) -> Self {
+    pub(crate) fn new(configured: Vec<Arc<Site>>) -> Self {
         let (by_host, by_name) = (HashMap::default(), HashMap::default());
         let mut sites = Self { by_host, by_name, default: None, all: Vec::default() };
-        for (config, site) in configured {
+        for site in configured {
+            let config = &site.config;
             for host in &config.hosts {
                 sites.by_host.insert(host.as_str().to_owned(), Arc::clone(&site));
             }

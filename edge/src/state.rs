@@ -158,7 +158,8 @@ impl Edge {
     pub(crate) fn is_attached(&self) -> bool {
         let waited = self.clock.mono().saturating_duration_since(self.began);
         self.ready_after.is_none_or(|longest| {
-            self.counters.attached.load(Ordering::Relaxed) == 1 || waited > longest
+            self.counters.attached.load(Ordering::Relaxed) == 1
+                || waited > longest + self.counters.ready_delay()
         })
     }
 

@@ -5,6 +5,7 @@ mod bare;
 mod crowd;
 mod handshakes;
 mod purges;
+mod sites;
 
 use std::io;
 
@@ -17,6 +18,9 @@ async fn main() -> io::Result<()> {
         Some(("crowd", [])) => crowd::run().await,
         Some(("handshakes", rest)) => handshakes::run(rest).await,
         Some(("purges", [])) => purges::run().await,
-        _ => Err(io::Error::other("usage: bench available | bare | crowd | handshakes | purges")),
+        Some(("sites", rest)) => sites::run(rest).await,
+        _ => Err(io::Error::other(
+            "usage: bench available | bare | crowd | handshakes | purges | sites",
+        )),
     }
 }

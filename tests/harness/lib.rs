@@ -4,6 +4,7 @@
 //! - [`binary`] finds the program; [`process`] a child process; [`ports`] reserved ports
 //! - [`cluster`] a complete `meridian up`; [`control`] its control API; [`writers`] persistent
 //!   writers of purges; [`edge`] a single edge without a control plane
+//! - [`many_sites`] run-time sites in bulk, and a new edge for them
 //! - [`origin`] a scripted origin that records requests · [`tls_relay`] TLS before any server
 //! - [`collector`] what nodes tell a collector of traces
 //! - [`capture`] keeps what passes between two nodes
@@ -39,6 +40,7 @@ pub mod cluster;
 pub mod collector;
 pub mod control;
 pub mod edge;
+pub mod many_sites;
 pub mod origin;
 pub mod tls_relay;
 pub mod writers;

@@ -28,6 +28,7 @@ mod hung;
 mod links;
 mod load;
 mod lost_replies;
+mod many_sites;
 mod memory;
 mod memory_limit;
 mod open_files;

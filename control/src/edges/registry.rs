@@ -62,6 +62,10 @@ pub(crate) struct Member {
     /// Sequence number of its last heartbeat here.
     beaten: Option<u64>,
     silence: Silence,
+    /// It registered while catching up, and no heartbeat has reported the end of that.
+    is_catching_up: bool,
+    /// It is shown as unhealthy for that reason, so that it gets no clients.
+    is_withheld: bool,
 }
 
 /// Kinds of messages that show that an edge is alive.
@@ -88,6 +92,8 @@ impl Member {
     /// An edge that has just registered is healthy at once, because its listeners are open.
     pub(crate) fn new(registration: Registration, secret: Fingerprint, now: Instant) -> Self {
         Self {
+            is_catching_up: registration.catching_up,
+            is_withheld: registration.catching_up,
             registration,
             secret,
             recorded: EdgeState::Healthy,
@@ -121,6 +127,11 @@ impl Member {
     fn record_beat(&mut self, rules: Rules, now: Instant) {
         self.pulse = self.pulse.beaten(rules, now);
         self.silence = Silence { since: now, before: Duration::ZERO };
+    }
+
+    /// The state that clients are steered by.
+    fn state(&self) -> EdgeState {
+        self.verdict.filter(|_| !self.is_withheld).unwrap_or(EdgeState::Unhealthy)
     }
 
     /// How many bytes it can store, or pin; `None` if unknown.
@@ -248,6 +259,7 @@ impl Register {
         if sign == Sign::Beat {
             member.problems = accept_problems(problems.as_deref());
         }
+        member.is_catching_up &= ping.catching_up; // a late message cannot bring it back
         member.ping = ping;
         if sign != Sign::PassedOn {
             member.record_beat(self.rules, now);
@@ -328,6 +340,8 @@ impl Register {
             let others = self.reports.of(name, lapse, now).map(|(state, _)| state);
             let opinions = member.pulse.opinion(self.rules, now).into_iter().chain(others);
             member.verdict = verdict(member.verdict, opinions, self.observers);
+            // Without its heartbeats this replica would never see it catch up: the others decide.
+            member.is_withheld = member.is_catching_up && member.silent_for(now) <= lapse;
         }
     }
 
@@ -376,7 +390,7 @@ impl Register {
     }
 
     fn view(&self, member: &Member, now: Instant) -> EdgeView {
-        let Registration { name, region, city, location, url, https, admin, disk: _ } =
+        let Registration { name, region, city, location, url, https, admin, .. } =
             member.registration.clone();
         let received =
             member.verdict.map(|_| millis(self.silent_for(&member.registration.name, member, now)));
@@ -388,7 +402,7 @@ impl Register {
             url,
             https,
             admin,
-            state: member.verdict.unwrap_or(EdgeState::Unhealthy),
+            state: member.state(),
             heard_ms_ago: received,
             intent: self.intent(&region),
             region,
@@ -424,7 +438,7 @@ impl Register {
         let mut first: Option<&Registration> = None;
         for member in self.members.values().filter(|m| m.registration.region == *region) {
             edges.total = edges.total.saturating_add(1);
-            if member.verdict == Some(EdgeState::Healthy) {
+            if member.state() == EdgeState::Healthy {
                 edges.healthy = edges.healthy.saturating_add(1);
             }
             first = first.or(Some(&member.registration));

@@ -107,6 +107,9 @@ pub struct Registration {
     /// The history of its disk, if it has one.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub disk: Option<DiskHistory>,
+    /// It is still receiving sites and purges, and gets no clients until a heartbeat reports otherwise.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub catching_up: bool,
 }
 
 /// What the control plane records about an edge's disk, to detect one that was restored from an
@@ -210,6 +213,9 @@ pub struct Ping {
     pub store_bytes: u64,
     /// Cached responses.
     pub store_entries: u64,
+    /// It is still receiving sites and purges, as it reported in its registration.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub catching_up: bool,
     /// Capacity of the cache in bytes; 0 if unknown.
     #[serde(default)]
     pub store_capacity: u64,

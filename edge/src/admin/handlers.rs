@@ -207,7 +207,7 @@ impl Admin {
             return problem(call.method, StatusCode::SERVICE_UNAVAILABLE, "refused", &detail);
         }
         if !self.edge.is_attached() {
-            let detail = "this edge waits for the purges of the control plane";
+            let detail = "this edge waits for the sites and purges of the control plane";
             return problem(call.method, StatusCode::SERVICE_UNAVAILABLE, "attaching", detail);
         }
         text("text/plain", "ready\n".to_owned())

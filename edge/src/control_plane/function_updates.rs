@@ -5,10 +5,12 @@
 //!   of it stays as it was.
 //! - Loading code takes time, and happens before the change is applied in its turn ([`prepare`]).
 
+use std::collections::HashMap;
 use std::path::PathBuf;
 
 use meridian_config::edge::{Edge as EdgeConfig, Site as SiteConfig};
 use meridian_config::units::{CODE, CodeName};
+use meridian_control_wire::frame::Frame;
 use serde_json::Value;
 
 use crate::functions::shelf::{Broken, Refused, Shelf};
@@ -38,19 +40,33 @@ impl Unready {
     }
 }
 
-/// Takes over code, and loads what a register brings or names, before [`super::site_updates::SiteBook`] applies it.
-pub(super) async fn prepare(edge: &Edge, key: &str, value: Option<&Value>) {
+/// Takes over new code, and loads what `frames` bring or name, before [`super::site_updates::SiteBook`] applies them.
+pub(super) async fn prepare(edge: &Edge, frames: &[Frame]) {
     let shelf = &edge.functions.shelf;
-    if let Some(Ok(code)) = key.strip_prefix(CODE).map(str::parse::<CodeName>) {
-        shelf.tell(key, value.and_then(Value::as_str));
-        for (site, _value) in shelf.waiting_for(&code) {
-            shelf.judge(&site, &code, &*edge.functions.loading).await;
-        }
-    } else if let Some((site, value)) = key.strip_prefix("site/").zip(value) {
-        for code in codes(value) {
-            shelf.judge(site, &code, &*edge.functions.loading).await;
+    // All code first: a site may come before its code.
+    for (key, value) in frames.iter().filter_map(read_value) {
+        if let Some(source) = value.as_str() {
+            shelf.tell(key, Some(source));
         }
     }
+    for frame in frames {
+        let Some((key, value)) = read_value(frame) else { continue };
+        if let Some(Ok(code)) = key.strip_prefix(CODE).map(str::parse::<CodeName>) {
+            for (site, _value) in shelf.waiting_for(&code) {
+                shelf.judge(&site, &code, &*edge.functions.loading).await;
+            }
+        } else if let Some(site) = key.strip_prefix("site/") {
+            for code in codes(value) {
+                shelf.judge(site, &code, &*edge.functions.loading).await;
+            }
+        }
+    }
+}
+
+/// The key and value that `frame` sets.
+fn read_value(frame: &Frame) -> Option<(&str, &Value)> {
+    let Frame::Config { key, value, .. } = frame else { return None };
+    Some((key, value.as_ref()?))
 }
 
 /// The code that a site names.
@@ -66,22 +82,31 @@ fn codes(site: &Value) -> Vec<CodeName> {
 /// # Errors
 /// Names the first one that cannot. A site that is new takes what there is: without it its clients had nothing.
 pub(super) fn check(shelf: &Shelf, before: &EdgeConfig, after: &EdgeConfig) -> Result<(), Unready> {
-    for site in &after.site {
-        let Some(function) = &site.function else { continue };
-        let known: Option<&SiteConfig> = before.site.iter().find(|known| known.name == site.name);
-        if known.is_some_and(|known| known.function.as_ref() == Some(function)) {
-            continue;
+    let known: HashMap<&str, &SiteConfig> =
+        before.site.iter().map(|site| (site.name.as_str(), site)).collect();
+    let check = |site: &SiteConfig| check_site(shelf, known.get(site.name.as_str()).copied(), site);
+    after.site.iter().try_for_each(check)
+}
+
+/// Like [`check`], for one site that was `known` before.
+pub(super) fn check_site(
+    shelf: &Shelf,
+    known: Option<&SiteConfig>,
+    site: &SiteConfig,
+) -> Result<(), Unready> {
+    let Some(function) = &site.function else { return Ok(()) };
+    if known.is_some_and(|known| known.function.as_ref() == Some(function)) {
+        return Ok(());
+    }
+    if let Some(file) = function.file.as_ref().filter(|file| shelf.file(file).is_none()) {
+        return Err(Unready::File(file.clone()));
+    }
+    for code in function.codes().filter(|_| known.is_some()) {
+        if shelf.told(code).is_none() {
+            return Err(Unready::Waits(code.clone()));
         }
-        if let Some(file) = function.file.as_ref().filter(|file| shelf.file(file).is_none()) {
-            return Err(Unready::File(file.clone()));
-        }
-        for code in function.codes().filter(|_| known.is_some()) {
-            if shelf.told(code).is_none() {
-                return Err(Unready::Waits(code.clone()));
-            }
-            if let Some(broken) = shelf.broken(code) {
-                return Err(Unready::Broken(code.clone(), broken));
-            }
+        if let Some(broken) = shelf.broken(code) {
+            return Err(Unready::Broken(code.clone(), broken));
         }
     }
     Ok(())

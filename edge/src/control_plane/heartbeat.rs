@@ -14,10 +14,11 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use http::StatusCode;
+use meridian_control_node::sys::handover;
 use meridian_control_wire::Ping;
 use tokio::sync::watch;
 use tokio::task::JoinSet;
-use tokio::time::sleep;
+use tokio::time::{sleep, timeout};
 use tracing::debug;
 
 use crate::control_plane::limit_exchange::{LimitExchange, Told};
@@ -27,6 +28,8 @@ use crate::control_plane::replica_connection::{
 use crate::site::counters::SiteCounters;
 use crate::state::Edge;
 use crate::upstream::resilience::breaker::Phase;
+
+const CATCH_UP_POLL: Duration = Duration::from_millis(5);
 
 /// What the heartbeat tasks need.
 #[derive(Clone)]
@@ -39,6 +42,12 @@ pub(crate) struct Heartbeats {
     pub(crate) beat: Duration,
     /// Limits that all edges of the region count together.
     pub(crate) limits: Arc<LimitExchange>,
+}
+
+/// Whether the control plane must not steer clients to the edge yet. After an upgrade it may: they
+/// wait at the listeners that this process takes over.
+pub(crate) fn is_catching_up(edge: &Edge) -> bool {
+    !edge.is_attached() && !handover::has_predecessor()
 }
 
 /// The current load of the edge.
@@ -66,6 +75,7 @@ pub(crate) fn load(edge: &Edge) -> Ping {
         ),
         breakers_open: breakers(Phase::Open),
         breakers_half_open: breakers(Phase::HalfOpen),
+        catching_up: is_catching_up(edge),
         store_bytes: counts.bytes,
         store_entries: counts.urls,
         store_capacity: settings.cache.capacity.get(),
@@ -104,14 +114,28 @@ impl Heartbeats {
                 continue;
             };
             sequence += 1;
+            let was_catching_up = is_catching_up(&self.edge);
             if let Err(error) = self.once(replica, &identity, &mut connection, sequence).await {
                 debug!(replica = replica.name, %error, "heartbeat failed");
             }
             if let Err(error) = self.share_limits(&identity, &mut connection, &mut told).await {
                 debug!(replica = replica.name, %error, "cannot exchange rate limit counters");
             }
-            sleep(self.beat.min(identity.beat)).await;
+            self.pause(self.beat.min(identity.beat), was_catching_up).await;
         }
+    }
+
+    /// Waits for `interval`, or until the edge has caught up: it gets clients once replicas know.
+    async fn pause(&self, interval: Duration, was_catching_up: bool) {
+        if !was_catching_up {
+            return sleep(interval).await;
+        }
+        let caught_up = async {
+            while is_catching_up(&self.edge) {
+                sleep(CATCH_UP_POLL).await;
+            }
+        };
+        drop(timeout(interval, caught_up).await);
     }
 
     async fn once(

@@ -1,5 +1,5 @@
 //! Follows the change stream of one control replica: applies changes in order and acknowledges
-//! them.
+//! them. Site changes are applied in batches, which purges overtake ([`batch`]).
 //!
 //! The cursor survives a change of replica: the edge sends the next replica the cursor of the last
 //! applied change and continues from there. It survives a restart only with a disk; else the store
@@ -15,6 +15,8 @@
 //!   earlier fetches. It drops all of these at that moment.
 //! - The wire format limits the memory of a frame, and [`crate::purge::staleness`] that of the
 //!   cursors.
+
+mod batch;
 
 use std::collections::BTreeSet;
 use std::convert::Infallible;
@@ -33,11 +35,11 @@ use meridian_control_wire::operation::{Ack, Pong};
 use parking_lot::{Mutex, MutexGuard};
 use rand::RngExt;
 use rand::seq::IndexedRandom;
-use tokio::sync::{Notify, watch};
+use tokio::sync::{Mutex as AsyncMutex, Notify, watch};
 use tokio::time::{sleep, timeout};
 use tracing::{debug, error, info, warn};
 
-use crate::control_plane::function_updates::prepare;
+use crate::control_plane::purge_stream::batch::Batch;
 use crate::control_plane::replica_connection::{
     CALL, CallError, Identity, Replica, ReplicaConnection,
 };
@@ -63,6 +65,8 @@ pub(crate) struct Stream {
     edge: Arc<Edge>,
     book: Arc<SiteBook>,
     progress: Mutex<Progress>,
+    /// Held while a batch changes the sites.
+    applying: Arc<AsyncMutex<()>>,
     /// Pause between two acknowledgements, which combines the changes of that time.
     ack_pause: Duration,
     /// The edge leaves a stream that has been behind for longer.
@@ -117,7 +121,7 @@ impl Stream {
     ) -> Self {
         let cursor = edge.journal.resumed().map(|resumed| resumed.cursor.clone());
         let progress = Mutex::new(Progress { cursor, ..Progress::default() });
-        Self { edge, book: book.into(), progress, ack_pause, patience }
+        Self { edge, book: book.into(), progress, applying: Arc::default(), ack_pause, patience }
     }
 
     fn progress(&self) -> MutexGuard<'_, Progress> {
@@ -231,6 +235,7 @@ impl Stream {
         came: &mut bool,
     ) -> Result<Bye, CallError> {
         let Identity { id, secret, .. } = session.identity;
+        drop(self.applying.lock().await); // the previous stream may have left a batch running
         let mut connection = ReplicaConnection::open(session.replica).await?;
         let cursor = self.cursor();
         let mut body =
@@ -238,25 +243,25 @@ impl Stream {
         self.edge.counters.streams.fetch_add(1, Ordering::Relaxed);
         self.edge.counters.stream_open.store(1, Ordering::Relaxed);
         self.progress().moved = Some(self.edge.clock.mono());
-        let mut decoder = FrameDecoder::default();
+        let (mut decoder, mut batch) = (FrameDecoder::default(), Batch::default());
         loop {
             let silence = (self.progress().heartbeat * HEARTBEATS).max(CALL);
+            let batch_wait = self.compute_wait(&batch);
             let next = tokio::select! {
-                next = timeout(silence, body.frame()) => next,
+                next = timeout(batch_wait.unwrap_or(silence), body.frame()) => next,
                 () = self.behind() => return Err(CallError::Behind(self.patience)),
             };
-            let Some(piece) = next.map_err(|_elapsed| CallError::Silent(silence))? else {
-                return Err(CallError::Ended);
-            };
-            let Ok(bytes) = piece?.into_data() else { continue };
-            let mut bye = None;
-            for frame in decoder.push(&bytes)? {
-                *came |= frame.cursor().is_some();
-                if let Frame::Config { key, value, .. } = &frame {
-                    prepare(&self.edge, key, value.as_ref()).await;
+            let bye = match next {
+                Ok(Some(piece)) => {
+                    let Ok(bytes) = piece?.into_data() else { continue };
+                    let frames = decoder.push(&bytes)?;
+                    *came |= frames.iter().any(|frame| frame.cursor().is_some());
+                    self.receive(&mut batch, frames, bytes.len()).await?
                 }
-                bye = bye.or(self.apply(frame));
-            }
+                Ok(None) => return Err(CallError::Ended),
+                Err(_elapsed) if batch_wait.is_some() => self.apply_batch(&mut batch).await?,
+                Err(_elapsed) => return Err(CallError::Silent(silence)),
+            };
             self.book.look_at_seal(&self.edge);
             if self.edge.has_new_certificates() {
                 self.take_certificates().await;
@@ -303,7 +308,7 @@ impl Stream {
         true
     }
 
-    /// Applies a frame. `Some`: the last frame of the stream.
+    /// Applies a frame, after [`Self::apply_batch`] has applied its site change. `Some`: the last frame of the stream.
     fn apply(&self, frame: Frame) -> Option<Bye> {
         let edge = &self.edge;
         let mut progress = self.progress();
@@ -354,7 +359,6 @@ impl Stream {
                 self.advance(&mut progress, cursor);
             }
             Frame::Config { cursor, key, value } => {
-                self.book.apply_change(edge, &key, value.as_ref());
                 edge.secrets.apply(&key, value.as_ref());
                 edge.journal.told(&key, value.as_ref());
                 progress.reported.insert(key);

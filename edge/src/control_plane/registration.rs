@@ -30,7 +30,7 @@ use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 use tracing::{debug, error, info, warn};
 
-use crate::control_plane::heartbeat::{Heartbeats, load};
+use crate::control_plane::heartbeat::{Heartbeats, is_catching_up, load};
 use crate::control_plane::limit_exchange::LimitExchange;
 use crate::control_plane::purge_stream::{Access, Stream};
 use crate::control_plane::replica_connection::{
@@ -243,7 +243,8 @@ impl Registrar {
         beats: &mut Beats,
     ) -> Result<Arc<Identity>, CallError> {
         let disk = self.edge.journal.history();
-        let registration = Registration { disk, ..self.registration.clone() };
+        let catching_up = is_catching_up(&self.edge);
+        let registration = Registration { disk, catching_up, ..self.registration.clone() };
         let registration = serde_json::to_vec(&registration).unwrap_or_default();
         let token = self.token.bearer();
         let (status, body) = connection.call("/v1/edges", &token, registration.into()).await?;

@@ -1,8 +1,9 @@
 //! Builds the sites of a configuration in the form that requests use.
 
+use std::collections::HashMap;
 use std::sync::Arc;
 
-use meridian_config::edge::{Edge as EdgeConfig, Profile};
+use meridian_config::edge::{Edge as EdgeConfig, Profile, Site as SiteConfig};
 use meridian_config::violation::KeyPath;
 use tracing::warn;
 
@@ -19,9 +20,11 @@ use crate::store::encoder::Plan;
 use crate::store::key::spelled;
 use crate::upstream::Upstream;
 
-/// Builds the sites of `config`. Existing sites keep their counters.
-pub(super) fn sites(
+/// Builds the sites `wanted` for an edge with `config`. Existing sites keep their counters, and
+/// those marked `true` are taken from `before` as they are.
+pub(super) fn sites<'c>(
     config: &EdgeConfig,
+    wanted: impl Iterator<Item = (&'c SiteConfig, bool)>,
     upstreams: &[Arc<Upstream>],
     cores: usize,
     control: Option<(&Arc<ControlLag>, bool)>,
@@ -29,18 +32,23 @@ pub(super) fn sites(
     shelf: &Arc<Shelf>,
 ) -> Result<Sites, RunError> {
     let spelled = |text: &str| spelled(text).into_owned();
-    let ready = config.site.iter().map(|site| {
+    let known = before.iter().flat_map(|sites| sites.all());
+    let known: HashMap<&str, _> = known.map(|site| (site.name.as_str(), site)).collect();
+    let upstreams: HashMap<&str, _> = upstreams.iter().map(|one| (&*one.name, one)).collect();
+    let ready = wanted.map(|(site, is_unchanged)| {
+        let same = known.get(site.name.as_str()).copied();
+        if let Some(same) = same.filter(|_| is_unchanged) {
+            return Ok(Arc::clone(same));
+        }
         let origin_names = site.ordered_origins();
         let origins = origin_names.iter().map(|name| {
-            let found = upstreams.iter().find(|upstream| upstream.name == name.as_str());
+            let found = upstreams.get(name.as_str()).copied();
             found.cloned().ok_or_else(|| RunError::Config {
                 key: format!("site {}: origins", site.name),
                 value: name.to_string(),
                 rule: "must be the name of an [[origin]]",
             })
         });
-        let same = before.iter().flat_map(|sites| sites.all());
-        let same = same.into_iter().find(|known| known.name == site.name.as_str());
         let counters = same.map_or_else(
             || (0..cores).map(|_| Arc::new(SiteCounters::of(site.name.as_str()))).collect(),
             |known| Arc::clone(&known.counters),
@@ -81,7 +89,7 @@ pub(super) fn sites(
             resilience: Resilience::of(site),
             counters,
         };
-        Ok((site.clone(), Arc::new(ready)))
+        Ok(Arc::new(ready))
     });
     Ok(Sites::new(ready.collect::<Result<_, RunError>>()?))
 }

@@ -7,16 +7,17 @@
 //! (`control.state`). Secrets in it are sealed, as the control plane sends them, if the edge has the seal file.
 //!
 //! # Invariants
-//! - Sites are swapped as a whole. A running request keeps its site, and the counters continue
+//! - Sites are swapped as a whole, once for many changes ([`draft`]). A running request keeps its site, and the counters continue
 //!   under the same name.
 //! - A site whose cache keys change is purged. Otherwise a URL that was purged under the old keys
 //!   could return with them.
 //! - With a disk, where responses stay for long, so is a site that loses a host or all of its origins: purges
 //!   of that host go to another site from then on, and other origins have other content.
 
+mod draft;
 mod reload;
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::io;
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -29,7 +30,7 @@ use meridian_config::edge::{Edge as EdgeConfig, Site as SiteConfig};
 use meridian_config::load;
 use meridian_config::loopback::is_address;
 use meridian_config::site_rule::SiteRule;
-use meridian_config::units::{Address, CODE};
+use meridian_config::units::Address;
 use meridian_config::violation::Violations;
 use meridian_control_tls::error::SealError;
 use meridian_control_tls::seal::Seals;
@@ -42,8 +43,9 @@ use xxhash_rust::xxh3::xxh3_64;
 use crate::control_plane::function_updates::{self, Unready};
 use crate::control_plane::sealed_values::SealedValues;
 use crate::control_plane::site_building::sites;
+use crate::control_plane::site_updates::draft::strip_sites;
 use crate::control_plane::stored_code::StoredCode;
-use crate::control_plane::stored_sites::{self, FILE, Unreadable};
+use crate::control_plane::stored_sites::{self, FILE, StoredSites, Unreadable};
 use crate::error::RunError;
 use crate::functions::shelf::Shelf;
 use crate::purge::control_lag::ControlLag;
@@ -66,10 +68,12 @@ const EFFECTIVE_KEYS: &str = " effective keys";
 pub(crate) struct SiteBook {
     /// Changes only while `named` is locked.
     file: ArcSwap<EdgeConfig>,
+    /// The same without sites and origins, for validating a single site.
+    stripped: Mutex<EdgeConfig>,
     cores: usize,
     named: Mutex<BTreeMap<String, SiteConfig>>,
     /// Where the latter are stored.
-    kept: Option<PathBuf>,
+    kept: Option<Mutex<StoredSites>>,
     /// Age of the purge state; `None`: there is no control plane.
     lag: Option<Arc<ControlLag>>,
     /// What the control plane knows of the routes, and what the next ping declares.
@@ -87,7 +91,7 @@ pub(crate) struct SiteBook {
 pub(crate) struct Declared {
     pub(crate) fail_closed: FailClosed,
     /// The version of the sites that it describes.
-    version: u64,
+    pub(super) version: u64,
     /// The control plane still counts all routes as closed, although they are not any more.
     held: bool,
 }
@@ -122,9 +126,10 @@ impl SiteBook {
             shelf: Arc::new(shelf),
             code,
             file: ArcSwap::from_pointee(file.clone()),
+            stripped: Mutex::new(strip_sites(file)),
             cores,
             named: Mutex::default(),
-            kept: kept.clone(),
+            kept: kept.clone().map(|path| Mutex::new(StoredSites::new(path))),
             lag: file.control.as_ref().map(|_| Arc::clone(lag)),
             declared: Mutex::default(),
             is_resuming: AtomicBool::new(false),
@@ -170,7 +175,8 @@ impl SiteBook {
         if !self.to_declare().held {
             return;
         }
-        let named = self.named.lock();
+        // A batch may be running, and heartbeats must not wait for it: the next ping tries again.
+        let Some(named) = self.named.try_lock() else { return };
         let mut declared = self.declared.lock();
         if declared.version != reported.version {
             return;
@@ -192,41 +198,15 @@ impl SiteBook {
         before: Option<&Sites>,
         held: bool,
     ) -> Result<Sites, RunError> {
-        let control = self.lag.as_ref().map(|lag| (lag, held));
-        sites(config, upstreams, self.cores, control, before, &self.shelf)
+        let all = config.site.iter().map(|site| (site, false));
+        sites(config, all, upstreams, self.cores, self.control(held), before, &self.shelf)
     }
 
-    /// Applies a configuration key of the control plane; `None`: it was removed.
-    pub(crate) fn apply_change(&self, edge: &Edge, key: &str, value: Option<&Value>) {
-        if let Some(Ok(code)) = key.strip_prefix(CODE).map(str::parse) {
-            if let Some(stored) = &self.code {
-                stored.keep(&code, value.and_then(Value::as_str));
-            }
-            for (name, site) in self.shelf.waiting_for(&code) {
-                self.apply_change(edge, &format!("{KEY}{name}"), Some(&site));
-            }
-        }
-        let Some(name) = key.strip_prefix(KEY) else { return };
-        let change = |named: &mut BTreeMap<String, SiteConfig>| {
-            match value {
-                Some(value) => named.insert(name.to_owned(), self.told(edge, name, value)?),
-                None => {
-                    self.sealed.forget(key);
-                    named.remove(name)
-                }
-            };
-            Ok(())
-        };
-        let result = self.change(edge, key, change);
-        edge.counters.problems.set(REJECTED, name, result.as_ref().err().map(Refusal::to_string));
-        let refused = match result {
-            Err(Refusal::Function(why)) => value.and_then(|value| why.refused(value)),
-            Ok(()) | Err(_) => None,
-        };
-        self.shelf.refuse(name, refused);
+    fn control(&self, held: bool) -> Option<(&Arc<ControlLag>, bool)> {
+        self.lag.as_ref().map(|lag| (lag, held))
     }
 
-    /// Applies all keys that the control plane had told before a restart, in one change: each builds all sites.
+    /// Applies all keys that the control plane had told before a restart, in one change: they may only fit together.
     pub(crate) fn apply_all(&self, edge: &Edge, told: &BTreeMap<String, Value>) {
         let change = |named: &mut BTreeMap<String, SiteConfig>| {
             named.retain(|name, _| told.contains_key(&format!("{KEY}{name}")));
@@ -239,7 +219,7 @@ impl SiteBook {
         };
         if self.change(edge, "site/*", change).is_err() {
             // One of them does not fit the configuration any more: the others still count.
-            told.iter().for_each(|(key, value)| self.apply_change(edge, key, Some(value)));
+            self.apply_changes(edge, told.iter().map(|(key, value)| (key.as_str(), Some(value))));
         }
     }
 
@@ -254,27 +234,30 @@ impl SiteBook {
     pub(crate) fn look_at_seal(&self, edge: &Edge) {
         let Some(seals) = edge.secrets.seals() else { return };
         let Some(closed) = self.sealed.after_change(seals) else { return };
-        closed.iter().for_each(|(key, value)| self.apply_change(edge, key, Some(value)));
+        self.apply_changes(edge, closed.iter().map(|(key, value)| (key.as_str(), Some(value))));
         let named = self.named.lock();
-        self.keep(&named, Some(seals));
+        self.keep(&named, None, Some(seals));
     }
 
     /// Removes every site whose key is not in `keys`: the control plane has removed it.
     pub(crate) fn keep_only(&self, edge: &Edge, keys: &BTreeSet<String>) {
         self.sealed.keep_only(keys);
         edge.counters.problems.retain(REJECTED, |name| keys.contains(&format!("{KEY}{name}")));
+        let is_kept = |name: &String| keys.contains(&format!("{KEY}{name}"));
         let only = |named: &mut BTreeMap<String, SiteConfig>| {
-            named.retain(|name, _| keys.contains(&format!("{KEY}{name}")));
+            named.retain(|name, _| is_kept(name));
             Ok(())
         };
-        drop(self.change(edge, "site/*", only)); // a refusal is in the log
+        if !self.named.lock().keys().all(is_kept) {
+            drop(self.change(edge, "site/*", only)); // a refusal is in the log
+        }
         self.shelf.keep_only(keys);
         if let Some(stored) = &self.code {
             stored.keep_only(keys);
         }
     }
 
-    /// Makes the sites what `change` makes of them, if that is possible.
+    /// Makes the sites what `change` makes of them, if that is possible. Checks and builds all of them.
     fn change(
         &self,
         edge: &Edge,
@@ -293,12 +276,11 @@ impl SiteBook {
                 *named = next;
                 edge.counters.site_changes.fetch_add(1, Ordering::Relaxed);
                 info!(target: "event", key, "sites changed");
-                self.keep(&named, edge.secrets.seals());
+                self.keep(&named, None, edge.secrets.seals());
                 Ok(())
             }
             Err(refusal) => {
-                edge.counters.site_refusals.fetch_add(1, Ordering::Relaxed);
-                warn!(target: "event", key, %refusal, "site update rejected; the last good configuration stays active");
+                report_refusal(edge, key, &refusal);
                 Err(refusal)
             }
         }
@@ -315,16 +297,10 @@ impl SiteBook {
     ) -> Result<(), Refusal> {
         load::check_with_stored_sites(after, cause)?;
         function_updates::check(&self.shelf, before, after)?;
-        // The control plane may rely on all routes being closed: declare the change before it takes
-        // effect.
-        let mut declared = self.declared.lock();
-        let (was, will) = (declared.fail_closed, fail_closed(&after.site));
-        let held = will != FailClosed::All && (declared.held || was == FailClosed::All);
-        let sites = self.ready(after, upstreams, Some(&edge.sites.load()), held)?;
-        edge.take_sites(sites);
+        let live = edge.sites.load_full();
+        let build = |held| self.ready(after, upstreams, Some(&live), held);
+        self.swap(edge, fail_closed(&after.site), build)?;
         edge.look_at_certificates();
-        let version = declared.version.wrapping_add(1);
-        *declared = Declared { fail_closed: will, version, held };
         if edge.journal.has_facts() {
             self.note_keys(edge, &after.site);
         } else {
@@ -332,6 +308,25 @@ impl SiteBook {
                 edge.purges.purge_site(name);
             }
         }
+        Ok(())
+    }
+
+    /// Replaces the sites by those that `build` makes, whose routes are `will`. Its argument is
+    /// [`Declared::held`]. The caller has locked `named`.
+    fn swap(
+        &self,
+        edge: &Edge,
+        will: FailClosed,
+        build: impl FnOnce(bool) -> Result<Sites, RunError>,
+    ) -> Result<(), RunError> {
+        // The control plane may rely on all routes being closed: declare the change before it takes
+        // effect.
+        let was = self.to_declare();
+        let held = will != FailClosed::All && (was.held || was.fail_closed == FailClosed::All);
+        let sites = build(held)?;
+        let mut declared = self.declared.lock();
+        edge.take_sites(sites);
+        *declared = Declared { fail_closed: will, version: was.version.wrapping_add(1), held };
         Ok(())
     }
 
@@ -367,12 +362,23 @@ impl SiteBook {
         config
     }
 
-    fn keep(&self, named: &BTreeMap<String, SiteConfig>, seals: Option<&Seals>) {
-        let Some(path) = &self.kept else { return };
-        if let Err(error) = stored_sites::write(path, named, seals) {
-            warn!(path = %path.display(), %error, "cannot store the sites");
+    /// Stores the sites. `changed` names the only ones that differ from the last call, if known.
+    fn keep(
+        &self,
+        named: &BTreeMap<String, SiteConfig>,
+        changed: Option<&[&str]>,
+        seals: Option<&Seals>,
+    ) {
+        let Some(mut kept) = self.kept.as_ref().map(Mutex::lock) else { return };
+        if let Err(error) = kept.save(named, changed, seals) {
+            warn!(path = %kept.path.display(), %error, "cannot store the sites");
         }
     }
+}
+
+fn report_refusal(edge: &Edge, key: &str, refusal: &Refusal) {
+    edge.counters.site_refusals.fetch_add(1, Ordering::Relaxed);
+    warn!(target: "event", key, %refusal, "site update rejected; the last good configuration stays active");
 }
 
 /// The files with code that a configuration names.
@@ -382,22 +388,25 @@ fn function_files(config: &EdgeConfig) -> impl Iterator<Item = &PathBuf> {
 }
 
 /// Names of the sites whose cache keys change.
-fn rewritten<'s>(before: &'s [SiteConfig], after: &'s [SiteConfig]) -> Vec<&'s str> {
+fn rewritten<'s>(
+    before: impl IntoIterator<Item = &'s SiteConfig>,
+    after: impl IntoIterator<Item = &'s SiteConfig>,
+) -> Vec<&'s str> {
+    let after: HashMap<&str, _> = after.into_iter().map(|new| (new.name.as_str(), new)).collect();
     let differs = |old: &&SiteConfig| {
-        let new = after.iter().find(|new| new.name == old.name);
-        new.is_none_or(|new| {
+        after.get(old.name.as_str()).is_none_or(|new| {
             new.query != old.query
                 || new.preserve_host != old.preserve_host
                 || new.harmless_cookies != old.harmless_cookies
                 || !in_keys(&new.rule).eq(in_keys(&old.rule))
         })
     };
-    before.iter().filter(differs).map(|site| site.name.as_str()).collect()
+    before.into_iter().filter(differs).map(|site| site.name.as_str()).collect()
 }
 
 /// A fingerprint for each site, which changes whenever [`rewritten`] names the site, and an entry for each of its hosts
 /// and origins.
-fn rules_of_keys(sites: &[SiteConfig]) -> BTreeMap<String, u64> {
+fn rules_of_keys<'s>(sites: impl IntoIterator<Item = &'s SiteConfig>) -> BTreeMap<String, u64> {
     let mut entries = BTreeMap::from([(EFFECTIVE_KEYS.to_owned(), 0)]);
     for site in sites {
         let (name, rules) = (&site.name, in_keys(&site.rule).collect::<Vec<&SiteRule>>());
@@ -469,7 +478,7 @@ fn in_keys(rules: &[SiteRule]) -> impl Iterator<Item = &SiteRule> {
 }
 
 /// Which of the routes are `fail_closed`.
-fn fail_closed(sites: &[SiteConfig]) -> FailClosed {
+fn fail_closed<'s>(sites: impl IntoIterator<Item = &'s SiteConfig> + Clone) -> FailClosed {
     let closed = |loss: ControlLoss| loss == ControlLoss::FailClosed;
     let all = |site: &SiteConfig| {
         let of_rules = site.rule.iter().filter_map(|rule| rule.control_loss);
@@ -479,9 +488,9 @@ fn fail_closed(sites: &[SiteConfig]) -> FailClosed {
         closed(site.control_loss)
             || site.rule.iter().filter_map(|rule| rule.control_loss).any(closed)
     };
-    if !sites.iter().any(some) {
+    if !sites.clone().into_iter().any(some) {
         FailClosed::None
-    } else if sites.iter().all(all) {
+    } else if sites.into_iter().all(all) {
         FailClosed::All
     } else {
         FailClosed::Some

@@ -3,11 +3,15 @@
 //! `sites.json` has the sites by name. A later format states its number as `version`, which is no
 //! site; the first one has none, because the first edges would take it for a site. An edge with a seal file seals the
 //! secrets of sites here, too.
+//!
+//! With many sites, changes are appended to `sites.log` until they outnumber the sites. Its first line
+//! is the hash of the `sites.json` that it continues, so it is ignored once any release has replaced
+//! that file. Each further line is one batch: sites by name, `null` for a removed one.
 
 use std::collections::BTreeMap;
-use std::fs::{self, File};
+use std::fs::{self, File, OpenOptions};
 use std::io::{self, Write};
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 use meridian_config::edge::Site;
 use meridian_config::edge::site_value::stored_site_from_json;
@@ -15,11 +19,52 @@ use meridian_control_tls::seal::Seals;
 use meridian_control_tls::sealed_sites::{conceal, opened};
 use serde_json::{Map, Value};
 use tracing::warn;
+use xxhash_rust::xxh3::xxh3_64;
 
 /// Name of the file.
 pub(super) const FILE: &str = "sites.json";
 
 const VERSION: u64 = 1;
+
+/// Up to this many sites, each change replaces the file, which earlier releases can read too.
+const FEW_SITES: usize = 100;
+
+/// Writes the two files.
+pub(super) struct StoredSites {
+    pub(super) path: PathBuf,
+    /// The hash of the file that this process wrote, and the changes in its log. `None`: unknown, so
+    /// the next change replaces the file.
+    log: Option<(u64, usize)>,
+}
+
+impl StoredSites {
+    pub(super) fn new(path: PathBuf) -> Self {
+        Self { path, log: None }
+    }
+
+    /// Stores `sites`. `changed` names the only ones that differ from the last call, if known.
+    pub(super) fn save(
+        &mut self,
+        sites: &BTreeMap<String, Site>,
+        changed: Option<&[&str]>,
+        seals: Option<&Seals>,
+    ) -> io::Result<()> {
+        // After an error the log may end in a partial line, so it stays unknown.
+        self.log = Some(match self.log.take().zip(changed) {
+            Some(((hash, count), changed))
+                if sites.len() > FEW_SITES && count + changed.len() <= sites.len() =>
+            {
+                let mut text = if count == 0 { format_header(hash) } else { Vec::new() };
+                let changes = changed.iter().map(|name| (*name, sites.get(*name)));
+                write_object(&mut text, changes, b"", seals)?;
+                append(&self.path, &text, count == 0)?;
+                (hash, count + changed.len())
+            }
+            _ => (write(&self.path, sites, seals)?, 0),
+        });
+        Ok(())
+    }
+}
 
 /// Why the file cannot be used.
 #[derive(Debug, thiserror::Error)]
@@ -37,12 +82,21 @@ pub(super) fn read(
     path: &Path,
     seals: Option<&Seals>,
 ) -> Result<BTreeMap<String, Site>, Unreadable> {
-    let values: Map<String, Value> = serde_json::from_slice(&fs::read(path)?)?;
+    let text = fs::read(path)?;
+    let mut values: Map<String, Value> = serde_json::from_slice(&text)?;
     if let Some(version) = values.get("version").and_then(Value::as_u64) {
         return Err(Unreadable::Newer(version));
     }
+    let log = match fs::read(log_path(path)) {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => Vec::new(),
+        log => log?,
+    };
+    let lines = log.strip_prefix(format_header(xxh3_64(&text)).as_slice()).unwrap_or_default();
+    // A power failure may have cut the last line.
+    let parse = |line: &[u8]| serde_json::from_slice::<Map<String, Value>>(line).ok();
+    values.extend(lines.split(|byte| *byte == b'\n').map_while(parse).flatten());
     let mut sites = BTreeMap::new();
-    for (name, value) in values {
+    for (name, value) in values.into_iter().filter(|(_, value)| !value.is_null()) {
         let value = match opened(seals, &name, &value) {
             Ok(value) => value,
             Err(error) => {
@@ -62,28 +116,73 @@ pub(super) fn read(
     Ok(sites)
 }
 
-/// Writes a temporary file first, so that a power failure never leaves a partial file.
+/// Writes a temporary file first, so that a power failure never leaves a partial file. Returns its hash.
 pub(super) fn write(
     path: &Path,
     sites: &BTreeMap<String, Site>,
     seals: Option<&Seals>,
-) -> io::Result<()> {
-    let mut values = Map::new();
-    for (name, site) in sites {
-        let mut value = serde_json::to_value(site)?;
-        if let Some(seals) = seals {
-            conceal(seals, name, &mut value);
-        }
-        values.insert(name.clone(), value);
-    }
+) -> io::Result<u64> {
+    let mut text = Vec::new();
+    let all = sites.iter().map(|(name, site)| (name.as_str(), Some(site)));
+    write_object(&mut text, all, b"\n", seals)?;
     if let Some(folder) = path.parent() {
         fs::create_dir_all(folder)?;
     }
     let draft = path.with_extension("new");
     let mut file = File::create(&draft)?;
-    file.write_all(&serde_json::to_vec_pretty(&values)?)?;
+    file.write_all(&text)?;
     file.sync_all()?;
-    fs::rename(draft, path)
+    fs::rename(draft, path)?;
+    if log_path(path).try_exists()? {
+        sync_folder(path)?; // the old file must not return without its log
+        fs::remove_file(log_path(path))?;
+    }
+    Ok(xxh3_64(&text))
+}
+
+/// Writes a JSON object with `separator` before each site, one site at a time to save memory.
+fn write_object<'s>(
+    out: &mut Vec<u8>,
+    sites: impl Iterator<Item = (&'s str, Option<&'s Site>)>,
+    separator: &[u8],
+    seals: Option<&Seals>,
+) -> io::Result<()> {
+    out.push(b'{');
+    for (index, (name, site)) in sites.enumerate() {
+        let mut value = serde_json::to_value(site)?;
+        if let Value::Object(keys) = &mut value {
+            keys.retain(|_, key| !key.is_null());
+            if let Some(seals) = seals {
+                conceal(seals, name, &mut value);
+            }
+        }
+        out.extend((index > 0).then_some(b','));
+        out.extend_from_slice(separator);
+        serde_json::to_writer(&mut *out, name)?;
+        out.push(b':');
+        serde_json::to_writer(&mut *out, &value)?;
+    }
+    out.extend_from_slice(b"}\n");
+    Ok(())
+}
+
+fn log_path(path: &Path) -> PathBuf {
+    path.with_extension("log")
+}
+
+fn format_header(hash: u64) -> Vec<u8> {
+    format!("{hash:016x}\n").into_bytes()
+}
+
+fn append(path: &Path, text: &[u8], is_new: bool) -> io::Result<()> {
+    let mut file = OpenOptions::new().append(true).create_new(is_new).open(log_path(path))?;
+    file.write_all(text)?;
+    file.sync_data()?;
+    if is_new { sync_folder(path) } else { Ok(()) }
+}
+
+fn sync_folder(path: &Path) -> io::Result<()> {
+    path.parent().map_or(Ok(()), |folder| File::open(folder)?.sync_all())
 }
 
 #[cfg(test)]
@@ -94,7 +193,7 @@ mod tests {
     use meridian_config::edge::Site;
     use serde_json::{Value, json};
 
-    use super::{read, write};
+    use super::{FEW_SITES, StoredSites, log_path, read, write};
 
     #[test]
     fn reads_all_sites_that_this_version_knows() {
@@ -117,5 +216,41 @@ mod tests {
         fs::write(&file, stored.to_string()).unwrap();
         let error = read(&file, None).unwrap_err().to_string();
         assert!(error.contains("newer Meridian wrote them: the file has version 2"), "{error}");
+    }
+
+    #[test]
+    fn appends_changes_once_there_are_many_sites() {
+        let dir = tempfile::tempdir().unwrap();
+        let file = dir.path().join("sites.json");
+        let site = |name: &str, host: &str| -> (String, Site) {
+            let text = format!("name = {name:?}\nhosts = [{host:?}]\norigins = ['o']");
+            (name.to_owned(), toml::from_str(&text).unwrap())
+        };
+        let mut sites: BTreeMap<String, Site> =
+            (0..=FEW_SITES + 1).map(|n| site(&format!("s{n}"), "old")).collect();
+        let mut stored = StoredSites::new(file.clone());
+        stored.save(&sites, Some(&["s0"]), None).unwrap();
+        let first = fs::read(&file).unwrap();
+        sites.remove("s1");
+        sites.extend([site("s2", "new")]);
+        stored.save(&sites, Some(&["s1", "s2"]), None).unwrap();
+        let before_last = sites.clone();
+        sites.extend([site("s3", "new"), site("s4", "new")]);
+        stored.save(&sites, Some(&["s3", "s4"]), None).unwrap();
+        assert_eq!(fs::read(&file).unwrap(), first);
+        assert_eq!(read(&file, None).unwrap(), sites);
+
+        let log = fs::read(log_path(&file)).unwrap();
+        fs::write(log_path(&file), &log[..log.len() - 5]).unwrap();
+        assert_eq!(read(&file, None).unwrap(), before_last, "a batch counts whole or not at all");
+
+        let all: Vec<&str> = sites.keys().map(String::as_str).collect();
+        stored.save(&sites, Some(&all), None).unwrap();
+        assert!(!log_path(&file).exists(), "the log stays shorter than the file");
+
+        // An earlier release replaces the file, and does not know the log.
+        fs::write(log_path(&file), log).unwrap();
+        fs::write(&file, "{}").unwrap();
+        assert_eq!(read(&file, None).unwrap(), BTreeMap::new());
     }
 }

@@ -1,12 +1,15 @@
 //! Counters of the whole edge that are updated outside the hit path.
 
 use std::sync::atomic::{AtomicI64, AtomicU64, Ordering};
+use std::time::Duration;
 
 use parking_lot::Mutex;
 
 use crate::downstream::connection::Overdue;
 use crate::downstream::problem_board::ProblemBoard;
 use crate::downstream::uncounted::Mark;
+
+const MAX_READY_DELAY: Duration = Duration::from_secs(300);
 
 /// See the module.
 #[derive(Debug, Default)]
@@ -23,6 +26,8 @@ pub(crate) struct EdgeCounters {
     pub(crate) stream_open: AtomicU64,
     /// 1 once the stream has reached the present.
     pub(crate) attached: AtomicU64,
+    /// `control.ready_after` counts from this long after the start; `u64::MAX` while sites arrive.
+    pub(crate) ready_delay_ms: AtomicU64,
     /// Streams opened.
     pub(crate) streams: AtomicU64,
     /// Successful acknowledgements.
@@ -39,6 +44,12 @@ pub(crate) struct EdgeCounters {
 }
 
 impl EdgeCounters {
+    /// How much longer than `control.ready_after` readiness waits. It is limited, because a stream
+    /// may fail again and again.
+    pub(crate) fn ready_delay(&self) -> Duration {
+        Duration::from_millis(self.ready_delay_ms.load(Ordering::Relaxed)).min(MAX_READY_DELAY)
+    }
+
     pub(crate) fn count_overdue(&self, limit: Overdue) {
         let counted = Overdue::ALL.iter().zip(&self.overdue).find(|(one, _)| **one == limit);
         if let Some((_, count)) = counted {

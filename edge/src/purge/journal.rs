@@ -412,7 +412,11 @@ impl PurgeJournal {
 
     /// The sites write their keys by these rules. Call it after the purges of those that have changed.
     pub(crate) fn writes_keys(&self, now: &BTreeMap<String, u64>) {
-        let before = self.facts.lock().keys.clone();
+        self.update_keys(&self.keys(), now);
+    }
+
+    /// Like [`Self::writes_keys`], for the sites in `before` and `now` only.
+    pub(crate) fn update_keys(&self, before: &BTreeMap<String, u64>, now: &BTreeMap<String, u64>) {
         let gone = before.keys().filter(|site| !now.contains_key(*site)).map(|site| (site, None));
         let new = now.iter().filter(|(site, rules)| before.get(*site) != Some(*rules));
         for (site, rules) in gone.chain(new.map(|(site, rules)| (site, Some(*rules)))) {

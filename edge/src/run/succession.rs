@@ -44,7 +44,11 @@ async fn enter(edge: Arc<Edge>) {
             sleep(SOON).await;
         }
     };
-    if timeout(patience, told).await.is_err() {
+    drop(timeout(patience, told).await);
+    while edge.journal.resumed().is_none() && !edge.is_attached() {
+        sleep(SOON).await; // sites are still arriving
+    }
+    if edge.counters.attached.load(Ordering::Relaxed) == 0 {
         warn!("no control replica answers: accepting clients with the last known state");
     }
     on_disk(move || edge.take_certificates()).await; // or waits for the stream, which may do so now

@@ -205,7 +205,7 @@ mod tests {
     use crate::site::{RangeRules, Site, policy};
     use crate::store::key::{Parts, write_key};
 
-    fn site(text: &str) -> (SiteConfig, Arc<Site>) {
+    fn site(text: &str) -> Arc<Site> {
         let config: SiteConfig = toml::from_str(text).unwrap();
         let site = Site {
             name: config.name.to_string(),
@@ -235,7 +235,7 @@ mod tests {
             resilience: Resilience::of(&config),
             counters: Arc::default(),
         };
-        (config, Arc::new(site))
+        Arc::new(site)
     }
 
     fn sites() -> Sites {

@@ -210,3 +210,24 @@ fn registers_edges_up_to_its_limit() {
     assert!(register.has_room_for(&"a".parse().unwrap()));
     assert!(!register.has_room_for(&"c".parse().unwrap()));
 }
+
+#[test]
+fn an_edge_gets_no_clients_until_it_has_caught_up() {
+    let (mut register, now) = (register(9), meridian_control_node::sys::now());
+    let registration = Registration { catching_up: true, ..registration("a", "fra") };
+    let (member, _) = register.enrolled(registration, Fingerprint::of(SECRET), now);
+    register.insert(member);
+    assert_eq!(state(&mut register, now).0, Unhealthy);
+    assert_eq!(register.regions(now)[0].edges.healthy, 0);
+    assert_eq!(register.unrecorded(now), [], "it has not failed");
+    let rows = [
+        (Sign::Beat, 1, true, Unhealthy),
+        (Sign::Beat, 2, false, Healthy),
+        (Sign::Ping, 1, true, Healthy), // delayed on its way
+    ];
+    for (sign, sequence, catching_up, want) in rows {
+        let ping = Ping { sequence, catching_up, ..Ping::default() };
+        register.record("a", SECRET, sign, ping, now).unwrap();
+        assert_eq!(state(&mut register, now).0, want, "{sign:?} {sequence}");
+    }
+}

@@ -1,5 +1,7 @@
 //! Streams of an edge with a disk, before and after restarts.
 
+mod batches;
+
 use std::path::Path;
 
 use meridian_config::edge::Edge as EdgeConfig;
@@ -47,9 +49,12 @@ impl Stream {
             low_water: Position::of(0),
             heartbeat_ms: 1_000,
         };
-        for frame in [Frame::Hello(hello)].into_iter().chain(frames) {
-            assert_eq!(self.apply(frame), None);
-        }
+        let frames = [Frame::Hello(hello)].into_iter().chain(frames).collect();
+        tokio::runtime::Builder::new_current_thread().build().unwrap().block_on(async {
+            let mut batch = Batch::default();
+            assert_eq!(self.receive(&mut batch, frames, 0).await.unwrap(), None);
+            assert_eq!(self.apply_batch(&mut batch).await.unwrap(), None);
+        });
     }
 
     /// The answer to a ping, from a replica at this position.

@@ -8,6 +8,7 @@ use std::sync::Arc;
 use meridian_config::edge::Edge as EdgeConfig;
 use meridian_control_tls::client_tls::ClientTls;
 
+use crate::control_plane::site_updates::draft::strip_sites;
 use crate::control_plane::site_updates::{Refusal, SiteBook, function_files};
 use crate::error::RunError;
 use crate::state::Edge;
@@ -47,6 +48,7 @@ impl SiteBook {
             edge.access.apply(&last.log, last.access_log.as_ref())?;
             return Err(refusal);
         }
+        *self.stripped.lock() = strip_sites(file);
         let (capacity, pinned) = (next.cache.capacity.get(), next.pinned);
         edge.settings.store(Arc::new(next));
         drop(named);

@@ -166,7 +166,7 @@ fn sites_of_the_control_plane_outlive_a_changed_file() {
     assert!(Arc::ptr_eq(&before, &upstream()), "an origin that stays keeps its connections");
 
     let told = serde_json::json!({"hosts": ["told.example"], "origins": ["o"]});
-    book.apply_change(&edge, "site/a", Some(&told));
+    book.apply_changes(&edge, [("site/a", Some(&told))]);
     assert_eq!(hosts(), ["told.example"]);
     book.reload(&edge, &file(&of_file("three.example"), "max_queue = 7\n")).unwrap();
     assert_eq!(hosts(), ["told.example"], "the site that was set at run time counts more");
@@ -178,7 +178,7 @@ fn sites_of_the_control_plane_outlive_a_changed_file() {
     let refused = book.reload(&edge, &gone).unwrap_err();
     assert!(refused.contains("set at run time") && refused.contains("origins"), "{refused}");
     assert_eq!(edge.settings().upstreams.len(), 1);
-    book.apply_change(&edge, "site/a", None);
+    book.apply_changes(&edge, [("site/a", None)]);
     assert_eq!(hosts(), ["three.example"], "the last good file");
 }
 

@@ -1,0 +1,166 @@
+//! Site changes in batches: their work, the purges among them, and readiness.
+
+use std::sync::atomic::AtomicU64;
+
+use meridian_edge_rules::time::Now;
+use serde_json::Value;
+
+use super::*;
+use crate::sys::clock::Clock;
+
+#[derive(Debug)]
+struct TestClock {
+    start: Now,
+    seconds: AtomicU64,
+}
+
+impl Clock for TestClock {
+    fn now(&self) -> Now {
+        let passed = Duration::from_secs(self.seconds.load(Ordering::Relaxed));
+        Now { mono: self.start.mono + passed, wall: self.start.wall + passed }
+    }
+
+    fn millis(&self) -> u64 {
+        self.seconds.load(Ordering::Relaxed) * 1_000
+    }
+}
+
+/// A new edge without a disk, with a default site.
+fn start_new() -> (Stream, Arc<TestClock>) {
+    let text = format!("{HEAD}[[site]]\nname = 'rest'\ndefault = true\norigins = ['o']\n");
+    let config: EdgeConfig = toml::from_str(&text).unwrap();
+    let clock = Arc::new(TestClock { start: SystemClock.now(), seconds: AtomicU64::new(0) });
+    let lag = Arc::new(ControlLag::new(clock.mono()));
+    let book = SiteBook::open(&config, 1, &lag);
+    let edge = build(&config, &book, 1, Arc::clone(&clock) as _, lag).unwrap();
+    (Stream::new(edge, book, Duration::ZERO, Duration::from_secs(1)), clock)
+}
+
+/// The same once it has the site `a` with the host `a`, at position 1.
+fn start_with_site() -> Stream {
+    let (stream, _) = start_new();
+    stream.hear([put(0, "a", "a"), Frame::Bookmark { cursor: cursor(1) }]);
+    stream
+}
+
+fn set(n: usize, name: &str, value: Option<Value>) -> Frame {
+    Frame::Config { cursor: cursor(n), key: format!("site/{name}"), value }
+}
+
+fn put(n: usize, name: &str, host: &str) -> Frame {
+    set(n, name, Some(json!({"hosts": [host], "origins": ["o"]})))
+}
+
+fn purge(n: usize, selector: &Value) -> Frame {
+    let operation = json!({"id": format!("p{n}"), "selectors": [selector], "at_ms": 0});
+    Frame::Op { cursor: cursor(n), operation: serde_json::from_value(operation).unwrap() }
+}
+
+impl Stream {
+    fn count_swaps(&self) -> u64 {
+        self.to_declare().version
+    }
+
+    fn find_owner(&self, host: &str) -> Option<String> {
+        self.edge.sites.load().claimed(host).map(|site| site.name.clone())
+    }
+
+    fn find_purge(&self, selector: Selector<'_>) -> u64 {
+        self.edge.epochs.of(selector).hard
+    }
+}
+
+#[test]
+fn many_changes_cost_one_swap_and_build_only_their_sites() {
+    let stream = start_with_site();
+    let (swaps, before) = (stream.count_swaps(), stream.edge.sites.load_full());
+    stream.hear((1..=100).flat_map(|n| {
+        let name = format!("s{n}");
+        [put(2 * n, &name, &name), purge(2 * n + 1, &json!({"host": name}))]
+    }));
+    assert_eq!((stream.count_swaps(), stream.cursor()), (swaps + 1, Some(cursor(201))));
+    let after = stream.edge.sites.load_full();
+    assert_eq!(after.all().len(), 102);
+    assert!(Arc::ptr_eq(before.named("a").unwrap(), after.named("a").unwrap()));
+    assert!(stream.find_purge(Selector::Site("s100")) > 0);
+    assert_eq!(stream.find_purge(Selector::Site("rest")), 0, "it had these hosts before");
+}
+
+#[test]
+fn each_change_of_a_batch_is_validated_in_its_turn() {
+    let stream = start_with_site();
+    stream.hear([
+        put(2, "too-early", "a"),
+        put(3, "a", "moved"),
+        put(4, "b", "a"),
+        put(5, "too-late", "a"),
+        set(6, "no-origin", Some(json!({"hosts": ["c"], "origins": ["unknown"]}))),
+        set(7, "second-default", Some(json!({"default": true, "origins": ["o"]}))),
+    ]);
+    let owners = ["a", "moved", "c"].map(|host| stream.find_owner(host));
+    assert_eq!(owners, [Some("b".to_owned()), Some("a".to_owned()), None]);
+    assert_eq!(stream.edge.counters.site_refusals.load(Ordering::Relaxed), 4);
+}
+
+#[test]
+fn a_site_that_is_removed_and_added_again_is_purged() {
+    let folder = tempfile::tempdir().unwrap();
+    let with_disk = start(folder.path(), "");
+    with_disk.hear([put(0, "a", "a"), Frame::Bookmark { cursor: cursor(1) }]);
+    for stream in [start_with_site(), with_disk] {
+        assert_eq!(stream.find_purge(Selector::Site("a")), 0);
+        stream.hear([set(2, "a", None), put(3, "a", "a")]);
+        assert!(stream.find_purge(Selector::Site("a")) > 0);
+    }
+}
+
+#[tokio::test]
+async fn a_purge_overtakes_changes_but_is_acknowledged_after_them() {
+    let (stream, _) = start_new();
+    let mut batch = Batch::default();
+    let first = vec![put(0, "a", "a"), Frame::Bookmark { cursor: cursor(1) }];
+    stream.receive(&mut batch, first, 0).await.unwrap();
+    let url = |site| Selector::Url(Resource { site, host: "", target: "/x" });
+    let frames =
+        vec![put(2, "a", "moved"), put(3, "b", "a"), purge(4, &json!({"url": "http://a/x"}))];
+    stream.receive(&mut batch, frames, 0).await.unwrap();
+    assert!(stream.find_purge(url("a")) > 0, "the site that serves the host now");
+    assert_eq!((stream.find_purge(url("b")), stream.cursor()), (0, Some(cursor(1))));
+    let early = stream.edge.epochs.current();
+    stream.apply_batch(&mut batch).await.unwrap();
+    assert!(stream.find_purge(url("b")) > early, "also what was fetched meanwhile");
+    assert_eq!((stream.edge.purges.applied(), stream.cursor()), (1, Some(cursor(4))));
+}
+
+#[test]
+fn a_later_change_does_not_redirect_a_purge() {
+    let stream = start_with_site();
+    let frames = [put(2, "b", "b"), purge(3, &json!({"host": "A:80"})), put(4, "a", "moved")];
+    stream.hear(frames);
+    assert!(stream.find_purge(Selector::Site("a")) > 0);
+    assert_eq!(stream.find_purge(Selector::Site("rest")), 0);
+    assert_eq!((stream.find_owner("a"), stream.cursor()), (None, Some(cursor(4))));
+}
+
+#[tokio::test]
+async fn is_ready_only_with_its_sites_or_without_a_control_plane() {
+    let (stream, clock) = start_new();
+    let is_ready_at = |seconds| {
+        clock.seconds.store(seconds, Ordering::Relaxed);
+        stream.edge.is_attached()
+    };
+    let mut batch = Batch::default();
+    stream.receive(&mut batch, vec![put(0, "a", "a")], 0).await.unwrap();
+    assert!(!is_ready_at(60), "sites are arriving");
+    drop(batch); // the stream fails
+    assert!(!is_ready_at(62) && is_ready_at(64), "control.ready_after begins again");
+    let mut batch = Batch::default();
+    stream.receive(&mut batch, vec![put(0, "a", "a")], 0).await.unwrap();
+    assert!(is_ready_at(65), "it stays ready when the control plane returns");
+
+    let (stream, clock) = start_new();
+    let mut batch = Batch::default();
+    stream.receive(&mut batch, vec![put(0, "a", "a")], 0).await.unwrap();
+    clock.seconds.store(3_600, Ordering::Relaxed);
+    assert!(stream.edge.is_attached(), "the sites never end");
+}
