@@ -12,7 +12,7 @@
 //! A **case** is two to six requests by different clients for one page of one site, one after the
 //! other or all at once. A site has a few dozen cases at most ([`list_cases`]). Many sites share
 //! an edge and a shield. The edge then restarts, and the cases of some sites run again against its
-//! disk.
+//! disk. Those of some others run again while the shield is frozen.
 //!
 //! | variable | meaning |
 //! | --- | --- |
@@ -97,7 +97,7 @@ async fn run_cases(cases: Range<u64>, sabotage: Sabotage, report: &mut Report) {
             let own = own.map(|case| generate::generate_case(seed, &site, case)).collect();
             Arc::new((site, own))
         };
-        let mut scenarios: Vec<Scenario> =
+        let scenarios: Vec<Scenario> =
             (first..sites.end.min(first + SITES_PER_EDGE)).map(generate).collect();
         let mut deployed: Vec<Site> = scenarios.iter().map(|one| one.0.clone()).collect();
         deployed.iter_mut().for_each(sabotage);
@@ -105,9 +105,13 @@ async fn run_cases(cases: Range<u64>, sabotage: Sabotage, report: &mut Report) {
         let mut nodes = Nodes::start(&deployed).await;
         report.cases += scenarios.iter().map(|one| one.1.len()).sum::<usize>();
         run_scenarios(&nodes, &scenarios, false, report).await;
-        scenarios.retain(|one| one.0.disk);
+        let (on_disk, mut others): (Vec<_>, Vec<_>) =
+            scenarios.into_iter().partition(|one| one.0.disk);
         nodes.restart_edge().await;
-        run_scenarios(&nodes, &scenarios, true, report).await;
+        run_scenarios(&nodes, &on_disk, true, report).await;
+        others.retain(|one| one.0.shielded);
+        nodes.freeze_shield();
+        run_scenarios(&nodes, &others, true, report).await;
         nodes.finish(report).await;
     }
 }

@@ -3,6 +3,7 @@
 //! Asks every node directly, in addition to the control plane: so most of the status is available
 //! without the control plane.
 
+mod memory;
 mod nodes;
 mod problems;
 mod watch;
@@ -31,6 +32,7 @@ use crate::replicas::{self, Replica};
 use crate::run::runtime;
 use crate::serves::serves;
 use crate::service_manager::local;
+use crate::status::memory::format_memory;
 use crate::status::nodes::{NodeStatus, PATIENCE, Probe, Traffic, ask, node};
 use crate::status::problems::{Problem, collect, format_problems};
 use crate::status::watch::watch;
@@ -238,10 +240,11 @@ fn text(status: &Status, all: bool) -> String {
     let expiries =
         expiries.filter_map(|node| Some((node.name.as_str(), node.certificate_expires?)));
     format!(
-        "{}{}{}{replicas}{}{}{}{}{notes}{}",
+        "{}{}{}{replicas}{}{}{}{}{}{notes}{}",
         serves.unwrap_or_default(),
         nodes(&status.nodes, all),
         https(&status.nodes),
+        format_memory(&status.nodes, all),
         breakers(&status.nodes, all),
         certificates::table(ordered(&status.nodes), all),
         certificates::of_nodes(expiries, sys::wall(), all),

@@ -3,9 +3,12 @@
 mod available;
 mod bare;
 mod crowd;
+mod downloads;
+mod frozen;
 mod handshakes;
 mod purges;
 mod sites;
+mod visitors;
 
 use std::io;
 
@@ -16,11 +19,13 @@ async fn main() -> io::Result<()> {
         Some(("available", [])) => available::run().await,
         Some(("bare", rest)) => bare::run(rest).await,
         Some(("crowd", [])) => crowd::run().await,
+        Some(("downloads", rest)) => downloads::run(rest).await,
+        Some(("frozen", [])) => frozen::run().await,
         Some(("handshakes", rest)) => handshakes::run(rest).await,
         Some(("purges", [])) => purges::run().await,
         Some(("sites", rest)) => sites::run(rest).await,
         _ => Err(io::Error::other(
-            "usage: bench available | bare | crowd | handshakes | purges | sites",
+            "usage: bench available | bare | crowd | downloads | frozen | handshakes | purges | sites",
         )),
     }
 }

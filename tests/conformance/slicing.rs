@@ -7,9 +7,9 @@ use bytes::Bytes;
 use http::Method;
 use meridian_config::edge::{Edge, RangeFill};
 use meridian_config::units::ByteSize;
-use meridian_tests::client::{Client, Reply};
+use meridian_tests::client::{Client, Reply, get};
 use meridian_tests::edge::EdgeProcess;
-use meridian_tests::origin::{Gate, ScriptedOrigin, Seen, status};
+use meridian_tests::origin::{Gate, ScriptedOrigin, Seen, ok, status};
 use meridian_tests::wait::{PATIENCE, eventually};
 
 use crate::conformance::file::{File, bytes};
@@ -314,4 +314,38 @@ async fn stale_slices_replace_errors_where_allowed() {
     edge.get("/b").await;
     origin.script("/b", status(503));
     assert_eq!(edge.get("/b").await.status, 503);
+}
+
+#[tokio::test]
+async fn ranges_are_streamed_while_there_is_no_memory_to_cache_them() {
+    for fill in [RangeFill::Slices, RangeFill::Whole, RangeFill::Pass] {
+        let (origin, gate) = (ScriptedOrigin::start().await, Gate::closed());
+        let content = bytes(SLICE * 4, 1);
+        File::at(&origin, "/a", content.clone(), "\"v1\"");
+        let hog = ok("x").header("cache-control", "max-age=600");
+        let hog = hog.header("content-length", &(SLICE * 4).to_string());
+        origin.script("/hog", hog.then_behind(&gate, vec![b'x'; SLICE * 4 - 1]));
+        let edge = EdgeProcess::start(&origin, |edge| {
+            slices(edge);
+            edge.site[0].range_fill = Some(fill);
+            edge.cache.in_flight = ByteSize::kib(256);
+        })
+        .await;
+        let mut client = Client::http1(edge.url()).await.unwrap();
+        let _hog = client.open(get("/hog")).await.unwrap();
+        for _ in 0..2 {
+            let part = || range(&edge, "/a", "70000-200000");
+            let (one, other, whole) = tokio::join!(part(), part(), edge.get("/a"));
+            for reply in [one, other] {
+                assert!(!is_hit(&reply), "{fill:?}: {}", reply.cache_status());
+                assert!(reply.status == 206 && reply.body == content.slice(70_000..=200_000));
+            }
+            assert!(whole.status == 200 && whole.body == content, "{fill:?}");
+        }
+        gate.open();
+        eventually("it is cached again", PATIENCE, async || {
+            is_hit(&range(&edge, "/a", "70000-200000").await).then_some(())
+        })
+        .await;
+    }
 }

@@ -202,6 +202,16 @@ pub fn memory(pid: u32, field: &str) -> u64 {
     size.parse::<u64>().unwrap() << 10
 }
 
+/// The heap and the memory files of a process, as the kernel reports them.
+pub fn measure_memory(pid: u32) -> u64 {
+    let descriptors = std::fs::read_dir(format!("/proc/{pid}/fd")).unwrap().flatten();
+    let is_body = |link: &std::fs::DirEntry| {
+        std::fs::read_link(link.path()).is_ok_and(|to| to.to_string_lossy().contains("memfd:"))
+    };
+    let files = descriptors.filter(is_body).filter_map(|link| std::fs::metadata(link.path()).ok());
+    memory(pid, "RssAnon") + files.map(|file| file.len()).sum::<u64>()
+}
+
 /// Lets this process, and those that it starts, open as many files as the system allows.
 pub fn raise_open_files() {
     let limit = getrlimit(Resource::Nofile);

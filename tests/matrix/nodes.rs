@@ -174,7 +174,7 @@ impl FrontDoor {
         let replica = control.address();
         let config = format!(
             "name = 'front-1'\nlisten = '{listen}'\nadmin = '{admin}'\nsite = '{site}'\n\
-             secret_file = {secret:?}\nreplicas = ['control-1']\npoll = '1s'\n\
+             secret_file = {secret:?}\nreplicas = ['control-1']\npoll = '1s'\nprobe_timeout = '5m'\n\
              [peers]\ncontrol-1 = '{replica}'\n\
              [tls]\nlisten = '{https}'\nhttp3 = true\nhandshake_timeout = '5m'\n\
              [[certificate]]\nchain = {chain:?}\nkey = {key:?}\n\

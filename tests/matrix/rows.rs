@@ -94,7 +94,9 @@ fn list_headers() -> Vec<Row> {
         .origin_gets(get().header("x-a", "1,  2"));
     let empty_cookie = Exchange::forward(get().header("cookie", "a=1; "), ok())
         .origin_gets(get().header("cookie", "a=1;"));
+    let report = Exchange::forward(get().header("meridian-hung-edge", "iad-1"), ok());
     vec![
+        Row::new("a client reports a hung edge", [report.origin_gets(get())]),
         Row::new("empty last cookie", [empty_cookie]),
         Row::new("white space around a value", [padded]),
         Row::new("150 response headers", [Exchange::forward(get(), many)]),

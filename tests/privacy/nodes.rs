@@ -5,7 +5,7 @@ use std::path::PathBuf;
 
 use meridian_tests::client::{Client, metric};
 use meridian_tests::edge::{bound, port};
-use meridian_tests::process::{Process, Signal};
+use meridian_tests::process::{Frozen, Process, Signal, freeze};
 use meridian_tests::raw_origin::RawOrigin;
 use meridian_tests::wait::{PATIENCE, eventually};
 use socket2::Socket;
@@ -48,6 +48,7 @@ pub(super) struct Addresses {
 }
 
 pub(super) struct Nodes {
+    frozen: Option<Frozen>,
     edge: Node,
     shield: Node,
     _origins: Vec<RawOrigin>,
@@ -78,11 +79,17 @@ impl Nodes {
         let mut edge = Node::start("edge", EDGE, &peers, &sites);
         edge.wait_until_ready().await;
         edge.wait_for_disk().await;
-        Self { edge, shield, _origins: origins, _down: down }
+        Self { frozen: None, edge, shield, _origins: origins, _down: down }
     }
 
     pub(super) fn addresses(&self) -> Addresses {
-        Addresses { edge: bound(&self.edge.listen), shield: bound(&self.shield.listen) }
+        let shield = if self.frozen.is_some() { &self.edge } else { &self.shield };
+        Addresses { edge: bound(&self.edge.listen), shield: bound(&shield.listen) }
+    }
+
+    /// Makes the edge move its requests to the origins. Clients of the shield then use the edge.
+    pub(super) fn freeze_shield(&mut self) {
+        self.frozen = Some(freeze(self.shield.process.pid()));
     }
 
     /// Leaves the edge with only what is on its disk.
@@ -99,6 +106,9 @@ impl Nodes {
     pub(super) async fn finish(mut self, report: &mut Report) {
         if metric(&self.edge.admin_url(), "edge_disk_recalls_total").await > 0.0 {
             report.count("edge that read from its disk");
+        }
+        if self.edge.process.stderr().contains("edge does not respond") {
+            report.count("edge that left its frozen shield");
         }
         for node in [&mut self.edge, &mut self.shield] {
             assert!(node.process.runs() && !node.process.stderr().contains("panicked"));

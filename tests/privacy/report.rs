@@ -42,6 +42,7 @@ pub(super) const OUTCOMES: &[&str] = &[
     "revalidated",
     "compressed",
     "edge that read from its disk",
+    "edge that left its frozen shield",
 ];
 
 /// Kinds of leaks that are printed with their case.

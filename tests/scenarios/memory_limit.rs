@@ -1,19 +1,20 @@
 //! Slow downloads of large files stay within the memory limits, and other clients do not notice them.
 
-use std::fs;
 use std::net::SocketAddr;
 
 use bytes::Bytes;
+use http::Method;
 use meridian_config::edge::Edge;
 use meridian_config::units::{ByteSize, HumanDuration};
 use meridian_tests::client::Client;
 use meridian_tests::edge::EdgeProcess;
-use meridian_tests::origin::{ScriptedOrigin, ok};
-use meridian_tests::process::{memory, raise_open_files};
+use meridian_tests::origin::{Gate, ScriptedOrigin, ok};
+use meridian_tests::process::{Process, measure_memory, raise_open_files};
 use meridian_tests::wait::{PATIENCE, eventually};
 use serde_json::Value;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::{TcpSocket, TcpStream};
+use tokio::task::JoinSet;
 
 const MIB: u64 = 1 << 20;
 /// More than socket buffers take.
@@ -72,16 +73,6 @@ async fn read_status(edge: &EdgeProcess) -> Value {
     Client::get(&format!("{}/v1/status", edge.admin())).await.json()["memory"].clone()
 }
 
-/// The heap and the memory files of a process, as the kernel reports them.
-fn measure(pid: u32) -> u64 {
-    let descriptors = fs::read_dir(format!("/proc/{pid}/fd")).unwrap().flatten();
-    let is_body = |link: &fs::DirEntry| {
-        fs::read_link(link.path()).is_ok_and(|to| to.to_string_lossy().contains("memfd:"))
-    };
-    let files = descriptors.filter(is_body).filter_map(|link| fs::metadata(link.path()).ok());
-    memory(pid, "RssAnon") + files.map(|file| file.len()).sum::<u64>()
-}
-
 /// Starts 24 downloads with a cache for two. Returns them, and how many files were cached for a while.
 async fn download_past_the_cache(edge: &EdgeProcess) -> (Vec<Paused>, usize) {
     let (mut downloads, mut cached) = (Vec::new(), 0);
@@ -111,10 +102,10 @@ async fn evicted_bodies_that_clients_read_use_up_the_in_flight_limit() {
     };
     let mut bounded = with_limit(32).await;
     let (pid, mut client) = (bounded.process().pid(), Client::http1(bounded.url()).await.unwrap());
-    let before = measure(pid);
+    let before = measure_memory(pid);
     let (downloads, cached) = download_past_the_cache(&bounded).await;
     assert_eq!(cached, 6, "two in the cache, and four evicted");
-    let growth = measure(pid) - before;
+    let growth = measure_memory(pid) - before;
     assert!(growth < 100 * MIB, "{growth} bytes");
     eventually("the status shows them", PATIENCE, async || {
         (read_status(&bounded).await["evicted_bytes"] == 32 * MIB).then_some(())
@@ -133,7 +124,7 @@ async fn evicted_bodies_that_clients_read_use_up_the_in_flight_limit() {
     // The broken variant has room for all of them.
     let mut unbounded = with_limit(1_024).await;
     let (_downloads, cached) = download_past_the_cache(&unbounded).await;
-    assert!(cached == 24 && measure(unbounded.process().pid()) > 24 * FILE as u64);
+    assert!(cached == 24 && measure_memory(unbounded.process().pid()) > 24 * FILE as u64);
 }
 
 #[tokio::test]
@@ -142,7 +133,7 @@ async fn the_cache_shrinks_to_fit_the_memory_limit() {
     let mut edge = edge(&origin, |edge| edge.memory.limit = Some(ByteSize::mib(128))).await;
     for number in 0..24 {
         assert_eq!(edge.get(&format!("/{number}")).await.body.len(), FILE);
-        let used = measure(edge.process().pid());
+        let used = measure_memory(edge.process().pid());
         assert!(used < 128 * MIB, "{used} bytes after {number} files");
     }
     let status = read_status(&edge).await;
@@ -154,6 +145,50 @@ async fn the_cache_shrinks_to_fit_the_memory_limit() {
     assert_eq!(edge.metric("edge_memory_limit_bytes").await, (128 * MIB) as f64);
     assert_eq!(edge.metric("edge_memory_pressure").await, 1.0);
     assert!(edge.process().stderr().contains("cache.capacity is lowered"));
+    let shown = Process::run(&["status", edge.admin()]).await.stdout;
+    for part in ["memory_pressure", "128.0 MiB", "evicted"] {
+        assert!(shown.contains(part), "{part}: {shown}");
+    }
+}
+
+#[tokio::test]
+async fn new_connections_wait_while_nothing_can_be_freed() {
+    const CLIENTS: usize = 300;
+    raise_open_files();
+    let (origin, gate) = (ScriptedOrigin::start().await, Gate::closed());
+    origin.script("/upload", ok("stored").behind(&gate));
+    let edge = edge(&origin, |edge| {
+        edge.memory.limit = Some(ByteSize::mib(128));
+        edge.accept.body_memory = ByteSize::mib(256);
+        edge.accept.header_timeout = HumanDuration::secs(300);
+        edge.origin[0].retry_buffer = ByteSize::mib(16);
+    })
+    .await;
+    let (mut uploads, body) = (JoinSet::new(), Bytes::from(vec![b'u'; 16 << 20]));
+    for _ in 0..8 {
+        let (url, body) = (format!("{}/upload", edge.url()), body.clone());
+        uploads.spawn(async move { Client::request(Method::PUT, &url, &[], body).await });
+    }
+    eventually("the uploads fill the memory", PATIENCE, async || {
+        let is_critical = read_status(&edge).await["pressure"] == "critical";
+        (origin.count("/upload") == 8 && is_critical).then_some(())
+    })
+    .await;
+    let mut clients = Vec::new();
+    for _ in 0..CLIENTS {
+        clients.push(Client::http1(edge.url()).await.unwrap());
+    }
+    let count_open = async || edge.metric("edge_connections").await;
+    eventually("the first are accepted", PATIENCE, async || {
+        (count_open().await >= 250.0).then_some(())
+    })
+    .await;
+    origin.script("/page", ok("page"));
+    assert_eq!(clients[0].path("/page").await.text(), "page");
+    assert!(count_open().await < CLIENTS as f64, "the others wait");
+    gate.open();
+    assert!(uploads.join_all().await.iter().all(|reply| reply.text() == "stored"));
+    assert_eq!(clients[CLIENTS - 1].path("/page").await.text(), "page");
 }
 
 /// More slow downloads than twice `origin.max_requests`, next to a client with misses.
@@ -170,7 +205,7 @@ async fn hundreds_of_slow_downloads_leave_the_origin_to_other_clients() {
         assert_eq!(client.path(&page).await.text(), "page");
     }
     assert!(client.path("/page/599").await.cache_status().contains("hit"));
-    let used = measure(edge.process().pid());
+    let used = measure_memory(edge.process().pid());
     assert!(used < 256 * MIB, "{used} bytes: {}", read_status(&edge).await);
     for download in downloads.into_iter().step_by(100) {
         download.finish().await;

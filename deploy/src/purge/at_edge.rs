@@ -52,7 +52,9 @@ pub(super) async fn purge_at_edge(
     };
     let edges = Delivery { total: 1, acked: 1, ..Delivery::default() };
     let outcome = Outcome { result, edges, wait: args.wait.to_string(), missing: [], removed };
-    write_result(&outcome, Format::of(args.target.json), |outcome| format_text(&order, outcome))?;
+    if outcome.result.unmatched.len() < order.selectors.len() {
+        write_result(&outcome, Format::of(args.target.json), |one| format_text(&order, one))?;
+    }
     let is_unmatched = |selector: &Selector| outcome.result.unmatched.contains(selector);
     let failed = arguments.iter().filter(|meanings| meanings.iter().all(is_unmatched));
     match failed.flatten().cloned().collect::<Vec<_>>().as_slice() {

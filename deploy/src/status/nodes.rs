@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use meridian_control_wire::edge_status::{DiskStatus, EdgeStatus};
+use meridian_control_wire::edge_status::{DiskStatus, EdgeStatus, MemoryStatus};
 use meridian_control_wire::node_problem::NodeProblem;
 use meridian_control_wire::replica_status::ReplicaStatus;
 use meridian_control_wire::seed::Moment;
@@ -33,6 +33,9 @@ pub(super) struct NodeStatus {
     /// The edge's state in the control plane.
     pub(super) state: Option<&'static str>,
     pub(super) traffic: Option<Traffic>,
+    /// The memory budget of an edge.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(super) memory: Option<MemoryStatus>,
     /// The origins from the view of an edge.
     pub(super) origins: Vec<OriginView>,
     /// The progress of a control replica.
@@ -98,6 +101,7 @@ pub(super) fn node(name: &str, role: &'static str, region: Option<&str>, url: &s
         health: String::new(),
         state: None,
         traffic: None,
+        memory: None,
         origins: Vec::new(),
         replica: None,
         certificate_expires: None,
@@ -172,6 +176,8 @@ impl NodeStatus {
         self.origins = origins(&status);
         self.certificate_expires = status.certificate_expires;
         self.problems = Some(require_problems(status.problems));
+        // Earlier versions have no budget.
+        self.memory = Some(status.memory).filter(|memory| memory.limit_bytes > 0);
         self.note = status.disk.and_then(|disk| disk_off(&self.name, disk));
     }
 

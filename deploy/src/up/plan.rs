@@ -18,6 +18,7 @@ use meridian_config::edge::compression::Compressor;
 use meridian_config::edge::disk::Disk;
 use meridian_config::edge::functions::Functions;
 use meridian_config::edge::geoip::GeoIp;
+use meridian_config::edge::memory::Memory;
 use meridian_config::edge::origin_tls::OriginTls;
 use meridian_config::edge::password_checks::PasswordChecks;
 use meridian_config::edge::purge::Purge;
@@ -383,6 +384,7 @@ impl Planner<'_> {
             watch: false,
             include: Vec::new(),
             metrics: None,
+            memory: Memory::default(),
             city: Some(edge.place.city.to_owned()),
             location: Some(edge.place.location),
             listen,

@@ -33,11 +33,6 @@ impl Admin {
         };
         let mut unmatched = order.selectors.clone();
         unmatched.retain(|selector| !has_site(&self.edge.sites.load(), selector));
-        if self.edge.ready_after.is_none() && unmatched.len() == order.selectors.len() {
-            let rule = "nothing was purged: no site of this edge has this host, and there is no \
-                        default site; give the whole URL, with a host of the site";
-            return problem(&method, StatusCode::UNPROCESSABLE_ENTITY, "no_site", rule);
-        }
         match self.edge.purge_alone(&order) {
             Ok(receipt) => {
                 self.edge.journal.keep_own().await;

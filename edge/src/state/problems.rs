@@ -8,6 +8,7 @@ use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
 use meridian_control_node::traces;
+use meridian_control_wire::edge_status::MemoryPressure;
 use meridian_control_wire::node_problem::{NodeProblem, Problems, summarize};
 use meridian_control_wire::seed::Moment;
 use meridian_edge_disk::State;
@@ -39,6 +40,7 @@ pub(crate) fn list(edge: &Edge) -> Vec<NodeProblem> {
     }
     check_sites(edge, &mut history, now, &mut problems);
     check_upstreams(edge, &mut history, now, &mut problems);
+    check_memory(edge, &mut problems);
     check_disk(edge, &mut problems);
     check_certificates(edge, &mut problems);
     check_files(edge, &mut problems);
@@ -196,6 +198,18 @@ fn check_upstreams(edge: &Edge, history: &mut History, now: Instant, problems: &
             problems.add("file_rejected", name, format_args!("[origin.tls]: {error}"));
         }
     }
+}
+
+fn check_memory(edge: &Edge, problems: &mut Problems) {
+    let status = edge.memory.status.lock();
+    let effect = match status.pressure {
+        MemoryPressure::Normal => return,
+        MemoryPressure::High => "the cache is below cache.capacity",
+        MemoryPressure::Critical => "new connections wait",
+    };
+    let (limit, source) = (status.limit_bytes >> 20, &status.limit_source);
+    let message = format_args!("memory is short, so {effect}; the limit is {limit} MiB ({source})");
+    problems.add("memory_pressure", "", message);
 }
 
 fn check_disk(edge: &Edge, problems: &mut Problems) {

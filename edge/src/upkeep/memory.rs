@@ -21,6 +21,8 @@ const INTERVAL: Duration = Duration::from_millis(100);
 const SLOW_EVERY: u32 = 10;
 /// Connections that are accepted under any pressure: a limit that is too low must not take the edge down.
 const MIN_CONNECTIONS: usize = 256;
+const CONNECTIONS_FULL: &str =
+    "new connections wait: raise accept.max_connections, or the open file limit";
 
 /// See the module.
 #[derive(Debug)]
@@ -97,6 +99,9 @@ impl MemoryWatch {
             }
             let pressure = self.apply(&edge).pressure;
             self.limit_connections(&edge, &connections, pressure);
+            let is_full = connections.available_permits() == 0 && self.withheld.is_none();
+            let message = is_full.then(|| CONNECTIONS_FULL.to_owned());
+            edge.counters.problems.set("connections_full", "", message);
             // Responses that are passed through for lack of memory must not block their origin.
             let now = edge.clock.mono();
             for upstream in &edge.settings().upstreams {

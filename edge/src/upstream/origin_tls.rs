@@ -175,7 +175,7 @@ mod tests {
             let before = tls.connector();
             let is_new = tls.renew(now);
             assert_eq!(is_new, !Arc::ptr_eq(&before, &tls.connector()));
-            let problem = tls.seen.lock().reported.clone().unwrap_or_default();
+            let problem = tls.last_error().unwrap_or_default();
             (is_new, problem)
         };
         assert_eq!(look(NOW), (false, String::new()));

@@ -118,8 +118,8 @@ async fn a_purge_that_leaves_the_page_fails() {
     is_hit(&edge).await;
     let purge = ["purge", "--timeout", "30s", "--edge", edge.admin()];
     for (urls, want) in [
-        (&["/a"][..], "nothing was purged"),
-        (&["shpo.example/a"], "nothing was purged"),
+        (&["/a"][..], "not purged: url:/a"),
+        (&["shpo.example/a"], "not purged: url:shpo.example/a"),
         (&["/a", "shop.example/b"], "not purged: url:/a"),
     ] {
         assert_fails(&[&purge, urls].concat(), 1, want).await;

@@ -8,6 +8,7 @@ use meridian_config::edge::compression::{Coding, Compression, Compressor};
 use meridian_config::edge::disk::Disk;
 use meridian_config::edge::functions::Functions;
 use meridian_config::edge::geoip::GeoIp;
+use meridian_config::edge::memory::Memory;
 use meridian_config::edge::metrics::Metrics;
 use meridian_config::edge::origin_tls::{OriginTls, Scheme};
 use meridian_config::edge::password_checks::PasswordChecks;
@@ -67,6 +68,7 @@ pub(crate) fn full_edge() -> Edge {
         watch: true,
         include: vec!["i".into()],
         metrics: Some(Metrics::default()),
+        memory: Memory { limit: Some(ByteSize::mib(100)) },
         city: Some("F".to_owned()),
         location: Some(Location(1.5, 2.0)),
         listen: "127.0.0.1:1".parse().unwrap(),
@@ -134,6 +136,7 @@ pub(crate) fn full_upstream() -> Upstream {
         min_rate: ByteSize::bytes(4),
         rate_grace: HumanDuration::secs(5),
         max_requests: some(5),
+        max_slow_requests: Some(some(15)),
         max_queue: some(6),
         max_idle: some(7),
         idle_timeout: HumanDuration::secs(8),

@@ -55,7 +55,8 @@ pub(crate) fn list_all(
         (register.edges(now), register.list_reported(now))
     };
     for edge in edges.iter().filter(|edge| edge.state == EdgeState::Unhealthy) {
-        problems.add("edge_down", edge.name.as_str(), "it is unhealthy: heartbeats are missing");
+        let message = "it gets no clients: heartbeats are missing, or it is still starting";
+        problems.add("edge_down", edge.name.as_str(), message);
     }
     if edges.is_empty() {
         problems.add("no_edge", "", "no edge is registered");

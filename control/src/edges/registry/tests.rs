@@ -213,7 +213,7 @@ fn registers_edges_up_to_its_limit() {
 
 #[test]
 fn an_edge_gets_no_clients_until_it_has_caught_up() {
-    let (mut register, now) = (register(9), meridian_control_node::sys::now());
+    let (mut register, now) = (register(9), sys::now());
     let registration = Registration { catching_up: true, ..registration("a", "fra") };
     let (member, _) = register.enrolled(registration, Fingerprint::of(SECRET), now);
     register.insert(member);

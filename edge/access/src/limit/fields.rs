@@ -2,8 +2,7 @@
 //! (draft-ietf-httpapi-ratelimit-headers-12).
 //!
 //! The drafts 08 to 11 call what is left `r` and `t` in place of `a` and `w`: both are sent, since
-//! clients ignore unknown parameters. `meridian-burst` is our own, with the vendor prefix that the
-//! draft recommends. `burst` is its name in released versions.
+//! clients ignore unknown parameters. `burst` is a parameter of our own.
 
 use std::time::Duration;
 
@@ -46,8 +45,7 @@ fn policy(limit: &Limit) -> Option<HeaderValue> {
     let (name, rate) = (&limit.name, limit.config.rate?);
     let (requests, window) = (rate.requests, whole_seconds(rate.time.get()));
     let burst = limit.config.effective_burst();
-    let text = format!("\"{name}\";q={requests};w={window};burst={burst};meridian-burst={burst}");
-    HeaderValue::try_from(text).ok()
+    HeaderValue::try_from(format!("\"{name}\";q={requests};w={window};burst={burst}")).ok()
 }
 
 fn item(limit: &Limit, left: u32, more_in: Duration) -> Option<HeaderValue> {
@@ -73,7 +71,7 @@ mod tests {
         let text = |fields: [(HeaderName, Option<HeaderValue>); 2]| {
             fields.map(|(_, value)| value.map(|value| value.to_str().unwrap().to_owned()))
         };
-        let policy = Some("\"login\";q=600;w=60;burst=20;meridian-burst=20".to_owned());
+        let policy = Some("\"login\";q=600;w=60;burst=20".to_owned());
         let left = Left { requests: 7, more_in: Duration::from_millis(90) };
         let want = [policy.clone(), Some("\"login\";a=7;w=1;r=7;t=1".to_owned())];
         assert_eq!(text(of_passed(limit, left)), want);

@@ -25,7 +25,8 @@ use crate::control_plane::function_updates;
 use crate::control_plane::selector_hosts::find_host;
 use crate::control_plane::site_building::sites;
 use crate::control_plane::site_updates::{
-    KEY, REJECTED, Refusal, SiteBook, fail_closed, outdated, report_refusal, rewritten, rules_of_keys,
+    KEY, REJECTED, Refusal, SiteBook, fail_closed, outdated, report_refusal, rewritten,
+    rules_of_keys,
 };
 use crate::site::Sites;
 use crate::state::Edge;

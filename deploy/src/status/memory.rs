@@ -1,0 +1,25 @@
+//! The memory budgets of edges in `meridian status`.
+
+use meridian_control_wire::edge_status::{MemoryPressure, MemoryStatus};
+
+use crate::status::nodes::NodeStatus;
+use crate::status::size;
+use crate::table::Table;
+
+/// A table of the edges under memory pressure, or of all edges.
+pub(super) fn format_memory(nodes: &[NodeStatus], all: bool) -> String {
+    let mut table = Table::default().words("edge").numbers("memory").numbers("limit").words("from");
+    for (part, _) in MemoryStatus::default().parts() {
+        table = table.numbers(part);
+    }
+    let budgets = nodes.iter().filter_map(|node| Some((&node.name, node.memory.as_ref()?)));
+    let mut rows = 0;
+    for (name, memory) in budgets.filter(|(_, one)| all || one.pressure != MemoryPressure::Normal) {
+        rows += 1;
+        let (used, limit) = (size(memory.used_bytes), size(memory.limit_bytes));
+        let parts = memory.parts().map(|(_, bytes)| size(bytes));
+        table
+            .row([name.clone(), used, limit, memory.limit_source.clone()].into_iter().chain(parts));
+    }
+    if rows == 0 { String::new() } else { format!("\n{table}") }
+}
