@@ -6,7 +6,8 @@
 //!   node reaches edges that the control plane has lost
 //! - `front/dns.rs`: the same by DNS, if configured; `front/names.rs`: from a query to its
 //!   response; `front/message.rs`: both as bytes
-//! - `front/redirect.rs`: from a request to its `Location`. `front/admin.rs`: metrics and health
+//! - `front/redirect.rs`: from a request to its `Location`. `front/admin.rs`: metrics and health;
+//!   `front/problems.rs`: its status
 //! - `front/site.rs`: the address that browsers stay on, where requests are passed on
 //! - `front/reload.rs`: takes over a changed configuration
 //! - `front/tls.rs`: HTTPS at all addresses for clients; `front/ordered.rs`: certificates that the control
@@ -31,6 +32,7 @@ mod lost;
 mod message;
 mod names;
 mod ordered;
+mod problems;
 mod redirect;
 pub mod reload;
 mod renewal;
@@ -256,7 +258,8 @@ impl Bound {
         let limits = Limits { tls: door.identity.tls(), ..limits };
         let guard = Guard::of(admin).named(&door.config.admin_hosts, [door.config.name.as_str()]);
         let is_loopback = guard.is_loopback();
-        let service = Guarded::new(guard, Admin { door: Arc::clone(&door), is_loopback });
+        let proxy = site.as_ref().map(|(_, site)| site.clone());
+        let service = Guarded::new(guard, Admin { door: Arc::clone(&door), proxy, is_loopback });
         tasks.spawn(async move { listener::serve(admin_listener, limits, service, stopped).await });
         if let Some((listener, site)) = site {
             tasks.spawn(opening.serve(listener, Site::limits(&door.config), site, stop.clone()));

@@ -362,6 +362,9 @@ pub(crate) struct StatusArgs {
     pub(crate) single: SingleEdgeArgs,
     #[command(flatten)]
     pub(crate) target: TargetArgs,
+    /// Also check the front door with this admin URL; may be repeated
+    #[arg(long, value_name = "URL", conflicts_with_all = ["pacelc", "watch"])]
+    pub(crate) front: Vec<String>,
     /// Exit with 1 if there is any problem
     #[arg(long, conflicts_with_all = ["pacelc", "watch"])]
     pub(crate) check: bool,

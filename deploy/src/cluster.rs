@@ -29,6 +29,9 @@ pub(crate) struct Cluster {
     pub(crate) consistency: String,
     /// URL of the front door.
     pub(crate) front: String,
+    /// URL of its admin listener; none where an earlier version runs.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) front_admin: Option<String>,
     /// The address that browsers open and stay on; none where an earlier version runs.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) site: Option<String>,

@@ -32,7 +32,7 @@ use crate::replicas::{self, Replica};
 use crate::run::runtime;
 use crate::serves::serves;
 use crate::service_manager::local;
-use crate::status::memory::format_memory;
+use crate::status::memory::{format_memory, format_size};
 use crate::status::nodes::{NodeStatus, PATIENCE, Probe, Traffic, ask, node};
 use crate::status::problems::{Problem, collect, format_problems};
 use crate::status::watch::watch;
@@ -70,6 +70,7 @@ pub(crate) fn status(args: &StatusArgs) -> Result<(), CommandError> {
     let (gathered, address) = match &edge {
         Some(edge) if args.watch => return Err(edge.refuse("--watch")),
         Some(edge) if args.pacelc => return Err(edge.refuse("--pacelc")),
+        Some(edge) if !args.front.is_empty() => return Err(edge.refuse("--front")),
         Some(edge) => (runtime.block_on(gather_edge(edge)), edge.admin.clone()),
         None if args.watch => return watch(&args.target),
         None => {
@@ -78,7 +79,7 @@ pub(crate) fn status(args: &StatusArgs) -> Result<(), CommandError> {
                 let prices = runtime.block_on(pacelc::prices(&target, PATIENCE))?;
                 return write_result(&prices, Format::of(args.target.json), pacelc::text);
             }
-            (runtime.block_on(gather(&target)), target.control_url)
+            (runtime.block_on(gather(&target, &args.front)), target.control_url)
         }
     };
     let status = match gathered {
@@ -119,14 +120,17 @@ async fn gather_edge(edge: &SingleEdge) -> Result<Status, CommandError> {
     Ok(Status { problems: collect(&nodes, None, false), nodes, notes, ..Status::default() })
 }
 
-async fn gather(target: &Target) -> Result<Status, CommandError> {
+async fn gather(target: &Target, fronts: &[String]) -> Result<Status, CommandError> {
     let control = target.control.clone().within(PATIENCE);
     let mut notes = Vec::new();
     let mut serving = None;
+    let fronts = fronts
+        .iter()
+        .map(|url| NodeStatus { admin: Some(url.clone()), ..node(url, "front", None, url) });
     let (nodes, edges, regions) = if let Some(cluster) = &target.cluster {
         serving = serves(cluster).await;
         let (nodes, edges, regions) = tokio::join!(
-            ask_all(target, described(cluster)),
+            ask_all(target, described(cluster).into_iter().chain(fronts).collect()),
             control.get_edge_state::<Edges>("/v1/edges"),
             control.get_edge_state::<Regions>("/v1/regions"),
         );
@@ -138,7 +142,8 @@ async fn gather(target: &Target) -> Result<Status, CommandError> {
     } else {
         let edges: Edges = control.get_edge_state("/v1/edges").await?;
         let regions: Regions = control.get_edge_state("/v1/regions").await?;
-        let nodes = ask_all(target, registered(&target.control_url, &edges.edges)).await?;
+        let nodes = fronts.chain(registered(&target.control_url, &edges.edges));
+        let nodes = ask_all(target, nodes.collect()).await?;
         (nodes, Ok(edges), regions.regions)
     };
     let is_remote = target.cluster.is_none();
@@ -175,8 +180,11 @@ async fn gather(target: &Target) -> Result<Status, CommandError> {
 
 /// All nodes of a local cluster.
 fn described(cluster: &Cluster) -> Vec<NodeStatus> {
-    let front =
-        NodeStatus { https: cluster.https.clone(), ..node("front", "front", None, &cluster.front) };
+    let front = NodeStatus {
+        https: cluster.https.clone(),
+        admin: cluster.front_admin.clone(),
+        ..node("front", "front", None, &cluster.front)
+    };
     let controls = cluster.controls.iter().map(|control| NodeStatus {
         pid: control.pid,
         ..node(control.name.as_str(), "control", Some(control.region.as_str()), &control.url)
@@ -214,7 +222,11 @@ fn judged(node: NodeStatus, edges: &[EdgeView]) -> NodeStatus {
 async fn ask_all(target: &Target, nodes: Vec<NodeStatus>) -> Result<Vec<NodeStatus>, CommandError> {
     let mut asking = JoinSet::new();
     for (at, node) in nodes.into_iter().enumerate() {
-        let token = if node.role == "edge" { target.read_token() } else { target.token.clone() };
+        let token = match node.role {
+            "edge" => target.read_token(),
+            "front" => target.read_token().or_else(|| target.token.clone()),
+            _ => target.token.clone(),
+        };
         asking.spawn(async move { (at, ask(node, token).await) });
     }
     let mut answered = BTreeMap::new();
@@ -291,7 +303,7 @@ fn nodes(nodes: &[NodeStatus], all: bool) -> Table {
             health(node),
             of(|traffic| traffic.requests.to_string()),
             of(ratio),
-            of(|traffic| size(traffic.store_bytes)),
+            of(|traffic| format_size(traffic.store_bytes)),
         ];
         let more = [
             of(|t| ByteSize::bytes(t.store_capacity_bytes).to_string()),
@@ -399,7 +411,7 @@ fn disk(node: &NodeStatus) -> Option<&DiskStatus> {
 /// How much it holds, or why that is not known yet or any more.
 fn on_disk(disk: &DiskStatus) -> String {
     match (disk.state.as_str(), &disk.reason) {
-        ("on", _) => size(disk.bytes),
+        ("on", _) => format_size(disk.bytes),
         (state, None) => state.to_owned(),
         (state, Some(reason)) => format!("{state}: {reason}"),
     }
@@ -412,25 +424,4 @@ fn estimate(ratios: &BTreeMap<String, f64>) -> String {
     known.map_or_else(String::new, |((half, twice), four_times)| {
         format!("{half:.1}, {twice:.1}, {four_times:.1} %")
     })
-}
-
-/// A rounded number of bytes.
-fn size(bytes: u64) -> String {
-    let bytes = bytes as f64;
-    let units = [("GiB", 1_073_741_824.0), ("MiB", 1_048_576.0), ("KiB", 1_024.0)];
-    let unit = units.iter().find(|(_, unit)| bytes >= *unit);
-    unit.map_or(format!("{bytes} B"), |(name, unit)| format!("{:.1} {name}", bytes / unit))
-}
-
-#[cfg(test)]
-mod tests {
-    use super::size;
-
-    #[test]
-    fn rounds_sizes() {
-        let rows = [(0, "0 B"), (1_023, "1023 B"), (1_536, "1.5 KiB"), (3 << 30, "3.0 GiB")];
-        for (bytes, want) in rows {
-            assert_eq!(size(bytes), want);
-        }
-    }
 }

@@ -20,8 +20,7 @@
 //! - [`collapse`] one fetch for many clients
 //! - [`upstream`] connections to origins and shields, with limits and breakers
 //! - [`disk`] what of them outlives a restart
-//! - [`store`] stored responses, eviction, encodings
-//! - [`memory`] the memory budget, and bodies outside the cache
+//! - [`store`] stored responses, eviction, encodings, the memory budget
 //! - [`http`] parts of messages
 //! - [`purge`] which stored responses are invalid
 //! - [`tls`] certificates and session tickets of HTTPS
@@ -41,7 +40,6 @@ mod fetch;
 mod functions;
 mod http;
 mod http3;
-mod memory;
 pub mod purge;
 mod range;
 mod request;

@@ -24,6 +24,7 @@ pub(crate) mod header_lines;
 pub(crate) mod hit_estimate;
 mod interner;
 pub(crate) mod key;
+pub(crate) mod memory;
 pub(crate) mod not_stored;
 mod pins;
 #[cfg(test)]

@@ -61,10 +61,7 @@ pub(crate) async fn run(arguments: &[String]) -> io::Result<()> {
         for number in downloads.len()..count.min(count * tick / STARTING_TICKS) {
             downloads.spawn(download(listen, number, rate << 10));
         }
-        // Listing thousands of descriptors takes milliseconds.
-        if tick % 5 == 0 {
-            peak = peak.max(measure_memory(pid));
-        }
+        peak = peak.max(measure_memory(pid));
     }
     let status = Client::get(&format!("{}/v1/status", edge.admin())).await.json();
     let ended = std::iter::from_fn(|| downloads.try_join_next());

@@ -202,14 +202,15 @@ pub fn memory(pid: u32, field: &str) -> u64 {
     size.parse::<u64>().unwrap() << 10
 }
 
-/// The heap and the memory files of a process, as the kernel reports them.
+/// The heap and the memory files of a process, as the kernel reports them. The resident size lacks
+/// the files, and a file whose descriptor is closed is still mapped.
 pub fn measure_memory(pid: u32) -> u64 {
-    let descriptors = std::fs::read_dir(format!("/proc/{pid}/fd")).unwrap().flatten();
-    let is_body = |link: &std::fs::DirEntry| {
-        std::fs::read_link(link.path()).is_ok_and(|to| to.to_string_lossy().contains("memfd:"))
-    };
-    let files = descriptors.filter(is_body).filter_map(|link| std::fs::metadata(link.path()).ok());
-    memory(pid, "RssAnon") + files.map(|file| file.len()).sum::<u64>()
+    let maps = std::fs::read_to_string(format!("/proc/{pid}/maps")).unwrap();
+    let files = maps.lines().filter(|line| line.contains("memfd:")).map(|line| {
+        let mut ends = line.split([' ', '-']).map(|end| u64::from_str_radix(end, 16).unwrap());
+        ends.next().unwrap().abs_diff(ends.next().unwrap())
+    });
+    files.sum::<u64>() + memory(pid, "RssAnon")
 }
 
 /// Lets this process, and those that it starts, open as many files as the system allows.

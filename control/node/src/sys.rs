@@ -349,15 +349,20 @@ pub fn limit_unsent(_: &TcpStream, _: u32) -> io::Result<()> {
     Ok(())
 }
 
-/// Limits the received bytes in the kernel, and with them the rate of the connection.
+/// Keeps the kernel's receive buffer from growing, unless it is large already. This also limits the rate.
+///
+/// It is never made smaller: the kernel would drop data in transit, and the sender would back off for seconds.
 #[cfg(not(feature = "simulation"))]
-pub fn limit_unread(stream: &TcpStream, bytes: u32) -> io::Result<()> {
-    socket2::SockRef::from(stream).set_recv_buffer_size(bytes as usize)
+pub fn lock_receive_buffer(stream: &TcpStream) -> io::Result<()> {
+    const MAX: usize = 256 << 10; // below what `net.core.rmem_max` allows by default
+    let socket = socket2::SockRef::from(stream);
+    let size = socket.recv_buffer_size()?;
+    if size > MAX { Ok(()) } else { socket.set_recv_buffer_size(size / 2) } // Linux doubles it
 }
 
 /// The simulated network has no such buffer.
 #[cfg(feature = "simulation")]
-pub fn limit_unread(_: &TcpStream, _: u32) -> io::Result<()> {
+pub fn lock_receive_buffer(_: &TcpStream) -> io::Result<()> {
     Ok(())
 }
 

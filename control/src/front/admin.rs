@@ -1,4 +1,4 @@
-//! The admin listener of a front door: `/metrics`, `/healthz`, `/readyz`, `POST /v1/reload` and `/v1/upgrade`.
+//! The admin listener of a front door: `/metrics`, `/healthz`, `/readyz`, `/v1/status`, `POST /v1/reload` and `/v1/upgrade`.
 //!
 //! `/readyz?edges=N` also requires that at least N edges are healthy.
 
@@ -12,17 +12,20 @@ use meridian_control_node::identity::IN_CLEAR_TEXT;
 use meridian_control_node::listener::answers::Answers;
 use meridian_control_node::listener::connection::Connection;
 use meridian_control_node::reload::{self, ReloadError};
-use meridian_control_node::response::{Answer, Body, text, without_body};
+use meridian_control_node::response::{Answer, Body, json, text, without_body};
 use meridian_control_node::{sys, upgrade};
 use meridian_control_wire::problem::ErrorCode;
 
 use crate::front::door::Door;
+use crate::front::problems::build_status;
+use crate::front::site::Site;
 use crate::net::refusal::Refusal;
 
 /// Answers the admin listener.
 #[derive(Debug, Clone)]
 pub(super) struct Admin {
     pub(super) door: Arc<Door>,
+    pub(super) proxy: Option<Site>,
     /// Changes need no token there.
     pub(super) is_loopback: bool,
 }
@@ -41,10 +44,10 @@ impl Answers for Admin {
             let answer = match path {
                 "/v1/reload" => self.reload(&request, &connection).await,
                 "/v1/upgrade" => self.upgrade(&request, &connection).await,
-                "/metrics" if self.door.config.require_read_token => self
+                "/metrics" | "/v1/status" if self.door.config.require_read_token => self
                     .authorize(&request, &connection, Scope::Read)
-                    .and_then(|_by| answered(&self.door, &request)),
-                _ => answered(&self.door, &request),
+                    .and_then(|_by| answered(&self, &request)),
+                _ => answered(&self, &request),
             };
             let answer = answer.unwrap_or_else(Refusal::into_answer);
             if is_head { without_body(answer) } else { answer }
@@ -101,9 +104,9 @@ impl Admin {
     }
 }
 
-fn answered<B>(door: &Door, request: &Request<B>) -> Result<Answer, Refusal> {
-    let (method, path) = (request.method(), request.uri().path());
-    if !matches!(path, "/metrics" | "/healthz" | "/readyz") {
+fn answered<B>(admin: &Admin, request: &Request<B>) -> Result<Answer, Refusal> {
+    let (door, method, path) = (&admin.door, request.method(), request.uri().path());
+    if !matches!(path, "/metrics" | "/healthz" | "/readyz" | "/v1/status") {
         return Err(Refusal::new(ErrorCode::NotFound, format!("no endpoint at {path}")));
     }
     if *method != Method::GET && *method != Method::HEAD {
@@ -120,6 +123,7 @@ fn answered<B>(door: &Door, request: &Request<B>) -> Result<Answer, Refusal> {
             let least = least_edges(request.uri().query())?;
             door.is_ready(least).map(|()| text(StatusCode::OK, "ready\n"))
         }
+        "/v1/status" => Ok(json(StatusCode::OK, &build_status(door, admin.proxy.as_ref()))),
         _ => Ok(text(StatusCode::OK, "ok\n")),
     }
 }

@@ -37,6 +37,7 @@ use hyper::upgrade::OnUpgrade;
 use hyper_util::rt::TokioIo;
 use meridian_config::control::Front;
 use meridian_config::network::ProxyProtocol;
+use meridian_config::units::NodeName;
 use meridian_control_node::client_body::ClientBody;
 use meridian_control_node::connection_auth::is_single_client;
 use meridian_control_node::listener::answers::Answers;
@@ -93,6 +94,10 @@ impl Site {
             sender: Sender::new(config.name.as_str(), secret, door.https_port()),
             places: Arc::new(Semaphore::new(most.min(Semaphore::MAX_PERMITS))),
         }))
+    }
+
+    pub(super) fn list_hung_edges(&self) -> Vec<NodeName> {
+        self.0.tries.hung.list()
     }
 
     /// What its connections may cost.

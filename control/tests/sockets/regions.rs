@@ -121,6 +121,9 @@ async fn reports_the_status_of_the_replica() {
             "last": "00000000000000000000", "low_water": "00000000000000000000",
         },
         "store": { "sound": true, "position": 2 },
+        "problems": [
+            { "code": "no_edge", "subject": "", "message": "every region is drained", "more": 0 },
+        ],
     });
     assert!(status["journal"]["incarnation"].as_u64().is_some_and(|life| life > 0));
     assert_eq!(status, want);

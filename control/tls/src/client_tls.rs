@@ -105,9 +105,18 @@ impl ClientTls {
         self.names.replace_from(FILES, shown.certificates());
     }
 
-    /// See [`Files::list_errors`].
-    pub fn list_file_errors(&self) -> Vec<(PathBuf, String)> {
-        self.file_errors.lock().clone()
+    /// Codes, subjects and messages for the status of the node. `now` counts since 1970.
+    pub fn list_problems(&self, now: Duration) -> Vec<(&'static str, String, String)> {
+        let expiring = self.names.list_expiring(now).into_iter().map(|(name, expires)| {
+            let message = match expires.checked_sub(now) {
+                Some(left) => format!("its certificate expires in {} h", left.as_secs() / 3_600),
+                None => "its certificate has expired".to_owned(),
+            };
+            ("certificate_expiring", name, message)
+        });
+        let errors = self.file_errors.lock().clone().into_iter();
+        let errors = errors.map(|(file, why)| ("file_rejected", file.display().to_string(), why));
+        expiring.chain(errors).collect()
     }
 
     /// Takes over renewed certificates, and turns the secrets of tickets when that is due. Reads files.

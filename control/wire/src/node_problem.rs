@@ -39,6 +39,15 @@ pub struct NodeProblem {
     pub more: u64,
 }
 
+/// `GET /v1/status` at the admin listener of a front door.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct FrontStatus {
+    /// Its name.
+    pub name: String,
+    /// What is wrong from its point of view.
+    pub problems: Vec<NodeProblem>,
+}
+
 impl NodeProblem {
     /// A problem whose texts are cut to one line of bounded length.
     pub fn new(code: &str, subject: &str, message: impl Display) -> Self {

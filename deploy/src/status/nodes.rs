@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use meridian_control_wire::edge_status::{DiskStatus, EdgeStatus, MemoryStatus};
-use meridian_control_wire::node_problem::NodeProblem;
+use meridian_control_wire::node_problem::{FrontStatus, NodeProblem};
 use meridian_control_wire::replica_status::ReplicaStatus;
 use meridian_control_wire::seed::Moment;
 use serde::Serialize;
@@ -117,7 +117,7 @@ pub(super) async fn ask(mut node: NodeStatus, token: Option<String>) -> NodeStat
     let (listener, target) = match (&node.admin, node.role) {
         (Some(admin), _) => (admin, "/readyz"),
         (None, "control") => (&node.url, "/readyz"),
-        (None, "front") => (&node.url, "/"), // its admin listener is not in cluster.json: request a page
+        (None, "front") => (&node.url, "/"), // an earlier version
         (None, _) => {
             node.health = "not monitored".to_owned(); // a foreign web server has no health endpoint
             return node;
@@ -131,11 +131,19 @@ pub(super) async fn ask(mut node: NodeStatus, token: Option<String>) -> NodeStat
         Ok(client) => client.within(PATIENCE),
         Err(error) => return NodeStatus { health: chain(&error), probe: Probe::Failed, ..node },
     };
-    node.check_health(&client, target).await;
+    // The front door of a local CDN is ready only if it redirects a request for a page.
+    let pages = Client::new(&node.url, None).ok();
+    match pages.filter(|_| node.role == "front" && node.admin.as_ref() != Some(&node.url)) {
+        Some(pages) => node.check_health(&pages.within(PATIENCE), "/").await,
+        None => node.check_health(&client, target).await,
+    }
     let client = client.when_challenged(token);
     let read = match node.role {
         "edge" => client.get("/v1/status").await.map(|status| node.record_edge(status)),
         "control" => client.get("/v1/status").await.map(|status| node.record_replica(status)),
+        "front" if node.admin.is_some() => {
+            client.get("/v1/status").await.map(|status| node.record_front(status))
+        }
         _ => Ok(()),
     };
     // A node that does not answer has no further status.
@@ -179,6 +187,10 @@ impl NodeStatus {
         // Earlier versions have no budget.
         self.memory = Some(status.memory).filter(|memory| memory.limit_bytes > 0);
         self.note = status.disk.and_then(|disk| disk_off(&self.name, disk));
+    }
+
+    fn record_front(&mut self, status: FrontStatus) {
+        (self.name, self.problems) = (status.name, Some(status.problems));
     }
 
     fn record_replica(&mut self, status: ReplicaStatus) {

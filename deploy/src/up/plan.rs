@@ -478,6 +478,7 @@ impl Planner<'_> {
             version: VERSION,
             consistency: self.options.consistency.to_string(),
             front: url(self.ground.addresses.front.listen),
+            front_admin: Some(url(self.ground.addresses.front.admin)),
             site: Some(url(reachable(self.ground.site))),
             https: self.ground.https.as_ref().map(|https| {
                 format!("https://localhost:{}", https.listen.port()) // the name in its certificate

@@ -49,6 +49,7 @@ fn starting() -> (Running, mpsc::Sender<Event>) {
         version: 1,
         consistency: "cp".to_owned(),
         front: String::new(),
+        front_admin: None,
         site: None,
         https: None,
         content: None,

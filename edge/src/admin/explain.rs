@@ -441,7 +441,7 @@ fn pieces(body: &StoredBody) -> (Vec<String>, Option<u64>) {
         StoredBody::Sliced { size, .. } => (Vec::new(), Some(*size)),
         StoredBody::One(_)
         | StoredBody::Many { .. }
-        | StoredBody::File(..)
+        | StoredBody::File { .. }
         | StoredBody::Disk(_) => (Vec::new(), None),
     }
 }

@@ -24,7 +24,7 @@ use parking_lot::{Mutex, MutexGuard};
 use slab::Slab;
 
 use crate::error::BodyError;
-use crate::memory::{Memory, Reservation};
+use crate::store::memory::{Memory, Reservation};
 use crate::sys::memory_file::MIN_FILE_SIZE;
 
 /// Bytes that a spilled flow buffers for the slowest of several readers.

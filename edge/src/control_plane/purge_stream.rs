@@ -1,5 +1,5 @@
 //! Follows the change stream of one control replica: applies changes in order and acknowledges
-//! them. Site changes are applied in batches, which purges overtake ([`batch`]).
+//! them. Site changes are applied in batches, which purges overtake ([`batching`]).
 //!
 //! The cursor survives a change of replica: the edge sends the next replica the cursor of the last
 //! applied change and continues from there. It survives a restart only with a disk; else the store
@@ -17,6 +17,7 @@
 //!   cursors.
 
 mod batch;
+mod batching;
 
 use std::collections::BTreeSet;
 use std::convert::Infallible;

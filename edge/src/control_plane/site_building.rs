@@ -54,9 +54,7 @@ pub(super) fn sites<'c>(
             |known| Arc::clone(&known.counters),
         );
         if same.is_none_or(|known| *known.config != *site) {
-            for warning in site.warnings(&KeyPath::root(site.name.as_str())) {
-                warn!(%warning, "check the configuration of this site");
-            }
+            log_warnings(site);
         }
         let ready = Site {
             name: site.name.to_string(),
@@ -92,4 +90,10 @@ pub(super) fn sites<'c>(
         Ok(Arc::new(ready))
     });
     Ok(Sites::new(ready.collect::<Result<_, RunError>>()?))
+}
+
+fn log_warnings(site: &SiteConfig) {
+    for warning in site.warnings(&KeyPath::root(site.name.as_str())) {
+        warn!(%warning, "check the configuration of this site");
+    }
 }

@@ -43,7 +43,6 @@ use xxhash_rust::xxh3::xxh3_64;
 use crate::control_plane::function_updates::{self, Unready};
 use crate::control_plane::sealed_values::SealedValues;
 use crate::control_plane::site_building::sites;
-use crate::control_plane::site_updates::draft::strip_sites;
 use crate::control_plane::stored_code::StoredCode;
 use crate::control_plane::stored_sites::{self, FILE, StoredSites, Unreadable};
 use crate::error::RunError;
@@ -374,6 +373,11 @@ impl SiteBook {
             warn!(path = %kept.path.display(), %error, "cannot store the sites");
         }
     }
+}
+
+/// `file` without sites and origins, to which a draft adds the few that matter.
+fn strip_sites(file: &EdgeConfig) -> EdgeConfig {
+    EdgeConfig { site: Vec::new(), origin: Vec::new(), ..file.clone() }
 }
 
 fn report_refusal(edge: &Edge, key: &str, refusal: &Refusal) {

@@ -156,7 +156,7 @@ pub(crate) fn over_http2(core: &Arc<Core>, admitted: Admitted<'_>) -> Answer {
         let found = unchanged(core, &admitted)?;
         let body = match found.form.body {
             StoredBody::One(body) => Body::whole(body.clone()),
-            body @ (StoredBody::File(..) | StoredBody::Many { .. }) => {
+            body @ (StoredBody::File { .. } | StoredBody::Many { .. }) => {
                 Body::pieces(body.pieces().iter().cloned().collect())
             }
             StoredBody::Disk(_) | StoredBody::Parts(_) | StoredBody::Sliced { .. } => return None,
@@ -267,7 +267,7 @@ fn hit(core: &Core, admitted: &Admitted<'_>) -> Option<Hit> {
         StoredBody::Many { rope, .. } if rope.pieces().len() == 1 => {
             (&[], Rest::Bytes(rope.pieces().first()?.clone()))
         }
-        StoredBody::File(file, _) => (&[], Rest::File { file: Arc::clone(file), from: 0 }),
+        StoredBody::File { file, .. } => (&[], Rest::File { file: Arc::clone(file), from: 0 }),
         StoredBody::Disk(body)
             if SENDS_FILES
                 && !admitted.peer.connection.is_secured()

@@ -10,7 +10,6 @@ use std::time::{Duration, Instant};
 use meridian_control_node::traces;
 use meridian_control_wire::edge_status::MemoryPressure;
 use meridian_control_wire::node_problem::{NodeProblem, Problems, summarize};
-use meridian_control_wire::seed::Moment;
 use meridian_edge_disk::State;
 
 use crate::downstream::error_window::Counts;
@@ -225,10 +224,8 @@ fn check_certificates(edge: &Edge, problems: &mut Problems) {
     let now = since_1970(edge.clock.now().wall);
     problems.check_node_certificate(edge.certificate.expires(), now);
     let Some(tls) = &edge.tls else { return };
-    for (name, expires) in tls.names.list_expiring(now) {
-        let verb = if expires <= now { "expired" } else { "expires" };
-        let message = format_args!("its certificate {verb} at {}", Moment::at(expires));
-        problems.add("certificate_expiring", &name, message);
+    for (code, subject, message) in tls.shown.list_problems(now) {
+        problems.add(code, &subject, message);
     }
     for site in edge.secrets.list_unusable() {
         let message = "cannot use its certificate from the control plane: check \
@@ -239,9 +236,6 @@ fn check_certificates(edge: &Edge, problems: &mut Problems) {
 
 /// Files that the edge reads again when they change. It keeps using their last good content.
 fn check_files(edge: &Edge, problems: &mut Problems) {
-    for (chain, error) in edge.tls.iter().flat_map(|tls| tls.shown.list_file_errors()) {
-        problems.add("file_rejected", &chain.to_string_lossy(), error);
-    }
     if let Some(error) = edge.settings().countries.last_error() {
         problems.add("file_rejected", "geoip.file", error);
     }

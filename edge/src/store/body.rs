@@ -14,8 +14,8 @@ use meridian_edge_rules::partial::{Content, ContentRange, Limits, Parts};
 use meridian_edge_rules::ranges::ByteRange;
 use tokio::task::yield_now;
 
-use crate::memory::{Cached, MIN_TRACKED, Memory};
 use crate::store::disk_body::DiskBody;
+use crate::store::memory::{Cached, MIN_TRACKED, Memory};
 use crate::sys::memory_file::{MemoryFile, MemoryFiles, PIECE};
 
 /// Adjacent pieces of a part up to this size are merged.
@@ -28,8 +28,8 @@ pub(crate) enum StoredBody {
     One(Bytes),
     /// Complete, in several pieces or in one large one.
     Many { rope: Arc<Rope>, len: u64 },
-    /// Complete, in a file.
-    File(Arc<MemoryFile>, #[expect(dead_code, reason = "its drop marks the eviction")] Arc<Cached>),
+    /// Complete, in a file. The last drop of `_cached` marks its eviction.
+    File { file: Arc<MemoryFile>, _cached: Arc<Cached> },
     /// Complete, on disk.
     Disk(Arc<DiskBody>),
     /// Parts of it.
@@ -143,7 +143,8 @@ impl StoredBody {
             return Self::compact(chunks, memory).await;
         };
         let cached = memory.track(file.len(), true);
-        Self::File(Arc::new(file.map_pieces(|piece| cached.attach(piece))), Arc::new(cached))
+        let file = Arc::new(file.map_pieces(|piece| cached.attach(piece)));
+        Self::File { file, _cached: Arc::new(cached) }
     }
 
     /// A complete body, copied by [`Rope::compact`].
@@ -180,7 +181,7 @@ impl StoredBody {
             Self::Parts(_)
             | Self::One(_)
             | Self::Many { .. }
-            | Self::File(..)
+            | Self::File { .. }
             | Self::Disk(_)
             | Self::Sliced { .. } => None,
         }
@@ -191,7 +192,7 @@ impl StoredBody {
         match self {
             Self::One(bytes) => bytes.len() as u64,
             Self::Many { len, .. } | Self::Sliced { len, .. } => *len,
-            Self::File(file, _) => file.len(),
+            Self::File { file, .. } => file.len(),
             Self::Disk(body) => body.len(),
             Self::Parts(parts) => parts.complete_length(),
         }
@@ -200,7 +201,7 @@ impl StoredBody {
     /// Number of bytes that are stored here.
     pub(crate) fn stored_bytes(&self) -> u64 {
         match self {
-            Self::One(_) | Self::Many { .. } | Self::File(..) | Self::Disk(_) => self.len(),
+            Self::One(_) | Self::Many { .. } | Self::File { .. } | Self::Disk(_) => self.len(),
             Self::Parts(parts) => parts.bytes(),
             Self::Sliced { .. } => 0,
         }
@@ -209,7 +210,7 @@ impl StoredBody {
     /// Memory that these bytes take.
     pub(crate) fn weight(&self) -> u64 {
         match self {
-            Self::File(file, _) => file.len() + file.overhead(),
+            Self::File { file, .. } => file.len() + file.overhead(),
             Self::Disk(_) => DiskBody::WEIGHT,
             Self::One(_) | Self::Many { .. } | Self::Parts(_) | Self::Sliced { .. } => {
                 self.stored_bytes()
@@ -219,7 +220,7 @@ impl StoredBody {
 
     /// Whether the complete body is stored here.
     pub(crate) const fn is_whole(&self) -> bool {
-        matches!(self, Self::One(_) | Self::Many { .. } | Self::File(..) | Self::Disk(_))
+        matches!(self, Self::One(_) | Self::Many { .. } | Self::File { .. } | Self::Disk(_))
     }
 
     /// The `detail` in `Cache-Status`, unless it comes from memory.
@@ -235,7 +236,7 @@ impl StoredBody {
     /// Whether all of `range`, which must lie within the representation, is stored here.
     pub(crate) fn covers(&self, range: ByteRange) -> bool {
         match self {
-            Self::One(_) | Self::Many { .. } | Self::File(..) | Self::Disk(_) => true,
+            Self::One(_) | Self::Many { .. } | Self::File { .. } | Self::Disk(_) => true,
             Self::Parts(parts) => parts.cover(range).is_some(),
             Self::Sliced { .. } => false,
         }
@@ -246,7 +247,7 @@ impl StoredBody {
         match self {
             Self::One(bytes) => std::slice::from_ref(bytes),
             Self::Many { rope, .. } => rope.pieces(),
-            Self::File(file, _) => file.pieces(),
+            Self::File { file, .. } => file.pieces(),
             Self::Disk(_) | Self::Parts(_) | Self::Sliced { .. } => &[],
         }
     }
@@ -262,7 +263,7 @@ impl StoredBody {
     /// The bytes of `range`, which must be in memory here.
     pub(crate) fn slice(&self, range: ByteRange) -> VecDeque<Bytes> {
         match self {
-            Self::One(_) | Self::Many { .. } | Self::File(..) => slice(self.pieces(), range),
+            Self::One(_) | Self::Many { .. } | Self::File { .. } => slice(self.pieces(), range),
             Self::Parts(parts) => parts
                 .cover(range)
                 .map(|(content, range)| slice(&content.pieces, range))

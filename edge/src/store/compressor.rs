@@ -19,11 +19,11 @@ use parking_lot::{Condvar, Mutex, MutexGuard};
 use sha2::{Digest, Sha256};
 use tracing::warn;
 
-use crate::memory::Memory;
 use crate::store::Store;
 use crate::store::body::{Rope, StoredBody};
 use crate::store::encoder::{EncodeError, Levels, encode};
 use crate::store::encodings::{Bodies, Coded};
+use crate::store::memory::Memory;
 use crate::sys::memory_file::PIECE;
 
 /// Memory of an encoder at usual levels, in addition to its input and output.

@@ -1,4 +1,4 @@
-//! Keeps the edge within `memory.limit`: measures what it uses, and applies [`crate::memory::budget`].
+//! Keeps the edge within `memory.limit`: measures what it uses, and applies [`crate::store::memory::budget`].
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -12,8 +12,8 @@ use tokio_util::sync::CancellationToken;
 use tracing::warn;
 
 use crate::error::RunError;
-use crate::memory::budget::{Budget, Limits, Usage, Wanted};
 use crate::state::Edge;
+use crate::store::memory::budget::{Budget, Limits, Usage, Wanted};
 use crate::sys::memory_use::{Cgroups, HeapReader, read_machine_memory};
 
 const INTERVAL: Duration = Duration::from_millis(100);
@@ -103,9 +103,10 @@ impl MemoryWatch {
             let message = is_full.then(|| CONNECTIONS_FULL.to_owned());
             edge.counters.problems.set("connections_full", "", message);
             // Responses that are passed through for lack of memory must not block their origin.
-            let now = edge.clock.mono();
+            let (now, lacks_memory) = (edge.clock.mono(), pressure != MemoryPressure::Normal);
             for upstream in &edge.settings().upstreams {
                 upstream.bulkhead.relieve_queue(now);
+                upstream.bulkhead.lacks_memory.store(lacks_memory, Ordering::Relaxed);
             }
         }
         Ok(())

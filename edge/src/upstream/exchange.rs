@@ -97,7 +97,9 @@ impl Lease {
         match &mut self.line {
             Line::Http1(wire) => {
                 if self.upstream.bulkhead.is_crowded() {
-                    wire.shrink_buffers(self.place.is_slow());
+                    wire.shrink_buffers(
+                        self.upstream.bulkhead.lacks_memory.load(Ordering::Relaxed),
+                    );
                 }
                 wire.poll_frame(context)
             }

@@ -108,6 +108,32 @@ async fn one_replica_reports_the_other_replicas_and_lost_nodes() {
 }
 
 #[tokio::test]
+async fn a_front_door_reports_what_it_cannot_reach() {
+    let cluster = Cluster::start(&[]).await;
+    let (file, edge) = (cluster.file(), cluster.edge("fra"));
+    let listed: Value =
+        serde_json::from_slice(&fs::read(cluster.dir().join("cluster.json")).unwrap()).unwrap();
+    let admin = listed["front_admin"].as_str().unwrap();
+    let remote = ["--control", &file.controls[0].url, "--front", admin];
+    let local = ["--dir", cluster.dir().to_str().unwrap()];
+    wait_for_exactly(&remote, &[]).await;
+
+    let frozen = freeze(edge.pid.unwrap());
+    tokio::select! {
+        () = wait_for_all(&remote, &["front edge_unreachable fra-1"]) => {}
+        never = async {
+            drop(Client::try_get(&file.site).await);
+            std::future::pending().await
+        } => never,
+    }
+    drop(frozen);
+    let frozen = freeze(file.controls[0].pid.unwrap());
+    wait_for_all(&local, &["front control_unreachable"]).await;
+    drop(frozen);
+    wait_for_exactly(&local, &[]).await;
+}
+
+#[tokio::test]
 async fn server_errors_are_reported_until_the_site_recovers() {
     let origin = ScriptedOrigin::start().await;
     origin.script("/good", ok("page").header("cache-control", "max-age=600"));

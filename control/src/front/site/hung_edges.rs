@@ -44,11 +44,18 @@ impl HungEdges {
         })
     }
 
+    /// The registered edges that hang.
+    pub(super) fn list(&self) -> Vec<NodeName> {
+        let (watched, view) = (self.watched.read(), self.door.view.load());
+        let is_hung =
+            |name: &&NodeName| watched.get(*name).is_some_and(|one| one.liveness.is_hung());
+        view.edges.iter().map(|edge| &edge.name).filter(is_hung).cloned().collect()
+    }
+
     /// Names the edges that hang in the headers of a moved request.
     pub(super) fn report(&self, headers: &mut HeaderMap) {
-        let watched = self.watched.read();
-        let hung = watched.iter().filter(|(_, watched)| watched.liveness.is_hung());
-        let names = hung.filter_map(|(name, _)| HeaderValue::from_str(name.as_str()).ok());
+        let hung = self.list();
+        let names = hung.iter().filter_map(|name| HeaderValue::from_str(name.as_str()).ok());
         headers.extend(names.take(MAX_REPORTED).map(|name| (HUNG_EDGE, name)));
     }
 

@@ -52,7 +52,7 @@ pub(super) struct Tries {
     pooled: Client<Connector, Lent>,
     fresh: Client<Connector, Lent>,
     connector: Connector,
-    hung: HungEdges,
+    pub(super) hung: HungEdges,
     /// Without a byte of the request, until the answer begins.
     timeout: Duration,
 }

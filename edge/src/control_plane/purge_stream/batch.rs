@@ -1,57 +1,32 @@
-//! Collects site changes, and the frames that follow them, so that they cost one swap of the sites.
-//!
-//! A purge overtakes the changes before it: it is applied on arrival, and again in its turn. Only
-//! the second time counts. The changes may give it another site or key, or send requests to another
-//! origin, so it is neither acknowledged nor promised to other edges earlier.
-//!
-//! # Invariants
-//! - The cursor does not move past a frame in a batch, so a dropped batch is sent again.
-//! - A batch has at most [`MAX_SIZE`] bytes and one piece of the stream.
+//! The site changes that an edge has received and not applied yet.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
-use std::time::{Duration, Instant};
+use std::time::Instant;
 
-use meridian_config::units::CODE;
 use meridian_control_node::sys;
-use meridian_control_wire::frame::{Bye, Frame};
-use meridian_control_wire::operation::Operation;
-use meridian_control_wire::selector::Selector;
+use meridian_control_wire::frame::Frame;
 
-use crate::control_plane::function_updates::prepare;
-use crate::control_plane::purge_stream::Stream;
-use crate::control_plane::replica_connection::CallError;
-use crate::control_plane::selector_hosts::find_host;
 use crate::state::Edge;
-
-/// A quarter of what the journal queues for the disk.
-const MAX_SIZE: usize = 2 << 20;
-/// How long a batch waits for data that is already on its way.
-const MIN_WAIT: Duration = Duration::from_millis(1);
-/// The max delay of a change, once the edge has caught up.
-const MAX_WAIT: Duration = Duration::from_millis(100);
-/// The pause between two batches, per site. Each swap copies the table of sites, which this keeps
-/// to a small share of a core.
-const PAUSE_PER_SITE: Duration = Duration::from_micros(5);
 
 /// Frames that wait for a swap of the sites. The first one changes a site or code.
 #[derive(Default)]
 pub(super) struct Batch {
-    frames: Vec<Frame>,
-    size: usize,
-    opened: Option<Instant>,
+    pub(super) frames: Vec<Frame>,
+    pub(super) size: usize,
+    pub(super) opened: Option<Instant>,
     /// When the previous batch was applied.
-    applied: Option<Instant>,
-    ready_delay: Option<ReadyDelay>,
+    pub(super) applied: Option<Instant>,
+    pub(super) ready_delay: Option<ReadyDelay>,
 }
 
 /// Keeps a starting edge unready. `control.ready_after` begins again when it is dropped.
-struct ReadyDelay(Arc<Edge>);
+pub(super) struct ReadyDelay(Arc<Edge>);
 
 impl ReadyDelay {
     /// `None` if the edge is ready already. It stays so: otherwise all edges would leave their load
     /// balancer at once when the control plane returns.
-    fn begin(edge: &Arc<Edge>) -> Option<Self> {
+    pub(super) fn begin(edge: &Arc<Edge>) -> Option<Self> {
         (!edge.is_attached()).then(|| {
             edge.counters.ready_delay_ms.store(u64::MAX, Ordering::Relaxed);
             Self(Arc::clone(edge))
@@ -63,107 +38,5 @@ impl Drop for ReadyDelay {
     fn drop(&mut self) {
         let waited = self.0.clock.mono().saturating_duration_since(self.0.began);
         self.0.counters.ready_delay_ms.store(sys::millis(waited), Ordering::Relaxed);
-    }
-}
-
-fn changes_sites(frame: &Frame) -> bool {
-    matches!(frame, Frame::Config { key, .. } if key.starts_with("site/") || key.starts_with(CODE))
-}
-
-impl Stream {
-    /// Applies `frames`, which had `size` bytes, or adds them to `batch`. `Some`: the stream ends.
-    pub(super) async fn receive(
-        &self,
-        batch: &mut Batch,
-        frames: Vec<Frame>,
-        size: usize,
-    ) -> Result<Option<Bye>, CallError> {
-        let mut bye = None;
-        for frame in frames {
-            if batch.frames.is_empty() {
-                if !changes_sites(&frame) {
-                    bye = bye.or(self.apply(frame));
-                    continue;
-                }
-                batch.opened = Some(self.edge.clock.mono());
-                batch.ready_delay = ReadyDelay::begin(&self.edge);
-            }
-            if let Frame::Op { operation, .. } = &frame {
-                self.purge_early(operation);
-            }
-            let is_last = match &frame {
-                Frame::Config { .. } | Frame::Op { .. } => false,
-                // The first one removes the sites that the stream has not sent.
-                Frame::Bookmark { .. } => self.progress().cursor.is_none(),
-                _ => true,
-            };
-            batch.frames.push(frame);
-            if is_last {
-                bye = bye.or(self.apply_batch(batch).await?);
-            }
-        }
-        if batch.frames.is_empty() {
-            return Ok(bye);
-        }
-        let now = self.edge.clock.mono();
-        self.progress().moved = Some(now);
-        batch.size += size;
-        let is_old = batch.opened.is_some_and(|opened| now >= opened + MAX_WAIT);
-        if batch.size >= MAX_SIZE || is_old && self.progress().cursor.is_some() {
-            bye = bye.or(self.apply_batch(batch).await?);
-        }
-        Ok(bye)
-    }
-
-    /// How long `batch` waits for more frames. `None`: it is empty, or waits for the rest of the
-    /// sites that a new edge gets.
-    pub(super) fn compute_wait(&self, batch: &Batch) -> Option<Duration> {
-        if batch.frames.is_empty() || self.progress().cursor.is_none() {
-            return None;
-        }
-        let sites = u32::try_from(self.edge.sites.load().all().len()).unwrap_or(u32::MAX);
-        let due = batch.applied.map(|applied| applied + (PAUSE_PER_SITE * sites).min(MAX_WAIT));
-        let wait = due.map(|due| due.saturating_duration_since(self.edge.clock.mono()));
-        Some(wait.unwrap_or_default().max(MIN_WAIT))
-    }
-
-    /// Purges what the current sites have cached for `operation`.
-    fn purge_early(&self, operation: &Operation) {
-        let sites = self.edge.sites.load();
-        // A host without a site may be about to get one: purging the default site would be wrong.
-        let is_known = |selector: &&Selector| {
-            matches!(selector, Selector::Url(_))
-                || find_host(selector).is_none_or(|host| sites.claimed(&host).is_some())
-        };
-        let known: Vec<Selector> = operation.selectors.iter().filter(is_known).cloned().collect();
-        if !known.is_empty() {
-            self.edge.purges.purge(&sites, &known, operation.soft);
-        }
-    }
-
-    /// Applies the site changes of `batch` on another thread, since heartbeats share this one, and
-    /// then its frames in order.
-    pub(super) async fn apply_batch(&self, batch: &mut Batch) -> Result<Option<Bye>, CallError> {
-        let (mut frames, mut bye) = (std::mem::take(&mut batch.frames), None);
-        while !frames.is_empty() {
-            // If this future is dropped, the work goes on, and must end before the next stream.
-            let turn = Arc::clone(&self.applying).lock_owned().await;
-            prepare(&self.edge, &frames).await;
-            let (edge, book) = (Arc::clone(&self.edge), Arc::clone(&self.book));
-            let applied = sys::blocking(move || {
-                let count = book.apply_frames(&edge, &frames);
-                drop(turn);
-                (frames, count)
-            });
-            let (all, count) = applied.await.map_err(|error| {
-                CallError::Unreadable(format!("cannot apply site changes: {error}"))
-            })?;
-            frames = all;
-            for frame in frames.drain(..count) {
-                bye = bye.or(self.apply(frame));
-            }
-        }
-        *batch = Batch { applied: Some(self.edge.clock.mono()), ..Batch::default() };
-        Ok(bye)
     }
 }

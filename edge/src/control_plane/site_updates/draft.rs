@@ -102,11 +102,6 @@ impl SiteBook {
     }
 }
 
-/// `file` without sites and origins, to which [`Draft::validate`] adds the few that matter.
-pub(super) fn strip_sites(file: &EdgeConfig) -> EdgeConfig {
-    EdgeConfig { site: Vec::new(), origin: Vec::new(), ..file.clone() }
-}
-
 fn list_hosts(site: &SiteConfig) -> impl Iterator<Item = &str> {
     site.hosts.iter().map(|host| host.as_str()).chain(site.default.then_some(DEFAULT))
 }

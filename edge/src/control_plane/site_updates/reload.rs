@@ -8,7 +8,7 @@ use std::sync::Arc;
 use meridian_config::edge::Edge as EdgeConfig;
 use meridian_control_tls::client_tls::ClientTls;
 
-use crate::control_plane::site_updates::draft::strip_sites;
+use crate::control_plane::site_updates::strip_sites;
 use crate::control_plane::site_updates::{Refusal, SiteBook, function_files};
 use crate::error::RunError;
 use crate::state::Edge;

@@ -20,7 +20,7 @@ use http::{Method, Response, StatusCode};
 use http_body::{Frame, SizeHint};
 use memchr::memchr;
 use meridian_control_node::stream::Stream;
-use meridian_control_node::sys::limit_unread;
+use meridian_control_node::sys::lock_receive_buffer;
 use meridian_control_tls::handshake::HandshakeError;
 use tokio::io::{
     AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _, ReadBuf, ReadHalf, split,
@@ -40,8 +40,8 @@ use crate::upstream::request::OriginRequest;
 const ROOM: usize = 16 << 10;
 /// The largest read.
 const MAX_READ: u64 = 128 << 10;
-/// The kernel's receive buffer for a body with a slow client. Linux doubles it.
-const SLOW_RECEIVE_BUFFER: u32 = 32 << 10;
+/// Shorter bodies are not worth a connection that cannot be reused.
+const MIN_LOCKED: u64 = 1 << 20;
 
 /// Receives interim responses (RFC 9110 §15.2).
 pub(crate) type Interims<'a> = &'a (dyn Fn(StatusCode, &HeaderMap) + Sync);
@@ -133,18 +133,19 @@ impl Wire {
         (is_over && is_fast && !self.is_last).then_some(self)
     }
 
-    /// Reads the rest of the body in small parts. If its client `is_slow`, the kernel buffers little, too.
-    pub(crate) fn shrink_buffers(&mut self, is_slow: bool) {
+    /// Reads the rest of the body in small parts. With `lacks_memory`, the kernel buffers little, too.
+    pub(crate) fn shrink_buffers(&mut self, lacks_memory: bool) {
         if self.buffers == Buffers::Large {
             self.came = BytesMut::from(&self.came[..]);
             self.buffers = Buffers::SmallReads;
         }
-        if is_slow && self.buffers != Buffers::Small {
+        let is_long = matches!(self.rest, Rest::Length(left) if left > MIN_LOCKED);
+        if lacks_memory && is_long && self.buffers != Buffers::Small {
             self.buffers = Buffers::Small;
             if let Side::Whole(stream) = &self.stream
                 && let Some(socket) = stream.tcp()
             {
-                drop(limit_unread(socket, SLOW_RECEIVE_BUFFER)); // it only saves memory
+                drop(lock_receive_buffer(socket)); // it only saves memory
             }
         }
     }

@@ -12,7 +12,7 @@
 //! - At most the upload share are uploads, but one is always allowed.
 
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU32, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
 use std::time::{Duration, Instant};
 
 use meridian_config::edge::Upstream as Config;
@@ -46,6 +46,8 @@ pub(crate) struct Bulkhead {
     withheld: Mutex<Vec<OwnedSemaphorePermit>>,
     max_requests: u32,
     max_slow: u32,
+    /// The edge is under memory pressure.
+    pub(crate) lacks_memory: AtomicBool,
     reserve: u32,
     waiting: AtomicU32,
     /// Notified when a request starts to wait.
@@ -115,6 +117,7 @@ impl Bulkhead {
             withheld: Mutex::default(),
             max_requests,
             max_slow,
+            lacks_memory: AtomicBool::new(false),
             reserve,
             waiting: AtomicU32::new(0),
             joined: Notify::new(),

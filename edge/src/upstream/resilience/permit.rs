@@ -28,8 +28,6 @@ struct State {
     /// Start of the current such time.
     idle_since: Option<Instant>,
     is_seen: bool,
-    /// It was exchanged.
-    is_slow: bool,
 }
 
 impl State {
@@ -42,13 +40,7 @@ impl State {
 impl Permit {
     pub(crate) fn new(permit: OwnedSemaphorePermit, of_kind: Option<OwnedSemaphorePermit>) -> Self {
         let (permits, idle) = ((permit, of_kind), Duration::ZERO);
-        Self(Arc::new(Mutex::new(State {
-            permits,
-            idle,
-            idle_since: None,
-            is_seen: false,
-            is_slow: false,
-        })))
+        Self(Arc::new(Mutex::new(State { permits, idle, idle_since: None, is_seen: false })))
     }
 
     /// Reports available data: until more is requested, the edge waits for the client. From the
@@ -58,11 +50,6 @@ impl Permit {
         (state.idle, state.idle_since) = (state.idle(now), Some(now));
         let was_seen = mem::replace(&mut state.is_seen, true);
         (!was_seen).then(|| Seen(Arc::downgrade(&self.0)))
-    }
-
-    /// Whether its client is slow.
-    pub(crate) fn is_slow(&self) -> bool {
-        lock(&self.0).is_slow
     }
 
     /// Reports that the client wants more data: the edge waits for the origin.
@@ -87,8 +74,7 @@ impl Seen {
             return false;
         }
         let other = margin().map(|permit| mem::replace(&mut state.permits, (permit, None)));
-        state.is_slow = other.is_some();
-        state.is_slow
+        other.is_some()
     }
 }
 

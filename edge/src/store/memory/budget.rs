@@ -60,8 +60,7 @@ impl Budget {
         // An arriving body exists twice while it is copied to the cache.
         let arriving = in_flight.min(room / 4);
         let min_capacity = capacity.min(limit / 16);
-        let overflow = usage.evicted.saturating_sub(in_flight);
-        let left = capacity.saturating_sub(overflow).min(room - 2 * arriving).max(min_capacity);
+        let left = capacity.min(room - 2 * arriving).max(min_capacity);
         let pressure = if usage.total > limit - limit / 16 && left == min_capacity {
             MemoryPressure::Critical
         } else if left < capacity {
@@ -101,8 +100,7 @@ mod tests {
             (512, usage(48, 100, 200), 100, 50, High),
             (512, usage(440, 32, 0), 32, 2, High),
             (512, usage(460, 32, 0), 32, 0, Critical),
-            // Even with memory to spare, bodies stay within capacity plus in_flight.
-            (65_536, usage(40, 256, 200), 184, 128, High),
+            (65_536, usage(40, 256, 200), 256, 128, Normal),
         ] {
             let limits = Budget::default().divide(wanted(limit), usage);
             let got = (limits.capacity / MIB, limits.in_flight / MIB, limits.pressure);
