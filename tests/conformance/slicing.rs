@@ -10,7 +10,7 @@ use meridian_config::units::ByteSize;
 use meridian_tests::client::{Client, Reply, get};
 use meridian_tests::edge::EdgeProcess;
 use meridian_tests::origin::{Gate, ScriptedOrigin, Seen, ok, status};
-use meridian_tests::wait::{PATIENCE, eventually};
+use meridian_tests::wait::{PATIENCE, eventually, timer};
 
 use crate::conformance::file::{File, bytes};
 use crate::conformance::purging::{Followed, followed};
@@ -329,6 +329,7 @@ async fn ranges_are_streamed_while_there_is_no_memory_to_cache_them() {
             slices(edge);
             edge.site[0].range_fill = Some(fill);
             edge.cache.in_flight = ByteSize::kib(256);
+            edge.cache.uncacheable_for = timer(100);
         })
         .await;
         let mut client = Client::http1(edge.url()).await.unwrap();
