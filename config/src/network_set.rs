@@ -49,7 +49,7 @@ impl<T: Copy + Ord> Ranges<T> {
 
 impl NetworkSet {
     /// Whether one of the networks contains `address`.
-    #[inline] // release builds optimize the callers, but not this crate
+    #[inline]
     pub fn contains(&self, address: IpAddr) -> bool {
         match address.to_canonical() {
             IpAddr::V4(address) => self.0.v4.contains(address.to_bits()),

@@ -42,7 +42,8 @@ pub(crate) async fn run(arguments: &[String]) -> io::Result<()> {
     let [count, rate, limit] = [read(0, 2_000), read(1, 64), read(2, 512)];
     let [count, rate, limit]: [usize; 3] = [count, rate, limit].map(Result::unwrap);
     raise_open_files();
-    let (origin, file) = (ScriptedOrigin::start().await, Bytes::from(vec![b'x'; FILE]));
+    let origin = ScriptedOrigin::with_send_buffer(Some(64 << 10)).await;
+    let file = Bytes::from(vec![b'x'; FILE]);
     origin.script_fn("", move |seen: &Seen| {
         let length = if seen.path.starts_with("/file") { FILE } else { PAGE };
         ok(file.slice(..length)).header("cache-control", "max-age=600")

@@ -197,8 +197,17 @@ impl Script {
 impl ScriptedOrigin {
     /// Starts an origin that answers 404 to everything.
     pub async fn start() -> Self {
+        Self::with_send_buffer(None).await
+    }
+
+    /// The same with a fixed send buffer. Thousands of stalled responses would otherwise use up the TCP memory of the
+    /// machine, which the edge needs too.
+    pub async fn with_send_buffer(size: Option<usize>) -> Self {
         let address = reserve_address();
         let listener = TcpListener::bind(address).await.unwrap();
+        if let Some(size) = size {
+            socket2::SockRef::from(&listener).set_send_buffer_size(size).unwrap();
+        }
         let state = Arc::new(State::default());
         let stop = CancellationToken::new();
         let accepting = accept(listener, Arc::clone(&state), stop.clone());

@@ -221,7 +221,7 @@ impl Flow {
             }
             piece = rest;
         }
-        state.reservation.shrink_to(0);
+        state.reservation.hand_over();
     }
 
     /// All chunks, if the flow has kept them.

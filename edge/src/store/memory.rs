@@ -4,6 +4,7 @@
 //! # Invariants
 //! - Evicted bodies use up the limit of arriving ones. So slow clients cannot keep more and more of them alive:
 //!   further large responses are passed through instead.
+//! - Large bodies that are still being sent to the clients of their fetch have a limit, too. Evicting them frees nothing.
 //! - Small and medium bodies each have a share that large ones cannot take, so pages and images are still cached then.
 
 pub(crate) mod budget;
@@ -54,6 +55,10 @@ pub(crate) struct Memory {
     in_flight_limit: AtomicU64,
     /// What small and medium bodies may each use beyond that limit.
     share: AtomicU64,
+    /// Large bodies that are cached but still read by the clients of their fetch, and their limit together with
+    /// arriving ones.
+    sending: AtomicU64,
+    sending_limit: AtomicU64,
     /// Bytes in memory files, cached or evicted. They are not part of the heap.
     files: AtomicU64,
     /// The latest measurement.
@@ -63,11 +68,12 @@ pub(crate) struct Memory {
 impl Memory {
     pub(crate) fn new(in_flight: u64) -> Arc<Self> {
         let memory = Self::default();
-        memory.set_limits(in_flight, in_flight / 8);
+        memory.set_limits(in_flight, in_flight / 8, u64::MAX);
         Arc::new(memory)
     }
 
-    pub(crate) fn set_limits(&self, in_flight: u64, share: u64) {
+    pub(crate) fn set_limits(&self, in_flight: u64, share: u64, sending: u64) {
+        self.sending_limit.store(sending, Relaxed);
         self.in_flight_limit.store(in_flight, Relaxed);
         self.share.store(share, Relaxed);
     }
@@ -92,8 +98,14 @@ impl Memory {
 
     fn fits(&self, class: Class, more: u64) -> bool {
         let is_within = |used: u64, max: &AtomicU64| used.saturating_add(more) <= max.load(Relaxed);
-        is_within(self.in_flight(), &self.in_flight_limit)
-            || (class != Class::Large && is_within(self.used_by(class).load(Relaxed), &self.share))
+        let (fits, of_class) =
+            (is_within(self.in_flight(), &self.in_flight_limit), self.used_by(class).load(Relaxed));
+        match class {
+            Class::Large => {
+                fits && is_within(of_class + self.sending.load(Relaxed), &self.sending_limit)
+            }
+            Class::Small | Class::Medium => fits || is_within(of_class, &self.share),
+        }
     }
 
     const fn used_by(&self, class: Class) -> &AtomicU64 {
@@ -120,11 +132,12 @@ pub(crate) struct Reservation {
     memory: Arc<Memory>,
     class: Class,
     bytes: u64,
+    sending: u64,
 }
 
 impl Reservation {
     pub(crate) const fn new(memory: Arc<Memory>) -> Self {
-        Self { memory, class: Class::Small, bytes: 0 }
+        Self { memory, class: Class::Small, bytes: 0, sending: 0 }
     }
 
     /// Grows to at least `bytes`, if they fit.
@@ -140,6 +153,15 @@ impl Reservation {
             self.set(Class::of(before), before);
         }
         fits
+    }
+
+    /// The cache accounts for the body from now on.
+    pub(crate) fn hand_over(&mut self) {
+        if self.class == Class::Large {
+            self.sending += self.bytes;
+            self.memory.sending.fetch_add(self.bytes, Relaxed);
+        }
+        self.shrink_to(0);
     }
 
     /// Releases all but `bytes`.
@@ -163,6 +185,9 @@ impl Reservation {
 impl Drop for Reservation {
     fn drop(&mut self) {
         self.shrink_to(0);
+        if self.sending > 0 {
+            self.memory.sending.fetch_sub(self.sending, Relaxed);
+        }
     }
 }
 
@@ -240,6 +265,18 @@ mod tests {
         assert!(memory.has_room(4 * MIB) && !memory.has_room(4 * MIB + 1));
         drop(piece);
         assert_eq!((memory.in_flight(), memory.evicted(), memory.in_files()), (0, 0, 0));
+    }
+
+    #[test]
+    fn cached_bodies_that_are_still_being_sent_hold_back_large_ones() {
+        let memory = Memory::new(0);
+        memory.set_limits(16 * MIB, 0, 20 * MIB);
+        let mut first = reserve(&memory, 12 * MIB).unwrap();
+        first.hand_over();
+        assert_eq!(memory.in_flight(), 0);
+        assert!(memory.has_room(8 * MIB) && !memory.has_room(8 * MIB + 1));
+        drop(first);
+        assert!(memory.has_room(16 * MIB));
     }
 
     #[test]

@@ -133,7 +133,7 @@ impl MemoryWatch {
         let wanted = Wanted { limit: self.limit(), capacity, in_flight: self.in_flight };
         let usage = Usage { total, cache: counts.bytes, arriving, evicted };
         let limits = self.budget.divide(wanted, usage);
-        memory.set_limits(limits.in_flight, limits.share);
+        memory.set_limits(limits.in_flight, limits.share, self.limit() / 4);
         edge.store.set_capacity(limits.capacity);
         edge.compressor.set_room(limits.compression);
         let mut status = memory.status.lock();
