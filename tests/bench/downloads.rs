@@ -1,7 +1,7 @@
 //! The memory of an edge under slow downloads of different 30 MB files and a flood of misses.
 //!
 //! ```text
-//! cargo build --profile dist && cargo run --profile dist -p meridian-tests --example bench downloads
+//! cargo build --release && cargo run --release -p meridian-tests --example bench downloads
 //! ```
 //!
 //! Optional arguments: the number of downloads (2,000), the rate of each in KiB/s (64), and

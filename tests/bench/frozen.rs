@@ -1,7 +1,7 @@
 //! GETs through the front door while each edge and shield in turn is frozen, with default timeouts.
 //!
 //! ```text
-//! cargo build --profile dist && cargo run --profile dist -p meridian-tests --example bench frozen
+//! cargo build --release && cargo run --release -p meridian-tests --example bench frozen
 //! ```
 
 #![expect(clippy::unwrap_used, reason = "a failure of the setup ends the benchmark")]

@@ -2,7 +2,7 @@
 //! purge behind site changes.
 //!
 //! ```text
-//! cargo build --profile dist && cargo run --profile dist -p meridian-tests --example bench sites
+//! cargo build --release && cargo run --release -p meridian-tests --example bench sites
 //! ```
 //!
 //! Optional arguments: the number of sites (10,000), then options of `meridian up`, such as

@@ -89,15 +89,18 @@ impl MemoryWatch {
         if cfg!(feature = "simulation") {
             stop.cancelled().await; // real memory would make a seed unrepeatable
         }
-        let mut round = 0;
+        let (mut round, mut pressure) = (0, MemoryPressure::Normal);
         while stop.run_until_cancelled(sleep(INTERVAL)).await.is_some() {
             round = (round + 1) % SLOW_EVERY;
-            if round == 0 {
+            // Socket buffers can grow by more than the headroom within a second.
+            if round == 0 || pressure != MemoryPressure::Normal {
                 self.read_cgroups();
+            }
+            if round == 0 {
                 let heaps = edge.functions.workers.pids().into_iter().filter_map(HeapReader::open);
                 self.functions = heaps.filter_map(|heap| heap.read()).sum();
             }
-            let pressure = self.apply(&edge).pressure;
+            pressure = self.apply(&edge).pressure;
             self.limit_connections(&edge, &connections, pressure);
             let is_full = connections.available_permits() == 0 && self.withheld.is_none();
             let message = is_full.then(|| CONNECTIONS_FULL.to_owned());
