@@ -26,6 +26,9 @@ pub(crate) const PATIENCE: Duration = Duration::from_secs(4);
 pub(crate) const WRITERS: u64 = 4;
 pub(crate) const READERS: u64 = 2;
 
+/// A run with fewer accepted purges proves nothing, and fails.
+pub(crate) const MIN_PURGES: usize = 20;
+
 /// Number of registers, and of paths at the origin.
 pub(crate) const REGISTERS: u32 = 2;
 const PATHS: u32 = 3;
@@ -92,7 +95,8 @@ pub(crate) struct Writer {
 impl Writer {
     async fn run(mut self) -> turmoil::Result {
         tokio::time::sleep(Duration::from_millis(2_500)).await;
-        while !is_over() {
+        // The faults may leave no quorum for most of a run. It then gets its purges during the recovery.
+        while !is_over() || self.recorder.accepted.borrow().len() < MIN_PURGES {
             let pause = Duration::from_millis(self.chance.random_range(2..60));
             tokio::time::sleep(pause).await;
             count(&self.recorder.counts.calls);

@@ -19,7 +19,7 @@ use turmoil::Sim;
 
 use crate::cluster::{Broken, EDGES, TROUBLE, controls};
 use crate::recorder::Recorder;
-use crate::script::{WRITERS, page, to};
+use crate::script::{MIN_PURGES, WRITERS, page, to};
 use crate::siblings::values;
 
 /// Time limit for replicas to recover after the last fault.
@@ -64,8 +64,8 @@ pub(crate) fn of(recorder: &Recorder) -> Vec<String> {
     if !is_linearizable::<Log>(&recorder.log.borrow()) {
         faults.push("the positions of purges are not linearizable".to_owned());
     }
-    if recorder.accepted.borrow().len() < 20 {
-        faults.push("fewer than 20 purges were accepted: the run says nothing".to_owned());
+    if recorder.accepted.borrow().len() < MIN_PURGES {
+        faults.push(format!("fewer than {MIN_PURGES} purges were accepted: the run says nothing"));
     }
     faults
 }
