@@ -1,6 +1,6 @@
 //! `meridian status`: nodes, regions, health, requests, hit ratios, stores, and problems.
 //!
-//! Asks every node directly, in addition to the control plane: so most of the status is available
+//! Queries every node directly, in addition to the control plane: so most of the status is available
 //! without the control plane.
 
 mod memory;
@@ -33,7 +33,7 @@ use crate::run::runtime;
 use crate::serves::serves;
 use crate::service_manager::local;
 use crate::status::memory::{format_memory, format_size};
-use crate::status::nodes::{NodeStatus, PATIENCE, Probe, Traffic, ask, node};
+use crate::status::nodes::{NODE_TIMEOUT, NodeStatus, Probe, Traffic, node, query_node};
 use crate::status::problems::{Problem, collect, format_problems};
 use crate::status::watch::watch;
 use crate::table::Table;
@@ -76,7 +76,7 @@ pub(crate) fn status(args: &StatusArgs) -> Result<(), CommandError> {
         None => {
             let target = Target::find(&args.target)?;
             if args.pacelc {
-                let prices = runtime.block_on(pacelc::prices(&target, PATIENCE))?;
+                let prices = runtime.block_on(pacelc::prices(&target, NODE_TIMEOUT))?;
                 return write_result(&prices, Format::of(args.target.json), pacelc::text);
             }
             (runtime.block_on(gather(&target, &args.front)), target.control_url)
@@ -121,7 +121,7 @@ async fn gather_edge(edge: &SingleEdge) -> Result<Status, CommandError> {
 }
 
 async fn gather(target: &Target, fronts: &[String]) -> Result<Status, CommandError> {
-    let control = target.control.clone().within(PATIENCE);
+    let control = target.control.clone().within(NODE_TIMEOUT);
     let mut notes = Vec::new();
     let mut serving = None;
     let fronts = fronts
@@ -130,7 +130,7 @@ async fn gather(target: &Target, fronts: &[String]) -> Result<Status, CommandErr
     let (nodes, edges, regions) = if let Some(cluster) = &target.cluster {
         serving = serves(cluster).await;
         let (nodes, edges, regions) = tokio::join!(
-            ask_all(target, described(cluster).into_iter().chain(fronts).collect()),
+            query_nodes(target, described(cluster).into_iter().chain(fronts).collect()),
             control.get_edge_state::<Edges>("/v1/edges"),
             control.get_edge_state::<Regions>("/v1/regions"),
         );
@@ -143,7 +143,7 @@ async fn gather(target: &Target, fronts: &[String]) -> Result<Status, CommandErr
         let edges: Edges = control.get_edge_state("/v1/edges").await?;
         let regions: Regions = control.get_edge_state("/v1/regions").await?;
         let nodes = fronts.chain(registered(&target.control_url, &edges.edges));
-        let nodes = ask_all(target, nodes.collect()).await?;
+        let nodes = query_nodes(target, nodes.collect()).await?;
         (nodes, Ok(edges), regions.regions)
     };
     let is_remote = target.cluster.is_none();
@@ -218,19 +218,22 @@ fn judged(node: NodeStatus, edges: &[EdgeView]) -> NodeStatus {
     NodeStatus { state: view.map(|view| view.state.token()), ..node }
 }
 
-/// Asks all nodes concurrently. Keeps their order.
-async fn ask_all(target: &Target, nodes: Vec<NodeStatus>) -> Result<Vec<NodeStatus>, CommandError> {
-    let mut asking = JoinSet::new();
+/// Queries all nodes concurrently. Keeps their order.
+async fn query_nodes(
+    target: &Target,
+    nodes: Vec<NodeStatus>,
+) -> Result<Vec<NodeStatus>, CommandError> {
+    let mut queries = JoinSet::new();
     for (at, node) in nodes.into_iter().enumerate() {
         let token = match node.role {
             "edge" => target.read_token(),
             "front" => target.read_token().or_else(|| target.token.clone()),
             _ => target.token.clone(),
         };
-        asking.spawn(async move { (at, ask(node, token).await) });
+        queries.spawn(async move { (at, query_node(node, token).await) });
     }
     let mut answered = BTreeMap::new();
-    while let Some(joined) = asking.join_next().await {
+    while let Some(joined) = queries.join_next().await {
         let (at, node) = joined.map_err(|error| CommandError::Failed(error.to_string()))?;
         answered.insert(at, node);
     }

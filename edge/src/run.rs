@@ -196,7 +196,7 @@ pub fn bind(config: &EdgeConfig) -> Result<Bound, RunError> {
         book,
         reloads,
         sweep_pause,
-        admin_connections: at_most(config.admin_connections).min(open_files::for_admin().max(1)),
+        admin_connections: open_files::fit_admin(at_most(config.admin_connections)),
         memory: MemoryWatch::new(config),
         compressors,
     })

@@ -15,7 +15,7 @@ use crate::error::chain;
 use crate::origins::{OriginView, origins};
 
 /// Time limit for a node. One that does not answer by then counts as unhealthy.
-pub(super) const PATIENCE: Duration = Duration::from_secs(2);
+pub(super) const NODE_TIMEOUT: Duration = Duration::from_secs(2);
 
 #[derive(Debug, Serialize)]
 pub(super) struct NodeStatus {
@@ -113,7 +113,7 @@ pub(super) fn node(name: &str, role: &'static str, region: Option<&str>, url: &s
 }
 
 /// Queries a node of a cluster.
-pub(super) async fn ask(mut node: NodeStatus, token: Option<String>) -> NodeStatus {
+pub(super) async fn query_node(mut node: NodeStatus, token: Option<String>) -> NodeStatus {
     let (listener, target) = match (&node.admin, node.role) {
         (Some(admin), _) => (admin, "/readyz"),
         (None, "control") => (&node.url, "/readyz"),
@@ -128,13 +128,13 @@ pub(super) async fn ask(mut node: NodeStatus, token: Option<String>) -> NodeStat
         _ => Client::new(listener, None),
     };
     let client = match client {
-        Ok(client) => client.within(PATIENCE),
+        Ok(client) => client.within(NODE_TIMEOUT),
         Err(error) => return NodeStatus { health: chain(&error), probe: Probe::Failed, ..node },
     };
     // The front door of a local CDN is ready only if it redirects a request for a page.
     let pages = Client::new(&node.url, None).ok();
     match pages.filter(|_| node.role == "front" && node.admin.as_ref() != Some(&node.url)) {
-        Some(pages) => node.check_health(&pages.within(PATIENCE), "/").await,
+        Some(pages) => node.check_health(&pages.within(NODE_TIMEOUT), "/").await,
         None => node.check_health(&client, target).await,
     }
     let client = client.when_challenged(token);
@@ -242,7 +242,7 @@ mod tests {
     use meridian_control_wire::edge_status::{DiskStatus, EdgeStatus};
     use serde_json::json;
 
-    use super::{NodeStatus, ask, node};
+    use super::{NodeStatus, node, query_node};
     use crate::scripted::{Reaction, Scripted, ok};
 
     #[tokio::test]
@@ -250,7 +250,8 @@ mod tests {
         let missing = Reaction::Answer(404, "", json!({"detail": "no endpoint at /v1/status"}));
         let admin = Scripted::start([ok(json!("ready")), missing]).await;
         let edge = node("fra-1", "edge", Some("fra"), "http://127.0.0.1:1");
-        let edge = ask(NodeStatus { admin: Some(admin.url().to_owned()), ..edge }, None).await;
+        let edge =
+            query_node(NodeStatus { admin: Some(admin.url().to_owned()), ..edge }, None).await;
         assert_eq!((edge.health.as_str(), &edge.traffic), ("ready", &None));
         let note = edge.note.unwrap();
         assert!(note.starts_with("no counters of fra-1: "), "{note}");
@@ -265,7 +266,8 @@ mod tests {
             let status = EdgeStatus { disk: Some(disk), ..EdgeStatus::default() };
             let admin = Scripted::start([ok(json!("ready")), ok(json!(status))]).await;
             let edge = node("fra-1", "edge", Some("fra"), "http://127.0.0.1:1");
-            let edge = ask(NodeStatus { admin: Some(admin.url().to_owned()), ..edge }, None).await;
+            let edge =
+                query_node(NodeStatus { admin: Some(admin.url().to_owned()), ..edge }, None).await;
             assert_eq!(edge.note, want);
         }
     }

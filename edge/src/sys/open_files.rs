@@ -1,7 +1,7 @@
 //! How an edge divides the files that it may open, so that clients cannot use up those for origins
 //! and health checks.
 
-use meridian_control_node::open_files::limit;
+use meridian_control_node::open_files::{fit, limit};
 
 /// Logs, configuration, the disk, the control plane and the sockets of functions.
 const BASE: usize = 64;
@@ -19,8 +19,13 @@ pub(crate) fn for_origins() -> usize {
 }
 
 /// Connections to the admin listener.
-pub(crate) fn for_admin() -> usize {
+fn for_admin() -> usize {
     limit() / 32
+}
+
+/// Lowers `admin_connections` to their share, with a warning.
+pub(crate) fn fit_admin(wanted: usize) -> usize {
+    fit("admin_connections", wanted, for_admin())
 }
 
 /// Client connections: the rest.

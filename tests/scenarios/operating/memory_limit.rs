@@ -73,7 +73,7 @@ async fn read_status(edge: &EdgeProcess) -> Value {
     Client::get(&format!("{}/v1/status", edge.admin())).await.json()["memory"].clone()
 }
 
-/// Starts 24 downloads with a cache for two. Returns them, and how many files were cached for a while.
+/// Starts 24 downloads. Returns them, and how many files were cached for a while.
 async fn download_past_the_cache(edge: &EdgeProcess) -> (Vec<Paused>, usize) {
     let (mut downloads, mut cached) = (Vec::new(), 0);
     for number in 0..24 {
@@ -125,6 +125,14 @@ async fn evicted_bodies_that_clients_read_use_up_the_in_flight_limit() {
     let mut unbounded = with_limit(1_024).await;
     let (_downloads, cached) = download_past_the_cache(&unbounded).await;
     assert!(cached == 24 && measure_memory(unbounded.process().pid()) > 24 * FILE as u64);
+}
+
+#[tokio::test]
+async fn slow_misses_hold_at_most_a_quarter_of_the_limit() {
+    let origin = files().await;
+    let edge = edge(&origin, |edge| edge.memory.limit = Some(ByteSize::mib(256))).await;
+    let (_downloads, cached) = download_past_the_cache(&edge).await;
+    assert_eq!(cached, 8, "the cache alone has room for more");
 }
 
 #[tokio::test]

@@ -56,4 +56,27 @@ async fn at_the_hard_limit_idle_connections_make_room() {
     assert_eq!(edge.get("/a").await.text(), "a");
     let log = edge.process().stderr();
     assert!(log.contains("accept.max_connections") && !log.contains("cannot accept"), "{log}");
+    assert!(log.contains("admin_connections"), "each lowered limit is logged: {log}");
+}
+
+#[tokio::test]
+async fn the_status_reports_that_all_connections_are_in_use() {
+    let origin = ScriptedOrigin::start().await;
+    let edge = EdgeProcess::start(&origin, |edge| {
+        edge.accept.max_connections = 4.try_into().unwrap();
+        edge.accept.idle_timeout = HumanDuration::secs(3_600);
+        edge.accept.header_timeout = HumanDuration::secs(300);
+    })
+    .await;
+    let (mut clients, status) = (Vec::new(), format!("{}/v1/status", edge.admin()));
+    for _ in 0..4 {
+        clients.push(TcpStream::connect(edge.url().split_once("://").unwrap().1).await.unwrap());
+    }
+    for want in [true, false] {
+        eventually(format!("connections_full is {want}"), PATIENCE, async || {
+            (Client::get(&status).await.text().contains("connections_full") == want).then_some(())
+        })
+        .await;
+        clients.clear();
+    }
 }

@@ -5,7 +5,7 @@
 
 use meridian_control_wire::edge_status::MemoryPressure;
 
-/// What the configuration asks for.
+/// The configured limits.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Wanted {
     /// `memory.limit`, or its default.
