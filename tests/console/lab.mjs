@@ -80,7 +80,7 @@ async function refuses (place) {
   await screen.press('Heal the network')
   claim('healed, all have the value', await said(screen, 'healed, all have v2'), await screen.text())
   await agree(place, 'v2,v2,v2')
-  claim('the verdict: nothing old', await note(screen, 'Verdict') === 'nothing old', await screen.text())
+  claim('the verdict: nothing old', await eventually(async () => await note(screen, 'Verdict') === 'nothing old'), await screen.text())
 
   // Again by digits. One of the two replicas that are left is killed meanwhile.
   await digit(screen, 1)
@@ -98,7 +98,7 @@ async function refuses (place) {
   claim('healed by a digit, all have the same', await twice(screen, 'healed, all have v', RETURNS), await screen.text())
   const value = (await json(`${place.base}/v1/lab`)).rows.at(-1).say.split(' ').at(-1)
   await agree(place, [value, value, value].join())
-  claim('the verdict is the same: a killed replica gave nothing old', await note(screen, 'Verdict') === 'nothing old', await screen.text())
+  claim('the verdict is the same: a killed replica gave nothing old', await eventually(async () => await note(screen, 'Verdict') === 'nothing old'), await screen.text())
 }
 
 // With replicas that answer for themselves, by the clicks of a presenter's remote.
@@ -118,7 +118,7 @@ async function accepts (place) {
   await next(screen)
   claim('one is chosen', await said(screen, 'v2 is chosen'), await screen.text())
   await agree(place, 'v2,v2,v2')
-  claim('the verdict: none refused', await note(screen, 'Verdict') === 'none refused', await screen.text())
+  claim('the verdict: none refused', await eventually(async () => await note(screen, 'Verdict') === 'none refused'), await screen.text())
 }
 
 async function copies (place) {
@@ -148,7 +148,7 @@ async function copies (place) {
   await next(screen)
   claim('until the purge', await said(screen, 'purged in') && await purged(), await screen.text())
   await matches('v2,v2,v2')
-  claim('the verdict: no old page', await note(screen, 'Verdict') === 'no old page after a purge', await screen.text())
+  claim('the verdict: no old page', await eventually(async () => await note(screen, 'Verdict') === 'no old page after a purge'), await screen.text())
   await next(screen)
   claim('a new name needs no purge', await said(screen, 'v3 has a new name'), await screen.text())
   await matches('v3,v3,v3', 'page-3.txt')
@@ -163,7 +163,7 @@ async function copies (place) {
   await screen.press('Purge the page')
   claim('until the purge', await twice(screen, 'purged in') && await purged(), await screen.text())
   await matches('v4,v4,v4', 'page-3.txt')
-  claim('the verdict stays', await note(screen, 'Verdict') === 'no old page after a purge', await screen.text())
+  claim('the verdict stays', await eventually(async () => await note(screen, 'Verdict') === 'no old page after a purge'), await screen.text())
 }
 
 async function orders (place) {
@@ -179,7 +179,7 @@ async function orders (place) {
   claim('without one there are two', await said(screen, '2 new orders instead of one') && await count() === before + 3, await screen.text())
   await screen.press('with the same key')
   claim('another order with the same key is refused', await said(screen, '422 idempotency_mismatch') && await count() === before + 3, await screen.text())
-  claim('the verdict: once', await note(screen, 'Verdict') === 'with a key: once', await screen.text())
+  claim('the verdict: once', await eventually(async () => await note(screen, 'Verdict') === 'with a key: once'), await screen.text())
 
   // Again by digits, while the origin is killed: it comes back with its book.
   process.kill(read().origins[0].pid, 'SIGKILL')
@@ -190,7 +190,7 @@ async function orders (place) {
   claim('two without a key', await twice(screen, '2 new orders instead of one') && await count() === before + 6, await screen.text())
   await digit(screen, 3)
   claim('none for another order', await twice(screen, '422 idempotency_mismatch') && await count() === before + 6, await screen.text())
-  claim('the verdict is still: once', await note(screen, 'Verdict') === 'with a key: once', await screen.text())
+  claim('the verdict is still: once', await eventually(async () => await note(screen, 'Verdict') === 'with a key: once'), await screen.text())
 }
 
 const WIRE = "document.querySelector('.wire').textContent"
@@ -213,7 +213,7 @@ async function sick (place) {
     await eventually(async () => await breaker() === 'closed', SLOW), await screen.text())
   await digit(screen, 1)
   await opens('the breaker opens, as the edge says')
-  claim('and the notes say so', /^(\d|at once)/.test(await note(screen, 'Fails: opens in')), await screen.text())
+  claim('and the notes say so', await eventually(async () => /^(\d|at once)/.test(await note(screen, 'Fails: opens in'))), await screen.text())
   const { phase } = await json(`${cluster.edges[0].admin}/v1/origins/origin-1/breaker`)
   const { faults } = await json(`${cluster.origins[0].admin}/v1/faults`)
   claim('visitors of the cluster notice nothing', phase === 'closed' && faults.length === 0, `${phase} ${JSON.stringify(faults)}`)
@@ -243,10 +243,14 @@ async function storm (place) {
   const before = await counts()
   const times = async () => parseFloat(await note(screen, 'Fails: origin gets'))
   claim('the origin gets each request several times', await eventually(async () => await times() >= 3, SLOW), await screen.text())
-  const after = await counts()
-  const share = (after.attempts - before.attempts) / (after.requests - before.requests)
-  claim('as the edge says', share > 2.5, `${share}: ${JSON.stringify([before, after])}`)
-  claim('and no breaker helps', await note(screen, 'Fails: opens in') === 'never', await screen.text())
+  let after, share // `before` may be from before the fault, so the share only approaches its final value
+  const isStorm = await eventually(async () => {
+    after = await counts()
+    share = (after.attempts - before.attempts) / (after.requests - before.requests)
+    return share > 2.5
+  })
+  claim('as the edge says', isStorm, `${share}: ${JSON.stringify([before, after])}`)
+  claim('and no breaker helps', await eventually(async () => await note(screen, 'Fails: opens in') === 'never'), await screen.text())
   await digit(screen, 2)
   claim('until it is fine again', await screen.becomes(`/is fine/.test(${WIRE})`), await screen.see(WIRE))
 }

@@ -32,6 +32,7 @@ async function start (stage, ...more) {
 await bounded(LIMIT, async () => {
   const chromium = new Chromium()
   let [broken, ran] = [0, 0]
+  const summary = [] // CI may keep only the end of the output
   const carryOut = async (name, check) => {
     if (!name.includes(options.only)) return
     const report = new Report()
@@ -48,6 +49,7 @@ await bounded(LIMIT, async () => {
     await Promise.allSettled(tabs.map(tab => tab.close())) // one may have ended by itself
     console.log(`${name} (${((Date.now() - begin) / 1000).toFixed(1)} s):\n${report.lines.join('\n')}`)
     broken += report.broken
+    summary.push(...report.lines.filter(line => line.startsWith('    BROKEN')).map(line => `${name}: ${line.trim()}`))
     ran++
   }
   const states = async () => {
@@ -75,6 +77,6 @@ await bounded(LIMIT, async () => {
     cluster([['two values', conflicts], ...AVAILABLE], '--consistency', 'ap')
   ])
   if (ran === 0) throw new Failed('nothing to check')
-  if (broken > 0) console.log(`FAILED: ${broken} claims are false`)
+  if (broken > 0) console.log(`FAILED: ${broken} claims are false\n${summary.join('\n')}`)
   return broken > 0 ? 1 : 0
 })

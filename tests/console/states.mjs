@@ -36,7 +36,7 @@ async function fits ({ open, claim }) {
     for (const width of WIDTHS) {
       await screen.resize(width, width < 700 ? 844 : Math.round(width * 0.6))
       const over = 'document.documentElement.scrollWidth - document.documentElement.clientWidth'
-      if (!await screen.becomes(`${over} <= 0`, 1000)) wide.push(`${page} at ${width}: ${await screen.see(over)} px too wide`)
+      if (!await screen.becomes(`${over} <= 0`)) wide.push(`${page} at ${width}: ${await screen.see(over)} px too wide`)
     }
   }
   claim(`every page fits from ${WIDTHS[0]} to ${WIDTHS.at(-1)} px`, wide.length === 0, wide.join('\n'))
@@ -133,7 +133,7 @@ async function broken ({ fake, open, claim }) {
   const beat = setInterval(() => fake.say('cluster', fake.cluster()), 100)
   await screen.see("import('/live.js').then(({ live }) => new Promise(done => live.addEventListener('cluster', () => done(1), { once: true })))")
   clearInterval(beat)
-  claim('each page says what is cut', /nrt is cut off/.test(await screen.text()), await screen.text())
+  claim('each page says what is cut', await screen.becomes('/nrt is cut off/.test(document.body.innerText)'), await screen.text())
   await screen.press('Heal')
   claim('and heals it', await screen.becomes("document.querySelector('.notice').innerText === ''") && fake.cut.size === 0, await screen.text())
 }
@@ -143,7 +143,7 @@ async function text ({ open, claim }) {
   const name = '<img src=x onerror=alert(1)>'
   claim('names that look like markup stay text', await screen.becomes(`document.body.innerText.includes(${JSON.stringify(name)})`) &&
     await screen.see("document.images.length === 0"), await screen.text())
-  claim('values in conflict are next to each other', /open all day[^]*closed on Monday/.test(await screen.text()), await screen.text())
+  claim('values in conflict are next to each other', await screen.becomes('/open all day[^]*closed on Monday/.test(document.body.innerText)'), await screen.text())
   await screen.press('Choose')
   claim('and one can be chosen', await screen.becomes("!document.querySelector('.conflict')"), await screen.text())
 }
