@@ -13,6 +13,7 @@ pub struct MediaPattern(String);
 
 impl MediaPattern {
     /// Whether it matches `essence`: type and subtype in lower case, without parameters.
+    #[inline]
     pub fn matches(&self, essence: &str) -> bool {
         stars_match(&self.0, essence)
     }

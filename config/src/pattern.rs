@@ -44,6 +44,7 @@ impl PathPattern {
 }
 
 /// Whether all of `text` matches `pattern`; a `*` matches any run of characters.
+#[inline]
 pub(crate) fn stars_match(pattern: &str, text: &str) -> bool {
     let end = pattern.as_bytes().last();
     if end != text.as_bytes().last() && end != Some(&b'*') {

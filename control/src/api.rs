@@ -44,6 +44,7 @@ use std::time::Duration;
 
 use http::{Method, Request};
 use meridian_config::control::consistency::Class;
+use meridian_control_front::refusal::Refusal;
 use meridian_control_node::client_body::ClientBody;
 use meridian_control_node::listener::answers::Answers;
 use meridian_control_node::listener::connection::Connection;
@@ -58,7 +59,6 @@ use crate::api::price::Measurement;
 use crate::api::route::{Call, Levels, Route, other_methods};
 use crate::api::routes::{ROUTES, UNKNOWN};
 use crate::context::Context;
-use crate::net::refusal::Refusal;
 use crate::replication::store::{Barrier, ReadLevel};
 
 /// The API of one context.

@@ -30,6 +30,7 @@ use std::sync::Arc;
 use arc_swap::ArcSwap;
 use instant_acme::{ChallengeType, HttpClient};
 use meridian_config::control::acme::{Acme, Challenge};
+use meridian_control_front::error::NodeError;
 use meridian_control_tls::seal::Seals;
 use parking_lot::Mutex;
 use tokio_util::sync::CancellationToken;
@@ -55,7 +56,7 @@ pub(crate) fn tend(
         .map_err(|error| RunError::Authorities { why: error.to_string() })?;
     let binding = acme.external_account.as_ref().map(|account| {
         let (key, file) = ("acme.external_account.hmac_key_file", account.hmac_key_file.clone());
-        let read = read_hmac_key(&file).map_err(|why| RunError::Secret { key, file, why });
+        let read = read_hmac_key(&file).map_err(|why| NodeError::Secret { key, file, why });
         read.map(|key| Binding { key_id: account.key_id.clone(), key })
     });
     let ca = Ca {

@@ -10,6 +10,7 @@ use http::{Request, Uri};
 use meridian_config::control::Control;
 use meridian_config::control::consistency::{Class, Engine};
 use meridian_config::control::etcd::CpEngine;
+use meridian_control_front::steering::settings::SteeringSettings;
 use meridian_control_node::identity::Identity;
 use meridian_control_node::reload::Reloads;
 use meridian_control_node::tokens::{CurrentTokens, bearer_of};
@@ -29,7 +30,6 @@ use crate::replication::data_classes::Stores;
 use crate::replication::quorum_status::AgreementView;
 use crate::replication::raft::engine::Replication;
 use crate::replication::store::ControlStore;
-use crate::steering::settings::SteeringSettings;
 
 /// The state of a running replica.
 #[derive(Debug)]

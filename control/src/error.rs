@@ -1,119 +1,33 @@
-//! Errors that prevent a replica or a front door from starting, or stop it.
+//! Errors that prevent a replica from starting, or stop it.
 
 use std::io;
-use std::net::SocketAddr;
 use std::path::PathBuf;
 use std::pin::Pin;
 
-use meridian_control_node::identity::IdentityError;
-use meridian_control_node::tokens::TokenError;
-use meridian_control_tls::error::{SealError, TlsError};
+use meridian_control_front::error::NodeError;
 
 /// The future of a running node. Boxed, so that it is compiled once, here, and not again in each
 /// program that runs it.
 pub type Running = Pin<Box<dyn Future<Output = Result<(), RunError>> + Send>>;
 
-impl From<TokenError> for RunError {
-    fn from(TokenError { name, file, why }: TokenError) -> Self {
-        Self::Token { name, file, why }
+impl<E: Into<NodeError>> From<E> for RunError {
+    fn from(error: E) -> Self {
+        Self::Node(error.into())
     }
 }
 
 /// Why a node could not start, or stopped.
 #[derive(Debug, thiserror::Error)]
 pub enum RunError {
-    /// The address is not available.
-    #[error("cannot listen on {address} ({key}): {source}; is another process on that port?")]
-    Listen {
-        /// The key of the configuration.
-        key: &'static str,
-        /// The address.
-        address: SocketAddr,
-        /// The cause.
-        source: io::Error,
-    },
-    /// No `meridian hold` runs at the socket, or it refuses this process.
-    #[error("holder = {path}: {source}; is there one `meridian hold {path}`, and only one?")]
-    Holder {
-        /// The path of its socket.
-        path: PathBuf,
-        /// The cause.
-        source: io::Error,
-    },
-    /// The process that held the listeners has ended, and new ones need another holder.
-    #[error("the socket holder has exited: restart this node with a new holder")]
-    HolderGone,
-    /// Anybody on the network could change the state.
-    #[error("{key} = {address} is not a loopback address: add a [[token]], or listen on 127.0.0.1")]
-    Unguarded {
-        /// The key of the configuration.
-        key: &'static str,
-        /// The address.
-        address: SocketAddr,
-    },
-    /// A token file cannot be used.
-    #[error("token {name}: {file}: {why}")]
-    Token {
-        /// The name of the token.
-        name: String,
-        /// The file.
-        file: PathBuf,
-        /// The cause.
-        why: String,
-    },
-    /// A network of `[[prefix]]` is invalid.
-    #[error("prefix {net}: {why}")]
-    Prefix {
-        /// The network from the configuration.
-        net: String,
-        /// The cause.
-        why: String,
-    },
-    /// A file with locations of addresses cannot be used.
-    #[error("steering: {file}: {why}")]
-    Places {
-        /// The file.
-        file: PathBuf,
-        /// The cause.
-        why: String,
-    },
-    /// The zone of `[dns]` is invalid.
-    #[error("dns: {why}")]
-    Zone {
-        /// The cause.
-        why: String,
-    },
-    /// A replica has no address.
-    #[error("replica {name} has no address in [peers]: add {name} = \"host:port\" there")]
-    NoAddress {
-        /// The name of the replica.
-        name: String,
-    },
-    /// A secret that nodes show each other cannot be used.
-    #[error("{key}: {file}: {why}")]
-    Secret {
-        /// The key of the configuration.
-        key: &'static str,
-        /// The file.
-        file: PathBuf,
-        /// The cause.
-        why: String,
-    },
-    /// The file that seals private keys cannot be used.
-    #[error("encryption_key_file: {0}")]
-    Seal(#[from] SealError),
+    /// What may also stop a front door.
+    #[error(transparent)]
+    Node(NodeError),
     /// The CA's own certificate cannot be checked.
     #[error("acme.roots: {why}")]
     Authorities {
         /// The cause.
         why: String,
     },
-    /// The certificate of this node cannot be used.
-    #[error(transparent)]
-    Identity(#[from] IdentityError),
-    /// The certificates for clients cannot be used.
-    #[error("cannot serve HTTPS: {0}")]
-    Tls(#[from] TlsError),
     /// The password for etcd cannot be used.
     #[error("etcd.password: {file}: {why}")]
     Password {
@@ -137,9 +51,6 @@ pub enum RunError {
     /// The durable state is not available.
     #[error(transparent)]
     Store(#[from] StoreError),
-    /// A task of the node panicked; its message is in the log.
-    #[error("a task of this node failed: {0}")]
-    Broke(#[from] tokio::task::JoinError),
 }
 
 /// Why durable state cannot be read or written.

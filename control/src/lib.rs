@@ -1,4 +1,4 @@
-//! The control plane: replicas that order purges and configuration, and the front door.
+//! The control plane: replicas that order purges and configuration.
 //!
 //! Each module only imports from those below it in this list, which `tests/tidy` checks:
 //! - [`replica`] runs a control replica
@@ -9,12 +9,10 @@
 //! - [`certificates`] certificates for sites, ordered from a CA
 //! - [`sealing`] seals the secrets of sites that were stored in clear text
 //! - [`context`] the shared state of API resources
-//! - [`front`] the front door, a separate process that follows any replica
 //! - [`edges`] the state of edges, and their change streams
 //! - [`replication`] orders, replicates and stores changes
-//! - [`steering`] chooses an edge for a client
 //! - [`metrics`] all metrics, and the cost of consistency
-//! - [`net`] starts nodes, connects to other replicas, and rejects requests
+//! - [`net`] connects to other replicas
 //! - [`error`] startup and runtime errors
 //!
 //! # Invariants
@@ -32,7 +30,6 @@ mod context;
 mod disk_histories;
 mod edges;
 pub mod error;
-pub mod front;
 mod metrics;
 mod net;
 mod observers;
@@ -43,7 +40,6 @@ mod replication;
 pub mod replication;
 mod sealing;
 mod seeding;
-mod steering;
 
 use std::sync::Arc;
 

@@ -16,6 +16,9 @@ use meridian_config::control::consistency::{Class, Engine as Choice};
 use meridian_config::control::etcd::CpEngine;
 use meridian_config::loopback::Guard;
 use meridian_config::units::Address;
+use meridian_control_front::error::NodeError;
+use meridian_control_front::start::{guarded, joined, limits_of, listen, reported};
+use meridian_control_front::steering::settings::SteeringSettings;
 use meridian_control_node::identity::Identity;
 use meridian_control_node::listener;
 use meridian_control_node::listener::limits::Limits;
@@ -47,7 +50,6 @@ use crate::error::{RunError, Running};
 use crate::metrics::ControlMetrics;
 use crate::metrics::pacelc::Pacelc;
 use crate::net::replica_client::Peers;
-use crate::net::start::{guarded, joined, limits_of, listen, reported};
 use crate::observers::observe;
 use crate::replication::ap;
 use crate::replication::ap::store::ApStore;
@@ -62,7 +64,6 @@ use crate::replication::single::{Single, Writer};
 use crate::replication::store::ControlStore;
 use crate::sealing;
 use crate::seeding;
-use crate::steering::settings::SteeringSettings;
 
 /// Folder within `data` for the `cp` data, if there is also `ap` data.
 const AGREED: &str = "agreed";
@@ -126,7 +127,7 @@ impl Files {
         let speaks = config.consistency.has(Choice::Ap) || !is_alone(&config);
         let speaks = speaks && config.cp.engine == CpEngine::Raft;
         let secret = config.raft.secret.as_ref().filter(|_| speaks).map(|file| {
-            let broken = |why| RunError::Secret { key: "raft.secret", file: file.clone(), why };
+            let broken = |why| NodeError::Secret { key: "raft.secret", file: file.clone(), why };
             secret_in(file).and_then(Secret::new).map_err(broken)
         });
         let seals = config.encryption_key_file().map(|file| Seals::read(file).map(Arc::new));
@@ -336,7 +337,7 @@ impl Bound {
         if let (Some(acme), Some(seals)) = (&context.config.acme, &context.seals) {
             tasks.spawn(certificates::tend(&context, acme, seals, stop.clone())?);
         }
-        joined(tasks, &stop).await
+        Ok(joined(tasks, &stop).await?)
     }
 }
 

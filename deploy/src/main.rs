@@ -119,7 +119,7 @@ fn dispatch(command: Command) -> Result<(), CommandError> {
             run::node(from_file(&args.config)?, &args.process, meridian_control::run_reloading)
         }
         Command::Front(args) => {
-            let run = meridian_control::front::reload::run_reloading;
+            let run = meridian_control_front::reload::run_reloading;
             run::node(from_file(&args.config)?, &args.process, run)
         }
         Command::Hold(args) => run::hold(&args),

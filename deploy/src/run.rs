@@ -22,7 +22,7 @@ use meridian_config::origin::Origin;
 use meridian_config::role::Role;
 use meridian_config::shared::Log;
 use meridian_config::units::NodeName;
-use meridian_control::front;
+use meridian_control_front as front;
 use meridian_control_node::open_files;
 use meridian_control_node::reload::Reloads;
 use meridian_control_node::sys::handover;

@@ -20,6 +20,7 @@ use bytes::Bytes;
 use http::{HeaderMap, HeaderName, HeaderValue, Response, StatusCode, header};
 use http_body::{Body as _, Frame};
 use http_body_util::BodyExt;
+use meridian_control_node::http1::writer::{has_content_length, set_content_length};
 use meridian_edge_rules::age::age_value;
 use meridian_edge_rules::decide::Forward;
 use meridian_edge_rules::exchange::{Exchange, RequestView, ResponseView};
@@ -38,7 +39,6 @@ use crate::fetch::attempts::Answered;
 use crate::fetch::priority::is_covered;
 use crate::fetch::request_head::{Purpose, varies_by_edge};
 use crate::fetch::task::{FetchTask, Received};
-use crate::http::message_writer::{say_length, says_length};
 use crate::purge::epochs::Mark;
 use crate::purge::tags::labels;
 use crate::respond::negotiate::{self, first_forms, will_have_forms};
@@ -337,7 +337,7 @@ fn set_length(head: &mut StoredHead, length: u64) {
     if head.status == StatusCode::NO_CONTENT {
         head.headers.remove(header::CONTENT_LENGTH);
     } else {
-        say_length(&mut head.headers, length);
+        set_content_length(&mut head.headers, length);
     }
 }
 
@@ -413,7 +413,7 @@ pub(crate) async fn receive_and_store(
     let tags = labels(&edge.epochs, &key.resource(), &surrogate, &head.headers);
     let has_forms = will_have_forms(site, head.status, &mut head.headers, length);
     let flow_ = Arc::clone(&flow);
-    let is_settled = length.is_some_and(|length| says_length(&head.headers, length))
+    let is_settled = length.is_some_and(|length| has_content_length(&head.headers, length))
         && !head.headers.contains_key(header::TRAILER);
     let lines = is_settled.then(|| HeaderLines::stored(key.as_str(), &head.headers, &surrogate));
     let partial =

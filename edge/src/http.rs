@@ -4,17 +4,14 @@
 //! - [`extra_fields`] fields that the edge adds to a response · [`withheld`] client headers that no origin gets
 //! - [`proxy_headers`] port, path prefix and client address from a trusted proxy
 //! - [`request_body`], [`request_body_memory`], [`least_rate`] request bodies
-//! - [`message_writer`], [`header_value_cache`] writing messages · [`field_limits`] limits for
-//!   response heads
+//! - [`header_value_cache`] formatted header values
 
 pub(crate) mod event_stream;
 pub(crate) mod extra_fields;
-pub(crate) mod field_limits;
 pub(crate) mod header_value_cache;
 pub(crate) mod host;
 pub(crate) mod least_rate;
 pub(crate) mod links;
-pub(crate) mod message_writer;
 pub(crate) mod proxy_headers;
 pub(crate) mod request_body;
 pub(crate) mod request_body_memory;

@@ -13,9 +13,10 @@ pub(crate) mod shield_headers;
 use std::collections::VecDeque;
 use std::time::Duration;
 
-use bytes::{Bytes, BytesMut};
+use bytes::Bytes;
 use http::header::{self, Entry, HeaderName};
 use http::{HeaderMap, HeaderValue, Method, Response, StatusCode};
+use meridian_control_node::http1::writer::SMALL;
 use meridian_edge_rules::cache_status::CacheStatus;
 use meridian_edge_rules::exchange::RequestView;
 use meridian_edge_rules::partial::ContentRange;
@@ -34,7 +35,6 @@ use crate::downstream::client_request::ClientRequest;
 use crate::downstream::from_disk::{self, from_disk};
 use crate::error::FetchError;
 use crate::http::header_value_cache;
-use crate::http::message_writer::SMALL;
 use crate::respond::error_page::error_page;
 use crate::respond::negotiate::Form;
 use crate::site::Site;
@@ -193,7 +193,7 @@ pub(crate) fn kept_head(
     client: &ClientRequest,
     age: Duration,
     status: &CacheStatus<'_>,
-) -> Option<BytesMut> {
+) -> Option<Vec<u8>> {
     let lines = partial.lines.as_ref()?;
     // The edge may replace `Alt-Svc`, which it cannot in a head that is written.
     let is_final = !partial.has_forms && !lines.has(&header::ALT_SVC);
@@ -202,7 +202,7 @@ pub(crate) fn kept_head(
     }
     let length = partial.length.and_then(|length| usize::try_from(length).ok());
     let small = length.filter(|length| *length <= SMALL).unwrap_or_default();
-    let mut into = BytesMut::with_capacity(lines.room() + small);
+    let mut into = Vec::with_capacity(lines.room() + small);
     lines.begin(&mut into, age.as_secs(), status)?;
     Some(into)
 }

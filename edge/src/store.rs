@@ -185,7 +185,7 @@ impl Stored {
     }
 
     /// Whether its fields state the length.
-    pub(crate) fn says_length(&self) -> bool {
+    pub(crate) fn has_content_length(&self) -> bool {
         self.0.says_length
     }
 

@@ -3,7 +3,7 @@
 //! - [`exchange`] one request, up to the response head · [`request`] its form · [`body`] response
 //!   bodies
 //! - [`connect`] a connection for a request · [`origin_tls`] files for its TLS
-//! - [`http1`] HTTP/1.1 on a connection · [`pool`] idle ones, per core · [`http2`](mod@http2) HTTP/2
+//! - [`http1`] HTTP/1.1 · [`http2`](mod@http2) HTTP/2
 //! - [`pinned`] connections that belong to one client · [`pin_key`] their owners
 //! - [`repeat`] which requests may be sent more than once
 //! - [`resilience`] breaker, retries, limits, deadlines · [`checks`] active health checks
@@ -21,7 +21,6 @@ pub(crate) mod origin_tls;
 pub(crate) mod peer_edges;
 pub(crate) mod pin_key;
 pub(crate) mod pinned;
-mod pool;
 pub(crate) mod repeat;
 pub(crate) mod request;
 pub(crate) mod resilience;
@@ -42,20 +41,21 @@ use meridian_config::edge::shield::Shield;
 use meridian_config::edge::{Edge as EdgeConfig, Upstream as UpstreamConfig};
 use meridian_config::shared::Peers;
 use meridian_config::units::{Address, NodeName};
+use meridian_control_node::http1::limits::HeadLimits;
+use meridian_control_node::http1::pool::Pools;
 use meridian_control_node::identity::Identity;
 use meridian_control_node::liveness::{Liveness, Peer};
 use tracing::{info, warn};
 
 use crate::error::{FetchError, RunError};
-use crate::http::field_limits::HeadLimits;
 use crate::http::host::without_port;
 use crate::http::least_rate::LeastRate;
+use crate::http::request_body::RequestBody;
 use crate::sys::clock::SharedClock;
 use crate::upstream::http2::connections::Connections;
 use crate::upstream::origin_tls::OriginTls;
 use crate::upstream::peer_edges::TIME;
 use crate::upstream::pinned::PinnedConnections;
-use crate::upstream::pool::Pools;
 use crate::upstream::resilience::bulkhead::{Bulkhead, Size};
 use crate::upstream::resilience::deadline::Deadline;
 use crate::upstream::resilience::guard::Guard;
@@ -84,7 +84,7 @@ pub(crate) struct Upstream {
     pub(crate) checks: Health,
     /// The field that tells it the time limit of a response.
     pub(crate) deadline_header: Option<HeaderName>,
-    pub(crate) pools: Pools,
+    pub(crate) pools: Pools<RequestBody>,
     pub(crate) pinned: PinnedConnections,
     /// Set if it may choose HTTP/2, or speaks it in clear text.
     pub(crate) http2: Option<Connections>,

@@ -2,15 +2,13 @@
 //!
 //! Relies on rustfmt's layout: a top-level item starts and ends in the first column.
 
-use std::path::Path;
+use std::path::{Path};
 use std::{env, fs};
 
 const FAST_PATH: [&str; 4] = ["thread_local!", "const MAX_HEADERS:", "fn read(", "fn is_special("];
-const MESSAGE_WRITER: [&str; 3] = ["fn say_length(", "fn says_length(", "fn is_decimal("];
 
 fn main() {
     copy_items("../../edge/src/request/fast_path.rs", &FAST_PATH);
-    copy_items("../../edge/src/http/message_writer.rs", &MESSAGE_WRITER);
 }
 
 /// Writes the items with these beginnings to a file of the same name in `OUT_DIR`.

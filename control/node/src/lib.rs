@@ -3,6 +3,7 @@
 //!
 //! - [`listener`] accepts connections, detects their protocol, bounds them and drains them
 //! - [`http2`] HTTP/2, for all listeners; [`http3`] HTTP/3, for edges and front doors
+//! - [`http1`] the HTTP/1.1 client for proxied requests
 //! - [`http1_framing`] where HTTP/1 requests end; [`ambiguous_request`] those that two parsers could read differently
 //! - [`client_body`] the body of a request, [`interim`] responses before the final one, and [`head`] the final one, in
 //!   every HTTP version
@@ -30,6 +31,7 @@ pub mod client_body;
 pub mod connection_auth;
 pub mod forwarded;
 pub mod head;
+pub mod http1;
 pub mod http1_framing;
 pub mod http2;
 pub mod http2_frames;

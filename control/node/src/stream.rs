@@ -11,7 +11,6 @@ use std::sync::Arc;
 use std::task::{Context, Poll, Waker};
 
 use bytes::{Buf, Bytes};
-use hyper_util::client::legacy::connect::{Connected, Connection};
 use meridian_control_tls::certificate::names_of;
 use meridian_control_tls::config::H2;
 use meridian_control_tls::connect::Secured;
@@ -141,12 +140,6 @@ impl From<TcpStream> for Stream {
 impl From<Secured<TcpStream>> for Stream {
     fn from(stream: Secured<TcpStream>) -> Self {
         Self::Opened(Box::new(stream))
-    }
-}
-
-impl Connection for Stream {
-    fn connected(&self) -> Connected {
-        Connected::new()
     }
 }
 

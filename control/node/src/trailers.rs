@@ -35,6 +35,9 @@ pub fn is_grpc(content_type: &HeaderValue) -> bool {
 
 /// Removes the announcement of packed trailers from the headers of a response.
 pub fn remove_announcement(response: &mut HeaderMap) {
+    if !response.contains_key(header::TRAILER) {
+        return;
+    }
     let lines = response.get_all(header::TRAILER).iter();
     let others: Vec<_> = lines
         .filter_map(|line| match line.as_bytes().strip_suffix(PACKED.as_str().as_bytes()) {

@@ -4,6 +4,7 @@ use std::sync::Arc;
 
 use http::{HeaderMap, StatusCode};
 use meridian_config::shared::Scope;
+use meridian_control_front::refusal::Refusal;
 use meridian_control_node::reload::{self, ReloadError};
 use meridian_control_node::response::{Answer, json};
 use meridian_control_wire::members::{MemberChange, Members, TransferLeader};
@@ -12,7 +13,6 @@ use meridian_control_wire::problem::ErrorCode;
 use crate::api::input::body_of;
 use crate::api::route::Call;
 use crate::context::Context;
-use crate::net::refusal::Refusal;
 use crate::replication::raft::engine::Replication;
 use crate::replication::raft::members::Unchanged;
 use crate::replication::raft::rpc::Rpc;

@@ -7,6 +7,7 @@
 
 use http::HeaderMap;
 use meridian_config::shared::Scope;
+use meridian_control_front::refusal::Refusal;
 use meridian_control_node::identity::{IN_CLEAR_TEXT, Identity};
 use meridian_control_node::listener::connection::Connection;
 use meridian_control_node::tokens::{Fingerprint, bearer};
@@ -17,7 +18,6 @@ use meridian_control_wire::problem::ErrorCode;
 use crate::api::forward::FORWARDED;
 use crate::api::route::Route;
 use crate::context::Context;
-use crate::net::refusal::Refusal;
 
 /// Refuses a caller with a certificate of a role that does not use this endpoint. A strict replica also refuses
 /// nodes without a certificate, and tokens in clear text from other machines.

@@ -4,12 +4,12 @@ use meridian_config::edge::site_value::site_from_json;
 use meridian_config::renamed::to_stored_site;
 use meridian_config::units::{CODE, CodeName};
 use meridian_config::violation::Violations;
+use meridian_control_front::refusal::Refusal;
 use meridian_control_wire::problem::{Broken, ErrorCode};
 use serde_json::Value;
 use sha2::{Digest, Sha256};
 
 use crate::context::Context;
-use crate::net::refusal::Refusal;
 
 /// The code of a function has the name of its content, so that it never changes.
 fn check_code(key: &str, hash: &str, value: &Value) -> Result<(), Refusal> {

@@ -2,10 +2,10 @@
 
 use http::HeaderMap;
 use http::header::{IF_MATCH, IF_NONE_MATCH};
+use meridian_control_front::refusal::Refusal;
 use meridian_control_wire::problem::ErrorCode;
 use sha2::{Digest, Sha256};
 
-use crate::net::refusal::Refusal;
 use crate::replication::command::Condition;
 
 /// The longest `Idempotency-Key`, in characters.

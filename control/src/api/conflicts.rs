@@ -5,6 +5,7 @@
 use http::StatusCode;
 use meridian_config::control::consistency::Class;
 use meridian_config::shared::Scope;
+use meridian_control_front::refusal::Refusal;
 use meridian_control_node::response::{Answer, json};
 use meridian_control_wire::problem::ErrorCode;
 use meridian_control_wire::register::{Conflict, Conflicts, NewValue, RepeatedPurge};
@@ -20,7 +21,6 @@ use crate::api::siblings::{
 use crate::api::site_secrets::{Secrets, Storable};
 use crate::context::Context;
 use crate::disk_histories::PREFIX as DISKS;
-use crate::net::refusal::Refusal;
 use crate::replication::ap::draft::Demand;
 use crate::replication::ap::operation::key_in;
 use crate::replication::store::What;

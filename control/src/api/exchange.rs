@@ -5,12 +5,12 @@ use std::sync::Arc;
 use bytes::Bytes;
 use http::{HeaderValue, StatusCode};
 use http_body_util::{BodyExt, Limited};
+use meridian_control_front::refusal::Refusal;
 use meridian_control_node::response::{Answer, bytes_of};
 use meridian_control_node::sys;
 use meridian_control_wire::problem::ErrorCode;
 
 use crate::api::route::Call;
-use crate::net::refusal::Refusal;
 use crate::net::replica_secret::of_replica;
 use crate::replication::ap::exchange::ExchangeError;
 use crate::replication::ap::message::Message;

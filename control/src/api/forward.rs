@@ -12,6 +12,7 @@ use http::header::{CONNECTION, CONTENT_LENGTH, DATE, EXPECT, HOST, TRANSFER_ENCO
 use http::{HeaderName, HeaderValue, Method, Request, Response, StatusCode};
 use http_body_util::Full;
 use meridian_config::units::NodeName;
+use meridian_control_front::refusal::Refusal;
 use meridian_control_node::client_body::ClientBody;
 use meridian_control_node::response::{Answer, Body};
 use meridian_control_node::{sys, traces};
@@ -19,7 +20,6 @@ use meridian_control_node::{sys, traces};
 use crate::api::input::whole_body;
 use crate::api::levels::{NOT_LEADER, denied};
 use crate::context::Context;
-use crate::net::refusal::Refusal;
 use crate::net::replica_client::CallError;
 use crate::replication::store::{ControlStore, Denied, Lead};
 

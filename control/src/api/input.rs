@@ -3,12 +3,12 @@
 use bytes::Bytes;
 use http::Request;
 use http_body_util::{BodyExt, Limited};
+use meridian_control_front::refusal::Refusal;
 use meridian_control_node::client_body::ClientBody;
 use meridian_control_wire::problem::ErrorCode;
 use serde::de::DeserializeOwned;
 
 use crate::context::Context;
-use crate::net::refusal::Refusal;
 
 /// The JSON body of `request`, with limits for size and time.
 pub(super) async fn body_of<T: DeserializeOwned>(

@@ -7,12 +7,12 @@ use std::time::Duration;
 
 use http::{HeaderMap, HeaderName, HeaderValue};
 use meridian_config::units::HumanDuration;
+use meridian_control_front::refusal::Refusal;
 use meridian_control_wire::cursor::Position;
 use meridian_control_wire::frame::Mode;
 use meridian_control_wire::problem::ErrorCode;
 
 use crate::context::Context;
-use crate::net::refusal::Refusal;
 use crate::replication::ap::store::{Reached, WriteLevel};
 use crate::replication::command::Refused;
 use crate::replication::store::{Barrier, ControlStore, Denied, LogPosition, ReadLevel};

@@ -7,6 +7,7 @@ use http::{HeaderName, HeaderValue, Request, StatusCode};
 use meridian_config::control::consistency::Class;
 use meridian_config::shared::Scope;
 use meridian_config::units::{HumanDuration, NodeName};
+use meridian_control_front::refusal::Refusal;
 use meridian_control_node::client_body::ClientBody;
 use meridian_control_node::response::{Answer, json};
 use meridian_control_node::sys;
@@ -26,7 +27,6 @@ use crate::api::input::{body_of, only, parameter};
 use crate::api::levels::{denied, durable};
 use crate::api::route::Call;
 use crate::context::Context;
-use crate::net::refusal::Refusal;
 use crate::replication::command::{Accepted, PurgeRequest, RepeatKey};
 use crate::replication::store::{Denied, Entry, LogPosition, What};
 

@@ -4,6 +4,7 @@ use http::StatusCode;
 use meridian_config::control::consistency::Class;
 use meridian_config::shared::Scope;
 use meridian_config::units::Region;
+use meridian_control_front::refusal::Refusal;
 use meridian_control_node::response::{Answer, json};
 use meridian_control_node::sys;
 use meridian_control_wire::problem::ErrorCode;
@@ -13,7 +14,6 @@ use crate::api::input::body_of;
 use crate::api::levels::denied;
 use crate::api::route::Call;
 use crate::context::Context;
-use crate::net::refusal::Refusal;
 use crate::replication::command::Refused;
 use crate::replication::store::Denied;
 

@@ -6,6 +6,7 @@
 use http::StatusCode;
 use meridian_config::control::consistency::Class;
 use meridian_config::shared::Scope;
+use meridian_control_front::refusal::Refusal;
 use meridian_control_node::response::{Answer, json};
 use meridian_control_wire::problem::ErrorCode;
 use meridian_control_wire::register::{Register, Registers};
@@ -16,7 +17,6 @@ use crate::api::route::Call;
 use crate::api::site_secrets::Secrets;
 use crate::api::{config, siblings};
 use crate::disk_histories::PREFIX as DISKS;
-use crate::net::refusal::Refusal;
 use crate::replication::store::ControlStore;
 use crate::seeding::PREFIX;
 

@@ -4,6 +4,7 @@
 use std::sync::Arc;
 
 use http::Request;
+use meridian_control_front::refusal::Refusal;
 use meridian_control_node::client_body::ClientBody;
 use meridian_control_node::listener::answers::Answers;
 use meridian_control_node::listener::connection::Connection;
@@ -11,7 +12,6 @@ use meridian_control_node::response::{Answer, Body};
 use meridian_control_wire::problem::ErrorCode;
 
 use crate::api::Api;
-use crate::net::refusal::Refusal;
 
 /// Answers only what [`Api`] answers under `/raft/`.
 #[derive(Debug, Clone)]

@@ -8,6 +8,7 @@ use http::header::ALLOW;
 use http::{HeaderValue, Method, Request};
 use meridian_config::control::Control;
 use meridian_config::control::consistency::{Class, Consistency, Engine};
+use meridian_control_front::refusal::Refusal;
 use meridian_control_node::client_body::ClientBody;
 use meridian_control_node::response::Answer;
 use meridian_control_wire::endpoint::Endpoint;
@@ -16,7 +17,6 @@ use meridian_control_wire::problem::ErrorCode;
 use crate::api::input;
 use crate::api::levels::Level;
 use crate::context::Context;
-use crate::net::refusal::Refusal;
 
 /// An endpoint and its handler.
 #[derive(Debug)]

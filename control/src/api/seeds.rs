@@ -4,6 +4,7 @@
 use http::{HeaderName, HeaderValue, StatusCode};
 use meridian_config::control::consistency::Class;
 use meridian_config::shared::Scope;
+use meridian_control_front::refusal::Refusal;
 use meridian_control_node::response::{Answer, json};
 use meridian_control_node::sys;
 use meridian_control_wire::endpoint::Parameter;
@@ -18,7 +19,6 @@ use crate::api::input::{body_of, parameter};
 use crate::api::levels::denied;
 use crate::api::route::Call;
 use crate::context::Context;
-use crate::net::refusal::Refusal;
 use crate::replication::command::{Condition, Refused, Revision};
 use crate::replication::store::Denied;
 use crate::seeding::{self, PREFIX, Record};

@@ -7,6 +7,7 @@
 
 use meridian_config::control::consistency::Class;
 use meridian_config::site_secrets::has_sealed;
+use meridian_control_front::refusal::Refusal;
 use meridian_control_tls::redacted_sites::{is_redacted, redact, restore};
 use meridian_control_tls::sealed_sites::{conceal, opened};
 use meridian_control_wire::problem::ErrorCode;
@@ -15,7 +16,6 @@ use serde_json::Value;
 use crate::api::checks::{check_site, check_value};
 use crate::api::levels::denied;
 use crate::context::Context;
-use crate::net::refusal::Refusal;
 use crate::sealing::SITE;
 
 /// A checked value of a register.

@@ -5,6 +5,7 @@ pub(super) mod problems;
 use http::{HeaderMap, StatusCode};
 use meridian_config::control::Control;
 use meridian_config::control::consistency::Class;
+use meridian_control_front::refusal::Refusal;
 use meridian_control_node::response::{Answer, json, text};
 use meridian_control_node::sys;
 use meridian_control_node::sys::millis;
@@ -18,7 +19,6 @@ use meridian_control_wire::{EdgeState, EdgeView, RegionState, RegionView};
 
 use crate::certificates::views::certificates;
 use crate::context::Context;
-use crate::net::refusal::Refusal;
 use crate::replication::quorum_status::{AgreementView, PeerView};
 
 /// `GET /v1/status`.

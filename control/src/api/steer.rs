@@ -9,6 +9,9 @@
 
 use http::StatusCode;
 use meridian_config::control::consistency::Class;
+use meridian_control_front::refusal::Refusal;
+use meridian_control_front::steering::client_location::{PlaceResult, parse_place};
+use meridian_control_front::steering::nearest_edge::{Doubts, Map};
 use meridian_control_node::response::{Answer, json};
 use meridian_control_node::sys;
 use meridian_control_wire::frame::Mode;
@@ -19,10 +22,7 @@ use crate::api::input::parameter;
 use crate::api::levels::{FIELD, Level, baseless, denied, unconfirmed};
 use crate::api::route::Call;
 use crate::context::Context;
-use crate::net::refusal::Refusal;
 use crate::replication::store::{Barrier, ReadLevel};
-use crate::steering::client_location::{PlaceResult, parse_place};
-use crate::steering::nearest_edge::{Doubts, Map};
 
 /// Answers with the requested consistency, and reports the actual one.
 pub(super) async fn steer(call: Call<'_>) -> Result<Answer, Refusal> {

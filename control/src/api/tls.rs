@@ -9,6 +9,7 @@ use std::collections::BTreeSet;
 use http::header::{ETAG, IF_NONE_MATCH};
 use http::{HeaderValue, StatusCode};
 use meridian_config::control::consistency::Class;
+use meridian_control_front::refusal::Refusal;
 use meridian_control_node::response::{Answer, bytes_of, empty, json};
 use meridian_control_node::tokens::bearer;
 use meridian_control_tls::site_tls::{CERTIFICATE, PREFIX, is_for_edges};
@@ -21,7 +22,6 @@ use crate::api::config::is_secret;
 use crate::api::route::Call;
 use crate::certificates::records::Registers;
 use crate::context::Context;
-use crate::net::refusal::Refusal;
 
 const BYTES: HeaderValue = HeaderValue::from_static("application/octet-stream");
 

@@ -4,10 +4,9 @@ use std::net::IpAddr;
 
 use http::HeaderMap;
 use http::header::ORIGIN;
+use meridian_control_front::refusal::Refusal;
 use meridian_control_node::tokens::{Fingerprint, bearer};
 use meridian_control_wire::problem::ErrorCode;
-
-use crate::net::refusal::Refusal;
 
 /// Accepts a request with the shared secret of the replicas; without a configured secret, one from
 /// this machine.

@@ -3,13 +3,13 @@
 use std::sync::Arc;
 
 use meridian_config::control::Control;
+use meridian_control_front::steering::settings::SteeringSettings;
 use meridian_control_node::reload::Reloads;
 use meridian_control_node::tokens::Tokens;
 
 use crate::context::Context;
 use crate::error::RunError;
 use crate::replica::Bound;
-use crate::steering::settings::SteeringSettings;
 
 impl Bound {
     /// `reloads` changes the configuration from now on.

@@ -21,7 +21,8 @@ use meridian_config::shared::traces::Traces;
 use meridian_config::shared::{Log, Scope, Token};
 use meridian_config::units::HumanDuration;
 use meridian_control::error::RunError;
-use meridian_control::{front, replica};
+use meridian_control::replica;
+use meridian_control_front as front;
 use serde_json::{Value, json};
 use tempfile::TempDir;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
@@ -481,7 +482,7 @@ impl Door {
         let (address, admin, names) = (bound.address(), bound.admin(), bound.names());
         let (site, https) = (bound.site(), bound.https());
         #[expect(clippy::disallowed_methods, reason = "`Running` owns it")]
-        let running = Running::start(|stop| tokio::spawn(bound.serve(stop)));
+        let running = Running::start(|stop| tokio::spawn(async { Ok(bound.serve(stop).await?) }));
         Self { address, admin, site, https, names, running }
     }
 

@@ -5,8 +5,8 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, Ordering};
 
 use meridian_config::control::Front;
-use meridian_control::error::RunError;
-use meridian_control::front;
+use meridian_control_front as front;
+use meridian_control_front::error::NodeError;
 use tempfile::TempDir;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpStream, UnixStream};
@@ -150,7 +150,7 @@ async fn a_front_door_stops_with_its_holder() {
     let bound = front::bind(config.clone()).await.unwrap();
     let running = bound.serve(CancellationToken::new());
     drop(stage.holder);
-    assert!(matches!(running.await, Err(RunError::HolderGone)));
+    assert!(matches!(running.await, Err(NodeError::HolderGone)));
     let error = front::bind(config).await.unwrap_err();
     assert!(error.to_string().contains("meridian hold"), "{error}");
 }

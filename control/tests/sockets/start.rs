@@ -1,7 +1,8 @@
 //! Startup errors that name the setting to change.
 
 use meridian_control::error::RunError;
-use meridian_control::{front, replica};
+use meridian_control::replica;
+use meridian_control_front as front;
 use tokio_util::sync::CancellationToken;
 
 use crate::kit::{Door, FakeEdge, Replica, any_port, control_config, eventually, prefix};

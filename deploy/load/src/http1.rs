@@ -3,7 +3,7 @@
 //!
 //! # Invariants
 //! - Data is passed on as it arrives. Only heads and chunk sizes are buffered until they are
-//!   complete, up to [`LONGEST`] bytes.
+//!   complete, within the limits of the codec.
 //! - An answer is complete, or an error is returned: the announced length is checked.
 
 use std::future::poll_fn;
@@ -14,7 +14,9 @@ use std::pin::Pin;
 use std::task::ready;
 
 use http::StatusCode;
-use httparse::{EMPTY_HEADER, Header, ParserConfig, Response, Status};
+use meridian_control_node::http1::body::{BodyDecoder, Part};
+use meridian_control_node::http1::head::parse_head;
+use meridian_control_node::http1::limits::HeadLimits;
 use meridian_control_node::stream::Stream;
 use tokio::io::{AsyncRead as _, AsyncWriteExt as _, ReadBuf};
 
@@ -22,10 +24,7 @@ use crate::cache_status::Claimed;
 
 /// Size of the read buffer.
 const ROOM: usize = 64 << 10;
-/// Size limit of a head.
-const LONGEST: usize = 64 << 10;
-/// Limit of header fields.
-const FIELDS: usize = 128;
+const LIMITS: HeadLimits = HeadLimits { fields: 128, bytes: 64 << 10 };
 
 /// An open connection.
 pub(crate) struct Connection {
@@ -120,26 +119,8 @@ struct Answer {
     came: bool,
     /// Buffered bytes of an incomplete element.
     kept: Vec<u8>,
-    head: Option<Head>,
-    at: At,
-}
-
-/// The next element.
-#[derive(Debug, Default, Clone, Copy, PartialEq, Eq)]
-enum At {
-    #[default]
-    Head,
-    /// This many bytes of the body.
-    Length(u64),
-    /// The body, up to the end of the connection.
-    Rest,
-    /// The size of the next chunk.
-    Size,
-    /// This many bytes of a chunk.
-    Chunk(u64),
-    /// The end of the trailer section.
-    ChunkEnd,
-    Trailers,
+    /// The final head, and the state of its body.
+    head: Option<(Head, BodyDecoder)>,
 }
 
 impl Answer {
@@ -155,22 +136,13 @@ impl Answer {
             kept.extend_from_slice(came);
         }
         let mut left = if kept.is_empty() { came } else { &kept };
-        loop {
-            let before = (left.len(), self.at);
-            left = self.step(left, body)?;
-            if matches!(self.at, At::Length(0)) {
-                let head =
-                    self.head.take().ok_or_else(|| malformed("response body without headers"))?;
+        while let Some(used) = self.parse_next(left, body)? {
+            left = left.get(used..).unwrap_or_default();
+            if let Some((head, _)) = self.head.take_if(|(_, decoder)| decoder.is_over()) {
                 // Unexpected bytes make the connection unusable.
                 let goes_on = head.goes_on && left.is_empty();
                 return Ok(ControlFlow::Break(Head { goes_on, ..head }));
             }
-            if before == (left.len(), self.at) {
-                break;
-            }
-        }
-        if left.len() > LONGEST {
-            return Err(malformed("response headers are too large"));
         }
         self.kept = left.to_vec();
         Ok(ControlFlow::Continue(()))
@@ -178,124 +150,37 @@ impl Answer {
 
     /// The connection has ended; returns the head if that completes the answer.
     fn ended(&mut self) -> io::Result<Head> {
-        let head = self.head.take_if(|_| self.at == At::Rest);
-        head.ok_or_else(|| io::ErrorKind::UnexpectedEof.into())
+        let head = self.head.take_if(|(_, decoder)| decoder.ends());
+        head.map(|(head, _)| head).ok_or_else(|| io::ErrorKind::UnexpectedEof.into())
     }
 
-    /// Processes the next element and returns the bytes after it; all, if the element is
-    /// incomplete.
-    fn step<'a>(
+    /// Processes the next element and returns its length; `None` if it is incomplete.
+    fn parse_next(
         &mut self,
-        came: &'a [u8],
+        input: &[u8],
         body: &mut impl FnMut(&[u8]) -> io::Result<()>,
-    ) -> io::Result<&'a [u8]> {
-        let (at, used) = match self.at {
-            At::Head => match self.read_head(came)? {
-                Some(next) => next,
-                None => return Ok(came),
-            },
-            At::Length(left) => {
-                let (left, used) = data(left, came, body)?;
-                (At::Length(left), used)
+    ) -> io::Result<Option<usize>> {
+        if let Some((_, decoder)) = &mut self.head {
+            let part = decoder.decode(input).map_err(malformed)?;
+            if let Some((Part::Data, length)) = part {
+                body(input.get(..length).unwrap_or_default())?;
             }
-            At::Rest => {
-                body(came)?;
-                (At::Rest, came.len())
-            }
-            At::Size if came.first().is_some_and(|digit| !digit.is_ascii_hexdigit()) => {
-                return Err(malformed("a chunk has no size")); // it would count as the last chunk
-            }
-            At::Size => match httparse::parse_chunk_size(came) {
-                Ok(Status::Complete((used, 0))) => (At::Trailers, used),
-                Ok(Status::Complete((used, size))) => (At::Chunk(size), used),
-                Ok(Status::Partial) => return Ok(came),
-                Err(_invalid) => return Err(malformed("a chunk has no size")),
-            },
-            At::Chunk(left) => match data(left, came, body)? {
-                (0, used) => (At::ChunkEnd, used),
-                (left, used) => (At::Chunk(left), used),
-            },
-            At::ChunkEnd => match came {
-                [b'\r', b'\n', ..] => (At::Size, 2),
-                [] | [b'\r'] => return Ok(came),
-                _ => return Err(malformed("a chunk is longer than its size")),
-            },
-            At::Trailers => match httparse::parse_headers(came, &mut [EMPTY_HEADER; FIELDS]) {
-                Ok(Status::Complete((used, _))) => (At::Length(0), used),
-                Ok(Status::Partial) => return Ok(came),
-                Err(error) => return Err(malformed(error)),
-            },
-        };
-        self.at = at;
-        Ok(came.get(used..).unwrap_or_default())
-    }
-
-    /// The next element after the head, and the head's length; `None` if it is incomplete.
-    fn read_head(&mut self, came: &[u8]) -> io::Result<Option<(At, usize)>> {
-        let mut fields = [const { MaybeUninit::uninit() }; FIELDS];
-        let mut head = Response::new(&mut []);
-        let parser = ParserConfig::default();
-        let parsed = parser.parse_response_with_uninit_headers(&mut head, came, &mut fields);
-        let Status::Complete(used) = parsed.map_err(malformed)? else { return Ok(None) };
-        let status = StatusCode::from_u16(head.code.unwrap_or_default()).map_err(malformed)?;
+            return Ok(part.map(|(_, length)| length));
+        }
+        let head = parse_head(input, false, LIMITS, |raw| {
+            let values = |name| raw.list_values(name).flat_map(str::from_utf8);
+            Ok((raw.status, Claimed::of(raw.status, values)))
+        });
+        let Some(head) = head.map_err(malformed)? else { return Ok(None) };
+        let (status, claimed) = head.response;
         if status == StatusCode::SWITCHING_PROTOCOLS {
             return Err(malformed("unexpected protocol switch"));
         }
-        if status.is_informational() {
-            return Ok(Some((At::Head, used)));
+        if !status.is_informational() {
+            self.head = Some((Head { status, claimed, goes_on: !head.is_last }, head.rest));
         }
-        let at = framing(status, head.headers)?;
-        let closes = has(head.headers, "connection", "close");
-        let is_old = head.version == Some(0) && !has(head.headers, "connection", "keep-alive");
-        let claimed = Claimed::of(status, |name| values(head.headers, name));
-        self.head = Some(Head { status, claimed, goes_on: !closes && !is_old && at != At::Rest });
-        Ok(Some((at, used)))
+        Ok(Some(head.length))
     }
-}
-
-/// Passes on bytes of the body; returns the rest, and their number.
-fn data(
-    left: u64,
-    came: &[u8],
-    body: &mut impl FnMut(&[u8]) -> io::Result<()>,
-) -> io::Result<(u64, usize)> {
-    let used = usize::try_from(left).unwrap_or(usize::MAX).min(came.len());
-    let (of_body, _) = came.split_at(used);
-    body(of_body)?;
-    Ok((left - used as u64, used))
-}
-
-/// The length of the body (RFC 9112 §6.3).
-fn framing(status: StatusCode, fields: &[Header<'_>]) -> io::Result<At> {
-    if matches!(status, StatusCode::NO_CONTENT | StatusCode::NOT_MODIFIED) {
-        return Ok(At::Length(0));
-    }
-    if let Some(last) = values(fields, "transfer-encoding").last() {
-        let is_chunked = last.rsplit(',').next().is_some_and(|coding| is(coding, "chunked"));
-        return Ok(if is_chunked { At::Size } else { At::Rest });
-    }
-    let lines = values(fields, "content-length");
-    let mut lengths = lines.flat_map(|line| line.split(',')).map(str::trim);
-    let Some(length) = lengths.next() else { return Ok(At::Rest) };
-    if lengths.any(|other| other != length) {
-        return Err(malformed("response has conflicting lengths"));
-    }
-    length.parse().map(At::Length).map_err(|_invalid| malformed("Content-Length is not a number"))
-}
-
-/// The values of all text lines with this name.
-fn values<'a>(fields: &'a [Header<'a>], name: &'a str) -> impl Iterator<Item = &'a str> {
-    let of_name = fields.iter().filter(move |field| field.name.eq_ignore_ascii_case(name));
-    of_name.filter_map(|field| str::from_utf8(field.value).ok())
-}
-
-/// Whether a list contains this member.
-fn has(fields: &[Header<'_>], name: &str, member: &str) -> bool {
-    values(fields, name).flat_map(|line| line.split(',')).any(|found| is(found, member))
-}
-
-fn is(member: &str, word: &str) -> bool {
-    member.trim().eq_ignore_ascii_case(word)
 }
 
 fn malformed(why: impl Into<Box<dyn std::error::Error + Send + Sync>>) -> io::Error {
@@ -353,7 +238,7 @@ mod tests {
             ),
             (
                 "200 OK\r\nTransfer-Encoding: gzip, chunked\r\nContent-Length: 9\r\n\r\n1\r\na\r\n0\r\nX: y\r\n\r\n",
-                Some(("a", true)),
+                Some(("a", false)), // RFC 9112 §6.1
             ),
             ("200 OK\r\nTransfer-Encoding: chunked\r\n\r\n5\r\nhello\r\n0\r\n", None),
             ("200 OK\r\nTransfer-Encoding: gzip\r\n\r\nhello", Some(("hello", false))),
@@ -381,8 +266,8 @@ mod tests {
 
     #[test]
     fn rejects_invalid_answers() {
-        let endless = format!("HTTP/1.1 200 OK\r\nX: {}", "x".repeat(LONGEST));
-        let many = format!("HTTP/1.1 200 OK\r\n{}\r\n", "X: y\r\n".repeat(FIELDS + 1));
+        let endless = format!("HTTP/1.1 200 OK\r\nX: {}", "x".repeat(LIMITS.bytes));
+        let many = format!("HTTP/1.1 200 OK\r\n{}\r\n", "X: y\r\n".repeat(LIMITS.fields + 1));
         for answer in [
             "SSH-2.0-OpenSSH",
             "HTTP/1.1 101 Switching Protocols\r\n\r\n",

@@ -15,7 +15,7 @@ use std::fmt;
 use std::pin::Pin;
 use std::task::{Context, Poll, ready};
 
-use bytes::{Bytes, BytesMut};
+use bytes::Bytes;
 use http::{HeaderName, StatusCode};
 use http_body::{Body as HttpBody, Frame, SizeHint};
 use meridian_edge_access::limit::in_flight::Places;
@@ -39,7 +39,7 @@ pub(crate) struct Body {
     /// Of the request that it answers. Written when this body is dropped.
     pub(crate) record: Option<Box<Record>>,
     /// The response head, if it is already written, without its final empty line.
-    head: Option<Box<BytesMut>>,
+    head: Option<Vec<u8>>,
 }
 
 /// What is given back when the body is dropped.
@@ -126,13 +126,13 @@ impl Body {
     }
 
     /// The same body after an already written head.
-    pub(crate) fn behind(self, head: BytesMut) -> Self {
-        Self { head: Some(Box::new(head)), ..self }
+    pub(crate) fn behind(self, head: Vec<u8>) -> Self {
+        Self { head: Some(head), ..self }
     }
 
     /// Takes the already written head, to append the fields of this response.
-    pub(crate) fn take_head(&mut self) -> Option<BytesMut> {
-        self.head.take().map(|head| *head)
+    pub(crate) fn take_head(&mut self) -> Option<Vec<u8>> {
+        self.head.take()
     }
 
     /// Whether the already written head has a field of this name.

@@ -8,18 +8,19 @@ use std::io;
 use std::pin::Pin;
 use std::task::{Poll, ready};
 
-use bytes::BytesMut;
 use http::header::{self, HeaderMap, HeaderValue};
 use http::{Response, StatusCode};
 use http_body::Body as _;
 use hyper::ext::ReasonPhrase;
+use meridian_control_node::http1::writer::{
+    self, Outgoing, SMALL, Unsent, set_content_length, write_field,
+};
 use tokio::io::AsyncWrite;
 
 use crate::downstream::body::Body;
 use crate::downstream::connection::Connection;
 use crate::downstream::socket::{AtOnce, Watched};
 use crate::http::header_value_cache;
-use crate::http::message_writer::{self, Outgoing, SMALL, Unsent, say_length, write_field};
 use crate::sys::net::Socket;
 
 /// Room for additional fields.
@@ -91,12 +92,12 @@ fn written(
             fields.insert(header::TRANSFER_ENCODING, HeaderValue::from_static("chunked"));
         }
         Some(_) if matches!(status, StatusCode::NO_CONTENT | StatusCode::NOT_MODIFIED) => {}
-        Some(length) => say_length(fields, length),
+        Some(length) => set_content_length(fields, length),
     }
     fields.entry(header::DATE).or_insert_with(|| header_value_cache::date(connection.date()));
     let small = length.filter(|length| *length <= SMALL as u64).unwrap_or_default();
-    let room = message_writer::length(fields) + MORE + usize::try_from(small).unwrap_or_default();
-    let mut lines = BytesMut::with_capacity(room);
+    let room = writer::length(fields) + MORE + usize::try_from(small).unwrap_or_default();
+    let mut lines = Vec::with_capacity(room);
     let reason = head.extensions.get::<ReasonPhrase>().map(ReasonPhrase::as_bytes);
     let reason = reason.or(status.canonical_reason().map(str::as_bytes)).unwrap_or_default();
     for part in [b"HTTP/1.1 ", status.as_str().as_bytes(), b" ", reason, b"\r\n"] {
@@ -112,7 +113,7 @@ fn written(
 
 /// The same for a head that is written except for `more` fields and its end. Its body has a length.
 fn ended(
-    mut lines: BytesMut,
+    mut lines: Vec<u8>,
     more: &HeaderMap,
     body: Body,
     connection: &Connection,

@@ -3,9 +3,8 @@
 //! What a site or rule always says is borrowed from there; [`Extra`] has what depends on the request.
 
 use http::header::{HeaderMap, HeaderName, HeaderValue};
+use meridian_control_node::http1::writer::write_field;
 use meridian_edge_access::limit::in_flight::Places;
-
-use crate::http::message_writer::write_field;
 
 /// What becomes of a field.
 #[derive(Debug, Clone)]

@@ -9,7 +9,7 @@
 use std::cell::RefCell;
 use std::time::{SystemTime, UNIX_EPOCH};
 
-use bytes::{BufMut, Bytes};
+use bytes::Bytes;
 use http::{HeaderValue, StatusCode};
 use meridian_edge_rules::cache_status::CacheStatus;
 use meridian_edge_rules::date::{PREFERRED, preferred};
@@ -52,14 +52,14 @@ thread_local! {
 }
 
 /// Writes the date so many `seconds` after 1970.
-pub(crate) fn put_date(into: &mut impl BufMut, seconds: u64) {
+pub(crate) fn put_date(into: &mut Vec<u8>, seconds: u64) {
     DATES.with_borrow_mut(|dates| {
         let place = usize::try_from(seconds).unwrap_or_default() % PLACES;
         let (known, text) = dates.get_mut(place).expect("there are as many places as that");
         if *known != seconds {
             (*known, *text) = (seconds, preferred(seconds));
         }
-        into.put_slice(text);
+        into.extend_from_slice(text);
     });
 }
 

@@ -21,6 +21,7 @@ use http::header::{self, HeaderMap, HeaderName, HeaderValue};
 use http::{Method, Request, Response, StatusCode, Uri, Version};
 use meridian_config::edge::Accept;
 use meridian_control_node::client_body::ClientBody;
+use meridian_control_node::http1::writer::{SMALL, write_field};
 use meridian_edge_access::limit::in_flight::Places;
 use meridian_edge_rules::cache_status::CacheStatus;
 use meridian_edge_rules::decide::Decision;
@@ -34,7 +35,6 @@ use crate::downstream::connection::Connection;
 use crate::downstream::from_disk::DiskRest;
 use crate::downstream::socket::{Rest, Written};
 use crate::http::extra_fields::ExtraFields;
-use crate::http::message_writer::{SMALL, write_field};
 use crate::request::admit::admit;
 use crate::request::https;
 use crate::request::serve::{self, Admitted, Answer, Answered};
@@ -162,7 +162,7 @@ pub(crate) fn over_http2(core: &Arc<Core>, admitted: Admitted<'_>) -> Answer {
             StoredBody::Disk(_) | StoredBody::Parts(_) | StoredBody::Sliced { .. } => return None,
         };
         let lines = &found.form.head.headers;
-        let mut head = BytesMut::with_capacity(lines.room());
+        let mut head = Vec::with_capacity(lines.room());
         lines.begin(&mut head, found.age, &found.status)?;
         core.estimate(admitted.key, || found.stored.weight());
         Some(core.counted(admitted.site, found.outcome, Response::new(body.behind(head))))
@@ -200,7 +200,9 @@ fn unchanged<'a>(core: &'a Core, admitted: &'a Admitted<'_>) -> Option<Unchanged
     let loses_a_field = !admitted.extra.only_adds(has)
         || (https::alternative(&core.edge, *peer).is_some() && has(&header::ALT_SVC));
     let is_rewritten = || peer.seen_as.is_some();
-    if loses_a_field || !stored.says_length() || !head.headers.suffice(head, &status, is_rewritten)
+    if loses_a_field
+        || !stored.has_content_length()
+        || !head.headers.suffice(head, &status, is_rewritten)
     {
         return None;
     }

@@ -12,13 +12,13 @@ use http::{HeaderValue, Method, Request, Response, StatusCode, Version, header};
 use http_body::Body as HttpBody;
 use meridian_config::edge::Accept;
 use meridian_control_node::ambiguous_request::find_ambiguity;
+use meridian_control_node::http1::writer::write_field;
 use meridian_edge_http2::request::TooManyHeaders;
 use meridian_edge_rules::hop_by_hop::max_forwards;
 
 use crate::downstream::body::Body;
 use crate::downstream::connection::Connection;
 use crate::http::host;
-use crate::http::message_writer::write_field;
 use crate::http::unkeyed_input::SENSITIVE;
 use crate::respond::problem;
 use crate::state::Edge;

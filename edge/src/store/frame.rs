@@ -4,7 +4,6 @@
 //! # Invariants
 //! - Both together are the same lines again, byte by byte.
 
-use bytes::BufMut;
 use memchr::{memchr, memchr2};
 use meridian_edge_rules::date;
 
@@ -75,23 +74,23 @@ impl Frame {
     }
 
     /// Writes the lines with these values.
-    pub(super) fn write(&self, mut own: &[u8], into: &mut impl BufMut) {
+    pub(super) fn write(&self, mut own: &[u8], into: &mut Vec<u8>) {
         let mut lines = &*self.lines;
         while let Some((before, [mark, after @ ..])) =
             memchr2(TEXT_HERE, DATE_HERE, lines).and_then(|at| lines.split_at_checked(at))
         {
-            into.put_slice(before);
+            into.extend_from_slice(before);
             lines = after;
             if *mark == TEXT_HERE {
                 let (text, rest) = own.split_at(memchr(b'\n', own).unwrap_or(own.len()));
-                into.put_slice(text);
+                into.extend_from_slice(text);
                 own = rest.get(1..).unwrap_or_default();
             } else if let Some(([a, b, c, d, e], rest)) = own.split_first_chunk::<SECONDS>() {
                 put_date(into, u64::from_be_bytes([0, 0, 0, *a, *b, *c, *d, *e]));
                 own = rest;
             }
         }
-        into.put_slice(lines);
+        into.extend_from_slice(lines);
     }
 }
 

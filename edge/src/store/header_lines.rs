@@ -8,18 +8,18 @@ use std::hash::BuildHasher;
 use std::iter;
 use std::sync::{Arc, LazyLock};
 
-use bytes::{BufMut, Bytes};
+use bytes::Bytes;
 use foldhash::fast::RandomState;
 use http::header::AGE;
 use http::{HeaderMap, HeaderName, HeaderValue, StatusCode};
 use memchr::{memchr, memchr_iter};
+use meridian_control_node::http1::writer::{length, write_field};
 use meridian_edge_rules::cache_status::{CACHE_STATUS, CacheStatus};
 use meridian_edge_rules::stored::StoredHead;
 use meridian_edge_rules::terms::Terms;
 
 use crate::http::header_value_cache::{with_age, with_cache_status};
 use crate::http::links::LinkKind;
-use crate::http::message_writer::{length, write_field};
 use crate::store::frame::Frame;
 use crate::store::interner::{Common, Interner};
 
@@ -168,11 +168,11 @@ impl HeaderLines {
     /// needs text that it cannot write.
     pub(crate) fn begin(
         &self,
-        into: &mut impl BufMut,
+        into: &mut Vec<u8>,
         age: u64,
         status: &CacheStatus<'_>,
     ) -> Option<()> {
-        into.put_slice(START);
+        into.extend_from_slice(START);
         self.frame.write(self.own(), into);
         with_age(age, |value| write_field(into, &AGE, value));
         if !status.hidden {

@@ -85,8 +85,8 @@ async fn ask(
     let connected = connect(upstream, Offer::Http2, deadline).await;
     let answered = match connected.map_err(|error| error.to_string())? {
         Connected::Http1(mut wire) => {
-            wire.begin(&mut request);
-            wire.answer(&|_, _| {}).await.map_err(|broken| failure(upstream, broken))
+            request.begin(&mut wire);
+            wire.read_head(&|_, _| {}).await.map_err(|broken| failure(upstream, broken))
         }
         Connected::Http2(connection) => {
             let now = upstream.clock.mono();

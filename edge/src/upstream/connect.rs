@@ -12,7 +12,7 @@ use meridian_control_tls::node_role::NodeRole;
 use crate::error::FetchError;
 use crate::sys::net;
 use crate::upstream::Upstream;
-use crate::upstream::http1::connection::Wire;
+use crate::upstream::http1::Wire;
 use crate::upstream::http2::connection::{Carried, Connection};
 use crate::upstream::http2::connections::Connections;
 use crate::upstream::resilience::deadline::Deadline;

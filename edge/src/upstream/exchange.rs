@@ -10,20 +10,21 @@ use std::time::{Duration, Instant};
 use bytes::Bytes;
 use http::{HeaderValue, Response};
 use http_body::{Frame, SizeHint};
+use meridian_control_node::http1::client::OnInterim;
+use meridian_control_node::http1::limits::{HeadLimits, ParseError};
+use meridian_control_node::http1::pool::parse_keep_alive;
 use meridian_control_tls::handshake::HandshakeError;
 use tokio::time::sleep;
 use tokio_util::task::TaskTracker;
 
 use crate::error::{BodyError, FetchError};
-use crate::http::field_limits::{HeadLimits, Unreadable};
 use crate::http::request_body::RequestBody;
 use crate::upstream::Upstream;
 use crate::upstream::connect::{Found, connect_http1, find};
-use crate::upstream::http1::connection::{Broken, Interims, Wire};
+use crate::upstream::http1::{ExchangeError, Wire};
 use crate::upstream::http2::answer::{Answer, Unanswered, ask};
 use crate::upstream::http2::connections::Connections;
 use crate::upstream::pinned::Reuse;
-use crate::upstream::pool::kept_for;
 use crate::upstream::repeat::is_repeatable;
 use crate::upstream::request::{OriginRequest, set};
 use crate::upstream::resilience::deadline::Deadline;
@@ -70,7 +71,7 @@ impl Lease {
             call.whole(now);
         }
         if let Line::Http1(wire) = self.line
-            && let Some(wire) = wire.idle()
+            && let Some(wire) = wire.into_idle()
         {
             let kept = self.kept.unwrap_or(Duration::MAX);
             match self.reuse {
@@ -93,7 +94,7 @@ impl Lease {
     pub(crate) fn poll_frame(
         &mut self,
         context: &mut Context<'_>,
-    ) -> Poll<Option<Result<Frame<Bytes>, Broken>>> {
+    ) -> Poll<Option<Result<Frame<Bytes>, ExchangeError>>> {
         match &mut self.line {
             Line::Http1(wire) => {
                 if self.upstream.bulkhead.is_crowded() {
@@ -180,7 +181,7 @@ pub(crate) async fn exchange(
     core: usize,
     place: Permit,
     mut request: OriginRequest,
-    interims: Interims<'_>,
+    interims: OnInterim<'_>,
     deadline: Deadline,
     tasks: &TaskTracker,
 ) -> Result<(Response<()>, Lease), Failed> {
@@ -223,16 +224,16 @@ pub(crate) async fn exchange(
         match answer(upstream, &mut wire, &mut request, interims, now, deadline).await {
             Ok(response) => {
                 let upstream = Arc::clone(upstream);
-                let kept = kept_for(response.headers());
+                let kept = parse_keep_alive(response.headers());
                 // The origin may need the rest of the request, even after its response (RFC 9112
                 // §9.5).
-                let line = Line::Http1(wire.sending_apart(tasks, upstream.limits.between_bytes));
+                let line = Line::Http1(wire.spawn_upload(tasks, upstream.limits.between_bytes));
                 let lease = Lease { upstream, core, line, reuse, kept, call: None, place };
                 return Ok((response, lease));
             }
-            Err(Broken::Ended(source)) => {
+            Err(ExchangeError::Closed(source)) => {
                 let Some(body) = spare else {
-                    return Err(failure(upstream, Broken::Ended(source)).into());
+                    return Err(failure(upstream, ExchangeError::Closed(source)).into());
                 };
                 if !wire.is_untouched() {
                     upstream.guard.counters.replayed.fetch_add(1, Ordering::Relaxed);
@@ -310,17 +311,17 @@ async fn over_http2(
                 let is_again = spare.is_some() && rest(upstream, deadline, &mut pause).await;
                 (spare, is_again)
             }
-            Unanswered::Broken(Broken::Ended(source)) if is_reused && may_repeat => {
+            Unanswered::Broken(ExchangeError::Closed(source)) if is_reused && may_repeat => {
                 connection.retire();
                 if refusals == MAX_REFUSALS {
-                    return Err(failure(upstream, Broken::Ended(source)).into());
+                    return Err(failure(upstream, ExchangeError::Closed(source)).into());
                 }
                 refusals += 1;
                 (spare, true)
             }
             // Whether to ask again is up to the retries, which have a budget.
             Unanswered::GivenUp(source) => {
-                return Err(failure(upstream, Broken::Ended(source)).into());
+                return Err(failure(upstream, ExchangeError::Closed(source)).into());
             }
             Unanswered::Broken(broken) => return Err(failure(upstream, broken).into()),
         };
@@ -352,7 +353,7 @@ fn refused(upstream: &Upstream) -> FetchError {
 /// The error for a request without a response over HTTP/2.
 pub(crate) fn unanswered(upstream: &Upstream, why: Unanswered) -> FetchError {
     match why {
-        Unanswered::GivenUp(source) => failure(upstream, Broken::Ended(source)),
+        Unanswered::GivenUp(source) => failure(upstream, ExchangeError::Closed(source)),
         Unanswered::Broken(broken) => failure(upstream, broken),
         Unanswered::Unprocessed(_) | Unanswered::Refused | Unanswered::NeedsHttp1(_) => {
             refused(upstream)
@@ -380,43 +381,49 @@ async fn answer(
     upstream: &Upstream,
     wire: &mut Wire,
     request: &mut OriginRequest,
-    interims: Interims<'_>,
+    interims: OnInterim<'_>,
     mut now: Instant,
     mut deadline: Deadline,
-) -> Result<Response<()>, Broken> {
+) -> Result<Response<()>, ExchangeError> {
     let is_of_client = request.body.is_of_client();
     let is_call = upstream.is_shield && request.begin_grpc_call();
-    wire.begin(request);
+    request.begin(wire);
     if is_of_client {
-        if let Some(answer) = wire.sent(interims, upstream.limits.between_bytes).await? {
+        if let Some(answer) = wire.send_request(interims, upstream.limits.between_bytes).await? {
             return Ok(answer);
         }
         now = upstream.clock.mono();
         deadline = Deadline::after(now, upstream.limits.total);
     }
     let (deadline, limit) = upstream.limit_response(deadline, is_call, now);
-    let answer = deadline.bound(now, limit, wire.answer(interims)).await;
-    answer.unwrap_or_else(|limit| Err(Broken::Late(limit)))
+    let answer = deadline.bound(now, limit, wire.read_head(interims)).await;
+    answer.unwrap_or_else(|limit| Err(ExchangeError::ResponseTimeout(limit)))
 }
 
 /// The error for a request that was partly sent.
-pub(crate) fn failure(upstream: &Upstream, broken: Broken) -> FetchError {
+pub(crate) fn failure(upstream: &Upstream, broken: ExchangeError) -> FetchError {
     let HeadLimits { fields, bytes } = upstream.limits.head;
     let upstream = upstream.name.clone();
     match broken {
-        Broken::Ended(source) => match HandshakeError::after(&source) {
+        ExchangeError::Closed(source) => match HandshakeError::after(&source) {
             Some(source) => FetchError::NoTls { upstream, source },
             None => FetchError::ConnectionTerminated { upstream, source },
         },
-        Broken::NoTls(source) => FetchError::NoTls { upstream, source },
-        Broken::HeldUp(limit) => FetchError::ConnectionWriteTimeout { upstream, limit },
-        Broken::Late(limit) => FetchError::HttpResponseTimeout { upstream, limit },
-        Broken::Body(BodyError::TooLarge(limit)) => FetchError::RequestTooLarge { limit },
-        Broken::Body(_) => FetchError::HttpRequestError { reason: "its body was incomplete" },
-        Broken::Unreadable(Unreadable::TooLarge) => {
+        ExchangeError::Tls(source) => FetchError::NoTls { upstream, source },
+        ExchangeError::WriteTimeout(limit) => {
+            FetchError::ConnectionWriteTimeout { upstream, limit }
+        }
+        ExchangeError::ResponseTimeout(limit) => {
+            FetchError::HttpResponseTimeout { upstream, limit }
+        }
+        ExchangeError::Body(BodyError::TooLarge(limit)) => FetchError::RequestTooLarge { limit },
+        ExchangeError::Body(_) => {
+            FetchError::HttpRequestError { reason: "its body was incomplete" }
+        }
+        ExchangeError::Invalid(ParseError::TooLarge) => {
             FetchError::HttpResponseHeaderSectionSize { upstream, fields, bytes }
         }
-        Broken::Unreadable(Unreadable::Malformed(reason)) => {
+        ExchangeError::Invalid(ParseError::Malformed(reason)) => {
             FetchError::HttpProtocolError { upstream, reason }
         }
     }

@@ -1,5 +1,12 @@
-//! HTTP/1.1 to origins and shields: [`connection`], response [`head`]s, and [`body_framing`].
+//! The shared HTTP/1.1 client, with the request bodies of an edge.
 
-mod body_framing;
-pub(crate) mod connection;
-pub(crate) mod head;
+use meridian_control_node::http1::client::{ClientConnection, ClientError};
+
+use crate::error::BodyError;
+use crate::http::request_body::RequestBody;
+
+/// A connection to an origin or a shield.
+pub(crate) type Wire = ClientConnection<RequestBody>;
+
+/// Why a response is missing or incomplete, in any HTTP version.
+pub(crate) type ExchangeError = ClientError<BodyError>;

@@ -11,7 +11,7 @@ use std::time::{Duration, Instant};
 use parking_lot::Mutex;
 use tracing::debug;
 
-use crate::upstream::http1::connection::Wire;
+use crate::upstream::http1::Wire;
 use crate::upstream::pin_key::PinKey;
 
 /// Where a connection goes after its response.

@@ -1,18 +1,14 @@
 //! A request on its way to an origin.
 
-use bytes::BytesMut;
 use http::Method;
 use http::header::{self, HeaderName, HeaderValue};
-use http_body::Body as _;
 use meridian_control_node::connection_auth::authenticates_connection;
+use meridian_control_node::http1::writer::parse_names;
 use meridian_control_node::trailers::is_grpc;
 
-use crate::http::message_writer::{Outgoing, write_field};
 use crate::http::request_body::RequestBody;
+use crate::upstream::http1::Wire;
 use crate::upstream::pin_key::PinKey;
-
-/// Room for the parts of a head other than target and fields.
-const MORE: usize = 32;
 
 /// The header fields of a request in sending order. They are written once and hardly ever searched,
 /// so a map would cost more than it saves.
@@ -65,32 +61,20 @@ impl OriginRequest {
             .is_some()
     }
 
-    /// Splits the request for sending: keeps its head, and returns its body.
-    pub(crate) fn outgoing(&mut self) -> Outgoing<RequestBody> {
+    /// Starts to send it over `wire`. It keeps its head, and gives its body away.
+    pub(crate) fn begin(&mut self, wire: &mut Wire) {
         let body = std::mem::replace(&mut self.body, RequestBody::Empty);
-        let chunks = body.size_hint().exact().is_none().then(|| self.trailers());
-        Outgoing::new(self.head(), body, chunks)
+        wire.begin(&self.method, &self.target, self.lines(), body);
     }
 
-    fn head(&self) -> BytesMut {
-        let lengths = self.fields.iter().map(|(name, value)| name.as_str().len() + value.len() + 4);
-        let lines: usize = lengths.sum();
-        let mut head = BytesMut::with_capacity(self.target.len() + lines + MORE);
-        for part in [self.method.as_str(), " ", &self.target, " HTTP/1.1\r\n"] {
-            head.extend_from_slice(part.as_bytes());
-        }
-        for (name, value) in &self.fields {
-            write_field(&mut head, name, value);
-        }
-        head.extend_from_slice(b"\r\n");
-        head
+    fn lines(&self) -> impl Iterator<Item = (&HeaderName, &HeaderValue)> {
+        self.fields.iter().map(|(name, value)| (name, value))
     }
 
     /// The announced trailers; others are not sent.
     pub(crate) fn trailers(&self) -> Vec<HeaderName> {
-        let lines = self.fields.iter().filter(|(name, _)| *name == header::TRAILER);
-        let names = lines.flat_map(|(_, line)| line.as_bytes().split(|byte| *byte == b','));
-        names.filter_map(|name| HeaderName::from_bytes(name.trim_ascii()).ok()).collect()
+        let lines = self.lines().filter(|(name, _)| **name == header::TRAILER);
+        lines.flat_map(|(_, line)| parse_names(line)).collect()
     }
 }
 

@@ -10,14 +10,14 @@ mod rules;
 
 use std::iter;
 
-use http::StatusCode;
+use http::{StatusCode};
 use meridian_edge_http2::{Code, Content, Event, HeaderLimits, Limits, Session};
 
-use self::client::Client;
-use self::reference::Reference;
+use self::client::{Client};
+use self::reference::{Reference};
 use self::rules::{Part, Requests};
 use crate::finding::{Checked, Finding, require};
-use crate::message::{encode_frame, split_records};
+use crate::http_message::{encode_frame, split_records};
 
 pub(crate) const SEEDS: &[&[u8]] = &[
     b"\0|||\x01\x05\x01\x82\x86\x84\x41\x01a\x40\x01x\x011|||\x01\x05\x03\x82\x87\xbf\x04\x04/a?b\xbe",

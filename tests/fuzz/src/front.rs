@@ -1,19 +1,17 @@
 //! DNS: queries to the front door's zone, checked with a second, strict parser.
 //!
-//! An input is one message. The module has this name because the included files expect it.
+//! An input is one message.
 
-#[path = "../../../control/src/front/message.rs"]
-mod message;
-#[path = "../../../control/src/front/names.rs"]
+#[path = "../../../control/front/src/names.rs"]
 mod names;
 
-use std::net::IpAddr;
-use std::time::Duration;
+use std::net::{IpAddr};
+use std::time::{Duration};
 
-use meridian_config::control::steering::Dns;
+use meridian_config::control::steering::{Dns};
 
 use self::names::{Way, Zone};
-use crate::config::Value;
+use crate::config::{Value};
 use crate::finding::{Checked, Finding, require, require_equal};
 
 pub(crate) const SEEDS: &[&[u8]] = &[

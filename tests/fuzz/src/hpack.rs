@@ -14,15 +14,15 @@ pub(crate) mod huffman;
 #[path = "../../../edge/http2/src/table.rs"]
 pub(crate) mod table;
 
-use bytes::Bytes;
-use h2::frame::Frame;
+use bytes::{Bytes};
+use h2::frame::{Frame};
 use http::{HeaderName, HeaderValue, Method, StatusCode};
 
-use self::encoder::Encoder;
-use self::table::Table;
+use self::encoder::{Encoder};
+use self::table::{Table};
 use crate::finding::{Checked, Finding, require, require_equal};
-use crate::message::{encode_frame, split_records};
-use crate::pipe::FrameReader;
+use crate::http_message::{encode_frame, split_records};
+use crate::pipe::{FrameReader};
 
 pub(crate) const SEEDS: &[&[u8]] = &[
     b"\0\x82\x86\x84\x41\x01a\x40\x01x\x011|||\0\xbe\xbf\x7e\x012|||\0\xbe\xbf\xc0",

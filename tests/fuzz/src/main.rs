@@ -17,13 +17,15 @@ mod frames;
 mod front;
 mod hpack;
 mod http;
+mod http1;
+mod http_message;
+#[path = "../../../control/front/src/message.rs"]
 mod message;
 mod pipe;
 mod requests;
 mod responses;
-mod upstream;
 
-use std::path::PathBuf;
+use std::path::{PathBuf};
 use std::sync::{LazyLock, Mutex};
 use std::{env, fs};
 

@@ -2,25 +2,25 @@
 //!
 //! An input is the bytes of a connection.
 
-use std::cell::Cell;
-use std::convert::Infallible;
+use std::cell::{Cell};
+use std::convert::{Infallible};
 use std::future::pending;
-use std::pin::Pin;
+use std::pin::{Pin};
 
-use bytes::Bytes;
-use http::header::CONNECTION;
+use bytes::{Bytes};
+use http::header::{CONNECTION};
 use http::{Request, Response};
-use hyper::body::Incoming;
-use hyper::server::conn::http1::Builder;
+use hyper::body::{Incoming};
+use hyper::server::conn::http1::{Builder};
 use hyper::service::service_fn;
-use meridian_config::edge::Accept;
-use tokio::io::ReadBuf;
+use meridian_config::edge::{Accept};
+use tokio::io::{ReadBuf};
 
-use crate::config::Value;
+use crate::config::{Value};
 use crate::fast_path;
 use crate::finding::{Checked, Finding, require, require_equal};
 use crate::http::http1_framing::{Follows, Framing};
-use crate::message::{End, Message, has_bare_cr, has_bare_lf};
+use crate::http_message::{End, Message, has_bare_cr, has_bare_lf};
 use crate::pipe::{Pipe, poll_until_idle};
 
 pub(crate) const SEEDS: &[&[u8]] = &[

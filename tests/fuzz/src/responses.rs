@@ -4,19 +4,19 @@
 //! HEAD.
 
 use std::pin::{Pin, pin};
-use std::task::Poll;
+use std::task::{Poll};
 
-use bytes::BytesMut;
+use bytes::{Buf as _, BytesMut};
 use http::header::{CONNECTION, CONTENT_LENGTH, TRAILER, TRANSFER_ENCODING};
 use http::{HeaderMap, Method, Request, StatusCode};
-use hyper::client::conn::http1::Builder;
+use hyper::client::conn::http1::{Builder};
 
 use crate::finding::{Checked, require, require_equal};
-use crate::http::field_limits::{HeadLimits, Unreadable};
-use crate::message::{End, Message, has_bare_cr, has_bare_lf, is_number};
+use crate::http1::limits::{HeadLimits, ParseError};
+use crate::http_message::{End, Message, has_bare_cr, has_bare_lf, is_number};
 use crate::pipe::{Pipe, poll_once, poll_until_idle};
-use crate::upstream::http1::body_framing::Rest;
-use crate::upstream::http1::head::take_head;
+use crate::http1::body::{BodyDecoder};
+use crate::http1::head::{build_response, parse_head};
 
 pub(crate) const SEEDS: &[&[u8]] = &[
     b"HTTP/1.1 200 OK\r\nContent-Length: 2\r\nX: 1\r\nX:\r\nY : \xff \r\n\r\nabHTTP",
@@ -126,16 +126,17 @@ fn allows_reuse(message: &Message) -> bool {
     is_persistent && !has_option(b"close") && !has_both
 }
 
-/// Follows the loop in `edge/src/upstream/http1/connection.rs`.
-fn parse_in_parts(input: &[u8], method: &Method, size: usize) -> Result<Parsed, Unreadable> {
+/// Follows the loop in `control/node/src/http1/client.rs`.
+fn parse_in_parts(input: &[u8], method: &Method, size: usize) -> Result<Parsed, ParseError> {
     let (mut buffer, mut received, mut is_reusable) = (BytesMut::new(), 0, false);
-    let mut current: Option<(Message, Rest)> = None;
+    let mut current: Option<(Message, BodyDecoder)> = None;
     for part in input.chunks(size) {
         buffer.extend_from_slice(part);
         received += part.len();
         while current.is_none()
-            && let Some(head) = take_head(&mut buffer, method == Method::HEAD, LIMITS)?
+            && let Some(head) = parse_head(&buffer, method == Method::HEAD, LIMITS, build_response)?
         {
+            buffer.advance(head.length);
             let status = head.response.status();
             if !status.is_informational() || status == StatusCode::SWITCHING_PROTOCOLS {
                 current = Some((Message::from_response(&head.response), head.rest));
@@ -143,12 +144,12 @@ fn parse_in_parts(input: &[u8], method: &Method, size: usize) -> Result<Parsed, 
             }
         }
         if let Some((message, rest)) = &mut current {
-            while let Some(frame) = rest.next(&mut buffer)? {
+            while let Some(frame) = rest.take_frame(&mut buffer)? {
                 message.add_frame(frame);
             }
         }
     }
-    let truncated = Unreadable::Malformed("truncated");
+    let truncated = ParseError::Malformed("truncated");
     let (message, mut rest) = current.ok_or(truncated)?;
     let message = Message { end: End::Complete, ..message };
     let length = received - buffer.len();

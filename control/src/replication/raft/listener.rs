@@ -15,6 +15,7 @@ use bytes::Bytes;
 use http::{HeaderMap, Request, StatusCode};
 use http_body_util::{BodyExt, Limited};
 use meridian_config::units::NodeName;
+use meridian_control_front::refusal::Refusal;
 use meridian_control_node::client_body::ClientBody;
 use meridian_control_node::response::{Answer, json};
 use meridian_control_node::sys;
@@ -32,7 +33,6 @@ use serde::Serialize;
 use serde::de::DeserializeOwned;
 use tokio_util::sync::CancellationToken;
 
-use crate::net::refusal::Refusal;
 use crate::net::replica_secret::of_replica;
 use crate::replication::disk::room::Room;
 use crate::replication::raft::doubt::{Held, Reluctance};

@@ -145,7 +145,8 @@ fn parse_metrics(role: &str, text: &str, metrics: &mut Metrics) {
 /// Finds the metrics in the source files that have `metrics` in their path.
 fn scan_sources() -> Vec<Declaration> {
     let root = Path::new(env!("CARGO_MANIFEST_DIR")).parent().unwrap();
-    let mut paths = ["edge/src", "control/src", "origin/src"].map(PathBuf::from).to_vec();
+    let mut paths =
+        ["edge/src", "control/src", "control/front/src", "origin/src"].map(PathBuf::from).to_vec();
     let mut declared = Vec::new();
     while let Some(path) = paths.pop() {
         if let Ok(entries) = fs::read_dir(root.join(&path)) {

@@ -9,6 +9,7 @@ use std::time::Duration;
 use http::header::{self, HeaderMap, HeaderName, HeaderValue};
 use http::{Method, Response, StatusCode};
 use http_body::Body as _;
+use meridian_control_node::http1::writer::set_content_length;
 use meridian_edge_function::call::{CallBody, Failure, Reply};
 use meridian_edge_rules::hop_by_hop::remove_hop_by_hop;
 use meridian_edge_rules::ranges::{Ranges, ranges, unsatisfied_range};
@@ -20,7 +21,6 @@ use meridian_edge_rules::validate::{
 use crate::access_rules::function::bodies::Taken;
 use crate::access_rules::function::visit::Visit;
 use crate::downstream::body::Body;
-use crate::http::message_writer::say_length;
 use crate::respond;
 use crate::upstream::peer_edges::remove_internal;
 
@@ -75,7 +75,7 @@ fn set_length(method: &Method, response: &mut Response<Body>) {
         return;
     }
     match response.body().size_hint().exact() {
-        Some(length) => say_length(response.headers_mut(), length),
+        Some(length) => set_content_length(response.headers_mut(), length),
         None => drop(response.headers_mut().remove(header::CONTENT_LENGTH)),
     }
 }
@@ -111,7 +111,7 @@ fn as_asked(method: &Method, own: &HeaderMap, response: Response<Body>) -> Respo
         Ranges::One(range) => {
             head.status = StatusCode::PARTIAL_CONTENT;
             head.headers.insert(header::CONTENT_RANGE, range.content_range(length));
-            say_length(&mut head.headers, range.length());
+            set_content_length(&mut head.headers, range.length());
             Response::from_parts(head, body.cut(range))
         }
         Ranges::Unsatisfiable => {

@@ -14,18 +14,18 @@ use bytes::Bytes;
 use h2::Reason;
 use http::header::{self, HeaderMap, HeaderName};
 use http::uri::{Authority, Parts, PathAndQuery, Scheme};
-use http::{Method, Request, Response, StatusCode, Uri, Version};
+use http::{HeaderValue, Method, Request, Response, StatusCode, Uri, Version};
 use http_body::{Body as _, Frame, SizeHint};
 use hyper::body::Incoming;
+use meridian_control_node::http1::head::parse_content_length;
+use meridian_control_node::http1::limits::{HeadLimits, ParseError};
+use meridian_control_node::http1::writer::{length, set_content_length};
 use meridian_control_node::trailers::is_grpc;
 use tokio::select;
 
-use crate::http::field_limits::{HeadLimits, Unreadable};
-use crate::http::message_writer::{length, say_length};
 use crate::http::request_body::RequestBody;
 use crate::upstream::Upstream;
-use crate::upstream::http1::connection::Broken;
-use crate::upstream::http1::head::stated_length;
+use crate::upstream::http1::ExchangeError;
 use crate::upstream::http2::connection::{Carried, Connection};
 use crate::upstream::http2::upload::{Progress, Upload};
 use crate::upstream::request::OriginRequest;
@@ -53,7 +53,7 @@ pub(crate) enum Unanswered {
     /// The origin may have begun it. It gave up this request alone, and the connection goes on; or this edge ended
     /// the connection, perhaps because of the response to another request.
     GivenUp(io::Error),
-    Broken(Broken),
+    Broken(ExchangeError),
 }
 
 /// The body of a response.
@@ -103,7 +103,7 @@ pub(crate) async fn ask(
             let answered = deadline.bound(now, limit, answering).await;
             answered.map_err(|limit| {
                 carried.connection().retire(); // it may be dead
-                Unanswered::Broken(Broken::Late(limit))
+                Unanswered::Broken(ExchangeError::ResponseTimeout(limit))
             })?
         }
     };
@@ -144,16 +144,18 @@ fn frame_body(
     to_head: bool,
     headers: &mut HeaderMap,
     limits: HeadLimits,
-) -> Result<(bool, bool), Unreadable> {
+) -> Result<(bool, bool), ParseError> {
     if headers.len() > limits.fields || length(headers) > limits.bytes {
-        return Err(Unreadable::TooLarge);
+        return Err(ParseError::TooLarge);
     }
     if headers.get(header::CONTENT_TYPE).is_some_and(is_grpc) {
         headers.remove(header::CONTENT_LENGTH); // its result is in the trailers
     }
-    let stated = stated_length(headers).map_err(Unreadable::Malformed)?;
+    let stated = parse_content_length(
+        headers.get_all(header::CONTENT_LENGTH).iter().map(HeaderValue::as_bytes),
+    )?;
     if let Some(stated) = stated {
-        say_length(headers, stated);
+        set_content_length(headers, stated);
         headers.remove(header::TRAILER);
     }
     if status == StatusCode::NO_CONTENT {
@@ -166,17 +168,17 @@ fn frame_body(
 /// What an error of the HTTP library means for the request.
 fn why(error: &hyper::Error, connection: &Connection, progress: Option<&Progress>) -> Unanswered {
     if let Some(refusal) = connection.refusal() {
-        return Unanswered::Broken(Broken::NoTls(refusal.clone()));
+        return Unanswered::Broken(ExchangeError::Tls(refusal.clone()));
     }
     if let Some(incomplete) = progress.and_then(Progress::failure) {
-        return Unanswered::Broken(Broken::Body(incomplete));
+        return Unanswered::Broken(ExchangeError::Body(incomplete));
     }
     let mut cause = error.source();
     while let Some(other) = cause.filter(|cause| !cause.is::<h2::Error>()) {
         cause = other.source();
     }
     let Some(cause) = cause.and_then(|cause| cause.downcast_ref::<h2::Error>()) else {
-        return Unanswered::Broken(Broken::Ended(ended(error)));
+        return Unanswered::Broken(ExchangeError::Closed(ended(error)));
     };
     if cause.is_go_away() {
         connection.retire();
@@ -190,9 +192,9 @@ fn why(error: &hyper::Error, connection: &Connection, progress: Option<&Progress
         _ if cause.is_remote() || cause.is_go_away() => Unanswered::GivenUp(ended(error)),
         _ if cause.is_library() => {
             let rule = "it broke the rules of HTTP/2, or its head is far too large";
-            Unanswered::Broken(Unreadable::Malformed(rule).into())
+            Unanswered::Broken(ParseError::Malformed(rule).into())
         }
-        _ => Unanswered::Broken(Broken::Ended(ended(error))),
+        _ => Unanswered::Broken(ExchangeError::Closed(ended(error))),
     }
 }
 
@@ -206,19 +208,19 @@ impl Answer {
     pub(crate) fn poll_frame(
         &mut self,
         context: &mut Context<'_>,
-    ) -> Poll<Option<Result<Frame<Bytes>, Broken>>> {
+    ) -> Poll<Option<Result<Frame<Bytes>, ExchangeError>>> {
         while !self.is_over {
             match ready!(Pin::new(&mut self.body).poll_frame(context)) {
                 Some(Ok(frame)) if frame.is_trailers() && self.has_length => {}
                 Some(Ok(frame)) if frame.data_ref().is_some_and(Bytes::is_empty) => {}
                 Some(Ok(frame)) => return Poll::Ready(Some(Ok(frame))),
                 Some(Err(error)) => {
-                    return Poll::Ready(Some(Err(Broken::Ended(ended(&error)))));
+                    return Poll::Ready(Some(Err(ExchangeError::Closed(ended(&error)))));
                 }
                 // The library reports a stream that was reset without an error as complete.
                 None if !self.body.is_end_stream() => {
                     let end = io::ErrorKind::UnexpectedEof.into();
-                    return Poll::Ready(Some(Err(Broken::Ended(end))));
+                    return Poll::Ready(Some(Err(ExchangeError::Closed(end))));
                 }
                 None => self.is_over = true,
             }
@@ -245,7 +247,7 @@ impl Answer {
         let mut sending = self.sending.take()?;
         let carried = self.carried.connection().carry();
         Some(async move {
-            if let Err(Broken::HeldUp(_)) = sending.ended(limit).await {
+            if let Err(ExchangeError::WriteTimeout(_)) = sending.ended(limit).await {
                 carried.connection().retire();
             }
         })

@@ -4,11 +4,11 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::time::{Duration, Instant};
 
+use meridian_control_node::http1::pool::MAX_CONNECTION_AGE;
 use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::Semaphore;
 
 use crate::upstream::http2::connection::{Carried, Connection, MAX_STREAMS};
-use crate::upstream::pool::LONGEST_USE;
 
 /// Origins keep a connection for longer than this after its last response.
 const SURELY_KEPT: Duration = Duration::from_secs(1);
@@ -91,7 +91,9 @@ impl Connections {
     /// Closes connections that had no request for too long, and lets old ones end with their requests.
     pub(crate) fn reap(&self, now: Instant) {
         let is_kept = |one: &Connection| {
-            one.is_open() && one.rested(now) < self.idle_timeout && one.age(now) < LONGEST_USE
+            one.is_open()
+                && one.rested(now) < self.idle_timeout
+                && one.age(now) < MAX_CONNECTION_AGE
         };
         self.cores.iter().for_each(|core| core.open().retain(is_kept));
     }

@@ -12,7 +12,7 @@ use tokio::time::timeout;
 
 use crate::error::BodyError;
 use crate::http::request_body::RequestBody;
-use crate::upstream::http1::connection::Broken;
+use crate::upstream::http1::ExchangeError;
 
 /// A body that the HTTP library takes part by part, as the origin makes room for it.
 #[derive(Debug)]
@@ -113,17 +113,19 @@ impl Body for Upload {
 
 impl Progress {
     /// Waits until the origin has taken the body, or wants no more of it. It may pause for up to `limit`.
-    pub(crate) async fn ended(&mut self, limit: Duration) -> Result<(), Broken> {
+    pub(crate) async fn ended(&mut self, limit: Duration) -> Result<(), ExchangeError> {
         loop {
             let step = *self.0.borrow_and_update();
             // Fails if the body is gone, which `Over` says, too.
             let changed = async { drop(self.0.changed().await) };
             match step {
                 Step::Over => return Ok(()),
-                Step::Failed(error) => return Err(Broken::Body(error)),
+                Step::Failed(error) => return Err(ExchangeError::Body(error)),
                 Step::Client => changed.await,
                 Step::Origin(_) => {
-                    timeout(limit, changed).await.map_err(|_elapsed| Broken::HeldUp(limit))?;
+                    timeout(limit, changed)
+                        .await
+                        .map_err(|_elapsed| ExchangeError::WriteTimeout(limit))?;
                 }
             }
         }

@@ -4,14 +4,14 @@
 
 use std::task::{Context, Poll};
 
-use bytes::Bytes;
-use h2::frame::Frame;
+use bytes::{Bytes};
+use h2::frame::{Frame};
 use h2::server::{Builder, Connection, SendResponse};
 use h2::{Reason, RecvStream};
 
 use crate::finding::{Checked, Finding, require, require_equal};
 use crate::frames::rules::{Part, check_head, trim_values};
-use crate::message::encode_frame;
+use crate::http_message::encode_frame;
 use crate::pipe::{FrameReader, Pipe, poll_once, poll_until_idle};
 
 const HEADERS: u8 = 1;

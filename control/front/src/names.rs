@@ -1,0 +1,195 @@
+//! Answers DNS queries (RFC 1035, 6891, 7871). Pure.
+//!
+//! The name of the zone and all names below it resolve to edges; the caller chooses them. The zone
+//! has no other records except SOA and NS.
+//!
+//! # Invariants
+//! - No input causes a panic. Only queries get a response, so two servers never answer each other
+//!   endlessly.
+//! - A response is hardly longer than its query, and never longer than its sender accepts.
+//! - If a response depends on the client's subnet, it says that it is valid only for this subnet,
+//!   so that resolvers do not cache it for others.
+
+#[cfg(test)]
+mod tests;
+
+use std::net::IpAddr;
+
+use meridian_config::control::steering::Dns;
+
+use crate::message::{
+    ANY_CLASS, Answer, Code, Head, INTERNET, QUERY, Query, Record, encoded, kind,
+};
+
+/// The longest UDP packet that passes every network without fragmentation (DNS flag day 2020).
+const PAYLOAD: u16 = 1_232;
+
+/// The limit for resolvers that do not announce another one.
+const MIN_PAYLOAD: u16 = 512;
+
+/// The option with the client's subnet (RFC 7871 §6).
+const SUBNET: u16 = 8;
+
+/// The HINFO record that answers queries for all types (RFC 8482 §4.2).
+const ANYTHING: &[u8] = b"\x07RFC8482\0";
+
+/// The transport of a query.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Way {
+    Datagram,
+    Stream,
+}
+
+/// A query for the address of a name.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(crate) struct AddressQuery {
+    /// The client's address if the resolver sent it, otherwise that of the resolver.
+    pub(crate) from: IpAddr,
+    pub(crate) v6: bool,
+}
+
+/// A zone whose names resolve to edges.
+#[derive(Debug)]
+pub(crate) struct Zone {
+    name: Vec<u8>,
+    /// The data of its SOA record.
+    start: Vec<u8>,
+    /// The data of its NS record.
+    server: Vec<u8>,
+    ttl: u32,
+    most: usize,
+}
+
+/// A client's subnet.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+struct Subnet {
+    address: IpAddr,
+    bits: u8,
+}
+
+impl Zone {
+    /// The configured zone, or an error.
+    pub(crate) fn of(dns: &Dns) -> Result<Self, String> {
+        let name = |text: &str| encoded(text).ok_or_else(|| format!("{text} is not a domain name"));
+        let (zone, server) = (name(&dns.zone)?, name(&dns.server)?);
+        let ttl = u32::try_from(dns.ttl.get().as_secs()).unwrap_or(u32::MAX);
+        // There are no secondary servers, so the serial and their timers do not matter.
+        let (serial, refresh, retry, expire) = (1, 3_600, 600, 86_400);
+        let numbers = [serial, refresh, retry, expire, ttl].map(u32::to_be_bytes);
+        let person = name(&format!("hostmaster.{}", dns.zone))?;
+        Ok(Self {
+            start: [server.as_slice(), &person, numbers.as_flattened()].concat(),
+            server,
+            ttl,
+            most: usize::try_from(dns.answers.get()).unwrap_or(usize::MAX),
+            name: zone,
+        })
+    }
+
+    /// The response to `bytes` from a resolver at `from`. `lead` returns the addresses for a name,
+    /// or `None` if there is no usable edge.
+    pub(crate) fn answer(
+        &self,
+        bytes: &[u8],
+        from: IpAddr,
+        way: Way,
+        lead: impl FnOnce(AddressQuery) -> Option<Vec<IpAddr>>,
+    ) -> Option<Vec<u8>> {
+        let head = Head::read(bytes).filter(|head| !head.is_response())?;
+        let query = Query::read(&head, bytes);
+        let mut answer = Answer::new(head, query, Code::NoError, PAYLOAD);
+        let edns = query.and_then(|query| query.edns);
+        answer.code = match query {
+            _ if head.opcode() != QUERY => Code::NotImplemented,
+            None => Code::FormatError,
+            Some(_) if edns.is_some_and(|edns| edns.version > 0) => Code::BadVersion,
+            Some(query) => {
+                let reported = edns.and_then(|edns| edns.option(SUBNET));
+                let subnet = reported.and_then(subnet_in);
+                answer.option = reported
+                    .filter(|_| subnet.is_some())
+                    .map(|reported| (SUBNET, for_all_of(reported)));
+                let client = subnet.filter(|subnet| subnet.bits > 0);
+                let client = client.map_or(from, |subnet| subnet.address);
+                self.fill(&query, client, &mut answer, lead)
+            }
+        };
+        let taken = edns.map_or(MIN_PAYLOAD, |edns| edns.payload.clamp(MIN_PAYLOAD, PAYLOAD));
+        Some(answer.write(match way {
+            Way::Datagram => taken.into(), // the resolver repeats the query over TCP
+            Way::Stream => usize::from(u16::MAX),
+        }))
+    }
+
+    fn fill(
+        &self,
+        query: &Query<'_>,
+        from: IpAddr,
+        answer: &mut Answer<'_>,
+        lead: impl FnOnce(AddressQuery) -> Option<Vec<IpAddr>>,
+    ) -> Code {
+        let question = &query.question;
+        let Some(below) = question.below(&self.name) else { return Code::Refused };
+        if ![INTERNET, ANY_CLASS].contains(&question.class) {
+            return Code::Refused;
+        }
+        let record = |below, kind, data| Record { below, kind, ttl: self.ttl, data };
+        match question.kind {
+            kind::A | kind::AAAA => {
+                let v6 = question.kind == kind::AAAA;
+                let Some(addresses) = lead(AddressQuery { from, v6 }) else {
+                    return Code::ServerFailure; // resolvers may continue to use cached records
+                };
+                let data = |address| match address {
+                    IpAddr::V4(address) => address.octets().to_vec(),
+                    IpAddr::V6(address) => address.octets().to_vec(),
+                };
+                let records = addresses.into_iter().take(self.most);
+                answer.answers.extend(records.map(|ip| record(0, question.kind, data(ip))));
+            }
+            kind::SOA if below == 0 => {
+                answer.answers.push(record(0, kind::SOA, self.start.clone()))
+            }
+            kind::NS if below == 0 => answer.answers.push(record(0, kind::NS, self.server.clone())),
+            // An empty response would mean that the name has no addresses either.
+            kind::ANY => answer.answers.push(record(0, kind::HINFO, ANYTHING.to_vec())),
+            kind::AXFR | kind::IXFR => return Code::Refused, // zone transfers are not supported
+            _ => {}
+        }
+        answer.is_authoritative = question.class == INTERNET; // RFC 1035 §6.2
+        if answer.answers.is_empty() {
+            // Determines how long a negative response is cached (RFC 2308 §3).
+            answer.authorities.push(record(below, kind::SOA, self.start.clone()));
+        }
+        Code::NoError
+    }
+}
+
+/// The subnet in an option; `None` if it is invalid.
+fn subnet_in(data: &[u8]) -> Option<Subnet> {
+    let [0, family, bits, _scope, reported @ ..] = data else { return None };
+    let mut octets = [0; 16];
+    let length = match family {
+        1 => 4,
+        2 => 16,
+        _ => return None,
+    };
+    if reported.len() > length || usize::from(*bits) > length * 8 {
+        return None;
+    }
+    octets.iter_mut().zip(reported).for_each(|(octet, reported)| *octet = *reported);
+    let address = match octets {
+        [a, b, c, d, ..] if length == 4 => IpAddr::from([a, b, c, d]),
+        octets => IpAddr::from(octets),
+    };
+    Some(Subnet { address, bits: *bits })
+}
+
+/// The option for a response that is valid for the whole subnet.
+fn for_all_of(option: &[u8]) -> Vec<u8> {
+    let mut data = option.to_vec();
+    if let [_, _, bits, scope, ..] = data.as_mut_slice() {
+        *scope = *bits;
+    }
+    data
+}

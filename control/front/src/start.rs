@@ -1,0 +1,106 @@
+//! Starts and stops the parts of a node.
+
+use std::net::SocketAddr;
+use std::pin::pin;
+use std::time::Duration;
+
+use meridian_config::control as config;
+use meridian_control_node::listener::limits::Limits;
+use meridian_control_node::open_files;
+use meridian_control_node::sys::{self, TcpListener};
+use tokio::task::JoinSet;
+use tokio_util::sync::CancellationToken;
+
+use crate::error::NodeError;
+
+/// Time between two reports about a long start: `meridian up` waits as long as they come.
+const REPORT_EVERY: Duration = Duration::from_secs(5);
+
+/// Opens the data, and reports every few seconds that this goes on.
+pub async fn reported<T>(opening: impl Future<Output = T>) -> T {
+    let begun = sys::now();
+    let report = || {
+        let seconds = sys::now().saturating_duration_since(begun).as_secs();
+        tracing::info!(target: "starting", "checking its data after a crash: {seconds} s so far");
+    };
+    with_reports(opening, REPORT_EVERY, report).await
+}
+
+async fn with_reports<T>(
+    opening: impl Future<Output = T>,
+    every: Duration,
+    report: impl Fn(),
+) -> T {
+    let mut opening = pin!(opening);
+    loop {
+        if let Ok(opened) = tokio::time::timeout(every, &mut opening).await {
+            return opened;
+        }
+        report();
+    }
+}
+
+/// Waits for all tasks. The first that ends or panics stops the rest.
+pub async fn joined(mut tasks: JoinSet<()>, stop: &CancellationToken) -> Result<(), NodeError> {
+    let mut outcome = Ok(());
+    while let Some(ended) = tasks.join_next().await {
+        stop.cancel();
+        outcome = outcome.and(ended.map_err(NodeError::Broke));
+    }
+    outcome
+}
+
+/// Binds `address`; `key` is its name in the configuration.
+pub async fn listen(
+    key: &'static str,
+    address: SocketAddr,
+) -> Result<(TcpListener, SocketAddr), NodeError> {
+    let broken = |source| NodeError::Listen { key, address, source };
+    let listener = sys::listen(address).await.map_err(broken)?;
+    let bound = listener.local_addr().map_err(broken)?;
+    Ok((listener, bound))
+}
+
+/// The connection limits of a listener.
+pub fn limits_of(config: &config::Limits) -> Limits {
+    let patience = config.header_timeout.get();
+    let wanted = usize::try_from(config.max_connections.get()).unwrap_or(usize::MAX);
+    Limits {
+        // A front door has several listeners, and a connection to an edge for each client.
+        connections: open_files::fit("limits.max_connections", wanted, open_files::limit() / 5),
+        head_size: config.max_header_size.to_usize(),
+        head_fields: usize::from(config.max_headers.get()),
+        streams: config.max_streams.get(),
+        head_timeout: patience,
+        idle_timeout: patience,
+        send_timeout: patience,
+        lame_duck: config.lame_duck.get(),
+        drain_timeout: config.drain_timeout.get(),
+        tls: None,
+    }
+}
+
+/// Rejects an address beyond loopback if there are no tokens.
+pub fn guarded(key: &'static str, address: SocketAddr, tokenless: bool) -> Result<(), NodeError> {
+    if tokenless && !address.ip().to_canonical().is_loopback() {
+        return Err(NodeError::Unguarded { key, address });
+    }
+    Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use std::time::Duration;
+
+    use tokio::sync::Semaphore;
+
+    use super::with_reports;
+
+    #[tokio::test]
+    async fn a_long_start_is_reported_again_and_again() {
+        let reports = Semaphore::new(0);
+        let opening = async { reports.acquire_many(3).await.is_ok() };
+        let opened = with_reports(opening, Duration::from_millis(1), || reports.add_permits(1));
+        assert_eq!(tokio::time::timeout(Duration::from_secs(20), opened).await, Ok(true));
+    }
+}

@@ -1,0 +1,426 @@
+//! Chooses the edge for a client: the region by round trip, the edge within it by URL. Pure.
+//!
+//! The caller provides the health of edges and the location of clients.
+//!
+//! # Invariants
+//! - Only healthy edges in regions that are not drained are chosen. If there are none, the unhealthy
+//!   ones count that the caller reaches.
+//! - The nearest region with such an edge is used, or the next one if all its edges are full. If
+//!   all edges everywhere are full, fullness is ignored.
+//! - Within a region each URL has a fixed order of preference among the edges (rendezvous hashing),
+//!   equal in every process. Adding or removing an edge moves only its own URLs.
+//! - No edge gets more than [`Loads::cap`] of the recent assignments of its region.
+
+#[cfg(test)]
+mod tests;
+
+use std::cmp::Reverse;
+use std::collections::{BTreeMap, BTreeSet};
+use std::num::NonZeroU32;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use meridian_config::places::{estimate, great_circle_km, measured, place, round_trip};
+use meridian_config::shared::Location;
+use meridian_config::units::{NodeName, Region};
+use meridian_control_wire::base_url::BaseUrl;
+use meridian_control_wire::steering::{RankedEdge, RoundTripBasis};
+use meridian_control_wire::{EdgeState, EdgeView, Intent};
+use parking_lot::RwLock;
+
+use crate::steering::client_location::Asker;
+
+/// The edges by region.
+#[derive(Debug, Default)]
+pub struct Map {
+    /// The regions by round trip for recent clients, by the bits of their location. Sorting them would cost more than
+    /// proxying a request.
+    orders: RwLock<BTreeMap<[u64; 2], RegionOrder>>,
+    regions: Vec<Area>,
+}
+
+/// A region and its edges.
+#[derive(Debug, PartialEq)]
+pub(crate) struct Area {
+    pub(crate) region: Region,
+    location: Location,
+    edges: Vec<Candidate>,
+}
+
+/// An edge.
+#[derive(Debug, PartialEq)]
+pub(crate) struct Candidate {
+    pub(crate) name: NodeName,
+    pub(crate) url: BaseUrl,
+    /// For clients that use HTTPS.
+    pub(crate) https: Option<BaseUrl>,
+    availability: Availability,
+}
+
+/// Whether an edge may be chosen, and if not, why.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Availability {
+    Usable,
+    Unhealthy,
+    /// It is answering as many requests as it can.
+    Full,
+    /// It refuses connections, but the control plane has not noticed yet.
+    Refusing,
+    Drained,
+}
+
+/// Local observations about edges, in addition to the control plane's.
+#[derive(Debug, Default)]
+pub struct Doubts {
+    /// Edges that refuse connections.
+    pub refusing: BTreeSet<NodeName>,
+    /// Unhealthy edges that accept connections.
+    pub reached: BTreeSet<NodeName>,
+    /// An edge with this many active requests is full.
+    pub full_at: Option<NonZeroU32>,
+}
+
+/// The distance between a region and a client.
+#[derive(Debug, Clone, Copy, PartialEq)]
+pub(crate) struct Reach {
+    /// Great-circle distance.
+    km: f64,
+    /// The round trip, measured or estimated.
+    round_trip: Duration,
+    basis: RoundTripBasis,
+}
+
+/// Locations whose order of regions is cached.
+const MAX_ORDERS: usize = 4_096;
+
+#[derive(Debug)]
+struct RegionOrder {
+    label: Option<Region>,
+    indices: Arc<[usize]>,
+}
+
+impl PartialEq for Map {
+    fn eq(&self, other: &Self) -> bool {
+        self.regions == other.regions
+    }
+}
+
+impl Map {
+    /// The edges of `views` by region, without local observations.
+    #[cfg(test)]
+    pub(crate) fn of(views: &[EdgeView]) -> Self {
+        Self::doubting(views, &Doubts::default())
+    }
+
+    /// The edges of `views` by region, with the local observations `doubts`.
+    pub fn doubting(views: &[EdgeView], doubts: &Doubts) -> Self {
+        let reported = Self::judging(views, |view| Availability::reported(view, doubts));
+        if reported.is_usable() || doubts.reached.is_empty() {
+            return reported;
+        }
+        // Replicas that lose all edges at once are probably cut off from them.
+        Self::judging(views, |view| {
+            if doubts.reached.contains(&view.name) {
+                let healthy = EdgeView { state: EdgeState::Healthy, ..view.clone() };
+                Availability::reported(&healthy, doubts)
+            } else {
+                Availability::reported(view, doubts)
+            }
+        })
+    }
+
+    fn judging(views: &[EdgeView], judge: impl Fn(&EdgeView) -> Availability) -> Self {
+        let mut regions: BTreeMap<&Region, Vec<&EdgeView>> = BTreeMap::new();
+        for view in views {
+            regions.entry(&view.region).or_default().push(view);
+        }
+        let areas = regions.into_iter().filter_map(|(region, mut views)| {
+            views.sort_by(|a, b| a.name.cmp(&b.name));
+            let stated = views.first()?.location;
+            let location = place(region.as_str()).map_or(stated, |place| place.location);
+            let edges = views.into_iter().map(|view| Candidate {
+                name: view.name.clone(),
+                url: view.url.clone(),
+                https: Some(&view.url)
+                    .filter(|url| url.is_https())
+                    .or(view.https.as_ref())
+                    .cloned(),
+                availability: judge(view),
+            });
+            let edges = edges.collect();
+            Some(Area { region: region.clone(), location, edges })
+        });
+        Self { regions: areas.collect(), orders: RwLock::default() }
+    }
+
+    /// The location of a region.
+    pub fn locate(&self, region: &Region) -> Option<Location> {
+        self.regions.iter().find(|area| area.region == *region).map(|area| area.location)
+    }
+
+    /// The first region by label, used for clients without a known location.
+    pub(crate) fn first(&self) -> Option<Asker> {
+        let area = self.regions.first()?;
+        Some(Asker { label: Some(area.region.clone()), location: area.location })
+    }
+
+    /// The regions by label, and whether each has a usable edge.
+    pub(crate) fn regions(&self) -> impl Iterator<Item = (&Region, bool)> {
+        self.regions.iter().map(|area| (&area.region, area.is_usable()))
+    }
+
+    /// Whether any edge is usable.
+    pub(crate) fn is_usable(&self) -> bool {
+        self.regions.iter().any(Area::is_usable)
+    }
+
+    /// Whether any usable edge `fits`.
+    pub(crate) fn has_usable(&self, fits: impl Fn(&Candidate) -> bool) -> bool {
+        self.regions.iter().flat_map(|area| &area.edges).any(|edge| edge.is_usable() && fits(edge))
+    }
+
+    /// The edge and region for `asker` and the URL `key` (path and query), counted in `loads`.
+    /// `None` if no edge is usable.
+    #[cfg(test)]
+    pub(crate) fn choose(
+        &self,
+        asker: &Asker,
+        key: &str,
+        loads: &mut Loads,
+    ) -> Option<(&Area, &Candidate)> {
+        self.choose_among(asker, key, loads, |_| true)
+    }
+
+    /// The same among the edges that `fit`.
+    pub(crate) fn choose_among(
+        &self,
+        asker: &Asker,
+        key: &str,
+        loads: &mut Loads,
+        fit: impl Fn(&Candidate) -> bool,
+    ) -> Option<(&Area, &Candidate)> {
+        let (area, edges) = self.nearest(asker, fit)?;
+        let total = edges.iter().map(|edge| loads.of(edge)).fold(0, u64::saturating_add);
+        let cap = Loads::cap(total, edges.len());
+        let chosen = edges
+            .into_iter()
+            .filter(|edge| loads.of(edge) < cap)
+            .max_by_key(|edge| (preference(edge.name.as_str(), key), &edge.name))?;
+        loads.count(chosen);
+        Some((area, chosen))
+    }
+
+    /// All edges that `fit` in the nearest region that has any, the best for `key` first.
+    pub(crate) fn nearest_edges(
+        &self,
+        asker: &Asker,
+        key: &str,
+        fit: impl Fn(&Candidate) -> bool,
+    ) -> Vec<&Candidate> {
+        let mut edges = self.nearest(asker, fit).map(|(_, edges)| edges).unwrap_or_default();
+        edges.sort_by_key(|edge| Reverse((preference(edge.name.as_str(), key), &edge.name)));
+        edges
+    }
+
+    /// The nearest region and its usable edges that `fit`. Full edges are used only if all are
+    /// full.
+    fn nearest(
+        &self,
+        asker: &Asker,
+        fit: impl Fn(&Candidate) -> bool,
+    ) -> Option<(&Area, Vec<&Candidate>)> {
+        let order = self.sort_regions(asker);
+        [Availability::Usable, Availability::Full].into_iter().find_map(|availability| {
+            order.iter().filter_map(|index| self.regions.get(*index)).find_map(|area| {
+                let fits = |edge: &&Candidate| edge.availability == availability && fit(edge);
+                let edges: Vec<&Candidate> = area.edges.iter().filter(fits).collect();
+                (!edges.is_empty()).then_some((area, edges))
+            })
+        })
+    }
+
+    /// The indices of the regions by round trip, and then by label.
+    fn sort_regions(&self, asker: &Asker) -> Arc<[usize]> {
+        let key = [asker.location.0, asker.location.1].map(f64::to_bits);
+        if let Some(known) = self.orders.read().get(&key).filter(|known| known.label == asker.label)
+        {
+            return Arc::clone(&known.indices);
+        }
+        let round_trips = self.regions.iter().map(|area| reach(asker, area).round_trip);
+        let mut sorted: Vec<_> = round_trips.zip(0..).collect();
+        sorted.sort_unstable();
+        let indices: Arc<[usize]> = sorted.into_iter().map(|(_, index)| index).collect();
+        let mut orders = self.orders.write();
+        if orders.len() < MAX_ORDERS {
+            let label = asker.label.clone();
+            orders.insert(key, RegionOrder { label, indices: Arc::clone(&indices) });
+        }
+        indices
+    }
+
+    /// All edges, the best first, with the reason for their position. Ignores loads, which matter
+    /// only when an edge is crowded.
+    pub fn ranking(&self, asker: &Asker, key: &str) -> Vec<RankedEdge> {
+        let order = self.sort_regions(asker);
+        let roomy =
+            |area: &Area| area.edges.iter().any(|edge| edge.availability == Availability::Usable);
+        let best =
+            if self.regions.iter().any(roomy) { Availability::Usable } else { Availability::Full };
+        let mut chosen_from: Option<&Region> = None;
+        let mut ranking = Vec::new();
+        for area in order.iter().filter_map(|index| self.regions.get(*index)) {
+            let reach = reach(asker, area);
+            let mut edges: Vec<_> = area.edges.iter().collect();
+            edges.sort_by_key(|edge| Reverse((preference(edge.name.as_str(), key), &edge.name)));
+            for edge in edges {
+                let usable = edge.availability == best;
+                let reason = match (edge.availability, chosen_from) {
+                    (Availability::Unhealthy, _) => "unhealthy",
+                    (Availability::Refusing, _) => "refuses connections",
+                    (Availability::Drained, _) => "its region is drained",
+                    (Availability::Full, _) if !usable => "full",
+                    (Availability::Usable | Availability::Full, None) => {
+                        "chosen: nearest, and first for this URL"
+                    }
+                    (Availability::Usable | Availability::Full, Some(region))
+                        if *region == area.region =>
+                    {
+                        "another edge of the region comes first for this URL"
+                    }
+                    (Availability::Usable | Availability::Full, Some(_)) => "farther",
+                };
+                if usable {
+                    chosen_from = chosen_from.or(Some(&area.region));
+                }
+                ranking.push(RankedEdge {
+                    edge: edge.name.clone(),
+                    region: area.region.clone(),
+                    url: edge.url.clone(),
+                    distance_km: tenths(reach.km),
+                    rtt_ms: tenths(reach.round_trip.as_secs_f64() * 1_000.0),
+                    basis: reach.basis,
+                    usable,
+                    reason: reason.to_owned(),
+                });
+            }
+        }
+        ranking
+    }
+}
+
+impl Candidate {
+    fn is_usable(&self) -> bool {
+        matches!(self.availability, Availability::Usable | Availability::Full)
+    }
+
+    /// Its URL for a client that uses HTTPS, or does not.
+    pub(crate) fn url_for(&self, is_https: bool) -> Option<&BaseUrl> {
+        if is_https { self.https.as_ref() } else { Some(&self.url) }
+    }
+}
+
+impl Area {
+    fn is_usable(&self) -> bool {
+        self.edges.iter().any(Candidate::is_usable)
+    }
+}
+
+impl Availability {
+    fn reported(view: &EdgeView, doubts: &Doubts) -> Self {
+        let full = |most: NonZeroU32| view.active_requests >= u64::from(most.get());
+        match (view.intent, view.state) {
+            (Intent::Drained, _) => Self::Drained,
+            (Intent::Active, EdgeState::Unhealthy) => Self::Unhealthy,
+            (Intent::Active, EdgeState::Healthy) if doubts.refusing.contains(&view.name) => {
+                Self::Refusing
+            }
+            (Intent::Active, EdgeState::Healthy) if doubts.full_at.is_some_and(full) => Self::Full,
+            (Intent::Active, EdgeState::Healthy) => Self::Usable,
+        }
+    }
+}
+
+/// The distance between `area` and `asker`: measured if both are in the table, else estimated.
+fn reach(asker: &Asker, area: &Area) -> Reach {
+    let km = great_circle_km(asker.location, area.location);
+    let from = asker.label.as_ref().map(Region::as_str);
+    let to = area.region.as_str();
+    let by_table =
+        from.and_then(|from| if from == to { round_trip(from, to) } else { measured(from, to) });
+    match by_table {
+        Some(round_trip) => Reach { km, round_trip, basis: RoundTripBasis::Table },
+        None => Reach { km, round_trip: estimate(km), basis: RoundTripBasis::GreatCircle },
+    }
+}
+
+/// How much the URL `key` prefers `edge` (rendezvous hashing): FNV-1a over both, then the finalizer
+/// of splitmix64, because FNV-1a alone mixes its last bytes poorly.
+///
+/// This must never change: front doors and replicas of different versions must agree.
+fn preference(edge: &str, key: &str) -> u64 {
+    let separated = edge.bytes().chain([0]).chain(key.bytes());
+    let mut hash = separated.fold(0xcbf2_9ce4_8422_2325, |hash: u64, byte| {
+        (hash ^ u64::from(byte)).wrapping_mul(0x0100_0000_01b3)
+    });
+    hash = (hash ^ (hash >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
+    hash = (hash ^ (hash >> 27)).wrapping_mul(0x94d0_49bb_1331_11eb);
+    hash ^ (hash >> 31)
+}
+
+fn tenths(value: f64) -> f64 {
+    (value * 10.0).round() / 10.0
+}
+
+/// Recent assignments per edge, so that one popular URL does not overload an edge while others are
+/// idle.
+#[derive(Debug)]
+pub(crate) struct Loads {
+    recent: BTreeMap<NodeName, u64>,
+    halved: Instant,
+}
+
+impl Loads {
+    /// Half-life of assignments.
+    const HALF_LIFE: Duration = Duration::from_secs(1);
+
+    /// An edge with fewer recent assignments is never crowded. With little traffic, keeping a URL
+    /// on one edge matters more than even loads.
+    const FLOOR: u64 = 128;
+
+    pub(crate) fn new(now: Instant) -> Self {
+        Self { recent: BTreeMap::new(), halved: now }
+    }
+
+    /// Forgets old assignments.
+    pub(crate) fn age(&mut self, now: Instant) {
+        let passed = now.saturating_duration_since(self.halved).as_millis();
+        let halvings = u32::try_from(passed / Self::HALF_LIFE.as_millis()).unwrap_or(u32::MAX);
+        if halvings == 0 {
+            return;
+        }
+        self.halved = now;
+        for count in self.recent.values_mut() {
+            *count = count.checked_shr(halvings).unwrap_or(0);
+        }
+        self.recent.retain(|_, count| *count > 0);
+    }
+
+    /// The highest load of one of `edges` edges after one more assignment than `total`: 1.25 times
+    /// the average, rounded up.
+    fn cap(total: u64, edges: usize) -> u64 {
+        let edges = u64::try_from(edges).unwrap_or(u64::MAX).max(1);
+        let five_quarters = total.saturating_add(1).saturating_mul(5);
+        Self::FLOOR.max(five_quarters.div_ceil(edges.saturating_mul(4)))
+    }
+
+    fn of(&self, edge: &Candidate) -> u64 {
+        self.recent.get(&edge.name).copied().unwrap_or(0)
+    }
+
+    fn count(&mut self, edge: &Candidate) {
+        match self.recent.get_mut(&edge.name) {
+            Some(count) => *count = count.saturating_add(1),
+            None => drop(self.recent.insert(edge.name.clone(), 1)),
+        }
+    }
+}

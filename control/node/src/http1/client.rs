@@ -1,0 +1,523 @@
+//! An HTTP/1.1 connection to a server, for one exchange after the other (RFC 9112).
+//!
+//! The task that waits for a response also drives the connection, so no additional task is needed.
+//! Only the rest of a request whose response has already arrived gets its own task.
+//!
+//! # Invariants
+//! - Bytes after a response never become part of the next one: a connection counts as idle only if
+//!   it has received nothing since, not even its end.
+
+use std::future::poll_fn;
+use std::io;
+use std::mem::MaybeUninit;
+use std::pin::{Pin, pin};
+use std::task::{Context, Poll, ready};
+use std::time::{Duration, Instant};
+
+use bytes::{Buf as _, Bytes, BytesMut};
+use http::header::{self, HeaderMap, HeaderName, HeaderValue};
+use http::{Method, Response, StatusCode};
+use http_body::{Body, Frame, SizeHint};
+use memchr::memchr;
+use meridian_control_tls::handshake::HandshakeError;
+use tokio::io::{
+    AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _, ReadBuf, ReadHalf, split,
+};
+use tokio::time::timeout;
+use tokio_util::task::TaskTracker;
+
+use crate::http1::body::BodyDecoder;
+use crate::http1::head::{build_response, parse_head};
+use crate::http1::limits::{HeadLimits, ParseError};
+use crate::http1::writer::{Outgoing, Unsent, parse_names, write_field};
+use crate::stream::Stream;
+use crate::sys::lock_receive_buffer;
+
+/// Size of a read if the amount of data is unknown.
+const ROOM: usize = 16 << 10;
+/// Most request heads fit into this many bytes.
+const USUAL_HEAD: usize = 1024;
+/// The largest read.
+const MAX_READ: u64 = 128 << 10;
+/// Shorter bodies are not worth a connection that cannot be reused.
+const MIN_LOCKED: u64 = 1 << 20;
+
+/// Receives interim responses (RFC 9110 §15.2).
+pub type OnInterim<'a> = &'a (dyn Fn(StatusCode, &HeaderMap) + Sync);
+
+/// A part of a body, its end, or an error.
+pub type NextFrame<E> = Option<Result<Frame<Bytes>, ClientError<E>>>;
+
+/// See the module.
+#[derive(Debug)]
+pub struct ClientConnection<B> {
+    stream: Side,
+    /// Received bytes that are not parsed yet.
+    buffer: BytesMut,
+    /// The unsent rest of the request.
+    outgoing: Option<Outgoing<B>>,
+    /// Whether the request is a HEAD.
+    to_head: bool,
+    /// The unread rest of the response.
+    rest: BodyDecoder,
+    is_last: bool,
+    buffers: Buffers,
+    limits: HeadLimits,
+    /// When it was opened.
+    began: Instant,
+}
+
+/// How much of a body is buffered.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Buffers {
+    Large,
+    SmallReads,
+    /// In the kernel, too.
+    Small,
+}
+
+#[derive(Debug)]
+enum Side {
+    Whole(Stream),
+    /// Another task sends the rest of the request.
+    Read(ReadHalf<Stream>),
+}
+
+/// Why a response is missing or incomplete.
+#[derive(Debug)]
+pub enum ClientError<E> {
+    /// The connection closed.
+    Closed(io::Error),
+    /// The response did not start within this time.
+    ResponseTimeout(Duration),
+    /// The server stopped reading the request for this long.
+    WriteTimeout(Duration),
+    /// The request body was incomplete.
+    Body(E),
+    /// The response is invalid.
+    Invalid(ParseError),
+    /// The server refuses the certificate of this node.
+    Tls(HandshakeError),
+}
+
+impl<E> From<ParseError> for ClientError<E> {
+    fn from(why: ParseError) -> Self {
+        Self::Invalid(why)
+    }
+}
+
+impl<B> ClientConnection<B> {
+    /// A connection that was opened `now`.
+    pub fn new(stream: Stream, limits: HeadLimits, now: Instant) -> Box<Self> {
+        Box::new(Self {
+            stream: Side::Whole(stream),
+            buffer: BytesMut::new(),
+            outgoing: None,
+            to_head: false,
+            rest: BodyDecoder::Length(0),
+            is_last: false,
+            buffers: Buffers::Large,
+            limits,
+            began: now,
+        })
+    }
+
+    /// When it was opened.
+    pub const fn began(&self) -> Instant {
+        self.began
+    }
+
+    /// The connection for reuse, without its buffers, if the exchange is complete and allows it.
+    pub fn into_idle(mut self: Box<Self>) -> Option<Box<Self>> {
+        let is_over = self.outgoing.is_none() && self.rest.is_over() && self.buffer.is_empty();
+        self.buffer = BytesMut::new();
+        // The kernel does not grow a buffer again once it was set.
+        let is_fast = std::mem::replace(&mut self.buffers, Buffers::Large) != Buffers::Small;
+        (is_over && is_fast && !self.is_last).then_some(self)
+    }
+
+    /// Reads the rest of the body in small parts. With `lacks_memory`, the kernel buffers little, too.
+    pub fn shrink_buffers(&mut self, lacks_memory: bool) {
+        if self.buffers == Buffers::Large {
+            self.buffer = BytesMut::from(&self.buffer[..]);
+            self.buffers = Buffers::SmallReads;
+        }
+        let is_long = matches!(self.rest, BodyDecoder::Length(left) if left > MIN_LOCKED);
+        if lacks_memory && is_long && self.buffers != Buffers::Small {
+            self.buffers = Buffers::Small;
+            if let Side::Whole(stream) = &self.stream
+                && let Some(socket) = stream.tcp()
+            {
+                drop(lock_receive_buffer(socket)); // it only saves memory
+            }
+        }
+    }
+
+    /// Whether it is still open, as far as known.
+    pub fn is_open(&mut self) -> bool {
+        let Side::Whole(stream) = &mut self.stream else { return false };
+        stream.is_quiet()
+    }
+}
+
+impl<B: Body<Data = Bytes> + Send + Unpin + 'static> ClientConnection<B> {
+    /// Sends the rest of the request in a separate task, even if the response is not read. The
+    /// origin may pause for up to `limit`.
+    pub fn spawn_upload(mut self: Box<Self>, tasks: &TaskTracker, limit: Duration) -> Box<Self> {
+        let Some(mut outgoing) = self.outgoing.take() else { return self };
+        let Self { stream, buffer, to_head, rest, buffers, limits, began, .. } = *self;
+        let stream = match stream {
+            Side::Whole(stream) => {
+                let (read, mut write) = split(stream);
+                drop(tasks.spawn(async move {
+                    let sent = poll_fn(|context| match outgoing.poll_write(&mut write, context) {
+                        Poll::Ready(sent) => Poll::Ready(sent.is_ok()),
+                        Poll::Pending => {
+                            drop(Pin::new(&mut write).poll_flush(context)); // what TLS has kept
+                            outgoing.poll_held_up(context, limit).map(|()| false)
+                        }
+                    });
+                    let is_sent = sent.await;
+                    let ending = async {
+                        if !(is_sent && write.flush().await.is_ok()) {
+                            drop(write.shutdown().await); // else the server would wait for more
+                        }
+                    };
+                    drop(timeout(limit, ending).await); // TLS waits until the server reads
+                }));
+                Side::Read(read)
+            }
+            read @ Side::Read(_) => read,
+        };
+        let is_last = true;
+        Box::new(Self {
+            stream,
+            buffer,
+            outgoing: None,
+            to_head,
+            rest,
+            is_last,
+            buffers,
+            limits,
+            began,
+        })
+    }
+
+    /// Starts an exchange. `headers` must announce the length of `body`, or chunks if it has none.
+    pub fn begin<'h>(
+        &mut self,
+        method: &Method,
+        target: &str,
+        headers: impl Iterator<Item = (&'h HeaderName, &'h HeaderValue)>,
+        body: B,
+    ) {
+        let mut trailers = body.size_hint().exact().is_none().then(Vec::new);
+        let mut head = Vec::with_capacity(USUAL_HEAD);
+        for part in [method.as_str(), " ", target, " HTTP/1.1\r\n"] {
+            head.extend_from_slice(part.as_bytes());
+        }
+        for (name, value) in headers {
+            write_field(&mut head, name, value);
+            if let Some(trailers) = trailers.as_mut().filter(|_| *name == header::TRAILER) {
+                trailers.extend(parse_names(value));
+            }
+        }
+        head.extend_from_slice(b"\r\n");
+        self.to_head = *method == Method::HEAD;
+        self.outgoing = Some(Outgoing::new(head, body, trailers));
+    }
+
+    /// Whether nothing of the request was sent.
+    pub fn is_untouched(&self) -> bool {
+        self.outgoing.as_ref().is_some_and(|outgoing| outgoing.written() == 0)
+    }
+
+    /// Sends the request until its end, or until an early response. The server may pause for up to
+    /// `limit`.
+    pub async fn send_request(
+        &mut self,
+        interims: OnInterim<'_>,
+        limit: Duration,
+    ) -> Result<Option<Response<()>>, ClientError<B::Error>> {
+        poll_fn(|context| {
+            if let Poll::Ready(answer) = self.poll_head(context, interims)? {
+                return Poll::Ready(Ok(Some(answer)));
+            }
+            let Some(outgoing) = &mut self.outgoing else { return Poll::Ready(Ok(None)) };
+            outgoing.poll_held_up(context, limit).map(|()| Err(ClientError::WriteTimeout(limit)))
+        })
+        .await
+    }
+
+    /// Waits for the response head.
+    pub async fn read_head(
+        &mut self,
+        interims: OnInterim<'_>,
+    ) -> Result<Response<()>, ClientError<B::Error>> {
+        poll_fn(|context| self.poll_head(context, interims)).await
+    }
+
+    fn poll_head(
+        &mut self,
+        context: &mut Context<'_>,
+        interims: OnInterim<'_>,
+    ) -> Poll<Result<Response<()>, ClientError<B::Error>>> {
+        self.poll_send(context).map_err(ClientError::Body)?;
+        loop {
+            self.flush_request(context);
+            let mut room = [const { MaybeUninit::uninit() }; ROOM];
+            let mut into = ReadBuf::uninit(&mut room);
+            let read = ready!(Pin::new(&mut self.stream).poll_read(context, &mut into));
+            read.map_err(ClientError::Closed)?;
+            if into.filled().is_empty() {
+                return Poll::Ready(Err(ClientError::Closed(io::ErrorKind::UnexpectedEof.into())));
+            }
+            if let Some(response) = self.parse_heads(into.filled(), interims)? {
+                return Poll::Ready(Ok(response));
+            }
+        }
+    }
+
+    /// Parses heads up to the final one, and buffers the bytes after them.
+    fn parse_heads(
+        &mut self,
+        new: &[u8],
+        interims: OnInterim<'_>,
+    ) -> Result<Option<Response<()>>, ParseError> {
+        let mut input = new;
+        if !self.buffer.is_empty() {
+            self.buffer.extend_from_slice(new);
+            // Parses a slowly arriving head only after complete lines, not after each read.
+            if self.buffer.len() < self.limits.bytes && memchr(b'\n', new).is_none() {
+                return Ok(None);
+            }
+            input = &self.buffer;
+        }
+        while let Some(head) = parse_head(input, self.to_head, self.limits, build_response)? {
+            input = input.get(head.length..).unwrap_or_default();
+            let status = head.response.status();
+            if !status.is_informational() || status == StatusCode::SWITCHING_PROTOCOLS {
+                self.rest = head.rest;
+                self.is_last = head.is_last;
+                self.buffer = BytesMut::from(input);
+                return Ok(Some(head.response));
+            }
+            interims(status, head.response.headers());
+        }
+        self.buffer = BytesMut::from(input);
+        Ok(None)
+    }
+
+    /// Takes the body if it has a length and arrived with its head. It owns exactly its bytes, so it can be cached
+    /// without a copy.
+    pub fn take_complete_body(&mut self) -> Option<Bytes> {
+        (self.rest == BodyDecoder::Length(self.buffer.len() as u64)).then(|| {
+            self.rest = BodyDecoder::Length(0);
+            std::mem::take(&mut self.buffer).freeze()
+        })
+    }
+
+    /// The next part of the response body, its end, or an error.
+    pub fn poll_frame(&mut self, context: &mut Context<'_>) -> Poll<NextFrame<B::Error>> {
+        loop {
+            match self.rest.take_frame(&mut self.buffer) {
+                Ok(Some(frame)) => return Poll::Ready(Some(Ok(frame))),
+                Ok(None) if self.rest.is_over() => return Poll::Ready(None),
+                Ok(None) => {}
+                Err(error) => return Poll::Ready(Some(Err(error.into()))),
+            }
+            match ready!(self.poll_fill(context)) {
+                Ok(0) if self.rest.ends() => return Poll::Ready(None),
+                Ok(0) => {
+                    let end = io::ErrorKind::UnexpectedEof.into();
+                    return Poll::Ready(Some(Err(ClientError::Closed(end))));
+                }
+                Ok(_) => {}
+                Err(error) => return Poll::Ready(Some(Err(ClientError::Closed(error)))),
+            }
+        }
+    }
+
+    /// Whether the whole response was read.
+    pub fn is_end_stream(&self) -> bool {
+        self.rest.is_over()
+    }
+
+    /// The length of the unread body, if known.
+    pub fn size_hint(&self) -> SizeHint {
+        self.rest.size_hint()
+    }
+
+    /// Continues to send the request. If the server stops reading it, the response may say why.
+    fn poll_send(&mut self, context: &mut Context<'_>) -> Result<(), B::Error> {
+        let Some(outgoing) = &mut self.outgoing else { return Ok(()) };
+        let Side::Whole(stream) = &mut self.stream else { return Ok(()) };
+        match outgoing.poll_write(stream, context) {
+            Poll::Pending => {}
+            Poll::Ready(Ok(())) => self.outgoing = None,
+            Poll::Ready(Err(Unsent::Refused(_))) => {}
+            Poll::Ready(Err(Unsent::Body(error))) => return Err(error),
+        }
+        Ok(())
+    }
+
+    /// Sends what TLS has buffered. If that fails, the next read reports why.
+    fn flush_request(&mut self, context: &mut Context<'_>) {
+        if let Side::Whole(stream) = &mut self.stream {
+            drop(Pin::new(stream).poll_flush(context));
+        }
+    }
+
+    /// Reads available bytes; 0: the connection has closed.
+    fn poll_fill(&mut self, context: &mut Context<'_>) -> Poll<io::Result<usize>> {
+        self.flush_request(context);
+        if let BodyDecoder::Length(left) | BodyDecoder::Chunk(left) = self.rest
+            && left > ROOM as u64
+            && self.buffers == Buffers::Large
+        {
+            let wanted = usize::try_from(left.min(MAX_READ)).unwrap_or(ROOM);
+            if self.buffer.capacity() - self.buffer.len() < ROOM {
+                self.buffer.reserve(wanted);
+            }
+            return pin!(self.stream.read_buf(&mut self.buffer)).poll(context);
+        }
+        // Holds no buffer while the connection waits.
+        let mut room = [const { MaybeUninit::uninit() }; ROOM];
+        let mut into = ReadBuf::uninit(&mut room);
+        ready!(Pin::new(&mut self.stream).poll_read(context, &mut into))?;
+        self.buffer.extend_from_slice(into.filled());
+        Poll::Ready(Ok(into.filled().len()))
+    }
+}
+
+impl AsyncRead for Side {
+    fn poll_read(
+        self: Pin<&mut Self>,
+        context: &mut Context<'_>,
+        into: &mut ReadBuf<'_>,
+    ) -> Poll<io::Result<()>> {
+        match self.get_mut() {
+            Self::Whole(stream) => Pin::new(stream).poll_read(context, into),
+            Self::Read(stream) => Pin::new(stream).poll_read(context, into),
+        }
+    }
+}
+
+/// The bytes after a response that ends HTTP on its connection.
+impl<B: Unpin> AsyncRead for ClientConnection<B> {
+    fn poll_read(
+        mut self: Pin<&mut Self>,
+        context: &mut Context<'_>,
+        into: &mut ReadBuf<'_>,
+    ) -> Poll<io::Result<()>> {
+        if self.buffer.is_empty() {
+            return Pin::new(&mut self.stream).poll_read(context, into);
+        }
+        let length = self.buffer.len().min(into.remaining());
+        into.put_slice(self.buffer.get(..length).unwrap_or_default());
+        self.buffer.advance(length);
+        Poll::Ready(Ok(()))
+    }
+}
+
+impl<B: Unpin> AsyncWrite for ClientConnection<B> {
+    fn poll_write(
+        mut self: Pin<&mut Self>,
+        context: &mut Context<'_>,
+        bytes: &[u8],
+    ) -> Poll<io::Result<usize>> {
+        match &mut self.stream {
+            Side::Whole(stream) => Pin::new(stream).poll_write(context, bytes),
+            Side::Read(_) => Poll::Ready(Err(io::ErrorKind::BrokenPipe.into())),
+        }
+    }
+
+    fn poll_flush(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
+        match &mut self.stream {
+            Side::Whole(stream) => Pin::new(stream).poll_flush(context),
+            Side::Read(_) => Poll::Ready(Ok(())),
+        }
+    }
+
+    fn poll_shutdown(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
+        match &mut self.stream {
+            Side::Whole(stream) => Pin::new(stream).poll_shutdown(context),
+            Side::Read(_) => Poll::Ready(Ok(())),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::atomic::{AtomicU16, Ordering};
+
+    use tokio::net::{TcpListener, TcpStream};
+    use tokio::task::JoinSet;
+
+    use super::*;
+    use crate::sys;
+
+    const LIMITS: HeadLimits = HeadLimits { fields: 256, bytes: 64 * 1024 };
+
+    /// An origin that sends these parts and closes, a connection to it, and the result of a request
+    /// with the last interim status.
+    async fn asks(
+        parts: Vec<Vec<u8>>,
+    ) -> (
+        JoinSet<()>,
+        Box<ClientConnection<String>>,
+        Result<u16, ClientError<std::convert::Infallible>>,
+        u16,
+    ) {
+        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let stream = TcpStream::connect(listener.local_addr().unwrap()).await.unwrap();
+        let mut wire = ClientConnection::new(Stream::Clear(stream), LIMITS, sys::now());
+        let (mut origin, _) = listener.accept().await.unwrap();
+        let mut saying = JoinSet::new();
+        saying.spawn(async move {
+            assert_ne!(origin.read(&mut [0; 99]).await.unwrap(), 0, "all of the request");
+            for part in parts {
+                if origin.write_all(&part).await.is_err() {
+                    break; // the client closed the connection early
+                }
+                tokio::task::yield_now().await;
+            }
+        });
+        wire.begin(&Method::GET, "/", std::iter::empty(), String::new());
+        let early = AtomicU16::new(0);
+        let hear = |status: StatusCode, _: &HeaderMap| {
+            early.store(status.as_u16(), Ordering::Relaxed);
+        };
+        let answer = wire.read_head(&hear).await.map(|answer| answer.status().as_u16());
+        (saying, wire, answer, early.into_inner())
+    }
+
+    #[tokio::test]
+    async fn reads_heads_in_any_parts_and_reports_interim_ones() {
+        let text =
+            b"HTTP/1.1 103 Early\r\na: b\r\n\r\nHTTP/1.1 200 OK\r\nContent-Length: 2\r\n\r\nab";
+        for each in [1, 10, text.len()] {
+            let parts = text.chunks(each).map(<[u8]>::to_vec).collect();
+            let (mut saying, mut wire, answer, early) = asks(parts).await;
+            assert_eq!((answer.unwrap(), early), (200, 103));
+            let mut body = Vec::new();
+            while let Some(frame) = poll_fn(|context| wire.poll_frame(context)).await {
+                body.extend_from_slice(frame.unwrap().data_ref().unwrap());
+            }
+            assert_eq!(body, b"ab");
+            let mut wire = wire.into_idle().unwrap();
+            saying.join_next().await.unwrap().unwrap();
+            assert_eq!(wire.read(&mut [0]).await.unwrap(), 0, "it ends");
+            assert!(!wire.is_open());
+        }
+    }
+
+    #[tokio::test]
+    async fn limits_the_buffer_for_a_line() {
+        let mut parts = vec![b"HTTP/1.1 200 OK\r\na: ".to_vec()];
+        parts.resize(1_000, vec![b'x'; 1_000]);
+        let (_saying, wire, answer, _) = asks(parts).await;
+        assert!(matches!(answer, Err(ClientError::Invalid(ParseError::TooLarge))), "{answer:?}");
+        assert!(wire.buffer.len() < LIMITS.bytes + ROOM);
+    }
+}

@@ -1,0 +1,327 @@
+//! Writes an HTTP/1 message: its head, then its body as it arrives (RFC 9112 §2.1, §7.1).
+
+use std::io::{self, IoSlice, Write as _};
+use std::pin::Pin;
+use std::task::{Context, Poll, ready};
+use std::time::Duration;
+
+use bytes::{Buf as _, Bytes};
+use http::header::{CONTENT_LENGTH, HeaderMap, HeaderName, HeaderValue};
+use http_body::{Body, Frame};
+use tokio::io::AsyncWrite;
+use tokio::time::{Sleep, sleep};
+
+/// Data up to this size is copied next to the lines before it, as one write is cheaper than two.
+pub const SMALL: usize = 4096;
+/// Lines and small data are gathered up to this size.
+const MAX_BUFFERED: usize = 16 << 10;
+
+/// A message that is being sent.
+#[derive(Debug)]
+pub struct Outgoing<B> {
+    /// Written first: lines with small data between them.
+    lines: Vec<u8>,
+    data: Bytes,
+    /// Written next.
+    body: B,
+    /// Set for a chunked body: names of the trailers that may follow it.
+    chunks: Option<Vec<HeaderName>>,
+    /// The line end of the current chunk follows `data`.
+    owes_end: bool,
+    /// Bytes written so far.
+    written: u64,
+    /// Set while the connection accepts no data: `written` at the start, and a timer.
+    held_up: Option<(u64, Pin<Box<Sleep>>)>,
+    is_over: bool,
+}
+
+/// Why the message could not be sent completely.
+#[derive(Debug)]
+pub enum Unsent<E> {
+    /// The connection failed.
+    Refused(io::Error),
+    /// The body was cut off.
+    Body(E),
+}
+
+impl<B: Body<Data = Bytes> + Unpin> Outgoing<B> {
+    /// Starts with `head`. `chunks` makes the body chunked, and names its possible trailers.
+    pub fn new(head: Vec<u8>, body: B, chunks: Option<Vec<HeaderName>>) -> Self {
+        let (lines, data) = (head, Bytes::new());
+        Self {
+            lines,
+            data,
+            body,
+            chunks,
+            owes_end: false,
+            written: 0,
+            held_up: None,
+            is_over: false,
+        }
+    }
+
+    /// Number of bytes that the connection has accepted.
+    pub fn written(&self) -> u64 {
+        self.written
+    }
+
+    /// Whether the connection, and not the body, causes the delay.
+    fn is_held_up(&self) -> bool {
+        !self.lines.is_empty() || !self.data.is_empty()
+    }
+
+    /// Ready when the connection has accepted nothing for `limit`.
+    pub fn poll_held_up(&mut self, context: &mut Context<'_>, limit: Duration) -> Poll<()> {
+        let written = self.written;
+        self.held_up.take_if(|(before, _)| *before != written);
+        if !self.is_held_up() {
+            self.held_up = None;
+            return Poll::Pending;
+        }
+        let (_, since) = self.held_up.get_or_insert_with(|| (written, Box::pin(sleep(limit))));
+        since.as_mut().poll(context)
+    }
+
+    /// Writes as much as possible; ready when the message is complete.
+    pub fn poll_write<S: AsyncWrite + Unpin>(
+        &mut self,
+        stream: &mut S,
+        context: &mut Context<'_>,
+    ) -> Poll<Result<(), Unsent<B::Error>>> {
+        loop {
+            if self.owes_end && self.data.is_empty() {
+                self.lines.extend_from_slice(b"\r\n");
+                self.owes_end = false;
+            }
+            while !self.is_over && self.data.is_empty() && self.lines.len() < MAX_BUFFERED {
+                match self.poll_next(context) {
+                    Poll::Ready(next) => next.map_err(Unsent::Body)?,
+                    Poll::Pending if self.is_held_up() => break, // send the buffered bytes meanwhile
+                    Poll::Pending => return Poll::Pending,
+                }
+            }
+            if !self.is_held_up() {
+                return Poll::Ready(Ok(()));
+            }
+            let stream = Pin::new(&mut *stream);
+            let written = if self.data.is_empty() {
+                stream.poll_write(context, &self.lines)
+            } else if self.lines.is_empty() {
+                stream.poll_write(context, &self.data)
+            } else {
+                let both = [IoSlice::new(&self.lines), IoSlice::new(&self.data)];
+                stream.poll_write_vectored(context, &both)
+            };
+            let written = match ready!(written) {
+                Ok(0) => Err(io::ErrorKind::WriteZero.into()),
+                written => written,
+            };
+            let written = written.map_err(Unsent::Refused)?;
+            self.written += written as u64;
+            let of_lines = written.min(self.lines.len());
+            self.lines.drain(..of_lines);
+            self.data.advance(written - of_lines);
+        }
+    }
+
+    /// Prepares the next part of the body.
+    fn poll_next(&mut self, context: &mut Context<'_>) -> Poll<Result<(), B::Error>> {
+        let frame = if self.body.is_end_stream() {
+            None
+        } else {
+            ready!(Pin::new(&mut self.body).poll_frame(context)).transpose()?
+        };
+        match frame.map(Frame::into_data) {
+            Some(Ok(data)) if data.is_empty() => {} // an empty chunk would end the body
+            Some(Ok(data)) => {
+                let is_in_chunks = self.chunks.is_some();
+                if is_in_chunks {
+                    let _infallible = write!(self.lines, "{:x}\r\n", data.len());
+                }
+                if data.len() > SMALL {
+                    (self.data, self.owes_end) = (data, is_in_chunks);
+                    return Poll::Ready(Ok(()));
+                }
+                self.lines.extend_from_slice(&data);
+                if is_in_chunks {
+                    self.lines.extend_from_slice(b"\r\n");
+                }
+            }
+            trailers => {
+                self.is_over = true;
+                let trailers = trailers.and_then(Result::err).map(Frame::into_trailers);
+                self.end(&trailers.and_then(Result::ok).unwrap_or_default());
+            }
+        }
+        Poll::Ready(Ok(()))
+    }
+
+    /// Ends a chunked body. Trailers that were not announced are dropped.
+    fn end(&mut self, trailers: &HeaderMap) {
+        let Some(announced) = &self.chunks else { return };
+        self.lines.extend_from_slice(b"0\r\n");
+        for (name, value) in trailers.iter().filter(|(name, _)| announced.contains(name)) {
+            write_field(&mut self.lines, name, value);
+        }
+        self.lines.extend_from_slice(b"\r\n");
+    }
+}
+
+/// Writes one field line.
+#[inline]
+pub fn write_field(into: &mut Vec<u8>, name: &HeaderName, value: &HeaderValue) {
+    into.extend_from_slice(name.as_str().as_bytes());
+    into.extend_from_slice(b": ");
+    into.extend_from_slice(value.as_bytes());
+    into.extend_from_slice(b"\r\n");
+}
+
+/// The header names in a list, such as that of `Trailer`.
+pub fn parse_names(line: &HeaderValue) -> impl Iterator<Item = HeaderName> {
+    let names = line.as_bytes().split(|byte| *byte == b',');
+    names.filter_map(|name| HeaderName::from_bytes(name.trim_ascii()).ok())
+}
+
+/// Whether `fields` state this length, once and in plain digits.
+pub fn has_content_length(fields: &HeaderMap, length: u64) -> bool {
+    let mut lines = fields.get_all(CONTENT_LENGTH).iter();
+    lines.next().is_some_and(|said| is_decimal(said.as_bytes(), length)) && lines.next().is_none()
+}
+
+/// Sets `Content-Length`, unless it is right already.
+pub fn set_content_length(fields: &mut HeaderMap, length: u64) {
+    if !has_content_length(fields, length) {
+        fields.insert(CONTENT_LENGTH, HeaderValue::from(length));
+    }
+}
+
+/// Whether `text` is the decimal form of `number`.
+fn is_decimal(text: &[u8], mut number: u64) -> bool {
+    let is_digit = |byte: &u8| {
+        let digit = number % 10;
+        number /= 10;
+        u64::from(*byte) == u64::from(b'0') + digit
+    };
+    let is_same = text.iter().rev().all(is_digit);
+    is_same && number == 0 && (text.len() == 1 || !matches!(text, [] | [b'0', ..]))
+}
+
+/// Size of these fields in a head.
+pub fn length(fields: &HeaderMap) -> usize {
+    fields.iter().map(|(name, value)| name.as_str().len() + value.len() + 4).sum()
+}
+
+#[cfg(test)]
+mod tests {
+    use std::collections::VecDeque;
+    use std::task::Waker;
+
+    use super::*;
+
+    /// A connection that accepts `each` bytes at a time, `left` times.
+    struct Narrow {
+        taken: Vec<u8>,
+        each: usize,
+        left: usize,
+    }
+
+    impl AsyncWrite for Narrow {
+        fn poll_write(
+            mut self: Pin<&mut Self>,
+            _context: &mut Context<'_>,
+            bytes: &[u8],
+        ) -> Poll<io::Result<usize>> {
+            if self.left == 0 {
+                return Poll::Pending;
+            }
+            self.left -= 1;
+            let length = bytes.len().min(self.each);
+            self.taken.extend_from_slice(&bytes[..length]);
+            Poll::Ready(Ok(length))
+        }
+
+        fn poll_flush(self: Pin<&mut Self>, _context: &mut Context<'_>) -> Poll<io::Result<()>> {
+            Poll::Ready(Ok(()))
+        }
+
+        fn poll_shutdown(self: Pin<&mut Self>, _context: &mut Context<'_>) -> Poll<io::Result<()>> {
+            Poll::Ready(Ok(()))
+        }
+    }
+
+    /// Frames with a pause before each.
+    struct Paused(VecDeque<Frame<Bytes>>, bool);
+
+    impl Body for Paused {
+        type Data = Bytes;
+        type Error = io::Error;
+
+        fn poll_frame(
+            mut self: Pin<&mut Self>,
+            _context: &mut Context<'_>,
+        ) -> Poll<Option<Result<Frame<Bytes>, io::Error>>> {
+            self.1 = !self.1;
+            if self.1 { Poll::Pending } else { Poll::Ready(self.0.pop_front().map(Ok)) }
+        }
+    }
+
+    fn body() -> Paused {
+        let trailers = [("x-a", "1"), ("x-b", "2")]
+            .map(|(name, value)| (HeaderName::from_static(name), HeaderValue::from_static(value)));
+        let large = vec![b'l'; SMALL + 1].into();
+        let data = [Bytes::from_static(b"small"), Bytes::new(), large, Bytes::from_static(b"end")];
+        let frames = data.into_iter().map(Frame::data);
+        Paused(frames.chain([Frame::trailers(HeaderMap::from_iter(trailers))]).collect(), false)
+    }
+
+    fn written(chunks: Option<Vec<HeaderName>>, each: usize) -> String {
+        let mut context = Context::from_waker(Waker::noop());
+        let mut outgoing = Outgoing::new(Vec::from("head\r\n\r\n"), body(), chunks);
+        let mut narrow = Narrow { taken: vec![], each, left: 0 };
+        while !matches!(outgoing.poll_write(&mut narrow, &mut context), Poll::Ready(Ok(()))) {
+            narrow.left = 1;
+        }
+        assert_eq!(outgoing.written(), narrow.taken.len() as u64);
+        String::from_utf8(narrow.taken).unwrap()
+    }
+
+    #[test]
+    fn writes_everything_in_small_steps() {
+        let large = "l".repeat(SMALL + 1);
+        let plain = format!("head\r\n\r\nsmall{large}end");
+        let chunks = format!("5\r\nsmall\r\n1001\r\n{large}\r\n3\r\nend\r\n0\r\n");
+        for each in [1, 7, 1000, 1 << 20] {
+            assert_eq!(written(None, each), plain);
+            assert_eq!(written(Some(vec![]), each), format!("head\r\n\r\n{chunks}\r\n"));
+            let announced = Some(vec![HeaderName::from_static("x-b")]);
+            assert_eq!(written(announced, each), format!("head\r\n\r\n{chunks}x-b: 2\r\n\r\n"));
+        }
+    }
+
+    #[test]
+    fn states_the_length_once() {
+        for lines in [&[][..], &["7"], &["007"], &["7", "7"], &["70"], &["17"], &["+7"], &[""]] {
+            let lines = lines.iter().map(|line| (CONTENT_LENGTH, HeaderValue::from_static(line)));
+            let mut fields: HeaderMap = lines.collect();
+            let was_said = fields.get_all(CONTENT_LENGTH).iter().eq(["7"]);
+            assert_eq!(has_content_length(&fields, 7), was_said, "{fields:?}");
+            for length in [7, 0, 10, u64::MAX] {
+                set_content_length(&mut fields, length);
+                assert!(has_content_length(&fields, length));
+                assert!(fields.get_all(CONTENT_LENGTH).iter().eq([&length.to_string()]));
+            }
+        }
+    }
+
+    #[test]
+    fn distinguishes_slow_connections_from_slow_bodies() {
+        let mut context = Context::from_waker(Waker::noop());
+        let mut outgoing = Outgoing::new(Vec::from("head"), body(), None);
+        let mut narrow = Narrow { taken: vec![], each: 99, left: 0 };
+        assert!(outgoing.poll_write(&mut narrow, &mut context).is_pending());
+        assert!(outgoing.is_held_up(), "it takes nothing");
+        narrow.left = 9;
+        assert!(outgoing.poll_write(&mut narrow, &mut context).is_pending());
+        assert!(!outgoing.is_held_up(), "there is nothing to take");
+    }
+}
