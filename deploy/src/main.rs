@@ -79,7 +79,7 @@ use crate::error::{CommandError, chain};
 use crate::output::{notice, write_text};
 use crate::run::reload::from_file;
 
-/// A miss allocates more than sixty times: with glibc's allocator it takes a fifth longer.
+/// A miss allocates dozens of times, which takes longer with glibc's allocator.
 #[global_allocator]
 static ALLOCATOR: MiMalloc = MiMalloc;
 

@@ -46,6 +46,7 @@ use crate::site::rules::Matched;
 use crate::state::Core;
 
 /// The reason why a request has not passed all layers.
+#[expect(clippy::large_enum_variant, reason = "a box would cost each response an allocation")]
 pub(crate) enum Halt {
     Answer(Response<Body>),
     /// Call [`Progress::complete_step`] and [`pass`] again if the request may go on.

@@ -13,6 +13,7 @@
 
 pub(crate) mod arriving_body;
 pub(crate) mod flight;
+pub(crate) mod own_fetch;
 pub(crate) mod shared_fetch;
 
 use std::collections::{HashMap, VecDeque};
@@ -196,12 +197,14 @@ impl Collapse {
 
     fn remove(&self, key: &CacheKey, flight: &Arc<Flight>) {
         let mut shard = self.shard(key);
-        let is_listed = shard
-            .flights
-            .get(key)
-            .is_some_and(|flights| flights.iter().any(|other| Arc::ptr_eq(other, flight)));
+        let is_listed = || {
+            shard
+                .flights
+                .get(key)
+                .is_some_and(|flights| flights.iter().any(|other| Arc::ptr_eq(other, flight)))
+        };
         match flight.failure() {
-            Some(until) if is_listed && shard.failed.len() < MAX_FAILED => {
+            Some(until) if is_listed() && shard.failed.len() < MAX_FAILED => {
                 shard.failed.push_back((until, key.clone(), Arc::clone(flight)));
             }
             Some(_) | None => shard.remove(key, flight),
@@ -219,7 +222,8 @@ impl Collapse {
             }
             None
             | Some(
-                FetchResult::Validated(_)
+                FetchResult::Complete(_)
+                | FetchResult::Validated(_)
                 | FetchResult::Stored
                 | FetchResult::Changed
                 | FetchResult::Private
@@ -267,14 +271,11 @@ impl Collapse {
 
 /// Remembers a key until `now` plus `time`, within the limit.
 fn remember(keys: &mut Known, key: &CacheKey, now: Instant, time: Duration) {
-    if keys.len() >= MAX_KNOWN {
-        keys.retain(|_, until| now < *until);
-    }
-    if keys.len() >= MAX_KNOWN
-        && let Some(some) = keys.keys().next().cloned()
-    {
-        // Any key may go: that costs one more round of waiting if it is requested again.
-        keys.remove(&some);
+    if keys.len() >= MAX_KNOWN && !keys.contains_key(key) {
+        // Frees an eighth at once, so that few requests pay for the scan. Any key may go: that costs one more
+        // round of waiting if it is requested again.
+        let mut room = 0..MAX_KNOWN - MAX_KNOWN / 8;
+        keys.retain(|_, until| now < *until && room.next().is_some());
     }
     keys.insert(key.clone(), now + time);
 }

@@ -1,9 +1,10 @@
 //! A fetch: asks an origin ([`crate::fetch::attempts`]), judges the response, and receives the
 //! body.
 //!
-//! [`run`] is the [`task`] of a fetch that clients share. This module does not answer clients.
+//! [`run`] is a fetch that clients share: [`task`] up to its head, then its [`body`]. This module does not answer clients.
 
 pub(crate) mod attempts;
+pub(crate) mod body;
 mod not_storable;
 pub(crate) mod priority;
 pub(crate) mod recall;
@@ -11,34 +12,27 @@ pub(crate) mod request_head;
 pub(crate) mod resume;
 mod span;
 pub(crate) mod task;
+mod upstream_order;
 pub(crate) mod waiting_request;
 
 use std::sync::Arc;
-use std::time::Duration;
 
-use bytes::Bytes;
 use http::{HeaderMap, HeaderName, HeaderValue, Response, StatusCode, header};
-use http_body::{Body as _, Frame};
-use http_body_util::BodyExt;
-use meridian_control_node::http1::writer::{has_content_length, set_content_length};
+use http_body::Body as _;
+use meridian_control_node::http1::writer::set_content_length;
 use meridian_edge_rules::age::age_value;
-use meridian_edge_rules::decide::Forward;
 use meridian_edge_rules::exchange::{Exchange, RequestView, ResponseView};
 use meridian_edge_rules::storable::NotStorable;
 use meridian_edge_rules::stored::StoredHead;
 use meridian_edge_rules::targeted::SURROGATE_CONTROL;
 use meridian_edge_rules::validate::Validators;
-use tokio::time::timeout;
-use tracing::debug;
 
-use crate::collapse::arriving_body::{Flow, Pushed};
-use crate::collapse::flight::{FetchResult, Partial, WaiterGuard};
-use crate::collapse::{Lead, Wanted};
-use crate::error::{BodyError, FetchError};
+use crate::collapse::flight::FetchResult;
+use crate::error::FetchError;
 use crate::fetch::attempts::Answered;
-use crate::fetch::priority::is_covered;
 use crate::fetch::request_head::{Purpose, varies_by_edge};
-use crate::fetch::task::{FetchTask, Received};
+use crate::fetch::task::{Fetch, Received};
+use crate::http::header_kinds::HeaderKinds;
 use crate::purge::epochs::Mark;
 use crate::purge::tags::labels;
 use crate::respond::negotiate::{self, first_forms, will_have_forms};
@@ -50,11 +44,10 @@ use crate::state::Core;
 use crate::state::request_context::RequestContext;
 use crate::store::body::StoredBody;
 use crate::store::encodings::Forms;
-use crate::store::header_lines::{HeaderLines, opened};
+use crate::store::header_lines::opened;
 use crate::store::key::CacheKey;
 use crate::store::not_stored::Reason;
 use crate::store::{Fate, Stored};
-use crate::upstream::Upstream;
 use crate::upstream::body::UpstreamBody;
 use crate::upstream::peer_edges::Child;
 use crate::upstream::shield_response::Fill;
@@ -65,13 +58,10 @@ const SURROGATE: [HeaderName; 3] = [
     HeaderName::from_static("cache-tag"),
     SURROGATE_CONTROL,
 ];
-/// Responses that bodies up to this size share keep their receive buffer: a shared buffer would
-/// cost each small response 32 bytes permanently.
-const SMALL: u64 = 4096;
 
 /// Fetches a whole response: asks upstream, lands the flight, receives the body and stores it.
-pub(crate) async fn run(task: FetchTask) {
-    let received = task.ask(|validated| match validated {
+pub(crate) async fn run(task: Fetch) {
+    let received = task.send_request(|validated| match validated {
         Some(stored) => Purpose::Validate(&stored.head().validators),
         None => Purpose::Store,
     });
@@ -81,9 +71,9 @@ pub(crate) async fn run(task: FetchTask) {
 }
 
 /// Judges a response that is not partial, lands the flight, and receives the body.
-pub(crate) async fn receive(task: &FetchTask, received: Received<'_>) {
+pub(crate) async fn receive(task: &Fetch, received: Received<'_>) {
     let Received { answered: Answered { response, upstream }, validated, times } = received;
-    let FetchTask { context, key, forward, lead } = task;
+    let Fetch { context, key, forward, lead } = task;
     let RequestContext { core, site, client, .. } = context;
     let times = &times;
     let fill = Fill::of(&response);
@@ -133,9 +123,7 @@ pub(crate) async fn receive(task: &FetchTask, received: Received<'_>) {
     if let Some(fill) = fill {
         fill.limit(&mut storable);
     }
-    let request = &client.headers;
-    let goal = Goal { lead, key, request, forward: Some(forward), upstream: &upstream };
-    let stored = receive_and_store(core, site, goal, storable, body, times).await;
+    let stored = task.store_body(&upstream, storable, body, times).await;
     negotiate::prepare(core, site, &client.headers, stored.as_ref());
 }
 
@@ -250,41 +238,12 @@ pub(crate) fn freshened(
     anew.renewing(stored, times.received)
 }
 
-/// A response for a single client, which may be stored while the client reads it.
-pub(crate) struct Keep {
-    pub(crate) lead: Lead,
-    /// The header fields of the request.
-    pub(crate) request: HeaderMap,
-    pub(crate) head: StoredHead,
-    pub(crate) times: Exchange,
-}
-
-impl Keep {
-    /// Starts to store it. The client reads the response through the guard.
-    pub(crate) fn begin(
-        self,
-        core: &Arc<Core>,
-        site: &Arc<Site>,
-        answered: Answered,
-    ) -> WaiterGuard {
-        let guard = self.lead.add_waiter();
-        let (core_, site_) = (Arc::clone(core), Arc::clone(site));
-        drop(core.tasks.spawn(async move {
-            let Self { lead, request, head, times } = self;
-            let Answered { response, upstream } = answered;
-            let (lead, request, upstream) = (&lead, &request, &upstream);
-            let goal = Goal { lead, key: lead.key(), request, forward: None, upstream };
-            receive_and_store(&core_, &site_, goal, head, response.into_body(), &times).await;
-        }));
-        guard
-    }
-}
-
 /// Prepares a head for all clients, and returns the fields that are not for clients.
 pub(crate) fn prepare(site: &Site, head: &mut StoredHead, times: &Exchange) -> HeaderMap {
     let mut surrogate = HeaderMap::new();
+    let kinds = HeaderKinds::classify(&head.headers);
     for name in SURROGATE {
-        if !head.headers.contains_key(&name) {
+        if !kinds.has(HeaderKinds::SURROGATE) || !head.headers.contains_key(&name) {
             continue;
         }
         for value in head.headers.get_all(&name) {
@@ -294,7 +253,7 @@ pub(crate) fn prepare(site: &Site, head: &mut StoredHead, times: &Exchange) -> H
             head.headers.remove(&name);
         }
     }
-    if !head.headers.contains_key(header::DATE) {
+    if !kinds.has(HeaderKinds::DATE) {
         // RFC 9110 §6.6.1: a cache adds a missing Date.
         let date = httpdate::fmt_http_date(times.received.wall);
         if let Ok(date) = HeaderValue::from_str(&date) {
@@ -314,7 +273,10 @@ pub(crate) fn for_client(
     let status = response.status();
     let said = (matched != Matched::NONE)
         .then(|| site.rules.of_response(matched, &site.policy, status, response.headers()));
-    if !site.expose_surrogate_headers && child.is_none() {
+    if !site.expose_surrogate_headers
+        && child.is_none()
+        && HeaderKinds::classify(response.headers()).has(HeaderKinds::SURROGATE)
+    {
         for name in SURROGATE {
             response.headers_mut().remove(name);
         }
@@ -341,123 +303,6 @@ fn set_length(head: &mut StoredHead, length: u64) {
     }
 }
 
-/// How much of a body is still received for the store after the last client has left.
-#[derive(Debug, Clone, Copy)]
-pub(crate) struct Leftover {
-    /// `cache.finish_abandoned`.
-    bytes: u64,
-    /// The time limit for a response head.
-    time: Duration,
-    /// How long a stream may be silent without clients.
-    silence: Duration,
-}
-
-impl Leftover {
-    pub(crate) fn of(core: &Core, upstream: &Upstream) -> Self {
-        let limits = &upstream.limits;
-        let bytes = core.edge.settings().cache.finish_abandoned.get();
-        Self { bytes, time: limits.total, silence: limits.between_bytes }
-    }
-}
-
-/// The destination of a body.
-#[derive(Clone, Copy)]
-pub(crate) struct Goal<'a> {
-    pub(crate) lead: &'a Lead,
-    /// The key in the store.
-    pub(crate) key: &'a CacheKey,
-    /// The header fields of the request.
-    pub(crate) request: &'a HeaderMap,
-    /// The previous stored response, if it matters.
-    pub(crate) forward: Option<&'a Forward<Stored>>,
-    /// The source.
-    pub(crate) upstream: &'a Upstream,
-}
-
-impl Goal<'_> {
-    /// Records an incomplete body. If a stale response may replace it, requests get that for a
-    /// while, since the next fetch would probably fail, too.
-    fn missed(&self, core: &Core, site: &Site, source: BodyError) {
-        let is_covered = self.forward.is_some_and(|forward| is_covered(core, site, forward));
-        let lifetime = site.resilience.failure_ttl;
-        if source.is_of_upstream() && is_covered && !lifetime.is_zero() {
-            let upstream = self.upstream.name.clone();
-            let error = FetchError::HttpResponseIncomplete { upstream, source };
-            self.lead.flight.fail_until(core.mono() + lifetime);
-            self.lead.flight.land(FetchResult::Failed(Arc::new(error)));
-        }
-    }
-}
-
-/// Receives the body while clients read it, and stores it when it is complete.
-pub(crate) async fn receive_and_store(
-    core: &Core,
-    site: &Site,
-    goal: Goal<'_>,
-    mut head: StoredHead,
-    mut body: UpstreamBody,
-    times: &Exchange,
-) -> Option<Stored> {
-    let Goal { lead, key, request, upstream, .. } = goal;
-    // Without a TTL and a validator it is only kept in case of an outage; cameras and logs send `no-cache`.
-    if body.is_stream()
-        && (head.ttl(times.received) > 0 || head.validators.conditions().next().is_some())
-    {
-        body.expect_end(upstream, &head.headers);
-    }
-    let (edge, leftover) = (&core.edge, Leftover::of(core, upstream));
-    let surrogate = prepare(site, &mut head, times);
-    let (length, max_body) = (body.size_hint().exact(), edge.settings().cache.max_body.get());
-    let flow = Flow::new(&edge.memory, max_body, length);
-    let _ending = Ending(&flow);
-    let tags = labels(&edge.epochs, &key.resource(), &surrogate, &head.headers);
-    let has_forms = will_have_forms(site, head.status, &mut head.headers, length);
-    let flow_ = Arc::clone(&flow);
-    let is_settled = length.is_some_and(|length| has_content_length(&head.headers, length))
-        && !head.headers.contains_key(header::TRAILER);
-    let lines = is_settled.then(|| HeaderLines::stored(key.as_str(), &head.headers, &surrogate));
-    let partial =
-        Partial { head, tags, surrogate, flow: flow_, length, part: None, has_forms, lines };
-    let partial = Arc::new(partial);
-    edge.collapse.bring_together(key);
-    lead.flight.land(FetchResult::Shared(Arc::clone(&partial)));
-
-    let ended = pump(core, lead, body, &flow, length, leftover).await;
-    let mut stored = None;
-    match (ended, flow.whole()) {
-        (Ok(()), Some(chunks)) => {
-            let body = StoredBody::kept(&chunks, &edge.memory_files, &edge.memory).await;
-            if body.len() > SMALL {
-                flow.hand_over(body.pieces());
-            }
-            let mark = Mark::new(lead.flight.filled(), partial.tags.clone());
-            let whole = match &partial.lines {
-                Some(lines) => {
-                    let forms = partial.has_forms.then(|| Forms::new(key.clone(), body.clone()));
-                    let head = partial.head.keeping(|_| lines.clone());
-                    Stored::of(head, body, mark).with_forms(forms)
-                }
-                None => whole(site, key, partial.head.clone(), &partial.surrogate, body, mark),
-            };
-            stored = Some(put(core, key, request, whole));
-        }
-        // The next response will be too large as well; lack of memory is temporary.
-        (Ok(()), None) if flow.received() > max_body => {
-            edge.not_stored.note(key, Reason::MAX_BODY, core.mono());
-            edge.collapse.keep_apart(key, core.mono());
-        }
-        (Ok(()), None) => edge.not_stored.note(key, Reason::NO_ROOM, core.mono()),
-        (Err(error), _) => {
-            edge.not_stored.note(key, Reason::INCOMPLETE, core.mono());
-            debug!(%error, %key, "incomplete response body");
-            goal.missed(core, site, error);
-        }
-    }
-    // Readers see the end only now: a client that asks again then finds the stored response.
-    flow.end(ended);
-    stored
-}
-
 /// The stored form of a complete body, with its head and the instructions for surrogates.
 pub(crate) fn whole(
     site: &Site,
@@ -478,91 +323,4 @@ pub(crate) fn put(core: &Core, key: &CacheKey, request: &HeaderMap, whole: Store
     core.edge.store.insert(&whole, request);
     core.estimate(key.as_str(), || whole.weight());
     whole
-}
-
-/// Ends a flow when its task is dropped, so that readers do not wait forever.
-pub(crate) struct Ending<'a>(pub(crate) &'a Flow);
-
-impl Drop for Ending<'_> {
-    fn drop(&mut self) {
-        self.0.end(Err(BodyError::Incomplete)); // has no effect if the flow has already ended
-    }
-}
-
-pub(crate) async fn pump(
-    core: &Core,
-    lead: &Lead,
-    mut body: UpstreamBody,
-    flow: &Flow,
-    length: Option<u64>,
-    leftover: Leftover,
-) -> Result<(), BodyError> {
-    // When the last client left, and the number of bytes at that time.
-    let mut left = None;
-    let mut has_spilled = false;
-    while let Some(frame) = next_frame(lead, &mut body, flow, leftover).await? {
-        let data = match frame.into_data() {
-            Ok(data) => data,
-            Err(frame) => {
-                frame.into_trailers().into_iter().for_each(|fields| flow.set_trailers(fields));
-                continue;
-            }
-        };
-        if flow.push(data) == Pushed::Spilled {
-            if !std::mem::replace(&mut has_spilled, true) {
-                // Requests that cannot join it must not queue behind each other.
-                core.edge.collapse.keep_apart(lead.key(), core.mono());
-            }
-            if !room(lead, flow).await {
-                return Err(BodyError::Abandoned);
-            }
-        }
-        if lead.wanted == Wanted::ByStore || lead.flight.is_awaited() || flow.readers() > 0 {
-            left = None;
-            continue;
-        }
-        let (now, received) = (core.mono(), flow.received());
-        let (since, by_then) = *left.get_or_insert((now, received));
-        let goes_on = match length {
-            Some(length) => length.saturating_sub(received) <= leftover.bytes,
-            None => received - by_then <= leftover.bytes,
-        };
-        let in_time = now.saturating_duration_since(since) <= leftover.time;
-        if !(goes_on && in_time) && flow.abandon() {
-            return Err(BodyError::Abandoned);
-        }
-    }
-    Ok(())
-}
-
-/// The next part of a body. A stream may be silent for long, unless its last client has left.
-async fn next_frame(
-    lead: &Lead,
-    body: &mut UpstreamBody,
-    flow: &Flow,
-    leftover: Leftover,
-) -> Result<Option<Frame<Bytes>>, BodyError> {
-    if !body.is_stream() {
-        return body.frame().await.transpose();
-    }
-    loop {
-        if let Ok(frame) = timeout(leftover.silence, body.frame()).await {
-            return frame.transpose();
-        }
-        if !lead.flight.is_awaited() && flow.readers() == 0 && flow.abandon() {
-            return Err(BodyError::Abandoned);
-        }
-    }
-}
-
-/// Waits for room in a flow with bounded memory. `false`: no client reads it any more.
-async fn room(lead: &Lead, flow: &Flow) -> bool {
-    while !flow.room().await {
-        if lead.flight.is_awaited() {
-            lead.flight.wait_for_departure().await;
-        } else if flow.abandon() {
-            return false;
-        }
-    }
-    true
 }

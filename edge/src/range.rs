@@ -11,7 +11,7 @@ use meridian_config::edge::RangeFill;
 use meridian_edge_rules::decide::{Forward, Fwd};
 use meridian_edge_rules::ranges::{Spec, asked as asked_for};
 
-use crate::http::signed::is_signed;
+use crate::http::header_kinds::HeaderKinds;
 use crate::range::slices::is_here;
 use crate::respond::MAX_RANGES;
 use crate::respond::control_lag_policy::doubts;
@@ -29,6 +29,12 @@ pub(crate) async fn try_serve(
     forward: &Forward<Stored>,
 ) -> RangeOutcome {
     let RequestContext { core, site, client, .. } = context;
+    if !client.kinds.has(HeaderKinds::RANGE)
+        && site.ranges.fill != RangeFill::Slices
+        && forward.validate.is_none()
+    {
+        return RangeOutcome::Whole;
+    }
     let (specs, now) = (asked_for(&client.headers, MAX_RANGES), core.mono());
     if doubts(site, client.matched, now) {
         // Only a complete response can be validated; parts are fetched without the store.
@@ -38,7 +44,7 @@ pub(crate) async fn try_serve(
         };
         return if is_whole { RangeOutcome::Whole } else { RangeOutcome::Pass };
     }
-    if is_signed(&client.headers) && !is_here(core, key, client) {
+    if client.is_signed() && !is_here(core, key, client) {
         return RangeOutcome::Whole; // an added Range field would break the signature
     }
     if forward.why != Fwd::Partial && core.edge.collapse.is_apart(key, now) {

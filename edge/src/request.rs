@@ -4,13 +4,14 @@
 //! - [`admit`] all steps before the lookup in the store: [`reject`], site,
 //!   rules, key
 //! - [`https`] which clients have to use HTTPS, or another connection
-//! - [`fast_path`] writes hits without hyper · [`serve`] answers everything else
+//! - [`fast_path`] writes hits without hyper · [`serve`] answers everything else · [`forward`] misses
 //! - [`unchanged_request`] requests that go upstream unchanged · [`revalidate`] in the background
 //! - [`upgrade`](mod@upgrade) requests for a tunnel
 //! - [`side_effects`] changes of the store by uncached responses · [`span`] what traces record
 
 mod admit;
 pub(crate) mod fast_path;
+mod forward;
 pub(crate) mod handler;
 mod https;
 mod purge_method;

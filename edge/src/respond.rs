@@ -41,7 +41,7 @@ use crate::site::Site;
 use crate::state::Core;
 use crate::store::Stored;
 use crate::store::body::StoredBody;
-use crate::store::header_lines::Fields;
+use crate::store::header_lines::{Fields, HeaderLines};
 use crate::upstream::body::UpstreamBody;
 
 const CACHE_STATUS: HeaderName = HeaderName::from_static("cache-status");
@@ -186,23 +186,44 @@ pub(crate) fn from_partial(
     reuse(request, form, age, status)
 }
 
-/// The head of a response that is still arriving, without its end, for a plain request; `None`: the
-/// client gets a different head than the stored one.
-pub(crate) fn kept_head(
-    partial: &Partial,
+/// Shares a response that arrived complete. As for an arriving one, only its original encoding is used.
+pub(crate) fn from_complete(
     client: &ClientRequest,
+    stored: &Stored,
+    age: Duration,
+    status: &CacheStatus<'_>,
+) -> Response<Body> {
+    let request = RequestView { method: &client.method, headers: &client.headers };
+    let head = stored.head();
+    let form = negotiate::of_arriving(&request, head, stored.forms().is_some());
+    if let (Some(_), StoredBody::One(bytes)) = (&form, stored.body())
+        && let Some(lines) =
+            write_head(client, head, &head.headers, bytes.len().min(SMALL), age, status)
+    {
+        // Sharing its buffer would cost each small cached response 32 bytes.
+        let body = if bytes.len() > SMALL { bytes.clone() } else { Bytes::copy_from_slice(bytes) };
+        return Response::new(Body::whole(body).behind(lines));
+    }
+    let body = Source::Stored(stored.body());
+    reuse(&request, form.map(|Form { head, ranges, .. }| Form { head, body, ranges }), age, status)
+}
+
+/// Writes a head for a plain request, without its end, and with room for `spare` bytes. `None`: the client gets other
+/// headers than the cached ones.
+pub(crate) fn write_head<F>(
+    client: &ClientRequest,
+    head: &StoredHead<F>,
+    lines: &HeaderLines,
+    spare: usize,
     age: Duration,
     status: &CacheStatus<'_>,
 ) -> Option<Vec<u8>> {
-    let lines = partial.lines.as_ref()?;
     // The edge may replace `Alt-Svc`, which it cannot in a head that is written.
-    let is_final = !partial.has_forms && !lines.has(&header::ALT_SVC);
-    if !is_final || !lines.suffice(&partial.head, status, || client.seen_as.is_some()) {
+    let is_final = client.is_plain && !lines.has(&header::ALT_SVC);
+    if !is_final || !lines.suffice(head, status, || client.seen_as.is_some()) {
         return None;
     }
-    let length = partial.length.and_then(|length| usize::try_from(length).ok());
-    let small = length.filter(|length| *length <= SMALL).unwrap_or_default();
-    let mut into = Vec::with_capacity(lines.room() + small);
+    let mut into = Vec::with_capacity(lines.room() + spare);
     lines.begin(&mut into, age.as_secs(), status)?;
     Some(into)
 }

@@ -78,7 +78,7 @@ struct Parts {
     /// Coded forms, if the response may be compressed.
     forms: Option<Box<Forms<StoredBody>>>,
     /// Whether its fields state the length.
-    says_length: bool,
+    has_content_length: bool,
     /// A [`Copied`].
     copied: AtomicU8,
     weight: u32,
@@ -105,12 +105,12 @@ impl Stored {
     }
 
     pub(crate) fn of(mut head: StoredHead<HeaderLines>, body: StoredBody, mark: Mark) -> Self {
-        let says_length = head.headers.has(&CONTENT_LENGTH);
+        let has_content_length = head.headers.has(&CONTENT_LENGTH);
         let fields = share(&mut head) + mark.tags().weight();
         let bytes = OVERHEAD + fields + usize::try_from(body.weight()).unwrap_or(usize::MAX);
         let weight = u32::try_from(bytes).unwrap_or(u32::MAX);
         let copied = AtomicU8::new(Copied::No as u8);
-        Self(Arc::new(Parts { head, body, mark, forms: None, says_length, copied, weight }))
+        Self(Arc::new(Parts { head, body, mark, forms: None, has_content_length, copied, weight }))
     }
 
     /// Adds coded forms. Call it before the response is shared.
@@ -186,7 +186,7 @@ impl Stored {
 
     /// Whether its fields state the length.
     pub(crate) fn has_content_length(&self) -> bool {
-        self.0.says_length
+        self.0.has_content_length
     }
 
     pub(crate) fn surrogate(&self) -> HeaderMap {
@@ -470,7 +470,8 @@ impl Store {
             return;
         }
         self.change(key, |held| {
-            let mut variants = held.map(|held| held.variants().to_vec()).unwrap_or_default();
+            let Some(held) = held else { return Change::Put(Slot::One(stored.clone())) };
+            let mut variants = held.variants().to_vec();
             let vary = &stored.head().vary;
             let base = variants.iter().find(|old| {
                 old.head().vary == *vary && self.purge_state(key, old) != PurgeState::Purged

@@ -5,6 +5,7 @@ use http_body_util::BodyExt;
 use meridian_tests::client::{Client, Reply, get};
 use meridian_tests::edge::EdgeProcess;
 use meridian_tests::origin::{Gate, ScriptedOrigin, Seen, ok, status};
+use meridian_tests::raw_h2::RawH2;
 use meridian_tests::wait::{PATIENCE, eventually};
 use tokio::task::JoinSet;
 
@@ -45,6 +46,35 @@ async fn concurrent_misses_reach_the_origin_once() {
         (edge.metric("edge_requests_in_flight").await == 0.0).then_some(())
     })
     .await;
+}
+
+/// The streams of such a client are not polled, so none of them may drive a shared fetch.
+#[tokio::test]
+async fn an_http2_leader_that_stops_reading_does_not_hold_up_followers() {
+    let origin = ScriptedOrigin::start().await;
+    let gate = Gate::closed();
+    origin.script("/a", ok("body").header("cache-control", "max-age=600").behind(&gate));
+    origin.script("/b", ok("x".repeat(16 << 20)).header("cache-control", "max-age=600"));
+    let edge = EdgeProcess::start(&origin, |_| {}).await;
+    edge.get("/b").await;
+    // With windows of 1 GiB (a setting, then WINDOW_UPDATE) only the socket limits the edge.
+    let mut leader = RawH2::connect(edge.url(), &[0, 4, 0x40, 0, 0, 0]).await;
+    leader.frame(8, 0, 0, &[0x40, 0, 0, 0]).await;
+    for (id, path) in [(1, "/a"), (3, "/b")] {
+        let headers =
+            [(":method", "GET"), (":scheme", "http"), (":authority", "h"), (":path", path)];
+        leader
+            .open(id, &headers.map(|(name, value)| (name.as_bytes(), value.as_bytes())), true)
+            .await;
+    }
+    eventually("the fetch", PATIENCE, async || (origin.count("/a") > 0).then_some(())).await;
+    let followers = crowd(&edge, "/a", 3);
+    waits_for_origin(&edge, 5.0).await;
+    gate.open();
+    for reply in followers.join_all().await {
+        assert!(reply.text() == "body" && reply.cache_status().contains("; collapsed"));
+    }
+    assert!(edge.metric("edge_requests_in_flight").await >= 1.0, "the leader was not cut off");
 }
 
 #[tokio::test]

@@ -233,8 +233,21 @@ fn list_cached() -> Vec<Row> {
     let accepting = || get().header("accept-encoding", "gzip");
     let gzip = cached("200").header("content-encoding", "gzip").header("vary", "Accept-Encoding");
     let gzip = gzip.sized(compress_text());
+    // A body that arrives with its head is cached in one step; any other is shared while it arrives.
+    let of_size = |size| {
+        let response = cached("200").sized(make_body(size));
+        [Exchange::forward(get(), response.clone()), Exchange::hit(get(), response)]
+    };
+    let conditional = Exchange::forward(get().header("if-none-match", "\"v1\""), whole());
     vec![
         Row::new("miss, then hits", hits),
+        Row::new("empty miss", of_size(0)),
+        Row::new("miss within one read", of_size(5_000)),
+        Row::new("miss beyond one read", of_size(17_000)),
+        Row::new(
+            "condition on a miss",
+            [conditional.origin_gets(get()).client_gets(cached("304"))],
+        ),
         Row::new("range on a miss", [range_miss]),
         Row::new("Vary", variants),
         Row::new(

@@ -5,6 +5,7 @@
 //! - The name of the day is ignored, even if it is wrong.
 //! - A two-digit year is the one that is at most 50 years ahead of the time it is read at.
 
+use std::cell::Cell;
 use std::io::Write;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
@@ -134,9 +135,17 @@ pub(crate) fn is_formatted(value: &[u8], time: SystemTime) -> bool {
 }
 
 fn written(time: SystemTime) -> [u8; PREFERRED] {
+    thread_local! {
+        /// Most responses in a row have the same date.
+        static LATEST: Cell<Option<(SystemTime, [u8; PREFERRED])>> = const { Cell::new(None) };
+    }
+    if let Some((_, text)) = LATEST.get().filter(|(known, _)| *known == time) {
+        return text;
+    }
     let mut text = [0; PREFERRED];
     // Each such date has this length.
     drop(write!(text.as_mut_slice(), "{}", httpdate::HttpDate::from(in_range(time))));
+    LATEST.set(Some((time, text)));
     text
 }
 

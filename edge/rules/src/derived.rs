@@ -11,6 +11,7 @@
 //! - A derived tag ends in a checksum of the rest. This distinguishes it from an origin's tag that
 //!   looks similar, even without the stored response.
 
+use std::borrow::Cow;
 use std::collections::HashSet;
 
 use http::header::{
@@ -42,10 +43,12 @@ const DIGESTS: [HeaderName; 4] = [
 ];
 
 /// The media type of a response: its type and subtype in lower case.
-pub fn media_type(headers: &HeaderMap) -> Option<String> {
+pub fn media_type(headers: &HeaderMap) -> Option<Cow<'_, str>> {
     let said = list::only(headers, &CONTENT_TYPE)?.as_bytes();
     let media_type = said.split(|byte| *byte == b';').next().unwrap_or_default().trim_ascii();
-    Some(str::from_utf8(media_type).ok()?.to_ascii_lowercase())
+    let text = str::from_utf8(media_type).ok()?;
+    let has_capitals = media_type.iter().any(u8::is_ascii_uppercase);
+    Some(if has_capitals { text.to_ascii_lowercase().into() } else { text.into() })
 }
 
 /// Whether a response of this [`media_type`] may be coded. Coded, partial and streamed responses

@@ -9,7 +9,10 @@ use crate::list;
 /// node's own fields). `Trailer` stays, because trailers are forwarded (RFC 9110 §6.6.2).
 pub fn remove_hop_by_hop(headers: &mut HeaderMap) {
     let mut ending: Vec<HeaderName> =
-        headers.keys().filter(|name| always_ends(name)).cloned().collect();
+        headers.keys().filter(|name| is_hop_by_hop(name)).cloned().collect();
+    if ending.is_empty() {
+        return;
+    }
     for line in headers.get_all(CONNECTION) {
         let names = list::members(line.as_bytes());
         ending.extend(names.filter_map(|member| HeaderName::from_bytes(member.text).ok()));
@@ -20,7 +23,8 @@ pub fn remove_hop_by_hop(headers: &mut HeaderMap) {
 }
 
 /// Whether a field is never forwarded, whatever `Connection` says.
-fn always_ends(name: &HeaderName) -> bool {
+#[inline]
+pub fn is_hop_by_hop(name: &HeaderName) -> bool {
     matches!(
         name.as_str(),
         "connection"

@@ -23,6 +23,7 @@ use crate::error::FetchError;
 use crate::purge::epochs::{Stamp, Tags};
 use crate::store::Stored;
 use crate::store::header_lines::HeaderLines;
+use crate::store::not_stored::Reason;
 use crate::upstream::body::UpstreamBody;
 
 /// A storable response whose body is still arriving.
@@ -45,7 +46,9 @@ pub(crate) struct Partial {
 /// The result of a fetch.
 #[derive(Debug, Clone)]
 pub(crate) enum FetchResult {
-    /// A response that may be shared; its body may still be arriving.
+    /// A response that arrived complete. It is in the cache, unless a purge has overtaken it.
+    Complete(Stored),
+    /// A response that may be shared while its body arrives.
     Shared(Arc<Partial>),
     /// The stored response, validated (304).
     Validated(Stored),
@@ -75,6 +78,8 @@ pub(crate) struct Flight {
     landed: Notify,
     /// The answer for the leader alone.
     private: Mutex<Option<Response<UpstreamBody>>>,
+    /// Why that is not cached.
+    pub(crate) not_stored: OnceLock<Reason>,
     /// Number of waiters.
     waiting: AtomicUsize,
     /// Notified when a waiter leaves.
@@ -96,6 +101,7 @@ impl Flight {
             result: Mutex::new(None),
             landed: Notify::new(),
             private: Mutex::new(None),
+            not_stored: OnceLock::new(),
             waiting: AtomicUsize::new(0),
             left: Notify::new(),
             fails_until: OnceLock::new(),
@@ -206,6 +212,7 @@ impl Flight {
             }
             Some(
                 FetchResult::Shared(_)
+                | FetchResult::Complete(_)
                 | FetchResult::Validated(_)
                 | FetchResult::Stored
                 | FetchResult::Changed
@@ -224,7 +231,8 @@ impl Flight {
                 self.fails_until.get().is_some_and(|until| now < *until)
             }
             Some(
-                FetchResult::Validated(_)
+                FetchResult::Complete(_)
+                | FetchResult::Validated(_)
                 | FetchResult::Stored
                 | FetchResult::Changed
                 | FetchResult::Private,

@@ -65,7 +65,7 @@ enum Kind {
         now: Box<Kind>,
         rest: Box<dyn Segments>,
     },
-    Upstream(Box<UpstreamBody>),
+    Upstream(UpstreamBody),
     Cut(Cut),
     /// Ends with this error after the earlier bytes are sent.
     Broken(BodyError),
@@ -135,6 +135,15 @@ impl Body {
         self.head.take()
     }
 
+    /// Its bytes, if all are in one piece of memory.
+    pub(crate) fn as_whole(&self) -> Option<&[u8]> {
+        match &self.kind {
+            Kind::Empty => Some(&[]),
+            Kind::Whole(bytes) => Some(bytes),
+            _ => None,
+        }
+    }
+
     /// Whether the already written head has a field of this name.
     pub(crate) fn has_in_head(&self, name: &HeaderName) -> bool {
         self.head.as_ref().is_some_and(|head| has_field(head, name))
@@ -154,7 +163,10 @@ impl Body {
 
     /// A forwarded upstream body.
     pub(crate) fn upstream(body: UpstreamBody) -> Self {
-        Self::of(Kind::Upstream(Box::new(body)))
+        match body {
+            UpstreamBody::Complete(bytes) => Self::whole(bytes),
+            UpstreamBody::Arriving(_) => Self::of(Kind::Upstream(body)),
+        }
     }
 
     /// Keeps places in limits of requests in flight until the response is sent.
@@ -284,7 +296,7 @@ impl Kind {
             })),
             Self::Arriving(arriving) => arriving.poll_frame(context),
             Self::Assembled { left, now, rest } => poll_assembled(left, now, &mut **rest, context),
-            Self::Upstream(body) => Pin::new(body.as_mut()).poll_frame(context),
+            Self::Upstream(body) => Pin::new(body).poll_frame(context),
             Self::Cut(cut) => cut.poll_frame(context),
             Self::Broken(error) => Poll::Ready(Some(Err(*error))),
         }

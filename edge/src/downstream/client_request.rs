@@ -17,8 +17,10 @@ use meridian_edge_rules::target::write_target;
 use crate::downstream::connection::Connection;
 use crate::downstream::inner::Inner;
 use crate::downstream::login::{Login, Sender};
+use crate::http::header_kinds::HeaderKinds;
 use crate::http::host;
 use crate::http::proxy_headers::{PublicUrl, find_real_ip};
+use crate::http::signed::{has_credentials, is_signed};
 use crate::http::unkeyed_input::is_override;
 use crate::purge::seen_as::SeenAs;
 use crate::site::Site;
@@ -184,6 +186,8 @@ pub(crate) struct ClientRequest {
     /// Without the fields that end at this edge. The origin does not see a field that `Connection`
     /// names, so that field must not select a variant either.
     pub(crate) headers: HeaderMap,
+    /// Those of its headers as they arrived.
+    pub(crate) kinds: HeaderKinds,
     /// Host and port as the client wrote them.
     pub(crate) authority: Option<String>,
     pub(crate) version: Version,
@@ -220,15 +224,19 @@ impl ClientRequest {
         let scheme = peer.scheme(&headers);
         // Read as for the cache key, before `Connection` can remove a header.
         let public_url = peer.read_public_url(&headers);
-        let takes_trailers = accepts_trailers(&headers);
+        let kinds = HeaderKinds::classify(&headers);
+        let takes_trailers = kinds.has(HeaderKinds::HOP_BY_HOP) && accepts_trailers(&headers);
         let login = peer.connection.logins.join(peer.sender(), version, &headers);
-        remove_hop_by_hop(&mut headers);
+        if kinds.has(HeaderKinds::HOP_BY_HOP) {
+            remove_hop_by_hop(&mut headers);
+        }
         let mut target = String::with_capacity(64);
         write_target(&mut target, uri.path(), uri.query());
         Self {
             method,
             target,
             headers,
+            kinds,
             authority,
             version,
             takes_trailers,
@@ -276,6 +284,15 @@ impl ClientRequest {
         self.headers.keys().any(is_own) || self.has_override()
     }
 
+    pub(crate) fn has_credentials(&self) -> bool {
+        self.kinds.has(HeaderKinds::CREDENTIALS) && has_credentials(&self.headers)
+    }
+
+    /// Whether its credentials may sign its headers.
+    pub(crate) fn is_signed(&self) -> bool {
+        self.kinds.has(HeaderKinds::CREDENTIALS) && is_signed(&self.headers)
+    }
+
     /// Whether a field overrides a part of the cache key.
     pub(crate) fn has_override(&self) -> bool {
         self.headers.keys().any(|name| is_override(name.as_str()))
@@ -310,7 +327,7 @@ impl ClientRequest {
 
     /// The host that the client used, as far as this edge knows.
     pub(crate) fn effective_host(&self) -> Option<&str> {
-        let host = self.headers.get(X_FORWARDED_HOST).filter(|_| self.trusted);
+        let host = self.trusted.then(|| self.headers.get(X_FORWARDED_HOST)).flatten();
         host.filter(|host| is_authority(host.as_bytes()))
             .and_then(|host| host.to_str().ok())
             .or(self.authority.as_deref())

@@ -1,4 +1,4 @@
-//! Responses to plain requests ([`crate::request::fast_path`]) that are not ready at once, written
+//! Responses to plain requests ([`crate::request::fast_path`]) other than hits, written
 //! without hyper, which would need buffers and a parser for each connection.
 //!
 //! They have the same fields as hyper's responses.
@@ -8,7 +8,7 @@ use std::io;
 use std::pin::Pin;
 use std::task::{Poll, ready};
 
-use http::header::{self, HeaderMap, HeaderValue};
+use http::header::{self, HeaderValue};
 use http::{Response, StatusCode};
 use http_body::Body as _;
 use hyper::ext::ReasonPhrase;
@@ -19,7 +19,8 @@ use tokio::io::AsyncWrite;
 
 use crate::downstream::body::Body;
 use crate::downstream::connection::Connection;
-use crate::downstream::socket::{AtOnce, Watched};
+use crate::downstream::record::Record;
+use crate::downstream::socket::{AtOnce, Rest, Watched, Written};
 use crate::http::header_value_cache;
 use crate::sys::net::Socket;
 
@@ -43,9 +44,12 @@ pub(crate) async fn answer<S: Socket, A: AtOnce>(
         ready!(Pin::new(&mut *watched).poll_flush(context))?;
         watched.poll_leaving(context).map(Err)
     });
-    let response = response.await?;
+    let mut response = response.await?;
     drop(answer);
-    let (mut outgoing, length, is_last) = written(response, connection);
+    let is_last = ends_connection(&response, connection);
+    let (head, length) = write_head(&mut response, connection, is_last);
+    let length = length.map(|length| length + head.len() as u64);
+    let mut outgoing = Outgoing::new(head, response.into_body(), length.is_none().then(Vec::new));
     poll_fn(|context| match outgoing.poll_write(watched, context) {
         Poll::Ready(sent) => Poll::Ready(sent.map_err(|unsent| match unsent {
             Unsent::Refused(error) => error,
@@ -69,61 +73,82 @@ pub(crate) async fn answer<S: Socket, A: AtOnce>(
     Ok(!is_last)
 }
 
-/// The response to an HTTP/1.1 GET without `TE`, as it is sent (RFC 9112 §6.3). Also returns its
-/// length, if known, and whether the connection closes after it.
-fn written(
-    response: Response<Body>,
+/// Writes a small response that is ready, such as a redirect, like a hit. `None`: it needs [`answer`].
+/// `request` is taken only on success.
+pub(crate) fn write_ready(
+    response: &mut Response<Body>,
     connection: &Connection,
-) -> (Outgoing<Body>, Option<u64>, bool) {
-    let (mut head, mut body) = response.into_parts();
-    if let Some(lines) = body.take_head() {
-        return ended(lines, &head.headers, body, connection);
+    request: &mut Record,
+) -> Option<Written> {
+    let length = response.body().as_whole()?.len();
+    if length > SMALL || ends_connection(response, connection) {
+        return None;
     }
-    let (status, fields) = (head.status, &mut head.headers);
-    let closes = fields.get(header::CONNECTION).is_some_and(|said| said == "close");
-    let is_last = closes || connection.is_retiring();
-    if is_last && !closes {
-        fields.insert(header::CONNECTION, HeaderValue::from_static("close"));
-    }
+    let (mut bytes, _) = write_head(response, connection, false);
+    let status = response.status();
+    let body = response.body_mut();
+    bytes.extend_from_slice(body.as_whole().unwrap_or_default());
+    let mut record = body.record.take().map(|record| *record).unwrap_or_default();
+    record.answers(std::mem::take(request), status);
+    Some(
+        Written::new(bytes, Rest::default())
+            .recorded(record, length as u64)
+            .keeping(body.take_places()),
+    )
+}
+
+fn ends_connection(response: &Response<Body>, connection: &Connection) -> bool {
+    connection.is_retiring()
+        || response.headers().get(header::CONNECTION).is_some_and(|value| value == "close")
+}
+
+/// The head of the response to an HTTP/1.1 GET without `TE` (RFC 9112 §6.3), and the length of its body, unless that
+/// is chunked.
+fn write_head(
+    response: &mut Response<Body>,
+    connection: &Connection,
+    is_last: bool,
+) -> (Vec<u8>, Option<u64>) {
+    let body = response.body_mut();
     let length = if body.is_end_stream() { Some(0) } else { body.size_hint().exact() };
+    let mut lines = body.take_head().unwrap_or_else(|| begin_head(response, connection, length));
+    if is_last {
+        response.headers_mut().insert(header::CONNECTION, HeaderValue::from_static("close"));
+    }
+    for (name, value) in response.headers() {
+        write_field(&mut lines, name, value);
+    }
+    lines.extend_from_slice(b"\r\n");
+    (lines, length)
+}
+
+/// Writes the status line and a missing `Date`, and sets the framing headers.
+fn begin_head(
+    response: &mut Response<Body>,
+    connection: &Connection,
+    length: Option<u64>,
+) -> Vec<u8> {
+    let status = response.status();
+    let headers = response.headers_mut();
     match length {
         None => {
-            fields.remove(header::CONTENT_LENGTH);
-            fields.insert(header::TRANSFER_ENCODING, HeaderValue::from_static("chunked"));
+            headers.remove(header::CONTENT_LENGTH);
+            headers.insert(header::TRANSFER_ENCODING, HeaderValue::from_static("chunked"));
         }
         Some(_) if matches!(status, StatusCode::NO_CONTENT | StatusCode::NOT_MODIFIED) => {}
-        Some(length) => set_content_length(fields, length),
+        Some(length) => set_content_length(headers, length),
     }
-    fields.entry(header::DATE).or_insert_with(|| header_value_cache::date(connection.date()));
     let small = length.filter(|length| *length <= SMALL as u64).unwrap_or_default();
-    let room = writer::length(fields) + MORE + usize::try_from(small).unwrap_or_default();
-    let mut lines = Vec::with_capacity(room);
-    let reason = head.extensions.get::<ReasonPhrase>().map(ReasonPhrase::as_bytes);
+    let mut lines = Vec::with_capacity(
+        writer::length(headers) + MORE + usize::try_from(small).unwrap_or_default(),
+    );
+    let reason = response.extensions().get::<ReasonPhrase>().map(ReasonPhrase::as_bytes);
     let reason = reason.or(status.canonical_reason().map(str::as_bytes)).unwrap_or_default();
     for part in [b"HTTP/1.1 ", status.as_str().as_bytes(), b" ", reason, b"\r\n"] {
         lines.extend_from_slice(part);
     }
-    for (name, value) in &head.headers {
-        write_field(&mut lines, name, value);
+    if !response.headers().contains_key(header::DATE) {
+        write_field(&mut lines, &header::DATE, &header_value_cache::date(connection.date()));
     }
-    lines.extend_from_slice(b"\r\n");
-    let (whole, chunks) = (length.map(|length| length + lines.len() as u64), length.is_none());
-    (Outgoing::new(lines, body, chunks.then(Vec::new)), whole, is_last)
-}
-
-/// The same for a head that is written except for `more` fields and its end. Its body has a length.
-fn ended(
-    mut lines: Vec<u8>,
-    more: &HeaderMap,
-    body: Body,
-    connection: &Connection,
-) -> (Outgoing<Body>, Option<u64>, bool) {
-    more.iter().for_each(|(name, value)| write_field(&mut lines, name, value));
-    let is_last = connection.is_retiring();
-    if is_last {
-        write_field(&mut lines, &header::CONNECTION, &HeaderValue::from_static("close"));
-    }
-    lines.extend_from_slice(b"\r\n");
-    let whole = body.size_hint().exact().map(|length| length + lines.len() as u64);
-    (Outgoing::new(lines, body, None), whole, is_last)
+    lines
 }

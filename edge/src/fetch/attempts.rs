@@ -5,11 +5,11 @@
 //! - All attempts and waits share one deadline.
 //! - As long as another attempt is possible, the client has received nothing.
 
-use std::pin::pin;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
+use bytes::Bytes;
 use http::response::Parts;
 use http::{HeaderMap, HeaderName, HeaderValue, Response, StatusCode, Version, header};
 use meridian_control_node::traces::span::Span;
@@ -20,17 +20,18 @@ use meridian_edge_rules::hop_by_hop::remove_hop_by_hop;
 use meridian_edge_rules::time::Now;
 use meridian_edge_rules::validate::Validators;
 use tokio::select;
-use tokio::time::{sleep, timeout};
+use tokio::time::sleep;
 use tracing::debug;
 
 use crate::downstream::client_request::ClientRequest;
-use crate::downstream::login::Login;
 use crate::downstream::tunnel::{Far, is_to};
 use crate::downstream::uncounted::UNCOUNTED;
 use crate::error::{BodyError, FetchError};
 use crate::fetch::priority::{Need, Priority};
 use crate::fetch::request_head::{Purpose, Sender, request_head};
 use crate::fetch::span;
+use crate::fetch::upstream_order::{order_upstreams, pin_key};
+use crate::http::header_kinds::HeaderKinds;
 use crate::http::request_body::RequestBody;
 use crate::http::unkeyed_input::{is_override, vary_by_origin};
 use crate::http::withheld::Withheld;
@@ -43,17 +44,16 @@ use crate::upstream::Upstream;
 use crate::upstream::body::UpstreamBody;
 use crate::upstream::exchange::{Failed, Lease, exchange};
 use crate::upstream::peer_edges::{is_signed, remove_internal};
-use crate::upstream::pin_key::PinKey;
 use crate::upstream::repeat::is_repeatable;
 use crate::upstream::request::{OriginRequest, set};
 use crate::upstream::resilience::bulkhead::{Full, Rank};
-use crate::upstream::resilience::choice::{Candidate, order};
 use crate::upstream::resilience::deadline::Deadline;
 use crate::upstream::resilience::guard::Call;
 use crate::upstream::resilience::permit::Permit;
 use crate::upstream::resilience::retry::{Ended, Next, Tries, next};
+use crate::upstream::resilience::slow_call::CallTimer;
 use crate::upstream::shield_response::Fill;
-use crate::upstream::shields::{Shields, wait_until_abandoned};
+use crate::upstream::shields::wait_until_abandoned;
 
 /// A response head with its unread body.
 pub(crate) struct Answered {
@@ -61,14 +61,14 @@ pub(crate) struct Answered {
     pub(crate) upstream: Arc<Upstream>,
 }
 
-/// Extension of a response: see [`Exchange::is_age_sure`].
+/// Extension of a response from an unknown proxy: see [`Exchange::is_age_sure`].
 #[derive(Debug, Clone, Copy)]
-struct AgeSure;
+struct AgeUnsure;
 
 impl Answered {
     /// The times of the exchange.
     pub(crate) fn times(&self, sent: Now, received: Now) -> Exchange {
-        let is_age_sure = self.response.extensions().get::<AgeSure>().is_some();
+        let is_age_sure = self.response.extensions().get::<AgeUnsure>().is_none();
         Exchange { sent, received, is_age_sure }
     }
 }
@@ -106,7 +106,7 @@ pub(super) async fn try_upstreams(
     let had_body = body.is_of_client();
     let mut body = buffer_body(core, site, body).await?;
     let (is_timed, settings) = (!body.is_of_client(), core.edge.settings.load_full());
-    let order = ordered(core, &settings.shields, site, client, purpose);
+    let order = order_upstreams(core, &settings.shields, site, client, purpose);
     let mut attempts =
         Attempts { core, site, client, withheld, purpose, priority, is_timed, order };
     attempts.skip_disagreeing_shields();
@@ -183,36 +183,6 @@ async fn buffer_body(
     })
 }
 
-/// Shields and origins in the order of the attempts.
-fn ordered<'a>(
-    core: &Core,
-    shields: &'a Shields,
-    site: &'a Site,
-    client: &ClientRequest,
-    purpose: Purpose<'_>,
-) -> Vec<&'a Arc<Upstream>> {
-    let mut origins = origins(core, site, client);
-    if let Some(key) = pin_key(site, client, purpose) {
-        origins.sort_by_key(|origin| !origin.pinned.contains(&key));
-    }
-    // A request from another edge only goes to origins; tunnels and logins do not use shields.
-    let is_direct = client.login.is_some() || matches!(purpose, Purpose::Upgrade(_));
-    if !site.shielded || client.child.is_some() || is_direct {
-        return origins;
-    }
-    let mut order = shields.in_order(&site.name, &client.target, core.mono());
-    order.extend(origins);
-    order
-}
-
-/// The key of the client's pinned connections. A response that others may get never comes over one.
-fn pin_key(site: &Site, client: &ClientRequest, purpose: Purpose<'_>) -> Option<PinKey> {
-    match &client.login {
-        Some(Login::Pinned(owner)) if !purpose.is_shared() => Some(PinKey::new(owner, &site.name)),
-        Some(Login::Pinned(_) | Login::Unpinned) | None => None,
-    }
-}
-
 /// As for any origin. A failed shield is skipped for the next one or the origin, if the request can
 /// be repeated or did not reach the shield.
 fn what_next(upstream: &Upstream, tries: &Tries, ended: Ended<'_>) -> Next {
@@ -227,27 +197,6 @@ fn what_next(upstream: &Upstream, tries: &Tries, ended: Ended<'_>) -> Next {
         }
         Ended::Failed(_) | Ended::Answered(..) => next(&upstream.guard.retry, tries, ended),
     }
-}
-
-/// The origins of `site` in the order of the attempts.
-fn origins<'a>(core: &Core, site: &'a Site, client: &ClientRequest) -> Vec<&'a Arc<Upstream>> {
-    let all = site.origins_for(client.matched);
-    if all.len() < 2 {
-        return all.iter().collect();
-    }
-    let now = core.mono();
-    let candidate = |is_backup, upstream: &Arc<Upstream>| Candidate {
-        is_up: upstream.guard.is_up(now),
-        is_backup,
-        load: upstream.bulkhead.in_flight().saturating_add(upstream.bulkhead.waiting()),
-        latency: upstream.guard.latency(0.5),
-    };
-    let numbered = all.iter().enumerate();
-    let candidates =
-        numbered.map(|(index, upstream)| candidate(index >= site.resilience.own_origins, upstream));
-    let candidates: Vec<_> = candidates.collect();
-    let order = order(&candidates, site.resilience.choice, [rand::random(), rand::random()]);
-    order.into_iter().filter_map(|index| all.get(index)).collect()
 }
 
 impl Attempts<'_> {
@@ -361,7 +310,9 @@ impl Attempts<'_> {
                 upstream.silence.ends(now);
                 if let Some(liveness) = &upstream.guard.liveness {
                     liveness.record_response();
-                    response.body_mut().watch_shield(liveness, can_move);
+                    if let UpstreamBody::Arriving(transfer) = response.body_mut() {
+                        transfer.watch_shield(liveness, can_move);
+                    }
                 }
                 if let Some(call) = call.answered(response.status(), took, now) {
                     response.body_mut().report_to(call, now);
@@ -408,7 +359,7 @@ impl Attempts<'_> {
         // Read after all stamps that the response may get.
         let need = if upstream.is_shield { core.edge.cursors.need() } else { None };
         let mut request = self.request(upstream, body, need.as_ref())?;
-        span::tell(&mut request.fields, self.client, span, self.purpose.is_shared());
+        span::add_trace_headers(&mut request.fields, self.client, span, self.purpose.is_shared());
         let place = match self.place(upstream, rank, since, deadline).await {
             Ok(place) => place,
             Err(Full { limit }) => {
@@ -424,22 +375,16 @@ impl Attempts<'_> {
         let (upload, upload_failed) = (request.body.open_ended(), request.body.watch_failure());
         let (index, tasks) = (core.index, &core.tasks);
         upstream.counters.requests.fetch_add(core.is_counted().into(), Ordering::Relaxed);
-        let mut exchanging =
-            pin!(exchange(upstream, index, place, request, &interims, deadline, tasks));
-        let slow_call = upstream.guard.slow_call();
-        let (response, lease) = match timeout(slow_call, exchanging.as_mut()).await {
-            Ok(exchanged) => exchanged?,
-            Err(_elapsed) => {
-                if is_timed {
-                    call.is_slow(core.mono());
-                }
-                exchanging.await?
-            }
-        };
+        let slow_at = began.checked_add(upstream.guard.slow_call()).filter(|_| is_timed);
+        let mut timer = CallTimer { began, deadline, slow_at, call, clock: &*core.edge.clock };
+        let (response, lease) =
+            exchange(upstream, index, place, request, &interims, &mut timer, tasks).await?;
         let now = core.mono();
         let took = now.saturating_duration_since(began);
-        let mut response = self.received(upstream, response, lease, need.as_ref())?;
-        response.body_mut().upload_failed = upload_failed;
+        let mut response = self.received(upstream, response, lease, need.as_ref(), now)?;
+        if let UpstreamBody::Arriving(transfer) = response.body_mut() {
+            transfer.upload_failed = upload_failed;
+        }
         if let Some(upload) = upload.filter(|_| response.body().is_stream()) {
             upload.make_stream();
         }
@@ -453,6 +398,7 @@ impl Attempts<'_> {
         response: Response<()>,
         lease: Lease,
         need: Option<&Cursor>,
+        now: Instant,
     ) -> Result<Response<UpstreamBody>, FetchError> {
         let core = self.core;
         let fill = self.fill(upstream, response.headers(), need)?;
@@ -470,20 +416,24 @@ impl Attempts<'_> {
             };
         }
         let received = std::mem::replace(&mut head.version, Version::HTTP_11); // RFC 9110 §2.5
-        remove_hop_by_hop(&mut head.headers);
+        let kinds = HeaderKinds::classify(&head.headers);
+        if kinds.has(HeaderKinds::HOP_BY_HOP) {
+            remove_hop_by_hop(&mut head.headers);
+        }
         remove_internal(&mut head.headers);
-        // From the origin itself, or from an edge of this CDN, which sends `Age`.
-        let has_hops = head.headers.contains_key(header::VIA);
-        if fill.is_some() || !(has_hops || head.headers.contains_key(header::AGE)) {
-            head.extensions.insert(AgeSure);
+        // An edge of this CDN sends `Age`; other proxies may not.
+        if fill.is_none() && kinds.has(HeaderKinds::PROXIED) {
+            head.extensions.insert(AgeUnsure);
         }
         self.name_form(&mut head);
-        vary_by_origin(&mut head.headers);
+        if kinds.has(HeaderKinds::CORS) {
+            vary_by_origin(&mut head.headers);
+        }
         core.edge.via.add(&mut head.headers, received);
         if let Some(fill) = fill {
             head.extensions.insert(fill);
         }
-        let body = UpstreamBody::new(lease, upstream, &mut head.headers);
+        let body = UpstreamBody::new(lease, upstream, &mut head.headers, now);
         Ok(Response::from_parts(head, body))
     }
 
@@ -568,6 +518,9 @@ impl Attempts<'_> {
         deadline: Deadline,
     ) -> Result<Permit, Full> {
         let Some(rank) = rank else { return upstream.bulkhead.enter_in_background() };
+        if let Ok(permit) = upstream.bulkhead.enter_now(rank) {
+            return Ok(permit);
+        }
         let entering = upstream.bulkhead.enter(rank);
         let entered = deadline.bound(now, upstream.limits.queue, entering).await;
         entered.unwrap_or_else(|_limit| Err(upstream.bulkhead.full()))
@@ -592,5 +545,5 @@ fn switched(core: &Core, mut head: Parts, far: Far) -> Response<UpstreamBody> {
     }
     head.headers.insert(header::CONNECTION, HeaderValue::from_static("upgrade"));
     head.extensions.insert(far);
-    Response::from_parts(head, UpstreamBody::none())
+    Response::from_parts(head, UpstreamBody::Complete(Bytes::new()))
 }

@@ -7,7 +7,7 @@ use meridian_edge_rules::storable::NotStorable;
 use meridian_edge_rules::time::Now;
 
 use crate::collapse::flight::FetchResult;
-use crate::fetch::task::FetchTask;
+use crate::fetch::task::Fetch;
 use crate::store::not_stored::Reason;
 use crate::upstream::Upstream;
 use crate::upstream::body::UpstreamBody;
@@ -24,26 +24,26 @@ pub(crate) fn reason(by: Option<NotStorable>, refused: bool, too_large: Option<R
 
 /// Gives a response of unknown age at the shield to the leader only. The next one may have a known
 /// age, so later requests still share fetches.
-pub(crate) fn leave_unknown(task: &FetchTask, mut response: Response<UpstreamBody>, received: Now) {
-    let FetchTask { context, key, lead, .. } = task;
+pub(crate) fn leave_unknown(task: &Fetch, response: Response<UpstreamBody>, received: Now) {
+    let Fetch { context, key, lead, .. } = task;
     context.core.edge.not_stored.note(key, Reason::UNKNOWN_AGE, received.mono);
-    response.extensions_mut().insert(Reason::UNKNOWN_AGE);
+    let _first = lead.flight.not_stored.set(Reason::UNKNOWN_AGE);
     lead.flight.leave(response);
     lead.flight.land(FetchResult::Private);
 }
 
 /// Gives a response that is not stored for this reason to the leader only.
 pub(crate) fn leave(
-    task: &FetchTask,
+    task: &Fetch,
     upstream: &Upstream,
-    mut response: Response<UpstreamBody>,
+    response: Response<UpstreamBody>,
     why: Reason,
     received: Now,
 ) {
-    let FetchTask { context, key, lead, .. } = task;
+    let Fetch { context, key, lead, .. } = task;
     let edge = &context.core.edge;
     edge.not_stored.note(key, why, received.mono);
-    response.extensions_mut().insert(why);
+    let _first = lead.flight.not_stored.set(why);
     let status = response.status();
     lead.flight.leave(response);
     if status.is_server_error() {

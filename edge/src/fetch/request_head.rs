@@ -22,9 +22,8 @@ use crate::error::FetchError;
 use crate::http::host::folded;
 use crate::http::proxy_headers::X_REAL_IP;
 use crate::http::request_body::RequestBody;
-use crate::http::signed::{is_signed, keeps_codings};
-use crate::http::unkeyed_input::SENSITIVE;
-use crate::http::unkeyed_input::{is_claim, is_override};
+use crate::http::signed::keeps_codings;
+use crate::http::unkeyed_input::{SENSITIVE, is_claim, is_override};
 use crate::http::via::{OwnLoop, Via};
 use crate::http::withheld::Withheld;
 use crate::upstream::Upstream;
@@ -148,12 +147,12 @@ pub(crate) fn request_head(
         .filter(|(name, _)| !(ends_here(name) || is_shared && is_left_out(name)));
     fields.extend(own.map(|(name, value)| (name.clone(), value.clone())));
     join_cookies(&mut fields);
-    if is_shared && !keeps_codings(&client.headers) {
+    if is_shared && !(client.has_credentials() && keeps_codings(&client.headers)) {
         // In the same encodings that are used to judge `Vary`.
         let codings = Codings::of(&client.headers).token();
         set(&mut fields, &header::ACCEPT_ENCODING, HeaderValue::from_static(codings));
     }
-    if !is_shared && !is_signed(&client.headers) {
+    if !is_shared && !client.is_signed() {
         name_forms(&mut fields, &client.method, &client.headers);
     }
     match purpose {
@@ -183,9 +182,9 @@ pub(crate) fn request_head(
 /// Origins expect one `Cookie` header (RFC 6265 §5.4), but HTTP/1.1 clients and withheld cookies may add more.
 fn join_cookies(fields: &mut FieldLines) {
     let crumbs = fields.iter().filter(|(name, _)| *name == header::COOKIE);
-    let crumbs: Vec<&[u8]> = crumbs.map(|(_, value)| value.as_bytes()).collect();
-    if crumbs.len() > 1
-        && let Ok(joined) = HeaderValue::from_bytes(&crumbs.join(&b"; "[..]))
+    let crumbs = crumbs.map(|(_, value)| value.as_bytes());
+    if crumbs.clone().count() > 1
+        && let Ok(joined) = HeaderValue::from_bytes(&crumbs.collect::<Vec<_>>().join(&b"; "[..]))
     {
         set(fields, &header::COOKIE, joined);
     }

@@ -13,7 +13,6 @@ use crate::fetch::attempts::{Answered, try_upstreams};
 use crate::fetch::priority::Priority;
 use crate::fetch::request_head::{Condition, Purpose};
 use crate::http::request_body::RequestBody;
-use crate::http::signed::is_signed;
 use crate::state::request_context::RequestContext;
 use crate::upstream::body::UpstreamBody;
 use crate::upstream::repeat::is_repeatable;
@@ -28,14 +27,15 @@ pub(crate) async fn send_upstream(
     let has_body = !matches!(body, RequestBody::Empty);
     let mut answered = try_upstreams(context, body, purpose, priority).await?;
     let (client, response) = (&context.client, &mut answered.response);
-    if response.body().is_watched()
+    if matches!(response.body(), UpstreamBody::Arriving(transfer) if transfer.is_watched())
         && client.method == Method::GET
         && !has_body
         && (purpose.is_shared() || is_repeatable(&client.method, client.headers.keys()))
         && let Some(remainder) = Remainder::of(response.status(), response.headers())
+        && let UpstreamBody::Arriving(transfer) = response.body_mut()
     {
         let refetch = build_refetch(context.clone(), purpose.is_shared());
-        response.body_mut().allow_resume(remainder, refetch);
+        transfer.allow_resume(remainder, refetch);
     }
     Ok(answered)
 }
@@ -43,7 +43,7 @@ pub(crate) async fn send_upstream(
 fn build_refetch(context: RequestContext, is_shared: bool) -> Refetch<UpstreamBody> {
     Box::new(move |range: HeaderValue| {
         Box::pin(async move {
-            let purpose = match (is_shared, is_signed(&context.client.headers)) {
+            let purpose = match (is_shared, context.client.is_signed()) {
                 (true, false) => Purpose::Part(&range, Condition::Always),
                 (true, true) => Purpose::Store, // an added `Range` would break the signature
                 (false, _) => Purpose::Pass,

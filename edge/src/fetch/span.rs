@@ -9,7 +9,6 @@ use meridian_control_node::traces::tracer;
 
 use crate::downstream::client_request::ClientRequest;
 use crate::error::FetchError;
-use crate::http::signed::is_signed;
 use crate::upstream::Upstream;
 use crate::upstream::request::{FieldLines, remove, set};
 
@@ -20,7 +19,7 @@ pub(super) fn begin(
     earlier: u32,
 ) -> Option<Span> {
     let tracer = tracer()?;
-    if is_signed(&client.headers) {
+    if client.is_signed() {
         return None; // nothing may tell the upstream of the span
     }
     let mut span = tracer.call(TraceContext::of(&client.headers)?)?;
@@ -48,16 +47,18 @@ pub(super) fn end(span: Option<Span>, outcome: Result<StatusCode, &FetchError>) 
     }
 }
 
-/// Tells an upstream to which trace a request belongs. `is_shared`: other clients may get the response, so it must
+/// Names the trace that a request belongs to. `is_shared`: other clients may get the response, so it must
 /// not depend on what one of them has written.
-pub(super) fn tell(
+pub(super) fn add_trace_headers(
     fields: &mut FieldLines,
     client: &ClientRequest,
     span: Option<&Span>,
     is_shared: bool,
 ) {
     let takes_part = tracer().is_some();
-    if !(is_shared || takes_part) || is_signed(&client.headers) {
+    let has_trace =
+        || fields.iter().any(|(name, _)| matches!(name.as_str(), "traceparent" | "tracestate"));
+    if !(takes_part || is_shared && has_trace()) || client.is_signed() {
         return; // the fields of the client, unchanged
     }
     let named = match span {

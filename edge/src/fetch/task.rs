@@ -15,14 +15,13 @@ use crate::fetch::priority::Priority;
 use crate::fetch::request_head::Purpose;
 use crate::fetch::resume::send_upstream;
 use crate::http::request_body::RequestBody;
-use crate::http::signed::is_signed;
 use crate::purge::epochs::PurgeState;
 use crate::state::request_context::RequestContext;
 use crate::store::Stored;
 use crate::store::key::CacheKey;
 
 /// A fetch that clients may share.
-pub(crate) struct FetchTask {
+pub(crate) struct Fetch {
     /// From the request that started it.
     pub(crate) context: RequestContext,
     /// The key of the whole response, even if only a range is fetched.
@@ -39,10 +38,10 @@ pub(crate) struct Received<'t> {
     pub(crate) times: Exchange,
 }
 
-impl FetchTask {
+impl Fetch {
     /// Asks upstream, with the validators of the stored response if there is one. If a 304 confirms
     /// a different response, asks again without validators. `None`: the fetch has failed.
-    pub(crate) async fn ask<'t>(
+    pub(crate) async fn send_request<'t>(
         &'t self,
         purpose: impl Fn(Option<&'t Stored>) -> Purpose<'t> + Send + Sync,
     ) -> Option<Received<'t>> {
@@ -51,7 +50,7 @@ impl FetchTask {
         // Read after the flight has taken its stamp.
         let sent = core.now();
         let mut validated = self.forward.validate.as_ref().filter(|stored| {
-            let takes_conditions = client.method == Method::GET && !is_signed(&client.headers);
+            let takes_conditions = client.method == Method::GET && !client.is_signed();
             // A 304 would restore a response that was purged since the lookup.
             let standing = core.edge.store.purge_state(self.key.as_str(), stored);
             takes_conditions && standing != PurgeState::Purged

@@ -2,6 +2,7 @@
 //! an error, or nothing.
 
 use std::pin::pin;
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use http::{Response, StatusCode, header};
@@ -13,9 +14,10 @@ use meridian_edge_rules::reusable::{
 };
 use meridian_edge_rules::time::Now;
 use meridian_edge_rules::validate::has_range_condition;
-use tokio::time::timeout;
+use tokio::time::{timeout, timeout_at};
 
-use crate::collapse::flight::{FetchResult, Flight, WaiterGuard};
+use crate::collapse::flight::{FetchResult, Flight, Partial, WaiterGuard};
+use crate::collapse::own_fetch::OwnFetch;
 use crate::downstream::body::Body;
 use crate::error::FetchError;
 use crate::fetch;
@@ -28,7 +30,6 @@ use crate::site::outcome::Outcome;
 use crate::state::request_context::RequestContext;
 use crate::store::Stored;
 use crate::store::key::CacheKey;
-use crate::store::not_stored::Reason;
 use crate::upstream::stale_patience::Silent;
 
 /// The reason for a stale response: the origin takes too long.
@@ -90,6 +91,18 @@ impl Waiter<'_> {
             return Some(response);
         }
         self.land(guard, result)
+    }
+
+    /// The same for a leader that polls its `own` fetch.
+    pub(crate) async fn take_own(
+        &self,
+        guard: &WaiterGuard,
+        own: OwnFetch<'_>,
+    ) -> Option<Response<Body>> {
+        match in_time(self.context, own.run_until_landed(guard)).await {
+            Ok(result) => self.land(guard, result),
+            Err(error) => self.land(guard, FetchResult::Failed(Arc::new(error))),
+        }
     }
 
     /// The result of `flight`. If the client's patience ends first, returns a stale response
@@ -185,37 +198,8 @@ impl Waiter<'_> {
     /// The response for this request; `None` if the result is not for it.
     pub(crate) fn land(&self, flight: &Flight, result: FetchResult) -> Option<Response<Body>> {
         match result {
-            FetchResult::Shared(partial) => {
-                if !flight.answers(&partial.head.vary, &self.context.client.headers, self.forward)
-                    || !self.may_share(flight, &partial.tags)
-                {
-                    return None;
-                }
-                let reader = partial.flow.read()?;
-                let now = self.context.core.now();
-                let status = CacheStatus {
-                    fwd_status: Some(match partial.part {
-                        Some(_) => StatusCode::PARTIAL_CONTENT,
-                        None => partial.head.status,
-                    }),
-                    ttl: Some(partial.head.ttl(now)),
-                    stored: true, // also for followers: they got this response
-                    ..self.status()
-                };
-                let age = partial.head.current_age(now);
-                let (request, client) = (self.context.view(), &*self.context.client);
-                let head =
-                    client.is_plain.then(|| respond::kept_head(&partial, client, age, &status));
-                let mut response = match head.flatten() {
-                    Some(head) => {
-                        Response::new(Body::arriving(reader, partial.length, None).behind(head))
-                    }
-                    None => respond::from_partial(&request, &partial, reader, age, &status),
-                };
-                let child = self.context.client.child.as_deref();
-                shield_headers::of_partial(child, &partial, &mut response);
-                Some(self.counted(response))
-            }
+            FetchResult::Complete(stored) => self.serve_complete(flight, &stored),
+            FetchResult::Shared(partial) => self.serve_arriving(flight, &partial),
             FetchResult::Validated(stored) => {
                 if !flight.answers(&stored.head().vary, &self.context.client.headers, self.forward)
                     || !respond::suffices(&self.context.view(), &stored)
@@ -247,6 +231,57 @@ impl Waiter<'_> {
                 self.instead_of(&error).or_else(|| Some(self.failed(&error)))
             }
         }
+    }
+
+    fn serve_arriving(&self, flight: &Flight, partial: &Partial) -> Option<Response<Body>> {
+        if !flight.answers(&partial.head.vary, &self.context.client.headers, self.forward)
+            || !self.may_share(flight, &partial.tags)
+        {
+            return None;
+        }
+        let reader = partial.flow.read()?;
+        let now = self.context.core.now();
+        let status = CacheStatus {
+            fwd_status: Some(match partial.part {
+                Some(_) => StatusCode::PARTIAL_CONTENT,
+                None => partial.head.status,
+            }),
+            ttl: Some(partial.head.ttl(now)),
+            stored: true, // also for followers: they got this response
+            ..self.status()
+        };
+        let age = partial.head.current_age(now);
+        let (request, client) = (self.context.view(), &*self.context.client);
+        let lines = partial.lines.as_ref().filter(|_| !partial.has_forms);
+        let head =
+            lines.map(|lines| respond::write_head(client, &partial.head, lines, 0, age, &status));
+        let mut response = match head.flatten() {
+            Some(head) => Response::new(Body::arriving(reader, partial.length, None).behind(head)),
+            None => respond::from_partial(&request, partial, reader, age, &status),
+        };
+        if let Some(child) = &client.child {
+            shield_headers::of_fetched(child, &partial.head, &partial.surrogate, &mut response);
+        }
+        Some(self.counted(response))
+    }
+
+    fn serve_complete(&self, flight: &Flight, stored: &Stored) -> Option<Response<Body>> {
+        let RequestContext { core, client, .. } = self.context;
+        let head = stored.head();
+        if !flight.answers(&head.vary, &client.headers, self.forward)
+            || !self.may_share(flight, stored.mark().tags())
+        {
+            return None;
+        }
+        let age = head.current_age(core.now());
+        let ttl = Some(head.ttl_at(age));
+        let status =
+            CacheStatus { fwd_status: Some(head.status), ttl, stored: true, ..self.status() };
+        let mut response = respond::from_complete(client, stored, age, &status);
+        if let Some(child) = &client.child {
+            shield_headers::of_fetched(child, head, &stored.surrogate(), &mut response);
+        }
+        Some(self.counted(response))
     }
 
     /// Whether the fetch started after every matching purge that was applied before this request
@@ -295,7 +330,7 @@ impl Waiter<'_> {
         if is_of_range && has_range_condition(request.method, request.headers) {
             return None; // the origin has not seen the client's conditions
         }
-        let why = response.extensions().get::<Reason>().map(|why| why.0);
+        let why = flight.not_stored.get().map(|why| why.0);
         let code = Some(response.status());
         let detail = why.or(self.lag_policy.detail());
         let status = CacheStatus { fwd_status: code, detail, ..self.status() };
@@ -383,13 +418,12 @@ pub(crate) async fn in_time<T>(
     context: &RequestContext,
     waiting: impl Future<Output = T>,
 ) -> Result<T, FetchError> {
-    let RequestContext { core, site, client, .. } = context;
+    let RequestContext { site, client, .. } = context;
     let Some(origin) = site.origins_for(client.matched).first() else { return Ok(waiting.await) };
     let limit = origin.limits.total.min(site.resilience.total);
     let end = client.since + (limit + GRACE).min(client.time());
     let limit = limit.min(client.time());
-    let left = end.saturating_duration_since(core.mono());
-    timeout(left, waiting).await.map_err(|_elapsed| {
+    timeout_at(end.into(), waiting).await.map_err(|_elapsed| {
         let upstream = origin.name.clone();
         FetchError::HttpResponseTimeout { upstream, limit }
     })

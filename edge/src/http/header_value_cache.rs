@@ -7,6 +7,7 @@
 //! - A cached value equals a newly formatted one.
 
 use std::cell::RefCell;
+use std::fmt::Write as _;
 use std::time::{SystemTime, UNIX_EPOCH};
 
 use bytes::Bytes;
@@ -95,7 +96,11 @@ pub(crate) fn with_cache_status<T>(
     status: &CacheStatus<'_>,
     take: impl FnOnce(&HeaderValue) -> T,
 ) -> Option<T> {
-    let format = || HeaderValue::from_maybe_shared(Bytes::from(status.to_string())).ok();
+    let format = || {
+        let mut text = String::with_capacity(128);
+        write!(text, "{status}").ok()?;
+        HeaderValue::from_str(&text).ok()
+    };
     let Some(ttl) = status.ttl else { return format().as_ref().map(take) };
     let plain = CacheStatus { cache: status.cache, ttl: status.ttl, ..CacheStatus::default() };
     let hit = CacheStatus { hit: true, ..plain };

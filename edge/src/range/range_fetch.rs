@@ -26,10 +26,11 @@ use crate::collapse::flight::{FetchResult, Partial, WaiterGuard};
 use crate::collapse::shared_fetch::{Found, SharedFetch, join_or_lead};
 use crate::collapse::{Lead, Role};
 use crate::fetch::attempts::Answered;
+use crate::fetch::body::{Ending, pump};
 use crate::fetch::request_head::{Condition, Purpose, varies_by_edge};
-use crate::fetch::task::FetchTask;
+use crate::fetch::task::Fetch;
 use crate::fetch::waiting_request::Waiter;
-use crate::fetch::{self, Ending, Goal, Leftover, Update};
+use crate::fetch::{self, Update};
 use crate::purge::epochs::{Demand, Mark};
 use crate::purge::tags::{self, labels};
 use crate::respond::control_lag_policy::UNRESTRICTED;
@@ -43,6 +44,7 @@ use crate::store::Stored;
 use crate::store::body::{Rope, StoredBody};
 use crate::store::header_lines::{Fields as _, opened};
 use crate::store::key::CacheKey;
+use crate::upstream::Upstream;
 use crate::upstream::body::UpstreamBody;
 use crate::upstream::shield_response::Fill;
 
@@ -96,7 +98,7 @@ impl SharedFetch for RangeRequest<'_> {
 
     fn start(&mut self, lead: Lead) {
         let (context, key) = (self.context.clone(), self.key.clone());
-        let task = FetchTask { context, key, forward: self.forward.clone(), lead };
+        let task = Fetch { context, key, forward: self.forward.clone(), lead };
         drop(self.context.core.tasks.spawn(RangeFetch(task).run(self.spec)));
     }
 
@@ -111,12 +113,12 @@ impl SharedFetch for RangeRequest<'_> {
 }
 
 /// The task of one fetch.
-struct RangeFetch(FetchTask);
+struct RangeFetch(Fetch);
 
 impl RangeFetch {
     async fn run(self, spec: Spec) {
         let Ok(range) = HeaderValue::from_str(&format!("bytes={spec}")) else { return };
-        let received = self.0.ask(|validated| {
+        let received = self.0.send_request(|validated| {
             let condition = validated
                 .map_or(Condition::Always, |stored| Condition::Other(&stored.head().validators));
             Purpose::Part(&range, condition)
@@ -139,7 +141,7 @@ impl RangeFetch {
     }
 
     async fn receive_and_store(&self, answered: Answered, times: &Exchange) {
-        let FetchTask { context, key, forward, lead } = &self.0;
+        let Fetch { context, key, lead, .. } = &self.0;
         let RequestContext { core, site, client, .. } = context;
         let Answered { response, upstream } = answered;
         let fill = Fill::of(&response);
@@ -171,25 +173,22 @@ impl RangeFetch {
         }
         let body = response.into_body();
         if of.is_whole() && body.size_hint().exact() == Some(of.complete_length) {
-            let (request, forward) = (&client.headers, Some(forward));
-            let goal = Goal { lead, key, request, forward, upstream: &upstream };
-            fetch::receive_and_store(core, site, goal, head, body, times).await;
+            self.0.store_body(&upstream, head, body, times).await;
             return;
         }
-        let leftover = Leftover::of(core, &upstream);
-        self.bring_in_part(of, head, &fields, body, times, leftover).await;
+        self.receive_part(of, head, &fields, body, times, &upstream).await;
     }
 
-    async fn bring_in_part(
+    async fn receive_part(
         &self,
         of: ContentRange,
         mut head: StoredHead,
         fields: &HeaderMap,
         body: UpstreamBody,
         times: &Exchange,
-        leftover: Leftover,
+        upstream: &Upstream,
     ) {
-        let FetchTask { context, key, lead, .. } = &self.0;
+        let Fetch { context, key, lead, .. } = &self.0;
         let RequestContext { core, site, client, .. } = context;
         let edge = &core.edge;
         let surrogate = fetch::prepare(site, &mut head, times);
@@ -214,7 +213,7 @@ impl RangeFetch {
         let partial = Arc::new(partial);
         lead.flight.land(FetchResult::Shared(Arc::clone(&partial)));
 
-        let ended = fetch::pump(core, lead, body, &flow, length, leftover).await;
+        let ended = pump(core, lead, body, &flow, length, upstream).await;
         match (ended, flow.whole(), self.arrived(of, flow.received())) {
             (Ok(()), Some(chunks), Some(of)) => {
                 let content = compacted(core, &flow, &chunks).await;
@@ -254,7 +253,7 @@ impl RangeFetch {
         content: Rope,
         times: &Exchange,
     ) -> Option<Stored> {
-        let FetchTask { context, key, .. } = &self.0;
+        let Fetch { context, key, .. } = &self.0;
         let RequestContext { core, site, client, .. } = context;
         let edge = &core.edge;
         if !may_combine(&old.head().validators, &new.head().validators) {

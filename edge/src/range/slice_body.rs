@@ -26,7 +26,7 @@ use crate::downstream::body::{Segment, Segments};
 use crate::downstream::from_disk::FromDisk;
 use crate::error::{BodyError, FetchError};
 use crate::fetch::recall;
-use crate::fetch::task::FetchTask;
+use crate::fetch::task::Fetch;
 use crate::fetch::waiting_request::in_time;
 use crate::purge::epochs::Demand;
 use crate::range::slice_fetch::{SliceFetch, Slicing};
@@ -165,7 +165,7 @@ impl SharedFetch for SliceRequest<'_> {
     fn start(&mut self, lead: Lead) {
         let Object { context, key, .. } = self.object;
         let (forward, tasks) = (missing(None), &context.core.tasks);
-        let task = FetchTask { context: context.clone(), key: key.clone(), forward, lead };
+        let task = Fetch { context: context.clone(), key: key.clone(), forward, lead };
         drop(tasks.spawn(SliceFetch(task).run(self.slicing.clone())));
     }
 
@@ -187,7 +187,10 @@ impl SharedFetch for SliceRequest<'_> {
                 let error = FetchError::SharedFailure { upstream, status };
                 Some(Err(Broken::Failed(Arc::new(error))))
             }
-            FetchResult::Validated(_) | FetchResult::Stored | FetchResult::Private => None,
+            FetchResult::Complete(_)
+            | FetchResult::Validated(_)
+            | FetchResult::Stored
+            | FetchResult::Private => None,
         }
     }
 }

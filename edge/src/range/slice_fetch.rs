@@ -11,10 +11,11 @@ use tracing::debug;
 
 use crate::collapse::arriving_body::Flow;
 use crate::collapse::flight::{FetchResult, Partial};
+use crate::fetch;
 use crate::fetch::attempts::Answered;
+use crate::fetch::body::{Ending, pump};
 use crate::fetch::request_head::{Condition, Purpose, varies_by_edge};
-use crate::fetch::task::FetchTask;
-use crate::fetch::{self, Ending, Goal, Leftover};
+use crate::fetch::task::Fetch;
 use crate::purge::epochs::Mark;
 use crate::purge::tags::labels;
 use crate::site::evaluate;
@@ -22,6 +23,7 @@ use crate::state::request_context::RequestContext;
 use crate::store::Stored;
 use crate::store::body::StoredBody;
 use crate::store::key::CacheKey;
+use crate::upstream::Upstream;
 use crate::upstream::body::UpstreamBody;
 use crate::upstream::shield_response::Fill;
 
@@ -53,7 +55,7 @@ impl Slicing {
 }
 
 /// The task of one fetch, with the key of the object.
-pub(crate) struct SliceFetch(pub(crate) FetchTask);
+pub(crate) struct SliceFetch(pub(crate) Fetch);
 
 impl SliceFetch {
     /// Requests the slice, lands the flight, reads the body and stores it.
@@ -61,7 +63,7 @@ impl SliceFetch {
         let length = slicing.of.as_ref().map(|stored| stored.body().len());
         let text = format!("bytes={}-{}", slicing.first(), slicing.last(length));
         let Ok(range) = HeaderValue::from_str(&text) else { return };
-        let received = self.0.ask(|validated| {
+        let received = self.0.send_request(|validated| {
             let condition = match (&slicing.of, validated) {
                 (Some(of), _) => Condition::Same(&of.head().validators),
                 (None, Some(stored)) => Condition::Other(&stored.head().validators),
@@ -88,14 +90,14 @@ impl SliceFetch {
 
     /// The origin no longer has this slice of the object.
     fn changed(&self, of: &Stored) {
-        let FetchTask { context, key, lead, .. } = &self.0;
+        let Fetch { context, key, lead, .. } = &self.0;
         context.core.edge.store.forget_parts(key, of);
         lead.flight.land(FetchResult::Changed);
     }
 
     async fn receive_and_store(&self, slicing: &Slicing, answered: Answered, times: &Exchange) {
-        let FetchTask { context, key, forward, lead } = &self.0;
-        let RequestContext { core, site, client, .. } = context;
+        let Fetch { context, key, lead, .. } = &self.0;
+        let core = &context.core;
         let Answered { response, upstream } = answered;
         let fill = Fill::of(&response);
         if let Some(fill) = fill {
@@ -117,9 +119,7 @@ impl SliceFetch {
                 }
             }
             None if of.is_whole() => {
-                let (request, forward) = (&client.headers, Some(forward));
-                let goal = Goal { lead, key, request, forward, upstream: &upstream };
-                fetch::receive_and_store(core, site, goal, head, body, times).await;
+                self.0.store_body(&upstream, head, body, times).await;
                 return;
             }
             None if if_range(&head.validators).is_none() || varies_by_edge(&fields) => {
@@ -129,8 +129,7 @@ impl SliceFetch {
             }
             None => {}
         }
-        let leftover = Leftover::of(core, &upstream);
-        self.bring_in_slice(slicing, of, head, body, times, leftover).await;
+        self.receive_slice(slicing, of, head, body, times, &upstream).await;
     }
 
     /// The received part, the fields and the head of the object, if the part is the requested one
@@ -162,23 +161,23 @@ impl SliceFetch {
         match &slicing.of {
             Some(of) => self.changed(of),
             None => {
-                let FetchTask { context: RequestContext { core, .. }, key, lead, .. } = &self.0;
+                let Fetch { context: RequestContext { core, .. }, key, lead, .. } = &self.0;
                 core.edge.collapse.keep_apart(key, core.mono());
                 lead.flight.land(FetchResult::Private);
             }
         }
     }
 
-    async fn bring_in_slice(
+    async fn receive_slice(
         &self,
         slicing: &Slicing,
         of: ContentRange,
         mut head: StoredHead,
         body: UpstreamBody,
         times: &Exchange,
-        leftover: Leftover,
+        upstream: &Upstream,
     ) {
-        let FetchTask { context, key, lead, .. } = &self.0;
+        let Fetch { context, key, lead, .. } = &self.0;
         let RequestContext { core, site, client, .. } = context;
         let edge = &core.edge;
         let surrogate = fetch::prepare(site, &mut head, times);
@@ -208,7 +207,7 @@ impl SliceFetch {
         }
         lead.flight.land(FetchResult::Shared(Arc::new(partial)));
 
-        let ended = fetch::pump(core, lead, body, &flow, length, leftover).await;
+        let ended = pump(core, lead, body, &flow, length, upstream).await;
         let ended = ended.and_then(|()| flow.is_of(of.range.length()));
         match (ended, flow.whole()) {
             (Ok(()), Some(chunks)) => {

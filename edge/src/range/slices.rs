@@ -30,7 +30,7 @@ use crate::collapse::{Lead, Role};
 use crate::downstream::body::Body;
 use crate::downstream::client_request::ClientRequest;
 use crate::error::FetchError;
-use crate::fetch::task::FetchTask;
+use crate::fetch::task::Fetch;
 use crate::fetch::waiting_request::Waiter;
 use crate::purge::epochs::{Demand, Mark, PurgeState};
 use crate::range::slice_body::{Assembly, Broken, Object};
@@ -168,7 +168,7 @@ impl SharedFetch for FirstSlice<'_> {
     fn start(&mut self, lead: Lead) {
         let (context, key) = (self.request.context.clone(), self.request.key.clone());
         let tasks = context.core.tasks.clone();
-        let task = FetchTask { context, key, forward: self.forward.clone(), lead };
+        let task = Fetch { context, key, forward: self.forward.clone(), lead };
         drop(tasks.spawn(SliceFetch(task).run(self.slicing.clone())));
     }
 
@@ -213,7 +213,8 @@ impl FirstSlice<'_> {
             FetchResult::Validated(stored) => {
                 Some(stored.clone()).filter(|one| !one.body().is_whole())
             }
-            FetchResult::Stored
+            FetchResult::Complete(_)
+            | FetchResult::Stored
             | FetchResult::Changed
             | FetchResult::Private
             | FetchResult::Refused { .. }
@@ -367,6 +368,7 @@ fn stale_check(result: &FetchResult) -> Option<MayServe> {
         FetchResult::Refused { .. } => Some(may_serve_stale_on_error),
         FetchResult::Failed(_) => Some(may_serve_when_disconnected),
         FetchResult::Shared(_)
+        | FetchResult::Complete(_)
         | FetchResult::Validated(_)
         | FetchResult::Stored
         | FetchResult::Changed

@@ -17,6 +17,7 @@ use crate::downstream::body::Body;
 use crate::downstream::client_request::Peer;
 use crate::downstream::connection::{Busy, Connection, Overdue};
 use crate::downstream::conversation::Handler;
+use crate::downstream::http1_response::write_ready;
 use crate::downstream::record::Record;
 use crate::downstream::socket::Reply;
 use crate::downstream::tunnel::Tunnel;
@@ -141,9 +142,14 @@ impl Handler for Clients {
         let core = uncounted.as_ref().unwrap_or(&self.0);
         match fast_path::answer(core, &settings, &mut request, peer) {
             PlainAnswer::Hit(hit) => Reply::Written(hit.sent_to(connection, line)),
-            PlainAnswer::Other(answer) => {
+            PlainAnswer::Other(mut answer) => {
                 // The steps so far have taken microseconds: hits do without another look at the clock.
-                let record = Record::begin(&connection.paced, line);
+                let mut record = Record::begin(&connection.paced, line);
+                if let Answer::Ready(Some(response)) = &mut answer
+                    && let Some(written) = write_ready(response, connection, &mut record)
+                {
+                    return Reply::Written(written);
+                }
                 Reply::Later(finished(answer, connection, connection.begin(), record))
             }
         }

@@ -9,8 +9,7 @@ use meridian_edge_rules::decide::Decision;
 use crate::collapse::{Role, Wanted};
 use crate::downstream::client_request::{ClientRequest, Peer};
 use crate::fetch;
-use crate::fetch::task::FetchTask;
-use crate::http::signed::is_signed;
+use crate::fetch::task::Fetch;
 use crate::http::withheld::Withheld;
 use crate::request::unchanged_request::says_more;
 use crate::site::Site;
@@ -38,7 +37,7 @@ pub(crate) fn in_background(
         return; // the GET would go upstream without the rules for a GET
     }
     let is_changed = !is_get || client.is_particular() || says_more(site, client);
-    if is_changed && is_signed(&client.headers) {
+    if is_changed && client.is_signed() {
         return; // a changed request would not match its signature
     }
     let demand = core.edge.epochs.demand(&key.resource());
@@ -52,7 +51,7 @@ pub(crate) fn in_background(
         Decision::Serve { revalidate: Some(forward), .. } | Decision::Forward(forward) => forward,
     };
     lead.wanted = Wanted::ByStore;
-    let fetching = fetch::run(FetchTask { context, key, forward, lead });
+    let fetching = fetch::run(Fetch { context, key, forward, lead });
     drop(core.tasks.spawn(async move {
         fetching.await;
         drop(permit);

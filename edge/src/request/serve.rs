@@ -8,49 +8,35 @@ use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Context, Poll};
 
-use http::{HeaderName, HeaderValue, Method, Request, Response, StatusCode, header};
+use http::{HeaderName, HeaderValue, Method, Request, Response, StatusCode, Version, header};
 use http_body::Body as _;
 use meridian_control_node::client_body::ClientBody;
 use meridian_edge_access::limit::in_flight::Places;
 use meridian_edge_rules::cache_control::RequestDirectives;
-use meridian_edge_rules::cache_status::CacheStatus;
 use meridian_edge_rules::decide::{Decision, Forward, Fwd, Lookup};
 use meridian_edge_rules::exchange::RequestView;
-use meridian_edge_rules::invalidate::invalidates;
 use meridian_edge_rules::time::Now;
 
 use crate::access_rules::error_pages::ErrorPages;
 use crate::access_rules::limits;
 use crate::access_rules::link_map::LinkMap;
-use crate::collapse::flight::WaiterGuard;
-use crate::collapse::shared_fetch::{Found, SharedFetch, join_or_lead};
-use crate::collapse::{Lead, Role};
 use crate::downstream::body::Body;
 use crate::downstream::client_request::{ClientRequest, Peer};
-use crate::error::FetchError;
-use crate::fetch;
-use crate::fetch::priority::{Priority, is_covered};
+use crate::fetch::priority::is_covered;
 use crate::fetch::recall::{self, Recalled, Unread};
 use crate::fetch::request_head::Purpose;
-use crate::fetch::resume::send_upstream;
-use crate::fetch::task::FetchTask;
-use crate::fetch::waiting_request::Waiter;
 use crate::http::extra_fields::{self, Extra, ExtraFields};
 use crate::http::host;
 use crate::http::request_body::RequestBody;
 use crate::http::withheld::Withheld;
-use crate::purge::epochs::Demand;
-use crate::range;
 use crate::range::after_disk;
 use crate::range::slices;
+use crate::request::forward::{WholeFetch, forward_to, serve_miss, too_large};
 use crate::request::revalidate::in_background;
-use crate::request::side_effects::{self, Before};
 use crate::request::unchanged_request::{goes_alone, learn};
 use crate::request::{purge_method, reject};
 use crate::respond;
-use crate::respond::control_lag_policy::{Closed, ControlLagPolicy};
-use crate::respond::from_store::{StoredAnswer, find_again, hit, missing, unsatisfiable};
-use crate::respond::range_outcome::RangeOutcome;
+use crate::respond::from_store::{StoredAnswer, hit, missing, unsatisfiable};
 use crate::site::origin_links::restore_query;
 use crate::site::outcome::Outcome;
 use crate::site::{Site, evaluate};
@@ -86,6 +72,7 @@ impl Admitted<'_> {
     }
 }
 
+#[expect(clippy::large_enum_variant, reason = "a box would cost each response an allocation")]
 pub(crate) enum Answer {
     Ready(Option<Response<Body>>),
     Later(Pin<Box<dyn Future<Output = Response<Body>> + Send>>),
@@ -145,7 +132,7 @@ impl Answered for Answer {
 
     fn announcing(self, alternative: &HeaderValue) -> Self {
         let value = alternative.clone();
-        // No head that is written ahead has this field (`respond::kept_head`).
+        // No head that is written ahead has this field (`respond::write_head`).
         self.changed(move |response| drop(response.headers_mut().insert(header::ALT_SVC, value)))
     }
 }
@@ -416,78 +403,6 @@ fn pass_or_stale(
         .within(extra)
 }
 
-/// The request body exceeds `accept.body_size`.
-fn too_large(core: &Core, site: &Site, method: &Method, limit: u64) -> Response<Body> {
-    let detail = format!("the request body is larger than accept.body_size ({limit} bytes)");
-    core.edge.log_limit("accept.body_size", Some(site), &detail);
-    let (error, status) = ("http_request_error", StatusCode::PAYLOAD_TOO_LARGE);
-    respond::own_error(&core.edge.name, error, method, status, "too_large", &detail)
-}
-
-/// Asks upstream for one client. `stale`: the same request, if a stale response may replace a
-/// failed or late one.
-pub(super) async fn forward_to(
-    context: &RequestContext,
-    body: RequestBody,
-    purpose: Purpose<'_>,
-    why: Fwd,
-    stale: Option<&Waiter<'_>>,
-) -> Response<Body> {
-    let RequestContext { core, site, client, .. } = context;
-    let by_rule = why == Fwd::Bypass && site.rules.bypasses(client.matched);
-    let is_behind = client.child.as_ref().is_some_and(|child| child.passes);
-    let closed = Closed::of(core, site, client, why);
-    let lag = stale.and_then(|waiter| waiter.lag_policy.detail());
-    let behind = is_behind.then_some("purges-behind");
-    let detail = by_rule.then_some("rule").or(behind).or(closed.detail()).or(lag);
-    let status = site.cache_status(&core.edge.name, None);
-    let mut status = CacheStatus { fwd: Some(why), detail, ..status };
-    let before = Before::of(core, site, client);
-    let priority = Priority::of_client(client, stale.is_some());
-    let sending = send_upstream(context, body, purpose, priority);
-    let answered = match stale {
-        None => sending.await,
-        Some(waiter) => match waiter.patient(sending).await {
-            Ok(answered) => answered,
-            Err(response) => return response,
-        },
-    };
-    let instead = stale.and_then(|waiter| match &answered {
-        Ok(answered) => waiter.instead_of_answer(answered.response.status()),
-        Err(error) => waiter.instead_of(error),
-    });
-    if let Some(response) = instead {
-        return response;
-    }
-    let mut response = match answered {
-        Ok(answered) => {
-            status.fwd_status = Some(answered.response.status());
-            let keep = side_effects::apply(context, before, &answered);
-            if invalidates(&client.method, answered.response.status()) {
-                core.edge.journal.keep_own().await;
-            }
-            match keep {
-                None => {
-                    let (matched, response) = (client.matched, answered.response);
-                    let response =
-                        fetch::for_client(site, matched, client.child.as_deref(), response);
-                    respond::from_upstream(response, &status)
-                }
-                Some(keep) => {
-                    side_effects::kept(core, client, &keep.begin(core, site, answered), status)
-                        .await
-                }
-            }
-        }
-        Err(FetchError::RequestTooLarge { limit }) => too_large(core, site, &client.method, limit),
-        Err(error) => closed
-            .refused(core, site, client, &error, &status)
-            .unwrap_or_else(|| respond::upstream_error(&core.edge.name, client, &error, &status)),
-    };
-    context.lead_back(&mut response);
-    context.counted(Outcome::Forwarded(why), response)
-}
-
 /// Fetches a response that concurrent requests share.
 fn share(
     core: &Arc<Core>,
@@ -501,92 +416,18 @@ fn share(
         Ok(extra) => extra,
         Err(refused) => return *refused,
     };
+    let may_own = peer.is_plain
+        && request.version() == Version::HTTP_11
+        && peer.inner.is_none()
+        && site.function.is_none();
     let (context, _empty) = outbound(core, site, request, peer);
     Answer::later(async move {
         if !goes_alone(&context, &key, &forward) {
-            return shared(&context, &key, forward).await;
+            return serve_miss(&context, &key, forward, may_own).await;
         }
         let response = WholeFetch::new(&context, &key, forward).pass().await;
         learn(&context, &key, response.status(), response.headers());
         response
     })
     .within(extra)
-}
-
-async fn shared(
-    context: &RequestContext,
-    key: &CacheKey,
-    forward: Forward<Stored>,
-) -> Response<Body> {
-    let mut fetch = WholeFetch::new(context, key, forward);
-    let answer = match range::try_serve(context, key, &fetch.forward).await {
-        RangeOutcome::Done(response) => Some(*response),
-        RangeOutcome::Pass => None,
-        RangeOutcome::Whole => join_or_lead(&mut fetch).await,
-    };
-    match answer {
-        Some(response) => response,
-        None => fetch.pass().await,
-    }
-}
-
-/// A shared fetch from the view of one request.
-struct WholeFetch<'a> {
-    context: &'a RequestContext,
-    key: &'a CacheKey,
-    forward: Forward<Stored>,
-    /// The purges that the response must take into account.
-    demand: Demand,
-    lag_policy: ControlLagPolicy,
-}
-
-impl<'a> WholeFetch<'a> {
-    fn new(context: &'a RequestContext, key: &'a CacheKey, forward: Forward<Stored>) -> Self {
-        let RequestContext { core, site, client, .. } = context;
-        let demand = core.edge.epochs.demand(&key.resource());
-        let lag_policy = ControlLagPolicy::of(core, site, client, &forward, core.mono());
-        Self { context, key, forward, demand, lag_policy }
-    }
-
-    fn waiter(&self, leads: bool) -> Waiter<'_> {
-        let Self { context, key, forward, demand, lag_policy } = self;
-        Waiter { context, key, forward, demand: *demand, leads, lag_policy }
-    }
-
-    /// Asks upstream for this client alone. Boxed, because thousands of requests wait at a time,
-    /// and few need this.
-    async fn pass(&self) -> Response<Body> {
-        let RequestContext { core, site, .. } = self.context;
-        let (body, why, waiter) = (RequestBody::Empty, self.forward.why, self.waiter(true));
-        let stale = is_covered(core, site, &self.forward).then_some(&waiter);
-        Box::pin(forward_to(self.context, body, Purpose::Pass, why, stale)).await
-    }
-}
-
-impl SharedFetch for WholeFetch<'_> {
-    type Answer = Response<Body>;
-
-    fn join(&self, tried: &[u64]) -> Option<Role> {
-        let RequestContext { core, client, .. } = self.context;
-        let (headers, now) = (&client.headers, core.mono());
-        let role = core.edge.collapse.join(self.key, headers, tried, self.demand, now);
-        // The response is not shared, so the client's own range or condition may go upstream.
-        let is_for_client = matches!(role, Role::Apart(_)) && client.is_particular();
-        (!is_for_client).then_some(role)
-    }
-
-    fn look_again(&mut self) -> Found<Response<Body>> {
-        find_again(self.context, self.key, &mut self.forward)
-    }
-
-    fn start(&mut self, lead: Lead) {
-        let (context, key) = (self.context.clone(), self.key.clone());
-        let task = FetchTask { context, key, forward: self.forward.clone(), lead };
-        drop(self.context.core.tasks.spawn(Box::pin(fetch::run(task)))); // boxed, as it is large and moved several times
-    }
-
-    async fn take(&mut self, guard: WaiterGuard, leads: bool) -> Option<Response<Body>> {
-        let may_share = leads || self.lag_policy.allows(guard.began(), self.context.core.mono());
-        if may_share { self.waiter(leads).take(&guard).await } else { None }
-    }
 }

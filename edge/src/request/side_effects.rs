@@ -16,18 +16,20 @@ use meridian_edge_rules::invalidate::{invalidated, invalidates, stands_for_get};
 use meridian_edge_rules::stored::StoredHead;
 use meridian_edge_rules::time::Now;
 
-use crate::collapse::flight::{FetchResult, WaiterGuard};
+use crate::collapse::flight::FetchResult;
 use crate::downstream::body::Body;
 use crate::downstream::client_request::ClientRequest;
 use crate::error::FetchError;
 use crate::fetch;
 use crate::fetch::attempts::Answered;
 use crate::fetch::request_head::varies_by_edge;
+use crate::fetch::task::Fetch;
 use crate::purge::epochs::{Mark, PurgeState, Stamp};
 use crate::purge::selector::{Group, Selector, Strength};
 use crate::purge::tags::labels;
 use crate::request::unchanged_request::says_more;
 use crate::respond;
+use crate::respond::from_store::missing;
 use crate::site::Site;
 use crate::site::evaluate as rules;
 use crate::site::rules::Matched;
@@ -59,7 +61,7 @@ pub(crate) fn apply(
     context: &RequestContext,
     before: Before,
     answered: &Answered,
-) -> Option<fetch::Keep> {
+) -> Option<Cacheable> {
     let RequestContext { core, site, client, .. } = context;
     let status = answered.response.status();
     if client.method == Method::HEAD {
@@ -78,7 +80,8 @@ pub(crate) fn apply(
     let Posted { key, head, .. } = posted.filter(|_| epoch == seen + 1)?;
     let lead = core.edge.collapse.lead_alone(&key, core.mono());
     (lead.flight.stamp() == epoch).then_some(())?;
-    Some(fetch::Keep { lead, request: client.headers.clone(), head, times })
+    let fetch = Fetch { context: context.clone(), key, forward: missing(None), lead };
+    Some(Cacheable { fetch, head, times })
 }
 
 /// Whether the response to this unchanged request may be shared: the request contains nothing
@@ -96,6 +99,14 @@ fn is_shareable(core: &Core, site: &Site, client: &ClientRequest) -> bool {
 /// The target as the client named it and as the origin knows it. An origin that gets its own
 /// authority as `Host` also uses that in `Location` fields, and the scheme that it is told of the client.
 fn targets(site: &Site, client: &ClientRequest, answered: &Answered) -> Vec<Uri> {
+    let headers = answered.response.headers();
+    if !headers.contains_key(header::LOCATION)
+        && !headers.contains_key(header::CONTENT_LOCATION)
+        && client.seen_as.is_none()
+        && site.rules.is_empty()
+    {
+        return Vec::new(); // they would all have the request's own key
+    }
     let host = client.authority.as_deref().unwrap_or("localhost");
     let origin = answered.upstream.authority.to_str().ok().filter(|_| !site.preserve_host);
     let scheme = if answered.upstream.tls.is_some() { "https" } else { "http" };
@@ -209,13 +220,28 @@ fn posted(
     Some(Posted { mark: Mark::new(stamp.epoch(), labels), key, head, _stamp: stamp })
 }
 
-/// Serves a response while it is being stored.
-pub(crate) async fn kept(
+/// The response to a POST that may be cached.
+pub(crate) struct Cacheable {
+    fetch: Fetch,
+    head: StoredHead,
+    times: Exchange,
+}
+
+/// Serves it while it is being cached.
+pub(crate) async fn serve_and_store(
     core: &Core,
     client: &ClientRequest,
-    guard: &WaiterGuard,
+    cacheable: Cacheable,
+    answered: Answered,
     status: CacheStatus<'_>,
 ) -> Response<Body> {
+    let Cacheable { fetch, head, times } = cacheable;
+    let guard = fetch.lead.add_waiter();
+    core.edge.collapse.bring_together(&fetch.key);
+    drop(core.tasks.spawn(async move {
+        let Answered { response, upstream } = answered;
+        fetch.stream_body(&upstream, head, response.into_body(), &times).await;
+    }));
     let FetchResult::Shared(partial) = guard.landed().await else {
         let error = FetchError::ProxyInternalError;
         return respond::upstream_error(&core.edge.name, client, &error, &status);

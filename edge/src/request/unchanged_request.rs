@@ -15,7 +15,6 @@ use meridian_edge_rules::decide::{Forward, Fwd};
 use meridian_edge_rules::exchange::{Exchange, RequestView, ResponseView};
 
 use crate::downstream::client_request::ClientRequest;
-use crate::http::signed::{has_credentials, is_signed};
 use crate::range::slices::is_here;
 use crate::site::Site;
 use crate::site::evaluate;
@@ -38,10 +37,10 @@ pub(crate) fn goes_alone(
     forward: &Forward<Stored>,
 ) -> bool {
     let RequestContext { core, site, client, .. } = context;
-    if !has_credentials(&client.headers) || !(client.is_particular() || says_more(site, client)) {
+    if !client.has_credentials() || !(client.is_particular() || says_more(site, client)) {
         return false;
     }
-    if is_signed(&client.headers) {
+    if client.is_signed() {
         return !is_here(core, key, client);
     }
     // A response that is known to be shareable is fetched for all clients. So clients that only

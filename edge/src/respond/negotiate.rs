@@ -49,11 +49,11 @@ pub(crate) fn of_stored<'a>(
 }
 
 /// The same for a response that is still arriving: only the original form exists.
-pub(crate) fn of_arriving<'a>(
+pub(crate) fn of_arriving<'a, F: Fields>(
     request: &RequestView<'_>,
-    head: &'a StoredHead,
+    head: &'a StoredHead<F>,
     has_forms: bool,
-) -> Option<Form<'a, (), HeaderMap>> {
+) -> Option<Form<'a, (), F>> {
     let whole = as_it_came(head, ());
     if !has_forms {
         return Some(whole);

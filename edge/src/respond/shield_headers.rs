@@ -12,7 +12,6 @@ use http::header::{self, HeaderMap, HeaderName, HeaderValue};
 use http::{Response, StatusCode};
 use meridian_edge_rules::stored::StoredHead;
 
-use crate::collapse::flight::Partial;
 use crate::purge::epochs::PurgeState;
 use crate::respond::refuses_range;
 use crate::state::Core;
@@ -46,15 +45,19 @@ pub(crate) fn of_stored<B>(
     add_labels(&stored.surrogate(), fields);
 }
 
-/// For a response that is still arriving.
-pub(crate) fn of_partial<B>(child: Option<&Child>, partial: &Partial, response: &mut Response<B>) {
-    let Some(child) = child else { return };
+/// For the response of a shared fetch.
+pub(crate) fn of_fetched<B>(
+    child: &Child,
+    head: &StoredHead<impl Fields>,
+    surrogate: &HeaderMap,
+    response: &mut Response<B>,
+) {
     let (status, fields) = (response.status(), response.headers_mut());
     // A request only shares a running fetch that started after every purge which matches the
     // request and was known at its arrival.
     child.confirm_need(fields);
-    add_lifetime(&partial.head, status, fields);
-    add_labels(&partial.surrogate, fields);
+    add_lifetime(head, status, fields);
+    add_labels(surrogate, fields);
 }
 
 fn add_older_stamp(core: &Core, stamp: u64, fields: &mut HeaderMap) {

@@ -26,7 +26,7 @@ use crate::collapse::{Role, Wanted};
 use crate::downstream::client_request::{ClientRequest, Peer};
 use crate::downstream::connection::Connection;
 use crate::fetch;
-use crate::fetch::task::FetchTask;
+use crate::fetch::task::Fetch;
 use crate::http::host;
 use crate::http::unkeyed_input::is_ambiguous;
 use crate::http::withheld::Withheld;
@@ -290,12 +290,14 @@ impl Puller<'_> {
         let (core_, site_, client) = (Arc::clone(core), Arc::clone(site), Arc::clone(client));
         let context =
             RequestContext { core: core_, site: site_, client, withheld: Withheld::default() };
-        fetch::run(FetchTask { context, key: key.clone(), forward, lead }).await;
+        fetch::run(Fetch { context, key: key.clone(), forward, lead }).await;
         match guard.landed().await {
-            FetchResult::Shared(_) | FetchResult::Validated(_) => match self.unstored(key, now) {
-                None => Ok(true),
-                Some(why) => Err(why),
-            },
+            FetchResult::Shared(_) | FetchResult::Complete(_) | FetchResult::Validated(_) => {
+                match self.unstored(key, now) {
+                    None => Ok(true),
+                    Some(why) => Err(why),
+                }
+            }
             FetchResult::Stored | FetchResult::Changed => Ok(false),
             FetchResult::Refused { status, .. } => {
                 Err(later(format!("the origin answered {status}")))

@@ -28,6 +28,8 @@ pub(super) struct Frame {
     pub(super) lines: Box<[u8]>,
     /// Bytes of the dates that it has marks for.
     dates: usize,
+    /// A bit for the length of each name, which rules out most others without a search.
+    name_lengths: u32,
     /// The links that may have to be changed for clients.
     pub(super) links: LinkKind,
 }
@@ -47,7 +49,9 @@ impl Frame {
     ) -> Self {
         lines.clear();
         let (mut dates, mut links) = (0, LinkKind::None);
+        let mut name_lengths = 0;
         for (name, value) in fields {
+            name_lengths |= 1 << (name.len() % 32);
             links = links.max(LinkKind::of(name, value));
             lines.extend_from_slice(name);
             lines.extend_from_slice(b": ");
@@ -65,7 +69,11 @@ impl Frame {
             }
             lines.extend_from_slice(b"\r\n");
         }
-        Self { lines: lines.as_slice().into(), dates, links }
+        Self { lines: lines.as_slice().into(), dates, name_lengths, links }
+    }
+
+    pub(super) fn may_have(&self, name: &[u8]) -> bool {
+        self.name_lengths & 1 << (name.len() % 32) != 0
     }
 
     /// Upper bound for the bytes of its lines with these values.

@@ -187,7 +187,8 @@ impl HeaderLines {
     }
 
     pub(crate) fn has(&self, name: &HeaderName) -> bool {
-        fields_in(&self.frame.lines).any(|(known, _)| known == name.as_str().as_bytes())
+        let name = name.as_str().as_bytes();
+        self.frame.may_have(name) && fields_in(&self.frame.lines).any(|(known, _)| known == name)
     }
 }
 

@@ -27,11 +27,18 @@ use crate::upstream::exchange::Lease;
 use crate::upstream::resilience::body_rate::Drip;
 use crate::upstream::resilience::guard::Call;
 
-/// The body of an upstream response, with its limits for pauses and transfer rate. It holds the
-/// connection and the permit, which are returned after a complete body. After an incomplete one the
-/// connection is closed.
+/// The body of an upstream response.
 #[derive(Debug)]
-pub(crate) struct UpstreamBody {
+pub(crate) enum UpstreamBody {
+    /// It arrived with its head, so its connection and permit are free again.
+    Complete(Bytes),
+    Arriving(Box<Transfer>),
+}
+
+/// A body with its limits for pauses and transfer rate. It holds the connection and the permit, which are returned
+/// after a complete body. After an incomplete one the connection is closed.
+#[derive(Debug)]
+pub(crate) struct Transfer {
     /// `None`: it has ended.
     lease: Option<Lease>,
     /// How long it may be silent.
@@ -45,27 +52,60 @@ pub(crate) struct UpstreamBody {
     /// Runs while upstream is silent.
     silence: Option<Pin<Box<Sleep>>>,
     /// Set if it comes from a shield, which may hang.
-    watch: Option<Box<BodyWatch<Self>>>,
+    watch: Option<Box<BodyWatch<UpstreamBody>>>,
 }
 
 impl UpstreamBody {
     /// The body that follows a head with these headers.
-    pub(crate) fn new(lease: Lease, upstream: &Upstream, headers: &mut HeaderMap) -> Self {
+    pub(crate) fn new(
+        mut lease: Lease,
+        upstream: &Upstream,
+        headers: &mut HeaderMap,
+        now: Instant,
+    ) -> Self {
+        if let Some(bytes) = lease.take_complete_body() {
+            lease.count_bytes(bytes.len() as u64);
+            lease.release(now);
+            return Self::Complete(bytes);
+        }
         let has_length = lease.size_hint().exact().is_some();
         let has_packed_trailers = upstream.is_shield && !has_length;
         if has_packed_trailers {
             remove_announcement(headers);
         }
-        let (lease, between_parts) = (Some(lease), upstream.limits.between_events);
-        let mut body =
-            Self { lease, between_parts, is_stream: true, has_packed_trailers, ..Self::none() };
+        let mut transfer = Box::new(Transfer {
+            lease: Some(lease),
+            between_parts: upstream.limits.between_events,
+            is_stream: true,
+            has_packed_trailers,
+            upload_failed: None,
+            drip: None,
+            silence: None,
+            watch: None,
+        });
         if has_length {
-            body.apply_file_limits(upstream);
+            transfer.apply_file_limits(upstream);
         }
-        body.give_back_if_whole();
-        body
+        Self::Arriving(transfer)
     }
 
+    /// Whether it is a stream, which may be silent for long.
+    pub(crate) fn is_stream(&self) -> bool {
+        matches!(self, Self::Arriving(transfer) if transfer.is_stream)
+    }
+
+    /// Reports the progress to `call`, now or at the end.
+    pub(crate) fn report_to(&mut self, call: Call, now: Instant) {
+        if let Self::Arriving(transfer) = self
+            && let Some(lease) = &mut transfer.lease
+        {
+            return lease.report_to(call);
+        }
+        call.whole(now);
+    }
+}
+
+impl Transfer {
     fn apply_file_limits(&mut self, upstream: &Upstream) {
         self.is_stream = false;
         (self.between_parts, self.drip) = (upstream.limits.between_bytes, Drip::of(upstream));
@@ -78,16 +118,9 @@ impl UpstreamBody {
         }
     }
 
-    /// Whether it is a stream, which may be silent for long.
-    pub(crate) fn is_stream(&self) -> bool {
-        self.is_stream
-    }
-
     /// Ends the body if its shield hangs. `can_move`: the request may be repeated elsewhere.
     pub(crate) fn watch_shield(&mut self, liveness: &Liveness, can_move: bool) {
-        if self.lease.is_some() {
-            self.watch = Some(Box::new(BodyWatch::new(liveness.clone(), can_move)));
-        }
+        self.watch = Some(Box::new(BodyWatch::new(liveness.clone(), can_move)));
     }
 
     pub(crate) fn is_watched(&self) -> bool {
@@ -95,14 +128,14 @@ impl UpstreamBody {
     }
 
     /// Continues the body from another upstream if its shield hangs.
-    pub(crate) fn allow_resume(&mut self, remainder: Remainder, refetch: Refetch<Self>) {
+    pub(crate) fn allow_resume(&mut self, remainder: Remainder, refetch: Refetch<UpstreamBody>) {
         if let Some(watch) = &mut self.watch {
             watch.allow_resume(remainder, refetch);
         }
     }
 
     /// The watch, once the body has left its shield.
-    fn abandoned(&self) -> Option<&BodyWatch<Self>> {
+    fn abandoned(&self) -> Option<&BodyWatch<UpstreamBody>> {
         self.watch.as_deref().filter(|watch| watch.is_abandoned())
     }
 
@@ -117,33 +150,11 @@ impl UpstreamBody {
         watch.poll_remainder(context).map_err(|_not_resumed| BodyError::Incomplete)
     }
 
-    /// Reports the progress to `call`, now or at the end.
-    pub(crate) fn report_to(&mut self, call: Call, now: Instant) {
-        match &mut self.lease {
-            Some(lease) => lease.report_to(call),
-            None => call.whole(now),
-        }
-    }
-
-    /// An empty body, after a head that ends HTTP on its connection.
-    pub(crate) fn none() -> Self {
-        let between_parts = Duration::ZERO;
-        Self {
-            lease: None,
-            between_parts,
-            is_stream: false,
-            has_packed_trailers: false,
-            upload_failed: None,
-            drip: None,
-            silence: None,
-            watch: None,
-        }
-    }
-
     /// The body is complete: its connection may be reused.
     fn give_back_if_whole(&mut self) {
         if let Some(lease) = self.lease.take_if(|lease| lease.is_end_stream()) {
-            lease.give_back();
+            let now = lease.now();
+            lease.release(now);
         }
     }
 
@@ -166,7 +177,13 @@ impl HttpBody for UpstreamBody {
         mut self: Pin<&mut Self>,
         context: &mut Context<'_>,
     ) -> Poll<Option<Result<Frame<Bytes>, BodyError>>> {
-        let this = &mut *self;
+        let this = match &mut *self {
+            Self::Complete(bytes) if bytes.is_empty() => return Poll::Ready(None),
+            Self::Complete(bytes) => {
+                return Poll::Ready(Some(Ok(Frame::data(std::mem::take(bytes)))));
+            }
+            Self::Arriving(transfer) => &mut **transfer,
+        };
         let Some(lease) = &mut this.lease else { return this.poll_remainder(context) };
         match lease.poll_frame(context) {
             Poll::Ready(Some(Ok(mut frame))) => {
@@ -220,13 +237,22 @@ impl HttpBody for UpstreamBody {
     }
 
     fn is_end_stream(&self) -> bool {
-        self.abandoned().map_or(self.lease.is_none(), |watch| watch.missing() == Some(0))
+        match self {
+            Self::Complete(bytes) => bytes.is_empty(),
+            Self::Arriving(this) => {
+                this.abandoned().map_or(this.lease.is_none(), |watch| watch.missing() == Some(0))
+            }
+        }
     }
 
     fn size_hint(&self) -> SizeHint {
-        if let Some(watch) = self.abandoned() {
+        let this = match self {
+            Self::Complete(bytes) => return SizeHint::with_exact(bytes.len() as u64),
+            Self::Arriving(transfer) => transfer,
+        };
+        if let Some(watch) = this.abandoned() {
             return watch.missing().map(SizeHint::with_exact).unwrap_or_default();
         }
-        self.lease.as_ref().map_or(SizeHint::with_exact(0), |lease| lease.size_hint())
+        this.lease.as_ref().map_or(SizeHint::with_exact(0), |lease| lease.size_hint())
     }
 }

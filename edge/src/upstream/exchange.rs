@@ -2,6 +2,7 @@
 //! within the deadline.
 
 use std::io;
+use std::pin::pin;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::task::{Context, Poll};
@@ -30,6 +31,7 @@ use crate::upstream::request::{OriginRequest, set};
 use crate::upstream::resilience::deadline::Deadline;
 use crate::upstream::resilience::guard::Call;
 use crate::upstream::resilience::permit::Permit;
+use crate::upstream::resilience::slow_call::CallTimer;
 
 /// How often a request is sent again over HTTP/2 because its connection ended before the origin has looked at it.
 const MAX_REFUSALS: u32 = 3;
@@ -64,8 +66,7 @@ impl Lease {
     }
 
     /// Returns the connection for reuse after a complete exchange.
-    pub(crate) fn give_back(self) {
-        let now = self.upstream.clock.mono();
+    pub(crate) fn release(self, now: Instant) {
         self.upstream.recovered();
         if let Some(call) = self.call {
             call.whole(now);
@@ -80,6 +81,19 @@ impl Lease {
                 Reuse::Close => {}
             }
         }
+    }
+
+    pub(crate) fn now(&self) -> Instant {
+        self.upstream.clock.mono()
+    }
+
+    /// Takes the body, if all of it arrived with the head.
+    pub(crate) fn take_complete_body(&mut self) -> Option<Bytes> {
+        if self.is_end_stream() {
+            return Some(Bytes::new());
+        }
+        let Line::Http1(wire) = &mut self.line else { return None };
+        wire.take_complete_body()
     }
 
     /// Whether the whole response was read.
@@ -182,10 +196,10 @@ pub(crate) async fn exchange(
     place: Permit,
     mut request: OriginRequest,
     interims: OnInterim<'_>,
-    deadline: Deadline,
+    timer: &mut CallTimer<'_>,
     tasks: &TaskTracker,
 ) -> Result<(Response<()>, Lease), Failed> {
-    let mut now = upstream.clock.mono();
+    let CallTimer { began: mut now, deadline, .. } = *timer;
     let names = request.fields.iter().map(|(name, _)| name);
     let may_repeat = is_repeatable(&request.method, names) && request.body.again().is_some();
     let (reuse, pinned) = choose_reuse(upstream, &mut request, now);
@@ -194,7 +208,7 @@ pub(crate) async fn exchange(
     if let Some(all) = upstream.http2.as_ref().filter(|_| is_pooled && !request.is_upgrade()) {
         let asked = over_http2(upstream, all, core, may_repeat, &mut request, deadline);
         // Boxed, like a new connection: they would be most of the future of each fetch.
-        match Box::pin(asked).await? {
+        match timer.watch(Box::pin(asked).as_mut()).await? {
             Asked::Answered(response, mut answer) => {
                 if let Some(sending) = answer.sending(upstream.limits.between_bytes) {
                     drop(tasks.spawn(sending));
@@ -211,7 +225,7 @@ pub(crate) async fn exchange(
     loop {
         let (mut wire, is_reused) = match kept.take() {
             Some(kept) => kept,
-            None => match Box::pin(connect_http1(upstream, deadline)).await {
+            None => match timer.watch(Box::pin(connect_http1(upstream, deadline)).as_mut()).await {
                 Ok(wire) => {
                     now = upstream.clock.mono();
                     (wire, false)
@@ -221,7 +235,7 @@ pub(crate) async fn exchange(
         };
         let spare = if is_reused { request.body.again() } else { None };
         add_deadline(upstream, &mut request, now, deadline);
-        match answer(upstream, &mut wire, &mut request, interims, now, deadline).await {
+        match send_over_http1(upstream, &mut wire, &mut request, interims, now, timer).await {
             Ok(response) => {
                 let upstream = Arc::clone(upstream);
                 let kept = parse_keep_alive(response.headers());
@@ -377,14 +391,15 @@ fn add_deadline(
 
 /// Sends `request` and waits for the response head. The time limit starts at the end of the
 /// request: the origin is not responsible for a slow upload, and `[accept]` limits that.
-async fn answer(
+async fn send_over_http1(
     upstream: &Upstream,
     wire: &mut Wire,
     request: &mut OriginRequest,
     interims: OnInterim<'_>,
     mut now: Instant,
-    mut deadline: Deadline,
+    timer: &mut CallTimer<'_>,
 ) -> Result<Response<()>, ExchangeError> {
+    let mut deadline = timer.deadline;
     let is_of_client = request.body.is_of_client();
     let is_call = upstream.is_shield && request.begin_grpc_call();
     request.begin(wire);
@@ -396,7 +411,7 @@ async fn answer(
         deadline = Deadline::after(now, upstream.limits.total);
     }
     let (deadline, limit) = upstream.limit_response(deadline, is_call, now);
-    let answer = deadline.bound(now, limit, wire.read_head(interims)).await;
+    let answer = timer.bound(deadline, now, limit, pin!(wire.read_head(interims))).await;
     answer.unwrap_or_else(|limit| Err(ExchangeError::ResponseTimeout(limit)))
 }
 

@@ -4,7 +4,7 @@
 //! - [`breakers`], each a [`breaker`] for all requests or for those to [`blame`]
 //! - [`bulkhead`] with its [`permit`]s, [`gradient`] how many requests at once
 //! - [`retry`], [`budget`], [`backoff`] retries · [`choice`] the order of origins
-//! - [`deadline`], [`latency`], [`silence`], [`body_rate`] time limits of responses
+//! - [`deadline`], [`slow_call`], [`latency`], [`silence`], [`body_rate`] time limits of responses
 //! - [`health`], [`window`] evaluate recent calls and checks
 
 mod backoff;
@@ -29,4 +29,5 @@ mod latency;
 pub(crate) mod permit;
 pub(crate) mod retry;
 pub(crate) mod silence;
+pub(crate) mod slow_call;
 mod window;

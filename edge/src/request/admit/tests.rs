@@ -337,6 +337,10 @@ impl TestEdge {
             Ok(sent) => parsed(&sent),
             Err(answer) => received(answer.await).await,
         };
+        // The connection adds a missing one when it writes the response.
+        if !fields.iter().any(|field| field.starts_with("date: ")) {
+            fields.push(format!("date: {}", httpdate::fmt_http_date(connection.date())));
+        }
         fields.sort_unstable();
         let log = std::mem::take(&mut *self.log.0.lock().unwrap());
         Seen { status, fields, body, counts: counts(edge), log }

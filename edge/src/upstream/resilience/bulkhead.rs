@@ -151,7 +151,8 @@ impl Bulkhead {
         Ok(Permit::new(place, of_kind))
     }
 
-    fn enter_now(&self, rank: Rank) -> Result<Permit, TryAcquireError> {
+    /// Takes a permit, if one is free.
+    pub(crate) fn enter_now(&self, rank: Rank) -> Result<Permit, TryAcquireError> {
         let of_kind = match rank {
             Rank::Client => None,
             Rank::Upload => Some(Arc::clone(&self.uploads).try_acquire_owned()?),

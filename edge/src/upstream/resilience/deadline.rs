@@ -32,10 +32,15 @@ impl Deadline {
         limit: Duration,
         step: F,
     ) -> Result<F::Output, Duration> {
-        let (at, struck) = match now + limit {
+        let (at, applied) = self.find_end(now, limit);
+        timeout_at(at.into(), step).await.map_err(|_elapsed| applied)
+    }
+
+    /// When such a step times out, and the limit that applies.
+    pub(crate) fn find_end(self, now: Instant, limit: Duration) -> (Instant, Duration) {
+        match now + limit {
             at if at < self.at => (at, limit),
             _ => (self.at, self.total),
-        };
-        timeout_at(at.into(), step).await.map_err(|_elapsed| struck)
+        }
     }
 }

@@ -65,6 +65,19 @@ fn three_regions(states: [EdgeState; 3], intents: [Intent; 3]) -> Map {
 }
 
 #[test]
+fn earlier_clients_do_not_change_the_ranking() {
+    let build_map = || three_regions([Healthy; 3], [Active; 3]);
+    let used = build_map();
+    for place in meridian_config::places::places() {
+        // The same location, with measured and with estimated round trips.
+        let unnamed = nowhere(place.location.0, place.location.1);
+        for asker in [at(place.code), unnamed, at(place.code)] {
+            assert_eq!(used.sort_regions(&asker), build_map().sort_regions(&asker), "{asker:?}");
+        }
+    }
+}
+
+#[test]
 fn full_regions_spill_over_unless_all_are_full() {
     let busy = |name: &str, region: &str, active_requests: u64| {
         let place = meridian_config::places::place(region).unwrap().location;

@@ -1,0 +1,68 @@
+//! The order in which a request tries shields and origins.
+
+use std::sync::Arc;
+
+use crate::downstream::client_request::ClientRequest;
+use crate::downstream::login::Login;
+use crate::fetch::request_head::Purpose;
+use crate::site::Site;
+use crate::state::Core;
+use crate::upstream::Upstream;
+use crate::upstream::pin_key::PinKey;
+use crate::upstream::resilience::choice::{Candidate, order};
+use crate::upstream::shields::Shields;
+
+/// Shields and origins in the order of the attempts.
+pub(super) fn order_upstreams<'a>(
+    core: &Core,
+    shields: &'a Shields,
+    site: &'a Site,
+    client: &ClientRequest,
+    purpose: Purpose<'_>,
+) -> Vec<&'a Arc<Upstream>> {
+    let mut origins = order_origins(core, site, client);
+    if let Some(key) = pin_key(site, client, purpose) {
+        origins.sort_by_key(|origin| !origin.pinned.contains(&key));
+    }
+    // A request from another edge only goes to origins; tunnels and logins do not use shields.
+    let is_direct = client.login.is_some() || matches!(purpose, Purpose::Upgrade(_));
+    if shields.is_empty() || !site.shielded || client.child.is_some() || is_direct {
+        return origins;
+    }
+    let mut order = shields.in_order(&site.name, &client.target, core.mono());
+    order.extend(origins);
+    order
+}
+
+/// The key of the client's pinned connections. A response that others may get never comes over one.
+pub(super) fn pin_key(site: &Site, client: &ClientRequest, purpose: Purpose<'_>) -> Option<PinKey> {
+    match &client.login {
+        Some(Login::Pinned(owner)) if !purpose.is_shared() => Some(PinKey::new(owner, &site.name)),
+        Some(Login::Pinned(_) | Login::Unpinned) | None => None,
+    }
+}
+
+/// The origins of `site` in the order of the attempts.
+fn order_origins<'a>(
+    core: &Core,
+    site: &'a Site,
+    client: &ClientRequest,
+) -> Vec<&'a Arc<Upstream>> {
+    let all = site.origins_for(client.matched);
+    if all.len() < 2 {
+        return all.iter().collect();
+    }
+    let now = core.mono();
+    let candidate = |is_backup, upstream: &Arc<Upstream>| Candidate {
+        is_up: upstream.guard.is_up(now),
+        is_backup,
+        load: upstream.bulkhead.in_flight().saturating_add(upstream.bulkhead.waiting()),
+        latency: upstream.guard.latency(0.5),
+    };
+    let numbered = all.iter().enumerate();
+    let candidates =
+        numbered.map(|(index, upstream)| candidate(index >= site.resilience.own_origins, upstream));
+    let candidates: Vec<_> = candidates.collect();
+    let order = order(&candidates, site.resilience.choice, [rand::random(), rand::random()]);
+    order.into_iter().filter_map(|index| all.get(index)).collect()
+}

@@ -1,0 +1,208 @@
+//! Answers a request that the cache cannot: by a fetch that clients share, or by one for this client alone.
+
+use std::pin::pin;
+
+use http::{Method, Response, StatusCode};
+use meridian_edge_rules::cache_status::CacheStatus;
+use meridian_edge_rules::decide::{Forward, Fwd};
+use meridian_edge_rules::invalidate::invalidates;
+use parking_lot::Mutex;
+
+use crate::collapse::flight::WaiterGuard;
+use crate::collapse::own_fetch::OwnFetch;
+use crate::collapse::shared_fetch::{Found, SharedFetch, join_or_lead};
+use crate::collapse::{Lead, Role};
+use crate::downstream::body::Body;
+use crate::error::FetchError;
+use crate::fetch;
+use crate::fetch::priority::{Priority, is_covered};
+use crate::fetch::request_head::Purpose;
+use crate::fetch::resume::send_upstream;
+use crate::fetch::task::Fetch;
+use crate::fetch::waiting_request::Waiter;
+use crate::http::request_body::RequestBody;
+use crate::purge::epochs::Demand;
+use crate::range;
+use crate::request::side_effects::{self, Before};
+use crate::respond;
+use crate::respond::control_lag_policy::{Closed, ControlLagPolicy};
+use crate::respond::from_store::find_again;
+use crate::respond::range_outcome::RangeOutcome;
+use crate::site::Site;
+use crate::site::outcome::Outcome;
+use crate::state::Core;
+use crate::state::request_context::RequestContext;
+use crate::store::Stored;
+use crate::store::key::CacheKey;
+
+/// The request body exceeds `accept.body_size`.
+pub(super) fn too_large(core: &Core, site: &Site, method: &Method, limit: u64) -> Response<Body> {
+    let detail = format!("the request body is larger than accept.body_size ({limit} bytes)");
+    core.edge.log_limit("accept.body_size", Some(site), &detail);
+    let (error, status) = ("http_request_error", StatusCode::PAYLOAD_TOO_LARGE);
+    respond::own_error(&core.edge.name, error, method, status, "too_large", &detail)
+}
+
+/// Asks upstream for one client. `stale`: the same request, if a stale response may replace a
+/// failed or late one.
+pub(super) async fn forward_to(
+    context: &RequestContext,
+    body: RequestBody,
+    purpose: Purpose<'_>,
+    why: Fwd,
+    stale: Option<&Waiter<'_>>,
+) -> Response<Body> {
+    let RequestContext { core, site, client, .. } = context;
+    let by_rule = why == Fwd::Bypass && site.rules.bypasses(client.matched);
+    let is_behind = client.child.as_ref().is_some_and(|child| child.passes);
+    let closed = Closed::of(core, site, client, why);
+    let lag = stale.and_then(|waiter| waiter.lag_policy.detail());
+    let behind = is_behind.then_some("purges-behind");
+    let detail = by_rule.then_some("rule").or(behind).or(closed.detail()).or(lag);
+    let status = site.cache_status(&core.edge.name, None);
+    let mut status = CacheStatus { fwd: Some(why), detail, ..status };
+    let before = Before::of(core, site, client);
+    let priority = Priority::of_client(client, stale.is_some());
+    let mut sending = pin!(send_upstream(context, body, purpose, priority));
+    let answered = match stale {
+        None => sending.await,
+        Some(waiter) => match waiter.patient(sending.as_mut()).await {
+            Ok(answered) => answered,
+            Err(response) => return response,
+        },
+    };
+    let instead = stale.and_then(|waiter| match &answered {
+        Ok(answered) => waiter.instead_of_answer(answered.response.status()),
+        Err(error) => waiter.instead_of(error),
+    });
+    if let Some(response) = instead {
+        return response;
+    }
+    let mut response = match answered {
+        Ok(answered) => {
+            status.fwd_status = Some(answered.response.status());
+            let keep = side_effects::apply(context, before, &answered);
+            if invalidates(&client.method, answered.response.status()) {
+                core.edge.journal.keep_own().await;
+            }
+            match keep {
+                None => {
+                    let (matched, response) = (client.matched, answered.response);
+                    let response =
+                        fetch::for_client(site, matched, client.child.as_deref(), response);
+                    respond::from_upstream(response, &status)
+                }
+                Some(keep) => {
+                    Box::pin(side_effects::serve_and_store(core, client, keep, answered, status))
+                        .await
+                }
+            }
+        }
+        Err(FetchError::RequestTooLarge { limit }) => too_large(core, site, &client.method, limit),
+        Err(error) => closed
+            .refused(core, site, client, &error, &status)
+            .unwrap_or_else(|| respond::upstream_error(&core.edge.name, client, &error, &status)),
+    };
+    context.lead_back(&mut response);
+    context.counted(Outcome::Forwarded(why), response)
+}
+
+/// Joins or leads a fetch. `may_own`: see [`OwnFetch`].
+pub(super) async fn serve_miss(
+    context: &RequestContext,
+    key: &CacheKey,
+    forward: Forward<Stored>,
+    may_own: bool,
+) -> Response<Body> {
+    let mut fetch = WholeFetch { may_own, ..WholeFetch::new(context, key, forward) };
+    let answer = match range::try_serve(context, key, &fetch.forward).await {
+        RangeOutcome::Done(response) => Some(*response),
+        RangeOutcome::Pass => None,
+        RangeOutcome::Whole => join_or_lead(&mut fetch).await,
+    };
+    match answer {
+        Some(response) => response,
+        None => fetch.pass().await,
+    }
+}
+
+/// A shared fetch from the view of one request.
+pub(super) struct WholeFetch<'a> {
+    context: &'a RequestContext,
+    key: &'a CacheKey,
+    forward: Forward<Stored>,
+    /// The purges that the response must take into account.
+    demand: Demand,
+    lag_policy: ControlLagPolicy,
+    /// Whether this request may poll a fetch that it leads.
+    may_own: bool,
+    /// Never locked: the mutex only makes it `Sync`.
+    own: Mutex<Option<OwnFetch<'a>>>,
+}
+
+impl<'a> WholeFetch<'a> {
+    pub(super) fn new(
+        context: &'a RequestContext,
+        key: &'a CacheKey,
+        forward: Forward<Stored>,
+    ) -> Self {
+        let RequestContext { core, site, client, .. } = context;
+        let demand = core.edge.epochs.demand(&key.resource());
+        let lag_policy = ControlLagPolicy::of(core, site, client, &forward, core.mono());
+        Self { context, key, forward, demand, lag_policy, may_own: false, own: Mutex::default() }
+    }
+
+    fn waiter(&self, leads: bool) -> Waiter<'_> {
+        let Self { context, key, forward, demand, lag_policy, .. } = self;
+        Waiter { context, key, forward, demand: *demand, leads, lag_policy }
+    }
+
+    /// Asks upstream for this client alone. Boxed, because thousands of requests wait at a time,
+    /// and few need this.
+    pub(super) async fn pass(&self) -> Response<Body> {
+        let RequestContext { core, site, .. } = self.context;
+        let (body, why, waiter) = (RequestBody::Empty, self.forward.why, self.waiter(true));
+        let stale = is_covered(core, site, &self.forward).then_some(&waiter);
+        Box::pin(forward_to(self.context, body, Purpose::Pass, why, stale)).await
+    }
+}
+
+impl SharedFetch for WholeFetch<'_> {
+    type Answer = Response<Body>;
+
+    fn join(&self, tried: &[u64]) -> Option<Role> {
+        let RequestContext { core, client, .. } = self.context;
+        let (headers, now) = (&client.headers, core.mono());
+        let role = core.edge.collapse.join(self.key, headers, tried, self.demand, now);
+        // The response is not shared, so the client's own range or condition may go upstream.
+        let is_for_client = matches!(role, Role::Apart(_)) && client.is_particular();
+        (!is_for_client).then_some(role)
+    }
+
+    fn look_again(&mut self) -> Found<Response<Body>> {
+        find_again(self.context, self.key, &mut self.forward)
+    }
+
+    fn start(&mut self, lead: Lead) {
+        let (context, key) = (self.context.clone(), self.key.clone());
+        let task = Fetch { context, key, forward: self.forward.clone(), lead };
+        let RequestContext { core, site, .. } = self.context;
+        let fetch = Box::pin(fetch::run(task));
+        // A client with a stale alternative also waits for the first bytes of the body.
+        let may_serve_stale =
+            self.forward.stale.is_some() && site.resilience.serve_stale_after.is_some();
+        if self.may_own && !may_serve_stale {
+            *self.own.get_mut() = Some(OwnFetch::new(fetch, &core.tasks));
+        } else {
+            drop(core.tasks.spawn(fetch));
+        }
+    }
+
+    async fn take(&mut self, guard: WaiterGuard, leads: bool) -> Option<Response<Body>> {
+        if let Some(own) = self.own.get_mut().take() {
+            return self.waiter(leads).take_own(&guard, own).await;
+        }
+        let may_share = leads || self.lag_policy.allows(guard.began(), self.context.core.mono());
+        if may_share { self.waiter(leads).take(&guard).await } else { None }
+    }
+}

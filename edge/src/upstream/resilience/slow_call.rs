@@ -1,0 +1,55 @@
+//! Reports a call to its breaker as soon as it is slow, not only when it ends.
+
+use std::pin::Pin;
+use std::time::{Duration, Instant};
+
+use tokio::time::timeout_at;
+
+use crate::sys::clock::Clock;
+use crate::upstream::resilience::deadline::Deadline;
+use crate::upstream::resilience::guard::Call;
+
+/// The time limits of one call.
+pub(crate) struct CallTimer<'a> {
+    pub(crate) began: Instant,
+    pub(crate) deadline: Deadline,
+    /// `None`: the call is not timed, or was reported.
+    pub(crate) slow_at: Option<Instant>,
+    pub(crate) call: &'a mut Call,
+    pub(crate) clock: &'a dyn Clock,
+}
+
+impl CallTimer<'_> {
+    /// Waits for a step that has its own timeout.
+    pub(crate) async fn watch<F: Future>(&mut self, mut step: Pin<&mut F>) -> F::Output {
+        match self.wait_until_slow(step.as_mut()).await {
+            Some(output) => output,
+            None => step.await,
+        }
+    }
+
+    /// Like [`Deadline::bound`]. Only the earlier of the two timers runs.
+    pub(crate) async fn bound<F: Future>(
+        &mut self,
+        deadline: Deadline,
+        now: Instant,
+        limit: Duration,
+        mut step: Pin<&mut F>,
+    ) -> Result<F::Output, Duration> {
+        if self.slow_at.is_some_and(|slow_at| slow_at < deadline.find_end(now, limit).0)
+            && let Some(output) = self.wait_until_slow(step.as_mut()).await
+        {
+            return Ok(output);
+        }
+        deadline.bound(now, limit, step).await
+    }
+
+    async fn wait_until_slow<F: Future>(&mut self, step: Pin<&mut F>) -> Option<F::Output> {
+        let output = timeout_at(self.slow_at?.into(), step).await.ok();
+        if output.is_none() {
+            self.slow_at = None;
+            self.call.is_slow(self.clock.mono());
+        }
+        output
+    }
+}
