@@ -4,6 +4,7 @@
 --   wrk ... URL -- any N         one of N objects below it, by chance
 --   wrk ... URL -- popular N     the same, the nth of them in proportion to 1/n
 --   wrk ... URL -- new WORD      below it a new path each time
+--   wrk ... URL -- post          a POST of 1 KiB
 --   wrk ... URL -- sizes N       one of N objects of 1 to 16 KiB by chance, wherever the URL leads
 
 function init(args)
@@ -24,6 +25,8 @@ function init(args)
          path = "/" .. (n % 16 + 1) * 1024
          return ask(n)
       end
+   elseif args[1] == "post" then
+      wrk.method, wrk.body = "POST", string.rep("x", 1024)
    elseif args[1] == "new" then
       local n = 0
       function request()

@@ -10,6 +10,7 @@ import resource
 import socket
 import ssl
 import time
+import urllib.request
 
 import clients
 from clients import wrk
@@ -48,9 +49,20 @@ def hits_on_many(server, options):
     return wrk(server, options.seconds, OBJECT, "any", options.objects)
 
 
-@cost
-def misses(server, options):
-    return wrk(server, options.seconds, OBJECT, "new", f"{time.monotonic_ns():x}")
+def forwarded(path, mode):
+    """Requests that must all reach the origin."""
+    def count(server):
+        with urllib.request.urlopen(f"http://{server.origin.address}/count", timeout=PATIENCE) as response:
+            return int(response.read())
+
+    def send(server, options):
+        before = count(server)
+        found = wrk(server, options.seconds, path, mode, f"{time.monotonic_ns():x}")
+        reached = count(server) - before
+        if reached < found["requests"]:
+            raise Failed(f"{server.name}: {reached} of {found['requests']} requests reached the origin")
+        return found
+    return cost(send)
 
 
 @cost

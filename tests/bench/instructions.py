@@ -1,0 +1,114 @@
+#!/usr/bin/env python3
+"""Counts an edge's instructions per request with callgrind, and fails if one exceeds its budget.
+
+    tests/bench/instructions.py target/release/meridian [FOLDER_FOR_PROFILES]
+
+Unlike CPU time, the counts hardly depend on the machine's load.
+"""
+
+import http.client
+import http.server
+import pathlib
+import re
+import subprocess
+import sys
+import tempfile
+import threading
+
+from servers import Server, free_port
+
+REQUESTS = 1000
+BODY = b"x" * 1024
+# Name: path, requests at the origin for each, and the budget for the `release` profile.
+ROWS = {
+    "hit": ("/hit", 0, 12_300),
+    "miss": ("/miss/{}", 1, 69_000),
+    "uncacheable": ("/private", 1, 61_000),
+    "bypass": ("/bypass", 1, 56_000),
+    "redirect": ("/old", 0, 20_500),
+}
+CONFIG = """
+name = "bench-1"
+region = "fra"
+listen = "{listen}"
+admin = "127.0.0.1:0"
+cores = 1
+peers.origin-1 = "127.0.0.1:{origin}"
+origin = [{{ name = "origin-1" }}]
+[[site]]
+name = "plain"
+default = true
+origins = ["origin-1"]
+[[site]]
+name = "rules"
+hosts = ["bypass.test", "redirect.test"]
+origins = ["origin-1"]
+rule = [
+    {{ name = "bypass", when.path = ["/bypass"], bypass = true }},
+    {{ name = "redirect", when.path = ["/old"], redirect.to = "/new" }},
+]
+"""
+
+
+class Origin(http.server.BaseHTTPRequestHandler):
+    protocol_version = "HTTP/1.1"
+    count = 0
+
+    def do_GET(self) -> None:
+        Origin.count += 1
+        control = "no-store" if self.path == "/private" else "max-age=86400"
+        head = (f"HTTP/1.1 200 OK\r\ncontent-type: application/octet-stream\r\ncache-control: {control}\r\n"
+                f"content-length: {len(BODY)}\r\ndate: {self.date_time_string()}\r\n\r\n")
+        self.wfile.write(head.encode() + BODY)
+
+
+def send_requests(client: http.client.HTTPConnection, row: str, numbers: range) -> None:
+    for number in numbers:
+        client.putrequest("GET", ROWS[row][0].format(number), skip_host=True, skip_accept_encoding=True)
+        client.putheader("Host", f"{row}.test")
+        client.endheaders()
+        response = client.getresponse()
+        if response.read() != BODY and "location" not in response.headers:
+            sys.exit(f"{row}: unexpected response with status {response.status}")
+
+
+def count_instructions(edge: Server, row: str, profile: pathlib.Path) -> int:
+    def control(order: str) -> None:
+        subprocess.run(["callgrind_control", order, str(edge.process.pid)], check=True, capture_output=True)
+
+    client = http.client.HTTPConnection(edge.address, timeout=60)
+    send_requests(client, row, range(REQUESTS, REQUESTS + 100))
+    Origin.count = 0
+    control("--zero")
+    send_requests(client, row, range(REQUESTS))
+    control("--dump")
+    client.close()
+    if Origin.count != ROWS[row][1] * REQUESTS:
+        sys.exit(f"{row}: {Origin.count} of {REQUESTS} requests reached the origin")
+    return int(re.findall(r"^totals: (\d+)", profile.read_text(), re.MULTILINE)[0]) // REQUESTS
+
+
+def check_budgets(program: str, folder: pathlib.Path) -> bool:
+    origin = http.server.ThreadingHTTPServer(("127.0.0.1", 0), Origin)
+    threading.Thread(target=origin.serve_forever, daemon=True).start()
+    listen = f"127.0.0.1:{free_port()}"
+    config = folder / "edge.toml"
+    config.write_text(CONFIG.format(listen=listen, origin=origin.server_port))
+    callgrind = ["valgrind", "--tool=callgrind", f"--callgrind-out-file={folder}/profile"]
+    edge = Server("Meridian", [*callgrind, program, "edge", "--config", config], listen)
+    is_within = True
+    try:
+        for number, (row, (_, _, budget)) in enumerate(ROWS.items(), 1):
+            count = count_instructions(edge, row, folder / f"profile.{number}")
+            print(f"{row}: {count} instructions, budget {budget}")
+            is_within &= count <= budget
+    finally:
+        edge.end()
+    return is_within
+
+
+if __name__ == "__main__":
+    if len(sys.argv) not in (2, 3):
+        sys.exit(__doc__)
+    with tempfile.TemporaryDirectory() as temporary:
+        sys.exit(not check_budgets(sys.argv[1], pathlib.Path([*sys.argv, temporary][2])))
