@@ -75,6 +75,7 @@ impl Sender {
         let takes_trailers = accepts_trailers(&head.headers);
         let fields = &mut head.headers;
         end_hop(fields);
+        fields.reserve(6); // those added below
         if expects_continue(fields) {
             fields.remove(header::EXPECT); // this node has sent 100 by the time the body goes on
         }

@@ -9,6 +9,7 @@
 //! - What may not be repeated goes out on a connection of its own: an idle one may end as it is used.
 
 use std::io;
+use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -234,7 +235,8 @@ impl Tries {
                 interims.forward(status, headers.clone());
             }
         };
-        let exchange = async {
+        // Pinned in place, so that `select!` does not copy it.
+        let exchange = pin!(async {
             let mut wire = match idle {
                 Some(wire) => wire,
                 None => edge.connect(&self.door).await.map_err(TryError::Connect)?,
@@ -248,12 +250,12 @@ impl Tries {
             edge.liveness.record_response();
             let wire = wire.spawn_upload(&self.uploads, self.choose_timeout(request));
             Ok(response.map(|()| Lease { wire, edge: Arc::clone(edge), reuse }))
-        };
-        let abandoned = edge.liveness.wait_until_abandoned(|| self.can_move(request, edge));
+        });
+        let can_move = || self.can_move(request, edge);
         tokio::select! {
             biased;
             response = exchange => response,
-            limit = abandoned => Err(TryError::Hung(limit)),
+            limit = edge.liveness.wait_until_abandoned(can_move) => Err(TryError::Hung(limit)),
         }
     }
 }

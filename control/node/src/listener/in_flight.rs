@@ -41,9 +41,10 @@ pub(super) fn answer<S: Answers>(
         *refusal.status_mut() = StatusCode::REQUEST_HEADER_FIELDS_TOO_LARGE;
         return Box::pin(std::future::ready(refusal));
     }
-    let answer = service.clone().answer(request, Arc::clone(connection));
+    let (service, connection) = (service.clone(), Arc::clone(connection));
     Box::pin(async move {
-        let mut response = answer.await;
+        // Created here: a captured future would be in the box twice.
+        let mut response = service.answer(request, connection).await;
         if closes {
             response.headers_mut().insert(CONNECTION, HeaderValue::from_static("close"));
         }
