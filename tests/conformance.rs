@@ -63,6 +63,7 @@ mod purging;
 mod ranging;
 mod replica;
 mod resilience;
+mod reuse;
 mod rotating;
 mod selecting;
 mod shield;

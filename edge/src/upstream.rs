@@ -90,6 +90,8 @@ pub(crate) struct Upstream {
     pub(crate) http2: Option<Connections>,
     /// The longest request body that is buffered.
     pub(crate) retry_buffer: u64,
+    /// Whether requests that cannot be repeated use idle connections, too.
+    pub(crate) always_reuse: bool,
     pub(crate) counters: Arc<Counters>,
     pub(crate) clock: SharedClock,
     /// Whether the last exchange failed, so that only changes are logged.
@@ -262,6 +264,7 @@ impl Upstream {
             pinned: PinnedConnections::new(config.max_requests.get(), config.idle_timeout.get()),
             http2: http2(config, cores),
             retry_buffer: config.retry_buffer.get(),
+            always_reuse: config.always_reuse,
             counters: known.map(|known| Arc::clone(&known.counters)).unwrap_or_default(),
             clock: Arc::clone(clock),
             failing: AtomicBool::new(false),

@@ -79,6 +79,8 @@ ROWS = {
                        smoke_peers=False),
     "post": Row("POST of 1 KiB, us", measures.forwarded(f"{OBJECT}/private", "post"), ("nginx", "HAProxy"),
                 smoke_peers=False),
+    "post-reuse": Row("POST of 1 KiB, always_reuse, us", measures.forwarded(f"{OBJECT}/private", "post"),
+                      ("nginx", "HAProxy"), "reuse", smoke=False),
     "status": Row("what a console asks each second, at most, us", measures.status),
     "idle-http2": Row("an idle connection, HTTP/2, bytes", measures.idle("http2"), WITH_HTTP2, "http2", once=True),
     "http2": Row("hit, 1KiB, HTTP/2, us", measures.hits_over_http2, WITH_HTTP2, "http2"),

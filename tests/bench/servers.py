@@ -286,7 +286,7 @@ def floor(folder, way):
 
 
 def meridian(program, folder, origin, name="Meridian", certificate=None, on_disk=False, decides=None, logs=False,
-             threads=None):
+             threads=None, always_reuse=False):
     """`on_disk`: with so little memory that nearly all hits come from its disk. `decides`: by its site, for each
     request. `logs`: writes an access log. `threads`: so many serve, on any core."""
     config, log = folder / "edge.toml", folder / "access.log" if logs else None
@@ -333,6 +333,7 @@ max_connections = 20000
 origin-1 = "{origin.address}"
 [[origin]]
 name = "origin-1"
+{"always_reuse = true" if always_reuse else ""}
 [[site]]
 name = "bench"
 default = true

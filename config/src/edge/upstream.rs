@@ -88,6 +88,11 @@ pub struct Upstream {
     /// Range: 10ms to 1h.
     #[serde(default = "default_idle_timeout")]
     pub idle_timeout: HumanDuration,
+    /// Whether requests that cannot be retried, such as a POST, also use idle connections, as in
+    /// nginx. That saves a handshake for each, but such a request gets a 502 if the origin closes
+    /// the connection at that moment. Keep `idle_timeout` below the origin's keep-alive timeout.
+    #[serde(default)]
+    pub always_reuse: bool,
     /// Maximum size of the status line and headers of a response. A larger one causes a 502.
     /// Range: 8KiB to 1MiB.
     #[serde(default = "default_max_header_size", alias = "head_size")]

@@ -50,11 +50,11 @@ pub(crate) async fn find(
     upstream: &Upstream,
     all: &Connections,
     core: usize,
-    may_repeat: bool,
+    may_reuse: bool,
     deadline: Deadline,
 ) -> Result<Found, FetchError> {
     let Some(core) = all.of(core) else { return Err(FetchError::ProxyInternalError) };
-    let open = || all.find(core, may_repeat, upstream.clock.mono());
+    let open = || all.find(core, may_reuse, upstream.clock.mono());
     if let Some(carried) = open() {
         return Ok(Found::Http2(carried, true));
     }

@@ -189,7 +189,8 @@ impl From<FetchError> for Failed {
 ///
 /// A pooled connection may have been closed unnoticed. Then the request is sent again over a new one. This is
 /// not a retry: the origin did not fail, it closed an idle connection (RFC 9112 §9.3.1). A request that is not
-/// repeatable gets a new connection at once. Every step has its own limit and the common deadline.
+/// repeatable gets a new connection at once, unless `always_reuse` is set; it is never sent twice. Every step has its own
+/// limit and the common deadline.
 pub(crate) async fn exchange(
     upstream: &Arc<Upstream>,
     core: usize,
@@ -219,11 +220,11 @@ pub(crate) async fn exchange(
         }
         now = upstream.clock.mono();
     }
-    if is_pooled && may_repeat && kept.is_none() {
-        kept = upstream.pools.take(core, now).map(|wire| (wire, true));
+    if is_pooled && (may_repeat || upstream.always_reuse) && kept.is_none() {
+        kept = upstream.pools.take(core, now).map(|wire| (wire, may_repeat));
     }
     loop {
-        let (mut wire, is_reused) = match kept.take() {
+        let (mut wire, may_resend) = match kept.take() {
             Some(kept) => kept,
             None => match timer.watch(Box::pin(connect_http1(upstream, deadline)).as_mut()).await {
                 Ok(wire) => {
@@ -233,7 +234,7 @@ pub(crate) async fn exchange(
                 Err(error) => return Err(Failed { error, unsent: Some(request.body) }),
             },
         };
-        let spare = if is_reused { request.body.again() } else { None };
+        let spare = if may_resend { request.body.again() } else { None };
         add_deadline(upstream, &mut request, now, deadline);
         match send_over_http1(upstream, &mut wire, &mut request, interims, now, timer).await {
             Ok(response) => {
@@ -291,11 +292,12 @@ async fn over_http2(
     deadline: Deadline,
 ) -> Result<Asked, Failed> {
     let (mut refusals, mut pause) = (0, FIRST_PAUSE);
+    let may_reuse = may_repeat || upstream.always_reuse;
     loop {
-        if all.prefers_http1() && may_repeat && upstream.pools.has_idle(core) {
+        if all.prefers_http1() && may_reuse && upstream.pools.has_idle(core) {
             return Ok(Asked::NeedsHttp1(None));
         }
-        let (carried, is_reused) = match find(upstream, all, core, may_repeat, deadline).await {
+        let (carried, is_reused) = match find(upstream, all, core, may_reuse, deadline).await {
             Ok(Found::Http2(carried, is_reused)) => (carried, is_reused),
             Ok(Found::Http1(wire)) => return Ok(Asked::NeedsHttp1(Some(wire))),
             Err(error) => {

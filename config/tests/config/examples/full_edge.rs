@@ -139,6 +139,7 @@ pub(crate) fn full_upstream() -> Upstream {
         max_slow_requests: Some(some(15)),
         max_queue: some(6),
         max_idle: some(7),
+        always_reuse: true,
         idle_timeout: HumanDuration::secs(8),
         max_header_size: ByteSize::kib(10),
         max_headers: NonZeroU16::new(11).unwrap(),
