@@ -11,7 +11,7 @@ use crate::source::Package;
 pub(crate) type Restraint = (&'static str, &'static [&'static str], &'static str);
 
 /// The rules that are the purpose of these packages.
-pub(crate) const RESTRAINTS: [Restraint; 16] = [
+pub(crate) const RESTRAINTS: [Restraint; 17] = [
     (
         "meridian-edge-http2",
         &["tokio", "hyper", "h2", "meridian-config"],
@@ -69,6 +69,11 @@ pub(crate) const RESTRAINTS: [Restraint; 16] = [
         "meridian-control",
         &["meridian-edge", "meridian-edge-rules", "meridian-origin"],
         "the control plane does not know HTTP caching",
+    ),
+    (
+        "meridian-control-front",
+        &["meridian-edge", "meridian-edge-rules", "openraft", "redb"],
+        "a front door neither caches nor replicates",
     ),
     (
         "meridian-origin",
