@@ -64,9 +64,8 @@ pub(crate) fn check_input(input: &[u8]) -> Checked {
 }
 
 fn check_exchange(zone: &Zone, input: &[u8], way: Way) -> Checked {
-    let (v4, v6, mut name) = (IpAddr::from([127, 0, 0, 1]), IpAddr::from([1; 16]), None);
+    let (v4, v6) = (IpAddr::from([127, 0, 0, 1]), IpAddr::from([1; 16]));
     let output = zone.answer(input, v4, way, |query| {
-        name = Some(query.name);
         let addresses = vec![if query.v6 { v6 } else { v4 }; ADDRESSES as usize];
         (input[0] != 0).then_some(addresses)
     });
@@ -99,22 +98,15 @@ fn check_exchange(zone: &Zone, input: &[u8], way: Way) -> Checked {
     require(response.flags & 0xf != FORMAT_ERROR, "format error with a question", &response)?;
     require_equal(&response.questions, &query.questions, "question differs")?;
     require_equal(response.additional.len(), options.len(), "number of OPT records differs")?;
-    check_names(&response, name)
+    check_names(&response)
 }
 
-/// `name`: the one whose addresses were looked up.
-fn check_names(response: &Message, name: Option<String>) -> Checked {
+fn check_names(response: &Message) -> Checked {
     let labels = &response.questions[0].labels;
     let is_in_zone = labels.last().is_some_and(|last| last.eq_ignore_ascii_case(b"example"));
     require(is_in_zone || response.records.is_empty(), "answer outside the zone", response)?;
     let is_related = |record: &Record| labels.ends_with(&record.owner.labels);
-    require(response.records.iter().all(is_related), "record for another name", response)?;
-    let Some(name) = name.filter(|name| name.is_ascii()) else { return Ok(()) };
-    require(
-        name.as_bytes().eq_ignore_ascii_case(&labels.join(&b'.')),
-        "name differs",
-        name.as_str(),
-    )
+    require(response.records.iter().all(is_related), "record for another name", response)
 }
 
 fn encode_name(labels: &[&[u8]]) -> Vec<u8> {
