@@ -69,7 +69,11 @@ async fn an_http2_leader_that_stops_reading_does_not_hold_up_followers() {
     }
     eventually("the fetch", PATIENCE, async || (origin.count("/a") > 0).then_some(())).await;
     let followers = crowd(&edge, "/a", 3);
-    waits_for_origin(&edge, 5.0).await;
+    // Each frame wakes the connection, which fills whatever room its buffers still have.
+    for _ in 0..10 {
+        leader.frame(8, 0, 0, &[0, 0, 0, 1]).await;
+        waits_for_origin(&edge, 5.0).await;
+    }
     gate.open();
     for reply in followers.join_all().await {
         assert!(reply.text() == "body" && reply.cache_status().contains("; collapsed"));
