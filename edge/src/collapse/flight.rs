@@ -164,10 +164,11 @@ impl Flight {
         self.result.lock()
     }
 
-    /// Sets the result, and wakes the first waiting request.
+    /// Sets the result, and wakes all waiting requests. None may depend on another to wake it: an HTTP/2 stream is not
+    /// polled while its client does not read.
     pub(crate) fn land(&self, result: FetchResult) {
         let _before = self.result().replace(result); // dropped after the lock is released
-        self.landed.notify_one();
+        self.landed.notify_waiters();
     }
 
     /// Stores `response` for the leader.
@@ -182,19 +183,14 @@ impl Flight {
 
     /// Waits for the result. The deadline of the fetch limits the wait.
     ///
-    /// Each woken request wakes two others. So the first of thousands gets its answer, and the body
-    /// moves on, before the last is woken. No wake-up is lost: without a waiting request it is
-    /// kept, and a request that leaves passes its own on.
-    ///
     /// Cancel safe.
     pub(crate) async fn landed(&self) -> FetchResult {
         loop {
+            let landing = self.landed.notified(); // before the check, so that no wake-up is lost
             if let Some(result) = self.result().clone() {
                 return result;
             }
-            self.landed.notified().await;
-            self.landed.notify_one();
-            self.landed.notify_one();
+            landing.await;
         }
     }
 
@@ -301,7 +297,6 @@ impl Drop for WaiterGuard {
 
 #[cfg(test)]
 mod tests {
-    use std::collections::VecDeque;
     use std::sync::atomic::Ordering::Relaxed;
 
     use super::*;
@@ -313,7 +308,7 @@ mod tests {
     }
 
     #[test]
-    fn wake_ups_spread_and_are_never_lost() {
+    fn wakes_all_waiters_even_if_none_is_polled() {
         struct Woken(AtomicUsize);
         impl std::task::Wake for Woken {
             fn wake(self: Arc<Self>) {
@@ -325,18 +320,10 @@ mod tests {
         let woken = Arc::new(Woken(AtomicUsize::new(0)));
         let waker = std::task::Waker::from(Arc::clone(&woken));
         let mut context = std::task::Context::from_waker(&waker);
-        let mut waiting: VecDeque<_> = (0..1_000).map(|_| Box::pin(flight.landed())).collect();
+        let mut waiting: Vec<_> = (0..1_000).map(|_| Box::pin(flight.landed())).collect();
         assert!(waiting.iter_mut().all(|waiter| waiter.as_mut().poll(&mut context).is_pending()));
         flight.land(FetchResult::Stored);
-        assert_eq!(woken.0.load(Relaxed), 1);
-        drop(waiting.pop_front()); // it was woken, and passes that on when it leaves
-        assert_eq!(woken.0.load(Relaxed), 2);
-        let mut received = 1;
-        while let Some(mut waiter) = waiting.pop_front() {
-            assert!(received < woken.0.load(Relaxed), "it waits in vain");
-            assert!(waiter.as_mut().poll(&mut context).is_ready());
-            received += 1;
-        }
-        assert_eq!((received, woken.0.load(Relaxed)), (1_000, 1_000));
+        assert_eq!(woken.0.load(Relaxed), 1_000);
+        assert!(waiting.iter_mut().all(|waiter| waiter.as_mut().poll(&mut context).is_ready()));
     }
 }
