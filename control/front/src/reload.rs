@@ -16,10 +16,10 @@ use crate::follow::read_token;
 use crate::run::{Bound, bind};
 use crate::steering::settings::SteeringSettings;
 
-/// Like [`crate::run`], with the configuration of `reloads` and all that it takes over later.
+/// Like [`crate::run()`], with the configuration of `reloads` and all that it takes over later.
 ///
 /// # Errors
-/// As for [`crate::run`].
+/// As for [`crate::run()`].
 pub async fn run_reloading(
     reloads: Arc<Reloads<Front>>,
     stop: CancellationToken,
