@@ -92,7 +92,8 @@ pub(crate) fn begin(
                 recorder.fault(format!("replicas have different purges after {RECOVERY:?}"));
             }
         }
-        if forgetful {
+        // Purges in CP mode do not show that registers in AP mode have converged.
+        if forgetful || (classes.config == Engine::Ap && !available) {
             tokio::time::sleep(JOINED).await; // the history cannot show when they are equal
         }
         if classes.config == Engine::Ap {
