@@ -188,10 +188,12 @@ impl Door {
             );
         }
         // If all edges that run are drained on purpose, there is nothing to wait for.
-        if map.is_usable() || is_drained(&edges) {
+        let is_ready = map.is_usable() || is_drained(&edges);
+        self.view.store(Arc::new(View { edges, map, received }));
+        // Last: this opens the listeners, and a waiting client must find the new view.
+        if is_ready {
             self.ready.send_replace(true);
         }
-        self.view.store(Arc::new(View { edges, map, received }));
     }
 
     /// Recent numbers of clients per edge. Held only while choosing an edge.
@@ -283,11 +285,15 @@ fn with_known(known: &[EdgeView], reported: Edges) -> Vec<EdgeView> {
 #[cfg(test)]
 pub(crate) mod tests {
     use std::collections::BTreeSet;
+    use std::pin::pin;
+    use std::sync::{Arc, OnceLock};
+    use std::task::{Context, Wake, Waker};
+    use std::time::Duration;
 
     use meridian_control_wire::EdgeState::{Healthy, Unhealthy};
     use meridian_control_wire::{EdgeView, Edges, Intent};
 
-    use super::{is_drained, reached, with_known};
+    use super::{Door, is_drained, reached, with_known};
 
     /// A healthy edge.
     pub(crate) fn edge(name: &str, region: &str) -> EdgeView {
@@ -298,6 +304,32 @@ pub(crate) mod tests {
                 "store_entries":0}}"#
         );
         serde_json::from_str(&text).unwrap()
+    }
+
+    /// Records what a listener would find if another thread ran it the moment that it is woken.
+    struct Listener {
+        door: Arc<Door>,
+        found_an_edge: OnceLock<bool>,
+    }
+
+    impl Wake for Listener {
+        fn wake(self: Arc<Self>) {
+            self.found_an_edge.get_or_init(|| self.door.view.load().map.is_usable());
+        }
+    }
+
+    #[tokio::test]
+    async fn listeners_open_only_after_the_first_edge_is_usable() {
+        let config = "name = 'front'\nlisten = '127.0.0.1:0'\nadmin = '127.0.0.1:0'\n\
+                      replicas = ['c']\npeers = { c = '127.0.0.1:1' }";
+        let door = crate::run::bind(toml::from_str(config).unwrap()).await.unwrap().door;
+        let listener =
+            Arc::new(Listener { door: Arc::clone(&door), found_an_edge: OnceLock::new() });
+        let waker = Waker::from(Arc::clone(&listener));
+        let opening = pin!(door.knows_an_edge(Duration::MAX));
+        assert!(opening.poll(&mut Context::from_waker(&waker)).is_pending());
+        door.learn(Edges { edges: vec![edge("a", "fra")], ..Edges::default() });
+        assert_eq!(listener.found_an_edge.get(), Some(&true));
     }
 
     #[test]
