@@ -9,6 +9,7 @@ use std::path::Path;
 use toml::Spanned;
 use toml::de::{DeArray, DeTable, DeValue};
 
+use crate::edge::site_file::{add_defaults, is_site_file};
 use crate::key::{Key, Step};
 use crate::limits::DUPLICATES;
 use crate::old_names::find_renamed;
@@ -94,6 +95,10 @@ impl<'t> Document<'t> {
         allowed: &[&str],
     ) -> Vec<Violation> {
         let index = self.sources.add_file(file, folder);
+        if is_site_file(&other.root) {
+            self.merge_site(other, index);
+            return Vec::new();
+        }
         let mut found = Vec::new();
         let mut reject = |key: &Key, span: Range<usize>, rule: String| {
             let line = Some(other.main.lines.at(span.start));
@@ -146,6 +151,28 @@ impl<'t> Document<'t> {
         found
     }
 
+    /// Adds the site file `other`, the included file with this `index`, as a `[[site]]`.
+    fn merge_site(&mut self, mut other: Self, index: usize) {
+        other.add_site_defaults(self.root.contains_key("acme"));
+        let empty = Spanned::new(0..0, DeValue::Array(DeArray::new()));
+        let sites = self.root.entry(Spanned::new(0..0, "site".into())).or_insert(empty);
+        // Otherwise the main file is wrong, which decoding reports.
+        if let DeValue::Array(sites) = sites.get_mut() {
+            self.sources.add_entry(
+                Key::default().name("site").index(sites.len()),
+                index,
+                Key::default(),
+            );
+            sites.push(Spanned::new(0..0, DeValue::Table(other.root)));
+        }
+        self.included.push(other.main);
+    }
+
+    /// See [`add_defaults`].
+    pub(crate) fn add_site_defaults(&mut self, has_acme: bool) {
+        add_defaults(&mut self.root, has_acme);
+    }
+
     /// Treats the document as the table at `base` of a node's file.
     pub(crate) fn rooted_at(self, base: &'static str) -> Self {
         Self { base, ..self }
@@ -178,7 +205,12 @@ impl<'t> Document<'t> {
             let written = text.get(value.span()).filter(|text| !is_header(text));
             let written = written.filter(|_| !value.get_ref().is_table());
             violation.line = Some(lines.at(at.start));
-            violation.value = written.and_then(|text| shown(&violation.at, text));
+            // A default of a site file is not in its text.
+            if value.span().is_empty() {
+                violation.by_default = violation.value.is_some();
+            } else {
+                violation.value = written.and_then(|text| shown(&violation.at, text));
+            }
         } else {
             violation.by_default = violation.value.is_some();
             violation.line = self.nearest_line(&violation.at);

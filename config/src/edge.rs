@@ -13,6 +13,7 @@ use crate::edge::functions::Functions;
 use crate::edge::geoip::GeoIp;
 use crate::edge::memory::Memory;
 use crate::edge::metrics::Metrics;
+use crate::edge::origin_networks::OriginNetwork;
 use crate::edge::password_checks::PasswordChecks;
 use crate::edge::purge::Purge;
 use crate::edge::seeding::Seeding;
@@ -28,12 +29,14 @@ mod accept;
 pub mod access_log;
 mod check;
 mod check_shield;
+mod check_site;
 pub mod compression;
 pub mod disk;
 pub mod functions;
 pub mod geoip;
 pub mod memory;
 pub mod metrics;
+pub mod origin_networks;
 pub mod origin_tls;
 pub mod password_checks;
 pub mod purge;
@@ -42,6 +45,7 @@ pub mod seeding;
 pub mod shield;
 mod site;
 mod site_cookies;
+pub mod site_file;
 mod site_origins;
 pub mod site_value;
 mod site_warnings;
@@ -66,7 +70,7 @@ pub struct Edge {
     #[serde(default)]
     pub watch: bool,
     /// Files with further `[[site]]`, `[[origin]]`, `[[certificate]]`, `[[token]]` and `[peers]`
-    /// entries, or with an `include` of their own. `*` matches any part of a name, and matches are
+    /// entries, or with an `include` of their own; or site files. `*` matches any part of a name, and matches are
     /// read in sorted order. Relative paths start at the directory of the file that contains them.
     /// Example: `["sites/*.toml"]`
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
@@ -96,6 +100,12 @@ pub struct Edge {
     /// Example: `"http://fra-1.cdn.example"`
     #[serde(default)]
     pub public_url: Option<String>,
+    /// The URL at which visitors reach a front door's `site` listener. For a path on a site with
+    /// `preserve_host` and no `default_host`, seeds and `meridian explain` assume its host.
+    /// Default: the first of the site's `hosts`, or else the edge's own address.
+    /// Example: `"http://127.0.0.1:8094"`
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub site_url: Option<String>,
     /// The URL at which other nodes and operators reach `admin`.
     /// Default: `http://` and the address of `admin`.
     /// Example: `"http://fra-1.internal:9081"`
@@ -326,6 +336,20 @@ pub struct Follow {
     /// Example: `"encryption-key"`
     #[serde(default, alias = "seal_file")]
     pub encryption_key_file: Option<PathBuf>,
+    /// Where the origins may be that sites from the control plane give as URLs: networks,
+    /// `"public"` for all addresses on the internet, or `"unix:"` and a directory of sockets. Each
+    /// address is checked after name resolution. If the list is empty, such sites are rejected.
+    /// The edge's own listeners are never allowed.
+    /// Example: `["public", "10.0.0.0/24"]`
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub origin_networks: Vec<OriginNetwork>,
+    /// Maximum number of such origins in all sites. A site that would exceed it is rejected.
+    #[serde(default = "default_max_origins")]
+    pub max_origins: u32,
+}
+
+fn default_max_origins() -> u32 {
+    1_024 // each has connection pools and a circuit breaker
 }
 
 fn default_heartbeat_interval() -> HumanDuration {

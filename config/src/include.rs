@@ -17,6 +17,7 @@ use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 
 use crate::document::Document;
+use crate::edge::site_file::{collect_files, may_name_files};
 use crate::file::{MAX_SIZE, read_text};
 use crate::include::glob::{MAX_FILES, expand};
 use crate::violation::{KeyPath, MAX_VIOLATIONS, Violation};
@@ -43,6 +44,10 @@ pub(crate) fn read_included(
 ) -> Result<Vec<Included>, Vec<Violation>> {
     let reader = Reader::read(path, document);
     if reader.found.is_empty() { Ok(reader.files) } else { Err(reader.found) }
+}
+
+fn names_files(text: &str) -> bool {
+    text.contains(INCLUDE) || may_name_files(text)
 }
 
 fn find_folder(file: &Path) -> &Path {
@@ -77,6 +82,9 @@ impl Reader {
 
     /// Reads what `document` includes. It is the file `name` in `folder`.
     fn follow_includes(&mut self, name: &str, folder: &Path, document: &Document<'_>) {
+        let mut named = Vec::new();
+        collect_files(document.root(), &mut named);
+        self.patterns.extend(named.into_iter().map(|path| (self.base.join(folder), path)));
         let Some(value) = document.root().get(INCLUDE) else { return };
         let at = KeyPath::root(name).key(INCLUDE);
         let Some(patterns) = value.get_ref().as_array() else {
@@ -135,7 +143,7 @@ impl Reader {
         let text = read_text(&path).map_err(|found| self.add_included(found)).unwrap_or_default();
         let folder = find_folder(relative);
         // Most files include nothing, and are parsed only once, for the merge.
-        let nested = text.contains(INCLUDE).then(|| text.clone());
+        let nested = names_files(&text).then(|| text.clone());
         self.size += text.len();
         self.files.push(Included { name: name.clone(), folder: folder.to_owned(), text });
         if self.is_over_limit() {
@@ -160,7 +168,7 @@ impl Reader {
     }
 }
 
-/// Differs after a change of a configuration file or of the files that it includes.
+/// Differs after a change of a configuration file or of the files that it includes or reads.
 ///
 /// Included files are compared by their metadata, because there may be thousands.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -180,14 +188,28 @@ impl Fingerprint {
         }
         let mut content = Vec::new();
         File::open(file)?.take(2 * MAX_SIZE.get()).read_to_end(&mut content)?; // it may be UTF-16
-        if let Some(last) = last.filter(|last| last.hash == hash_files(&content, &last.patterns)) {
-            return Ok(last);
+        Ok(Self::take_with(file, &content, last, || read_text(file).unwrap_or_default()))
+    }
+
+    /// The same for `text` in place of the content of `file`, which need not exist.
+    pub fn take_of_text(text: &str, file: &Path, last: Option<Self>) -> Self {
+        Self::take_with(file, text.as_bytes(), last, || text.to_owned())
+    }
+
+    fn take_with(
+        file: &Path,
+        content: &[u8],
+        last: Option<Self>,
+        read: impl Fn() -> String,
+    ) -> Self {
+        if let Some(last) = last.filter(|last| last.hash == hash_files(content, &last.patterns)) {
+            return last;
         }
-        let text = read_text(file).ok().filter(|text| text.contains(INCLUDE)).unwrap_or_default();
+        let text = Some(read()).filter(|text| names_files(text)).unwrap_or_default();
         let patterns = Document::parse_file("", &text)
             .map(|document| Reader::read(file, &document).patterns)
             .unwrap_or_default();
-        Ok(Self { hash: hash_files(&content, &patterns), patterns })
+        Self { hash: hash_files(content, &patterns), patterns }
     }
 }
 

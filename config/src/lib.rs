@@ -15,6 +15,7 @@
 //! - [`loopback`]: which requests a loopback listener refuses, to protect it from web pages
 //! - [`tls`]: HTTPS for clients, at edges and front doors
 //! - [`shared`]: tables of all roles; [`units`], [`network`], [`network_set`], [`pattern`],
+//!   [`regex_pattern`], [`host_pattern`], [`origin_url`],
 //!   [`media`], [`query`]: values
 //! - [`text`]: text files as people save them, for every reader of such a file; [`rows`]: tables
 //! - [`places`]: points of presence and the round-trip times between them; [`countries`]
@@ -49,14 +50,17 @@ pub mod site_rule;
 pub mod site_secrets;
 
 pub mod countries;
+pub mod host_pattern;
 pub mod identity;
 pub mod loopback;
 pub mod media;
 pub mod network;
 pub mod network_set;
+pub mod origin_url;
 pub mod pattern;
 pub mod places;
 pub mod query;
+pub mod regex_pattern;
 pub mod rows;
 pub mod shared;
 pub mod text;

@@ -2,7 +2,7 @@
 //!
 //! Environment variables are inserted first ([`crate::environment`]).
 //!
-//! Opens only the given file and those that it includes: token files and folders are checked by the
+//! Opens only the given file, those that it includes, and [those of its sites](crate::edge::site_file): token files and folders are checked by the
 //! code that uses them.
 
 use std::path::Path;
@@ -10,9 +10,11 @@ use std::path::Path;
 use crate::control::{Control, Front};
 use crate::decode::decode;
 use crate::document::Document;
-use crate::edge::Edge;
+use crate::edge::site_file::{SiteFile, is_site_file};
+use crate::edge::{Edge, Site};
 use crate::file::read_text;
 use crate::include::{INCLUDE, read_included};
+use crate::old_names::SITE;
 use crate::origin::Origin;
 use crate::role::Role;
 use crate::sources::Sources;
@@ -42,8 +44,31 @@ pub fn check<T: Role>(role: &T, file: &str) -> Result<(), Violations> {
 pub fn check_with_stored_sites(edge: &Edge, file: &str) -> Result<(), Violations> {
     let mut found = Vec::new();
     edge.check(&KeyPath::root(file), &mut found);
-    found.retain(|violation| !violation.fails_closed);
+    found.retain(|violation| !violation.is_tolerated_if_stored());
     Violations::none_of(found)
+}
+
+/// Whether the file at `path` looks like a site file rather than that of a node.
+pub fn is_site(path: &Path) -> bool {
+    // A pipe can be read only once.
+    let text = path.is_file().then(|| read_text(path).ok()).flatten().unwrap_or_default();
+    Document::parse_file("", &text).is_ok_and(|document| is_site_file(document.root()))
+}
+
+/// Reads the site file at `path`.
+pub fn load_site(path: &Path) -> Result<SiteFile, Violations> {
+    parse_site(&read_text(path)?, path)
+}
+
+/// Like [`load_site`], for `text` instead of the file at `path`, which need not exist.
+pub fn parse_site(text: &str, path: &Path) -> Result<SiteFile, Violations> {
+    let file = path.display().to_string();
+    let mut document = document(&file, text)?.rooted_at(SITE);
+    let written = document.root().keys().map(|key| key.get_ref().to_string()).collect();
+    document.add_site_defaults(false);
+    let (site, _) =
+        judge_merged::<Site>(&file, path, &document).map_err(|found| violations(&file, found))?;
+    Ok(SiteFile { site, written })
 }
 
 /// A file of any role.
@@ -162,7 +187,12 @@ fn judge_merged<T: Role>(
                 role.resolve_element(array, index, folder);
             }
             role.resolve(path.parent().unwrap_or(Path::new("")));
-            Ok((role, sources.clone()))
+            role.read_files(&KeyPath::root(file), &mut found);
+            if found.is_empty() {
+                return Ok((role, sources.clone()));
+            }
+            let respell = |one: Violation| Violation { at: document.respell(&one.at), ..one };
+            Err(found.into_iter().map(|one| document.locate(respell(one))).collect())
         }
         _ => Err(found),
     }

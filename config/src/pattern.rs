@@ -45,7 +45,7 @@ impl PathPattern {
 
 /// Whether all of `text` matches `pattern`; a `*` matches any run of characters.
 #[inline]
-pub(crate) fn stars_match(pattern: &str, text: &str) -> bool {
+pub fn stars_match(pattern: &str, text: &str) -> bool {
     let end = pattern.as_bytes().last();
     if end != text.as_bytes().last() && end != Some(&b'*') {
         return false; // most mismatches are found here
@@ -67,6 +67,8 @@ impl FromStr for PathPattern {
     fn from_str(text: &str) -> Result<Self, Self::Err> {
         if text.starts_with('/') || text.starts_with('*') {
             Ok(Self(text.to_owned()))
+        } else if text.starts_with(['^', '~', '\\']) {
+            Err("must start with '/' or '*': regular expressions belong in path_regex".to_owned())
         } else {
             Err("must start with '/' or '*', such as \"/img/*\" or \"*.css\"".to_owned())
         }

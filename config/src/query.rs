@@ -3,6 +3,7 @@
 use serde::{Deserialize, Serialize};
 
 use crate::limits::unique;
+use crate::site_rule::habits;
 use crate::violation::{KeyPath, Violation};
 
 /// The query parameters in the cache key.
@@ -27,6 +28,7 @@ impl Query {
         for (key, names) in lists {
             let here = at.key(key);
             unique(&here, None, names.iter().map(String::as_str), found);
+            habits::check_names(names, &here, found);
             for (index, name) in names.iter().enumerate() {
                 let stem = name.strip_suffix('*').unwrap_or(name);
                 let fits = stem.bytes().all(|b| b.is_ascii_graphic() && !b"*&=#".contains(&b));

@@ -9,6 +9,7 @@ use serde_json::{Map, Value};
 use toml::de::{DeTable, DeValue};
 
 use crate::old_names::{RENAMED, Renamed, SITE, find_renamed};
+use crate::site_rule::header_template::mark_rules;
 use crate::violation::{KeyPath, Violation, Violations};
 
 /// The dotted path of `name` in `table`.
@@ -44,6 +45,7 @@ pub(crate) fn to_stored_path(path: &str) -> String {
 pub fn to_stored_site(register: &str, site: &Value) -> Result<Value, Violations> {
     let mut site = site.clone();
     let mut found = Vec::new();
+    mark_rules(&mut site, true);
     rename_keys(&mut site, SITE, Spelling::Old, &KeyPath::root(register), &mut found);
     Violations::none_of(found).map(|()| site)
 }

@@ -28,6 +28,9 @@ pub trait Role: DeserializeOwned + Serialize {
     /// Makes the relative paths in one element of an [includable](Self::INCLUDABLE) array start at `folder`.
     fn resolve_element(&mut self, _array: &str, _index: usize, _folder: &Path) {}
 
+    /// Replaces paths of files that belong to the configuration by their content. Called after [`Self::resolve`].
+    fn read_files(&mut self, _at: &KeyPath<'_>, _found: &mut Vec<Violation>) {}
+
     /// Keys below [`Self::LIVE`] that need a restart with this configuration.
     fn fixed(&self) -> Vec<String> {
         Vec::new()

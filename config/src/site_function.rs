@@ -10,7 +10,7 @@ use std::path::PathBuf;
 use serde::{Deserialize, Serialize};
 
 use crate::site_rule::When;
-use crate::site_rule::check::check_when;
+use crate::site_rule::when::check_when;
 use crate::units::{CodeName, Ratio, Region};
 use crate::violation::{KeyPath, Violation};
 
@@ -138,6 +138,13 @@ impl Function {
         }
         let here = at.key("when");
         check_when(&self.when, &here, found);
+        let of_client =
+            [("network", self.when.network.len()), ("country", self.when.country.len())];
+        for (key, _) in of_client.into_iter().filter(|(_, entries)| *entries > 0) {
+            found.push(
+                here.key(key).lacks("is only for rules: a function gets it with the request"),
+            );
+        }
         for condition in self.when.conditions().filter(|condition| condition.needs_response()) {
             found.push(here.key(condition.name()).lacks("is not known before the function runs"));
         }

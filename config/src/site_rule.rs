@@ -5,36 +5,54 @@
 
 use std::collections::BTreeMap;
 use std::fmt;
+use std::path::PathBuf;
 
-use serde::{Deserialize, Serialize};
+use serde::{Deserialize, Deserializer, Serialize};
 
 use crate::control_loss::ControlLoss;
-use crate::pattern::PathPattern;
+use crate::origin_url::OriginRef;
 use crate::query::Query;
 use crate::site_rule::basic_auth::BasicAuth;
+use crate::site_rule::cookies::Cookies;
 use crate::site_rule::cors::Cors;
 use crate::site_rule::networks::Networks;
 use crate::site_rule::rate_limits::RateLimit;
 use crate::site_rule::redirect::Redirect;
+use crate::site_rule::redirect_table::RedirectTable;
+use crate::site_rule::respond::Respond;
 use crate::site_rule::security_headers::SecurityHeaders;
 use crate::site_rule::signed::Signed;
 use crate::site_secrets::SecretFields;
-use crate::units::{Host, HumanDuration, NodeName, SiteName};
+use crate::units::{ByteSize, HumanDuration, SiteName};
 
 pub mod basic_auth;
 pub(crate) mod check;
 pub mod condition;
+pub mod cookies;
 pub mod cors;
 pub mod error_pages;
+pub(crate) mod habits;
+pub mod header_template;
 pub mod networks;
 pub mod rate_limits;
 pub mod redirect;
+pub mod redirect_table;
+pub mod respond;
 pub(crate) mod rewrite;
 pub mod security_headers;
 pub mod signed;
 pub mod template;
+pub(crate) mod when;
 
-/// A rule changes what the site does for some requests or responses. A site may have 64.
+pub use crate::site_rule::when::{FieldTest, When};
+
+/// Max rules of a site: edges keep those that match a request in a bit set of this size.
+pub const MAX_RULES: usize = 512;
+
+/// The name of a rule without one, until [`read_rules`] adds its number.
+const UNNAMED: &str = "unnamed-rule";
+
+/// A rule changes what the site does for some requests or responses. A site may have 512.
 ///
 /// All rules whose `when` matches apply, in order. If two set the same key, the later one wins, but
 /// lists of headers and parts of the cache key are combined. So put general rules first and
@@ -50,29 +68,35 @@ pub mod template;
 /// earlier rules until it is fetched or revalidated again, which `meridian explain` shows. A change
 /// to the cache keys, also through origins and request headers, purges the site.
 ///
-/// If a rule depends on a host, a request header or a query parameter, its name becomes part of the
+/// If a rule depends on more of a request than its path and method, its name becomes part of the
 /// cache key, so that one client's headers never determine what others get. A purge of a URL covers
 /// all of these entries.
 #[derive(Clone, PartialEq, Deserialize, Serialize)]
 pub struct SiteRule {
     /// Its name, which `meridian explain` shows.
+    /// Default: `rule-` and its position, counted from 1.
     /// Example: `"images"`
+    #[serde(default = "default_name")]
     pub name: SiteName,
     /// See [`When`].
     #[serde(default)]
     pub when: When,
+    /// The rule does not apply if all of these conditions match. They have the keys of `when`, and
+    /// are either all about the request or all about the response.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub unless: Option<When>,
     /// With `true`, the request bypasses the cache, and its response is neither cached nor shared.
     /// If `when` depends on the response, the response is only not cached. `false` cancels an
     /// earlier rule.
     /// Example: `false`
     #[serde(default)]
     pub bypass: Option<bool>,
-    /// Uses only this origin of the site. That origin then serves no other requests, unless it is
-    /// the first of `origins` or one of `backup_origins`.
+    /// Uses only this origin: a URL, the name of an `[[upstream]]`, or a name in `origins`. It then
+    /// serves no other requests, unless it is the first of `origins` or one of `backup_origins`.
     /// Default: the other `origins`, in order.
     /// Example: `"origin-1"`
     #[serde(default)]
-    pub origin: Option<NodeName>,
+    pub origin: Option<OriginRef>,
     /// The query parameters in the cache key, in place of `site.query`. The rule may only depend on
     /// the path, because a purge knows nothing but the URL.
     #[serde(default)]
@@ -142,7 +166,8 @@ pub struct SiteRule {
     #[serde(default)]
     pub set_cookie: Option<SetCookie>,
     /// Request headers for the origin. They replace the client's, and their values are treated as
-    /// secrets.
+    /// secrets. Values may contain `$client_ip`, `$host`, `$scheme`, `$country` and `$request_id`.
+    /// With `$host` or `$country`, that value is part of the cache key.
     /// Example: `["X-Tenant: shop"]`
     #[serde(default)]
     pub request_set: SecretFields,
@@ -150,7 +175,8 @@ pub struct SiteRule {
     /// Example: `["Cookie"]`
     #[serde(default)]
     pub request_remove: Vec<String>,
-    /// Response headers for clients. They replace the origin's.
+    /// Response headers for clients. They replace the origin's. Values may contain the variables of
+    /// `request_set`, and `$cache_status`; these are filled in for each client.
     /// Example: `["X-Frame-Options: DENY"]`
     #[serde(default)]
     pub response_set: Vec<String>,
@@ -158,6 +184,32 @@ pub struct SiteRule {
     /// Example: `["Server"]`
     #[serde(default)]
     pub response_remove: Vec<String>,
+    /// With `false`, `$` has no special meaning in `request_set` and `response_set`.
+    /// Default: variables are replaced.
+    /// Example: `false`
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub variables: Option<bool>,
+    /// See [`Cookies`].
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub cookies: Option<Cookies>,
+    /// The largest request body.
+    /// Default: `site.body_size`.
+    /// Example: `"100MiB"`
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub body_size: Option<ByteSize>,
+    /// See [`Respond`].
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub respond: Option<Respond>,
+    /// A CSV file of redirects, with the columns from, to and status. The status is optional, and
+    /// 302 by default. A source is a path or a URL, with or without a query. The file is read
+    /// together with the site.
+    /// Example: `"redirects.csv"`
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub redirects_file: Option<PathBuf>,
+    /// The content of such a file, as a multi-line string.
+    /// Example: `"/old,/new,301"`
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub redirects: Option<RedirectTable>,
     /// See [`Redirect`].
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub redirect: Option<Redirect>,
@@ -165,6 +217,9 @@ pub struct SiteRule {
     /// Clients do not see it. The response is cached under the rules for the new path, and a purge
     /// of either path removes it. The origin's redirects are mapped back to the client's paths.
     /// `""` cancels an earlier rule.
+    ///
+    /// If the rule also sets `origin` and does not match the new path, only that origin sees the
+    /// new path. Rules, the cache key and purges then use the client's.
     /// Example: `"/img/$1"`
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub rewrite: Option<String>,
@@ -198,6 +253,34 @@ pub struct SiteRule {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[serde(alias = "limits", rename(serialize = "limits"))]
     pub rate_limits: Option<Vec<RateLimit>>,
+}
+
+fn default_name() -> SiteName {
+    UNNAMED.parse().expect("it is a label")
+}
+
+/// Reads the rules of a site, and completes them.
+pub(crate) fn read_rules<'de, D: Deserializer<'de>>(from: D) -> Result<Vec<SiteRule>, D::Error> {
+    let mut rules = Vec::<SiteRule>::deserialize(from)?;
+    for (number, rule) in (1..).zip(&mut rules) {
+        if rule.name.as_str() == UNNAMED {
+            rule.name = format!("rule-{number}").parse().expect("it is a label");
+        }
+        // Older edges refuse this key. Without it they would send the variables literally.
+        let mut lines = rule.request_set.iter().chain(&rule.response_set);
+        if rule.variables.is_none() && lines.any(|line| header_template::has_variable(line)) {
+            rule.variables = Some(true);
+        }
+    }
+    Ok(rules)
+}
+
+impl SiteRule {
+    /// Whether its `rewrite` applies only on the way to its `origin`.
+    pub fn is_route(&self) -> bool {
+        self.origin.is_some()
+            && self.rewrite.as_ref().is_some_and(|to| rewrite::leads_away(to, &self.when))
+    }
 }
 
 /// Uses the old names: edges hash this text and keep the hash on disk with each cached response, to
@@ -234,8 +317,16 @@ impl fmt::Debug for SiteRule {
             basic_auth,
             signed,
             rate_limits,
+            unless,
+            variables,
+            cookies,
+            body_size,
+            respond,
+            redirects_file: _, // read into `redirects` before an edge gets the rule
+            redirects,
         } = self;
-        f.debug_struct("SiteRule")
+        let mut fields = f.debug_struct("SiteRule");
+        fields
             .field("name", name)
             .field("when", when)
             .field("bypass", bypass)
@@ -264,57 +355,13 @@ impl fmt::Debug for SiteRule {
             .field("error_pages", error_pages)
             .field("passwords", basic_auth)
             .field("signed", signed)
-            .field("limits", rate_limits)
-            .finish()
+            .field("limits", rate_limits);
+        let newer = (unless, variables, cookies, body_size, respond, redirects);
+        if newer != (&None, &None, &None, &None, &None, &None) {
+            fields.field("newer", &newer);
+        }
+        fields.finish()
     }
-}
-
-/// The conditions of the rule. All must match, and by default there are none. For `path`, `host`,
-/// `method` and `status`, one matching entry is enough. Each list may have 64 entries.
-#[derive(Debug, Clone, PartialEq, Default, Deserialize, Serialize)]
-#[serde(default)]
-pub struct When {
-    /// Patterns for the path. `*` matches any characters, including `/`. The path is normalized as
-    /// in the cache key, so `%41` is `A`.
-    /// Example: `["/img/*", "*.png"]`
-    pub path: Vec<PathPattern>,
-    /// Hosts of the request, without port.
-    /// Example: `["shop.example"]`
-    pub host: Vec<Host>,
-    /// Request methods.
-    /// Example: `["GET"]`
-    pub method: Vec<String>,
-    /// A condition on a request header. All must match.
-    pub header: Vec<FieldTest>,
-    /// A condition on a query parameter. All must match. Names and values are compared after
-    /// percent-decoding.
-    pub query: Vec<FieldTest>,
-    /// Response statuses, or classes of them.
-    /// Example: `["404", "5xx"]`
-    pub status: Vec<String>,
-    /// A condition on a response header. All must match.
-    pub response_header: Vec<FieldTest>,
-}
-
-/// A condition on a header or query parameter.
-#[derive(Debug, Clone, PartialEq, Eq, Deserialize, Serialize)]
-pub struct FieldTest {
-    /// The name of the header (in any case) or parameter. Set at most one of `present`, `equals`
-    /// and `matches`; with none, it only has to be present.
-    /// Example: `"x-beta"`
-    pub name: String,
-    /// With `false`, it must be absent.
-    /// Example: `false`
-    #[serde(default)]
-    pub present: Option<bool>,
-    /// The complete value. For a repeated header, one of its lines must have it.
-    /// Example: `"1"`
-    #[serde(default)]
-    pub equals: Option<String>,
-    /// A pattern for the value. `*` matches any characters.
-    /// Example: `"1*"`
-    #[serde(default)]
-    pub matches: Option<String>,
 }
 
 /// What to do with responses that have `Set-Cookie`.

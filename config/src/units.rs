@@ -231,7 +231,7 @@ checked_string! {
     Address, address
 }
 checked_string! {
-    /// A host of a site, in lower case, without port and trailing dot.
+    /// A host, in lower case and ASCII, without port and trailing dot.
     Host, host
 }
 checked_string! {
@@ -318,7 +318,13 @@ fn address(text: &str) -> Result<String, String> {
 }
 
 fn host(text: &str) -> Result<String, String> {
-    let text = text.strip_suffix('.').unwrap_or(text).to_ascii_lowercase();
+    let text = text.strip_suffix('.').unwrap_or(text);
+    // Clients send international names in Punycode.
+    let text = if text.is_ascii() {
+        text.to_ascii_lowercase()
+    } else {
+        idna::domain_to_ascii_strict(text).unwrap_or_default()
+    };
     let fits = !text.is_empty()
         && text.len() <= 253
         && text.bytes().all(|b| b.is_ascii_alphanumeric() || b"-._[]:".contains(&b));

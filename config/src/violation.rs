@@ -37,6 +37,8 @@ pub struct Violation {
     pub(crate) misfit: bool,
     /// Earlier releases accepted the value. A stored site with it still loads, and its rule refuses every client.
     pub(crate) fails_closed: bool,
+    /// The value has the syntax of another server, which earlier releases read literally. A stored site with it still loads.
+    pub(crate) is_habit: bool,
 }
 
 impl Violation {
@@ -46,6 +48,11 @@ impl Violation {
     pub fn with(mut self, other: &KeyPath<'_>) -> Self {
         self.with.push(other.key.clone());
         self
+    }
+
+    /// Whether a site that the control plane has already accepted may have it.
+    pub(crate) const fn is_tolerated_if_stored(&self) -> bool {
+        self.fails_closed || self.is_habit
     }
 
     pub(crate) fn mark_included(self) -> Self {
@@ -185,6 +192,11 @@ impl<'a> KeyPath<'a> {
         Violation { fails_closed: true, ..self.lacks(rule) }
     }
 
+    /// A violation by a `value` in the syntax of another server.
+    pub(crate) fn habit(&self, value: &impl Serialize, rule: impl Into<String>) -> Violation {
+        Violation { is_habit: true, ..self.breaks(value, rule) }
+    }
+
     pub(crate) fn at(file: &'a str, key: &Key) -> Self {
         Self { file, key: key.clone() }
     }
@@ -202,6 +214,7 @@ impl<'a> KeyPath<'a> {
             with: Vec::new(),
             misfit: false,
             fails_closed: false,
+            is_habit: false,
         }
     }
 }

@@ -4,7 +4,8 @@ mod start;
 
 use std::path::{Path, PathBuf};
 
-use meridian_config::load::{AnyRole, load_any, load_any_with_sources};
+use meridian_config::edge::Site;
+use meridian_config::load::{AnyRole, is_site, load_any, load_any_with_sources, load_site};
 use meridian_config::sources::Sources;
 use meridian_config::tls::CertificateFiles;
 use meridian_config::together::check_together;
@@ -12,6 +13,7 @@ use meridian_config::violation::{KeyPath, Violation, Violations};
 use meridian_control_node::sys;
 use meridian_control_tls::certificate::Certificate;
 use meridian_control_tls::error::TlsError;
+use meridian_control_tls::roots;
 use serde::Serialize;
 
 use crate::check::start::check_start;
@@ -87,10 +89,36 @@ fn check_files(paths: &[PathBuf], reads_named: bool) -> Checked {
     let mut good: Vec<(String, AnyRole)> = Vec::new();
     for path in paths {
         let file = path.display().to_string();
+        if is_site(path) {
+            let at = KeyPath::root(&file);
+            let site = load_site(path).and_then(|file| {
+                Violations::none_of(check_roots(&file.site, &at)).map(|()| file.site)
+            });
+            let name = site.as_ref().ok().map(|site| site.name.to_string());
+            files.push(CheckedFile {
+                file: path.clone(),
+                role: name.as_ref().map(|_| "site"),
+                name,
+            });
+            match site {
+                Ok(site) => warnings.extend(found_in(&site.warnings(&at))),
+                Err(found) => violations.extend(found_in(&found)),
+            }
+            continue;
+        }
         let checked = load_any_with_sources(path).and_then(|(role, sources)| {
             if reads_named {
                 certificates(path, &role, &sources)?;
                 check_start(&file, &role)?;
+            }
+            if let AnyRole::Edge(edge) = &role {
+                let at = KeyPath::root(&file).key("site");
+                let found = edge
+                    .site
+                    .iter()
+                    .enumerate()
+                    .flat_map(|(index, site)| check_roots(site, &at.index(index)));
+                Violations::none_of(found.map(|one| sources.relocate(one)).collect())?;
             }
             Ok((role, sources))
         });
@@ -118,6 +146,15 @@ fn collect_warnings(file: &str, role: &AnyRole, sources: &Sources) -> Vec<Violat
     let sites = edge.site.iter().enumerate();
     let warnings = sites.flat_map(|(index, site)| site.warnings(&at.index(index)));
     warnings.map(|warning| sources.relocate(warning)).collect()
+}
+
+/// Checks the CA certificates within a site.
+fn check_roots(site: &Site, at: &KeyPath<'_>) -> Vec<Violation> {
+    let broken = site.upstream.iter().enumerate().filter_map(|(index, upstream)| {
+        let error = roots::only(upstream.tls.as_ref()?.roots_pem.as_ref()?.as_bytes()).err()?;
+        Some(at.key("upstream").index(index).key("tls").lacks(format!("roots: {error}")))
+    });
+    broken.collect()
 }
 
 /// Checks the files of certificates as the node will read them.

@@ -18,6 +18,7 @@ pub(crate) mod publish;
 pub(crate) mod purge;
 pub(crate) mod reload;
 pub(crate) mod seed;
+pub(crate) mod site;
 pub(crate) mod target;
 #[cfg(test)]
 mod tests;
@@ -31,6 +32,7 @@ use std::str::FromStr;
 
 use clap::{Args, Parser, Subcommand, ValueEnum};
 use meridian_config::control::consistency::Consistency;
+use meridian_config::edge::origin_networks::OriginNetwork;
 use meridian_config::network::Network;
 use meridian_config::places::named_region;
 use meridian_config::shared::Level;
@@ -52,6 +54,7 @@ use crate::cli::publish::{PublishArgs, RollbackArgs};
 use crate::cli::purge::PurgeArgs;
 use crate::cli::reload::ReloadArgs;
 use crate::cli::seed::SeedArgs;
+use crate::cli::site::SiteArgs;
 use crate::cli::target::{DEFAULT_DIR, SingleEdgeArgs, TargetArgs};
 use crate::cli::trust::{TrustArgs, UntrustArgs};
 use crate::cli::upgrade::UpgradeArgs;
@@ -129,6 +132,8 @@ pub(crate) enum Command {
     Purge(Box<PurgeArgs>),
     /// Warm the cache before the first request
     Seed(Box<SeedArgs>),
+    /// Add, list, change and remove sites
+    Site(SiteArgs),
     /// Read and change sites at run time, or print an example file
     Config(ConfigArgs),
     /// Test, deploy and roll back JavaScript edge functions
@@ -180,13 +185,14 @@ Examples:
   meridian up ./public --regions fra,sin --edges 2
   meridian up http://127.0.0.1:8000 --profile rfc
   meridian up https://shop.example
+  meridian up site.toml                          apply the file on save
   meridian up ./public --function hello.js       reload the function on save
   meridian up --trace trace.csv --capacity 2GiB  for `meridian load --trace trace.csv`
   meridian up --port 0 --dir other               a second cluster
 
 Ctrl-C stops all nodes gracefully; a second Ctrl-C stops them immediately.")]
 pub(crate) struct UpArgs {
-    /// A directory to serve, or the URL of an origin server: http://, https:// or h2c://
+    /// A site file, a directory to serve, or the URL of an origin server: http://, https:// or h2c://
     /// [default: a sample site]
     pub(crate) site: Option<String>,
     /// Regions to run edges in, as three-letter codes
@@ -266,6 +272,14 @@ pub(crate) struct UpArgs {
     /// Trust the X-Forwarded-* headers from a proxy at this address or network; repeatable
     #[arg(long, value_name = "NETWORK")]
     pub(crate) trust_proxy: Vec<Network>,
+    /// Where the origins of `meridian site add` may be: networks, public, or unix:DIRECTORY
+    #[arg(
+        long,
+        value_name = "LIST",
+        value_delimiter = ',',
+        default_value = "127.0.0.0/8,::1,public"
+    )]
+    pub(crate) origin_networks: Vec<OriginNetwork>,
     /// Log level of the nodes
     #[arg(long, value_enum, value_name = "LEVEL", default_value = "info")]
     pub(crate) log: LevelArg,

@@ -5,7 +5,7 @@
 mod assign;
 mod example;
 pub(crate) mod reload;
-mod site;
+pub(crate) mod site;
 mod spelling;
 pub(crate) mod upgrade;
 
@@ -154,7 +154,7 @@ fn conflicting(key: &str) -> CommandError {
 
 /// In `ap` mode, the current value that a write replaces: a write that does not name it would
 /// create a conflict. `None`: there is no value, or the replicas use `cp` mode.
-async fn seen(control: &Client, key: &str) -> Result<Option<String>, CommandError> {
+pub(crate) async fn seen(control: &Client, key: &str) -> Result<Option<String>, CommandError> {
     let (register, etag) = match control.get_tagged(&path(key)).await {
         Ok(found) => found,
         Err(ClientError::Refused { status, .. }) if status == StatusCode::NOT_FOUND => {
@@ -248,7 +248,7 @@ fn is_conflict(error: &ClientError) -> bool {
     matches!(error, ClientError::Refused { code: Some(code), .. } if code == "rev_conflict")
 }
 
-fn path(key: &str) -> String {
+pub(crate) fn path(key: &str) -> String {
     format!("/v1/config/{}", query_value(key))
 }
 

@@ -1,16 +1,23 @@
-//! The configuration of an edge that runs without a file: `meridian edge --origin URL`.
+//! The configuration of an edge that has no file of its own: `meridian edge --origin URL` and `meridian edge site.toml`.
+
+use std::path::Path;
+use std::sync::Arc;
 
 use meridian_config::edge::{Cache, Edge};
-use meridian_config::load::check;
+use meridian_config::load::{check, is_site, load_any, load_site};
 use meridian_config::units::Address;
+use meridian_control_node::reload::Reloads;
+use serde_json::{Map, json};
 use toml::Table;
 
-use crate::cli::node::SiteArgs;
+use crate::cli::node::{EdgeArgs, SiteArgs};
 use crate::error::CommandError;
 use crate::up::web_server::WebServer;
 
 /// What it is called in messages of the checks.
 const NAME: &str = "the command line";
+const LISTEN: &str = "127.0.0.1:8080";
+const ADMIN: &str = "127.0.0.1:9081";
 
 /// The edge before the web server at `origin`.
 ///
@@ -22,12 +29,8 @@ pub(crate) fn edge(origin: &str, args: &SiteArgs) -> Result<Edge, CommandError> 
     };
     let server = WebServer::parse(&with_scheme(origin));
     let server = server.map_err(|rule| wrong("--origin", origin, rule))?;
-    let at = |option: &str, given: &Option<String>, default: &str| {
-        let text = given.as_deref().unwrap_or(default);
-        listener(text).map_err(|rule| wrong(option, text, rule))
-    };
-    let listen = at("--listen", &args.listen, "127.0.0.1:8080")?;
-    let admin = at("--admin", &args.admin, "127.0.0.1:9081")?;
+    let listen = read_listener("--listen", args.listen.as_deref().unwrap_or(LISTEN))?;
+    let admin = read_listener("--admin", args.admin.as_deref().unwrap_or(ADMIN))?;
     if server.tls.is_none() && listen.parse().is_ok_and(|listen| server.is_at(listen)) {
         return Err(wrong("--origin", origin, "points to the edge itself".to_owned()));
     }
@@ -41,6 +44,57 @@ pub(crate) fn edge(origin: &str, args: &SiteArgs) -> Result<Edge, CommandError> 
     }
     check(&edge, NAME)?;
     Ok(edge)
+}
+
+/// The edge for the site files in `args`. It watches them.
+///
+/// # Errors
+/// If an argument or a file breaks a rule.
+pub(crate) fn load_site_files(args: &EdgeArgs) -> Result<Arc<Reloads<Edge>>, CommandError> {
+    let EdgeArgs { files, site, acme, .. } = args;
+    if let Some(file) = files.iter().find(|file| !is_site(file)) {
+        if load_any(file).is_ok() {
+            return Err(CommandError::Usage(format!(
+                "{} is the file of a node: use --config",
+                file.display()
+            )));
+        }
+        load_site(file)?; // names what is missing
+    }
+    let listen =
+        site.listen.as_deref().unwrap_or(if acme.email.is_some() { ":80" } else { LISTEN });
+    let mut edge = Map::new();
+    let mut set = |key: &str, value| edge.insert(key.to_owned(), value);
+    set("name", json!("edge"));
+    set("region", json!("local"));
+    set("watch", json!(true));
+    set("include", json!(files.iter().map(|file| file.to_string_lossy()).collect::<Vec<_>>()));
+    set("listen", json!(read_listener("--listen", listen)?));
+    set("admin", json!(read_listener("--admin", site.admin.as_deref().unwrap_or(ADMIN))?));
+    set("cache", json!(site.capacity.map(Cache::of).unwrap_or_default()));
+    if acme.email.is_some() {
+        let keys = [
+            ("contact", &acme.email),
+            ("state", &acme.acme_state),
+            ("directory", &acme.acme_directory),
+            ("roots", &acme.acme_roots),
+        ];
+        set(
+            "acme",
+            keys.into_iter().filter_map(|(key, value)| Some((key, value.clone()?))).collect(),
+        );
+        set(
+            "tls",
+            json!({"listen": read_listener("--https", acme.https.as_deref().unwrap_or(":443"))?}),
+        );
+    }
+    let text =
+        toml::to_string(&edge).map_err(|error| CommandError::Failed(format!("{NAME}: {error}")))?;
+    Ok(Reloads::of_text(text, Path::new(NAME))?)
+}
+
+fn read_listener(option: &str, text: &str) -> Result<String, CommandError> {
+    listener(text).map_err(|rule| CommandError::Usage(format!("{option} {text}: {rule}")))
 }
 
 /// A web server by its name and port: `app:3000`.

@@ -5,7 +5,7 @@
 //!   signals and drain · [`fileless`] an edge without a file · [`telemetry`] its log
 //!   · [`service_manager`] what systemd learns
 //! - [`install`] shell completions and man pages · [`manual`] `meridian help` and the embedded manual
-//! - [`status`], [`pacelc`], [`explain`], [`region`], [`purge`], [`publish`], [`seed`], [`config`], [`function`],
+//! - [`status`], [`pacelc`], [`explain`], [`region`], [`purge`], [`publish`], [`seed`], [`site`], [`config`], [`function`],
 //!   [`backup`], [`net`], [`identity`] with [`identity::node_certificates`], [`check`], [`mod@load`], [`api`], [`browse`], [`console`], [`logs`],
 //!   [`stop`] one command
 //!   each · [`target`] their cluster, or a [`target::single_edge`] · [`running`] where it runs · [`cluster`] its description ·
@@ -56,6 +56,7 @@ mod scripted;
 mod seed;
 mod serves;
 mod service_manager;
+mod site;
 mod status;
 mod stop;
 mod table;
@@ -145,6 +146,7 @@ fn dispatch(command: Command) -> Result<(), CommandError> {
         Command::Rollback(args) => publish::rollback(&args),
         Command::Purge(args) => purge::purge(&args),
         Command::Seed(args) => seed::seed(&args),
+        Command::Site(args) => site::site(&args),
         Command::Config(args) => config::config(&args),
         Command::Function(args) => function::function(&args),
         Command::Backup(args) => backup::backup(&args),
@@ -159,9 +161,9 @@ fn dispatch(command: Command) -> Result<(), CommandError> {
 
 /// From its file, or from the arguments alone.
 fn edge_config(args: &EdgeArgs) -> Result<Arc<Reloads<Edge>>, CommandError> {
-    match (&args.config, &args.site.origin) {
-        (Some(file), _) => from_file(file),
-        (None, Some(origin)) => Ok(Reloads::new(fileless::edge(origin, &args.site)?, None)),
-        (None, None) => Err(CommandError::Usage("needs --config or --origin".to_owned())),
+    match (&args.config, &args.site.origin, args.files.as_slice()) {
+        (Some(file), ..) => from_file(file),
+        (None, Some(origin), _) => Ok(Reloads::new(fileless::edge(origin, &args.site)?, None)),
+        (None, None, _) => fileless::load_site_files(args),
     }
 }

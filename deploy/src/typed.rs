@@ -5,6 +5,7 @@
 
 use std::net::Ipv4Addr;
 
+use meridian_config::units::Host;
 use meridian_control_wire::selector::Selector;
 
 /// Endings that make `index.html` a file and not a host. None of them is a top-level domain.
@@ -97,12 +98,14 @@ fn readings(text: &str) -> Result<Vec<String>, String> {
     let end = rest.find(['/', '?', '#']).unwrap_or(rest.len());
     let (first, rest) = rest.split_at(end);
     if !scheme.is_empty() || is_host(first) {
-        let rule = "write the host in ASCII, as browsers send it (xn--...)";
-        return if first.is_ascii() {
-            Ok(vec![encoded(text)])
-        } else {
-            Err(format!("{text}: {rule}"))
-        };
+        if first.is_ascii() {
+            return Ok(vec![encoded(text)]);
+        }
+        // Browsers send an international name in Punycode.
+        let (name, port) = first.split_at(first.find(':').unwrap_or(first.len()));
+        let name: Host = name.parse().map_err(|rule| format!("{text}: the host {rule}"))?;
+        let separator = if scheme.is_empty() { "" } else { "://" };
+        return Ok(vec![encoded(&format!("{scheme}{separator}{name}{port}{rest}"))]);
     }
     let path = encoded(&format!("/{text}"));
     let may_be_host = !first.contains('.') && first.is_ascii() && rest.len() > 1;

@@ -4,7 +4,7 @@
 //! [`ports`] reserved ports · [`addresses`] listeners and their clients · [`plan`] nodes and their
 //! configuration · [`links`] between nodes · [`child`] one process · [`log`] its output ·
 //! [`register`] edges of earlier runs · [`report`] messages for the operator · [`orders`] changes at
-//! run time, applied by [`growing`] · [`function`] the module of `--function` · [`scrape_targets`] for
+//! run time, applied by [`growing`] · [`site_file`] applies a saved site · [`function`] the module of `--function` · [`scrape_targets`] for
 //! Prometheus. This file starts, monitors and stops the nodes.
 //!
 //! # Invariants
@@ -29,6 +29,7 @@ mod register;
 mod remembered;
 mod report;
 mod scrape_targets;
+mod site_file;
 #[cfg(test)]
 mod tests;
 pub(crate) mod web_server;
@@ -47,10 +48,12 @@ use meridian_control_node::tokens::secret_in;
 use meridian_links::net::Net;
 use meridian_origin::releases::withdraw;
 use rustix::process::{Signal, getpid, kill_process};
+use serde_json::json;
 use tokio::sync::mpsc;
 use tokio::task::JoinSet;
 use tokio::time::{sleep_until, timeout, timeout_at};
 use tokio_util::sync::CancellationToken;
+use xxhash_rust::xxh3::xxh3_64;
 
 use crate::cli::UpArgs;
 use crate::cluster::{Cluster, EdgeEntry};
@@ -155,7 +158,11 @@ fn content_of_disks(options: &Options, port: u16) -> String {
     let Remembered { site, profile, .. } = options.remembered();
     // A web server that gets this address may have it in its pages.
     let address = options.preserve_host.then_some((port, options.listen));
-    format!("{site}, {profile}, {address:?}")
+    let rules = options
+        .site_file
+        .as_ref()
+        .map(|file| format!(", {:x}", xxh3_64(json!(file.loaded.site).to_string().as_bytes())));
+    format!("{site}, {profile}, {address:?}{}", rules.unwrap_or_default())
 }
 
 /// Says what differs from the last run in the folder. A published release gives way to another site.
@@ -295,6 +302,9 @@ impl Running {
             self.tell_addresses(options, dir, started.elapsed()).await?;
             warn_of_silence(&options.site).await;
             function::warn_if_replaced(options.function.as_deref(), &self.cluster, dir).await;
+            if let Some(file) = &options.site_file {
+                site_file::warn_if_replaced(&file.path, &file.loaded, &self.cluster, dir).await;
+            }
             self.watch(listener, &mut yard, &mut signals).await?
         };
         report::event("up", &format!("{signal}: draining (repeat to stop at once)"));
@@ -391,11 +401,16 @@ impl Running {
         let (sender, mut orders): (_, mpsc::Receiver<Waiting>) = mpsc::channel(1);
         let mut hearing = JoinSet::new(); // stops the listener for orders when this function returns
         hearing.spawn(listener.serve(sender));
+        let (sender, mut saves) = mpsc::channel(1);
+        if let Some(file) = &yard.options.site_file {
+            hearing.spawn(file.clone().watch(sender));
+        }
         loop {
             tokio::select! { // all of these are cancel-safe
                 signal = signals.next() => return Ok(signal),
                 Some(event) = self.events.recv() => self.report_event(event, Some(yard))?,
                 Some(order) = orders.recv() => self.execute(yard, order),
+                Some(()) = saves.recv() => site_file::apply_saved(&self.cluster, yard).await,
             }
         }
     }

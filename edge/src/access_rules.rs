@@ -24,7 +24,8 @@ mod networks;
 pub(crate) mod passage;
 pub(crate) mod passwords;
 pub(crate) mod progress;
-mod redirect;
+pub(crate) mod redirect;
+mod respond;
 mod rewrite;
 pub(crate) mod signed;
 
@@ -33,7 +34,7 @@ use std::sync::Arc;
 use http::{Request, Response};
 use meridian_control_node::client_body::ClientBody;
 use meridian_edge_access::layers::Layers;
-use meridian_edge_access::redirect::Redirect;
+use meridian_edge_access::respond::Respond;
 
 use crate::access_rules::passage::{Passage, Waiting};
 use crate::access_rules::progress::{Progress, Stage};
@@ -57,62 +58,72 @@ pub(crate) enum Halt {
 enum Step<'s> {
     Networks(usize, &'s meridian_edge_access::networks::Networks),
     Cors(&'s meridian_edge_access::cors::Cors),
-    /// Those of all these rules.
-    Limits(Matched),
+    /// Those of all required rules.
+    Limits,
     Signed(usize, &'s meridian_edge_access::signature::Signed),
     Passwords(usize, &'s meridian_edge_access::passwords::Passwords),
-    Redirect(&'s Redirect),
+    Respond(usize, &'s Respond),
+    Redirect,
 }
 
 impl Step<'_> {
-    /// The access rules that a request has passed after this step.
-    fn access_rules(&self) -> AccessRules {
-        let (none, one) = (AccessRules::default(), |place: &usize| Matched::NONE.with(*place));
+    /// Adds the access rules that a request has passed after this step.
+    fn add_passed(&self, required: &AccessRules, passed: &mut AccessRules) {
         match self {
-            Self::Networks(place, _) => AccessRules { networks: one(place), ..none },
-            Self::Limits(limits) => AccessRules { limits: *limits, ..none },
-            Self::Signed(place, _) => AccessRules { signed: one(place), ..none },
-            Self::Passwords(place, _) => AccessRules { passwords: one(place), ..none },
-            Self::Cors(_) | Self::Redirect(_) => none,
+            Self::Networks(place, _) => passed.networks.insert(*place),
+            Self::Limits => passed.limits = passed.limits.and(required.limits),
+            Self::Signed(place, _) => passed.signed.insert(*place),
+            Self::Passwords(place, _) => passed.passwords.insert(*place),
+            Self::Cors(_) | Self::Respond(..) | Self::Redirect => {}
         }
     }
 }
 
-/// The layers for one URL, in their order. `of_client`: the rules that match it, if it is the client's.
-fn steps(
-    access_rules: &[Layers],
-    of_client: Matched,
-    required: AccessRules,
-) -> impl Iterator<Item = Step<'_>> {
-    let networks = required.networks.places().filter_map(|place| {
-        Some(Step::Networks(place, access_rules.get(place)?.networks.as_ref()?.as_ref()?))
-    });
-    let cors = last(access_rules, of_client, |layers| layers.cors.as_ref()).map(Step::Cors);
-    let limits = (required.limits != Matched::NONE).then_some(Step::Limits(required.limits));
-    let signed = required.signed.places().filter_map(|place| {
-        Some(Step::Signed(place, access_rules.get(place)?.signed.as_ref()?.as_ref()?))
-    });
-    let passwords = required.passwords.places().filter_map(|place| {
-        Some(Step::Passwords(place, access_rules.get(place)?.passwords.as_ref()?.as_ref()?))
-    });
-    let redirect =
-        last(access_rules, of_client, |layers| layers.redirect.as_ref()).map(Step::Redirect);
-    networks.chain(cors).chain(limits).chain(signed).chain(passwords).chain(redirect)
-}
-
-/// The setting of the last rule that matches and has one.
-fn last<'s, T>(
+/// The step after `done` others for one URL. `matched`: the rules that match it. `is_of_client`: it is the client's.
+fn find_step<'s>(
     access_rules: &'s [Layers],
-    matched: Matched,
-    setting: impl Fn(&'s Layers) -> Option<&'s Option<T>>,
-) -> Option<&'s T> {
-    let rules = access_rules.iter().enumerate().rev().filter(|(place, _)| matched.has(*place));
-    rules.map(|(_, layers)| layers).find_map(setting).and_then(Option::as_ref)
-}
-
-/// Where a rule sends clients, for `explain`.
-pub(crate) fn redirect_for(site: &Site, matched: Matched) -> Option<&Redirect> {
-    last(&site.access_rules, matched, |layers| layers.redirect.as_ref())
+    matched: &Matched,
+    is_of_client: bool,
+    required: &AccessRules,
+    done: usize,
+) -> Option<Step<'s>> {
+    let mut left = done;
+    let mut take = |step: Option<Step<'s>>| {
+        let step = step?;
+        let is_next = left == 0;
+        left = left.saturating_sub(1);
+        is_next.then_some(step)
+    };
+    let layers = |place: usize| access_rules.get(place);
+    let networks = |place| Some(Step::Networks(place, layers(place)?.networks.as_ref()?.as_ref()?));
+    let signed = |place| Some(Step::Signed(place, layers(place)?.signed.as_ref()?.as_ref()?));
+    let passwords =
+        |place| Some(Step::Passwords(place, layers(place)?.passwords.as_ref()?.as_ref()?));
+    let block = |place| Some(Step::Respond(place, layers(place)?.block.as_ref()?.as_ref()?));
+    let cors = || {
+        let last = matched.places().rev().find_map(|place| layers(place)?.cors.as_ref());
+        Some(Step::Cors(last.filter(|_| is_of_client)?.as_ref()?))
+    };
+    let redirect = || {
+        let redirects = |layers: &Layers| layers.redirect.is_some() || layers.redirects.is_some();
+        (is_of_client && matched.places().filter_map(layers).any(redirects))
+            .then_some(Step::Redirect)
+    };
+    let respond = || {
+        let (place, last) = matched
+            .places()
+            .rev()
+            .find_map(|place| Some((place, layers(place)?.respond.as_ref()?)))?;
+        Some(Step::Respond(place, last.as_ref()?))
+    };
+    (required.networks.places().find_map(|place| take(networks(place))))
+        .or_else(|| take(cors()))
+        .or_else(|| take((!required.limits.is_empty()).then_some(Step::Limits)))
+        .or_else(|| required.signed.places().find_map(|place| take(signed(place))))
+        .or_else(|| required.passwords.places().find_map(|place| take(passwords(place))))
+        .or_else(|| required.blocks.places().rev().find_map(|place| take(block(place))))
+        .or_else(|| take(redirect()))
+        .or_else(|| take(respond()))
 }
 
 /// Takes a request through the layers that it has not passed yet. `None`: it has passed all.
@@ -140,24 +151,38 @@ fn check_url(
     peer: Peer<'_>,
     progress: &mut Progress,
 ) -> Option<Halt> {
-    let (matched, passed) = (progress.matched, progress.clearance.passed);
+    let (matched, is_of_client) = (progress.matched, progress.stage == Stage::Client);
+    let passed = &progress.clearance.passed;
     let required = *progress.required.get_or_insert_with(|| {
-        let all =
-            AccessRules::select(site, matched, request.method(), request.uri(), request.headers());
+        let all = AccessRules::select(
+            site,
+            matched,
+            request.method(),
+            request.uri(),
+            request.headers(),
+            peer.visitor,
+        );
         // A signature is for one path, so it is checked again.
-        all.without(AccessRules { signed: Matched::NONE, ..passed })
+        AccessRules { signed: all.signed, ..all.without(*passed) }
     });
-    let of_client = if progress.stage == Stage::Client { matched } else { Matched::NONE };
-    for step in steps(&site.access_rules, of_client, required).skip(progress.done) {
-        progress.pending = step.access_rules();
+    while let Some(step) =
+        find_step(&site.access_rules, &matched, is_of_client, &required, progress.done)
+    {
+        progress.pending = progress.clearance.passed;
+        step.add_passed(&required, &mut progress.pending);
         let credentials = &mut progress.clearance.credentials;
         let passage = match step {
             Step::Networks(_, rule) => {
                 networks::networks(core, site, rule, request, peer, credentials)
             }
             Step::Cors(rule) => cors::cors(core, site, rule, request),
-            Step::Limits(limited_by) => {
-                match limits::limits(core, site, request, Peer { limited_by, ..peer }) {
+            Step::Limits => {
+                match limits::limits(
+                    core,
+                    site,
+                    request,
+                    Peer { limited_by: &required.limits, ..peer },
+                ) {
                     Ok(extra) => extra.map(Passage::Open),
                     Err(refusal) => Some(Passage::Answer(*refusal)),
                 }
@@ -166,7 +191,10 @@ fn check_url(
             Step::Passwords(_, rule) => {
                 passwords::passwords(core, site, rule, request, peer, credentials)
             }
-            Step::Redirect(rule) => redirect::redirect(core, site, rule, request, peer),
+            Step::Redirect => redirect::redirect(core, site, matched, request, peer),
+            Step::Respond(place, rule) => {
+                Some(respond::respond(core, site, rule, matched.with(place), request.method()))
+            }
         };
         match passage {
             None => progress.complete_step(Extra::default()),

@@ -6,7 +6,7 @@
 //! - [`idle`] connections between two requests · [`uncounted`] requests that no figure has
 //! - [`client_request`] a request as the client sent it, [`inner`] or as a function did · [`body`] response bodies
 //! - [`login`] clients that authenticate their connection
-//! - [`from_disk`] those that stay on disk
+//! - [`from_disk`] those that stay on disk · [`gzip_stream`] those that are compressed on their way
 //! - [`http1_response`] responses written without hyper, [`http_library`] what it needs · [`tunnel`] after a protocol switch
 //! - [`record`] what is known of a request at its end: metrics and the [`access_log`] · [`counters`]
 //! - [`problem_board`], [`error_window`] the state behind the problems in the status
@@ -21,6 +21,7 @@ pub(crate) mod conversation;
 pub(crate) mod counters;
 pub(crate) mod error_window;
 pub(crate) mod from_disk;
+pub(crate) mod gzip_stream;
 pub(crate) mod handshake;
 pub(crate) mod http1_response;
 pub(crate) mod http2;

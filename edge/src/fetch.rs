@@ -3,9 +3,11 @@
 //!
 //! [`run`] is a fetch that clients share: [`task`] up to its head, then its [`body`]. This module does not answer clients.
 
+mod affinity;
 pub(crate) mod attempts;
 pub(crate) mod body;
 mod not_storable;
+mod origin_path;
 pub(crate) mod priority;
 pub(crate) mod recall;
 pub(crate) mod request_head;
@@ -271,7 +273,7 @@ pub(crate) fn for_client(
     mut response: Response<UpstreamBody>,
 ) -> Response<UpstreamBody> {
     let status = response.status();
-    let said = (matched != Matched::NONE)
+    let said = (!matched.is_empty())
         .then(|| site.rules.of_response(matched, &site.policy, status, response.headers()));
     if !site.expose_surrogate_headers
         && child.is_none()
@@ -288,6 +290,7 @@ pub(crate) fn for_client(
         let age = age_value(response.headers());
         said.amendment.apply(response.headers_mut(), age);
     }
+    affinity::set_cookie(&mut response);
     let length = response.body().size_hint().exact();
     let status = response.status();
     will_have_forms(site, status, response.headers_mut(), length);

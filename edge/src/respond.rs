@@ -9,6 +9,7 @@ pub(crate) mod from_store;
 pub(crate) mod negotiate;
 pub(crate) mod range_outcome;
 pub(crate) mod shield_headers;
+mod uncached_gzip;
 
 use std::collections::VecDeque;
 use std::time::Duration;
@@ -425,10 +426,15 @@ fn unsatisfiable(length: u64, age: Duration, status: &CacheStatus<'_>) -> Respon
 
 /// Forwards an upstream response to its only client.
 pub(crate) fn from_upstream(
+    site: &Site,
+    client: &ClientRequest,
     response: Response<UpstreamBody>,
     status: &CacheStatus<'_>,
 ) -> Response<Body> {
     let mut response = response.map(Body::upstream);
+    if site.config.compression.uncacheable {
+        uncached_gzip::compress(site, client, &mut response);
+    }
     add_cache_status(response.headers_mut(), status);
     response
 }

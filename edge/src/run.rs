@@ -232,6 +232,8 @@ pub(crate) fn build(
     let certificate = Identity::read(config.identity.as_ref(), NodeRole::Edge)?;
     let shield = config.shield.as_ref();
     let settings = Settings::read(config, &certificate, cores, &clock)?;
+    let sites = book.first(&settings.upstreams, &clock)?;
+    let settings = settings.cover_origins(sites.own_upstreams()).unwrap_or(settings);
     let (most, name) = (at_most(config.purge.max_selectors), config.name.to_string());
     let limits = Limits { selectors: most, shards: EPOCH_SHARDS };
     let (journal, disk) = disk::open(config, limits, &clock);
@@ -244,10 +246,15 @@ pub(crate) fn build(
         name,
         certificate,
         authorities: authorities(config),
+        site_host: config
+            .site_url
+            .as_deref()
+            .and_then(|url| url.split('/').nth(2))
+            .map(str::to_owned),
         is_https: config.public_url.as_deref().is_some_and(|url| url.starts_with("https://")),
         tls: Tls::new(config, clock.now().wall)?,
         https_port: https_port(config),
-        sites: ArcSwap::from_pointee(book.first(&settings.upstreams)?),
+        sites: ArcSwap::from_pointee(sites),
         nodes: shield.map(|shield| Nodes::new(config.name.as_str(), shield)).transpose()?,
         cursors: Cursors::new(at_most(max_cursors)),
         store: Store::new(&config.cache, settings.pinned, Arc::clone(&epochs))

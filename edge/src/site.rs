@@ -10,9 +10,11 @@ pub(crate) mod outcome;
 pub(crate) mod purge_selectors;
 pub(crate) mod resilience;
 pub(crate) mod response_counters;
+pub(crate) mod routes;
 pub(crate) mod rules;
 pub(crate) mod settings;
 pub(crate) mod signatures;
+pub(crate) mod visitor;
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::sync::Arc;
@@ -23,6 +25,7 @@ use http::HeaderValue;
 use http::header::{HeaderName, STRICT_TRANSPORT_SECURITY};
 use meridian_config::control_loss::ControlLoss;
 use meridian_config::edge::{Profile, RangeFill, Site as SiteConfig};
+use meridian_config::host_pattern::list_parents;
 use meridian_config::query::Query;
 use meridian_config::site_rule::SiteRule;
 use meridian_config::tls::ClearText;
@@ -38,6 +41,7 @@ use crate::site::counters::SiteCounters;
 use crate::site::function::SiteFunction;
 use crate::site::languages::SiteLanguages;
 use crate::site::resilience::Resilience;
+use crate::site::routes::Route;
 use crate::site::rules::{Matched, SiteRules};
 use crate::store::encoder::Plan as Coding;
 use crate::store::key::spelled;
@@ -56,8 +60,6 @@ pub(crate) struct Site {
     pub(crate) preserve_host: bool,
     /// The host for origins in shared requests, and for URLs that name none.
     pub(crate) default_host: Option<String>,
-    /// Its host names.
-    pub(crate) hosts: Vec<String>,
     pub(crate) expose_surrogate_headers: bool,
     pub(crate) query: Query,
     pub(crate) languages: SiteLanguages,
@@ -85,6 +87,8 @@ pub(crate) struct Site {
     pub(crate) shielded: bool,
     /// The primary origins in order of preference, the backups, and then those that only serve rules.
     pub(crate) origins: Vec<Arc<Upstream>>,
+    /// The route of each rule; empty if no rule has one.
+    pub(crate) routes: Box<[Option<Route>]>,
     pub(crate) resilience: Resilience,
     /// One per core. A record of a request keeps those of its core.
     pub(crate) counters: Arc<[Arc<SiteCounters>]>,
@@ -148,6 +152,23 @@ impl Site {
         only.or(self.origins.get(..general)).unwrap_or_default()
     }
 
+    /// The first of its hosts that is no wildcard.
+    pub(crate) fn first_host(&self) -> Option<&str> {
+        self.config.hosts.iter().find(|host| !host.is_wildcard()).map(|host| host.as_str())
+    }
+
+    /// Whether one of its hosts matches `host`, which has no port.
+    pub(crate) fn has_host(&self, host: &str) -> bool {
+        self.config.hosts.iter().any(|known| known.matches(host))
+    }
+
+    /// The largest request body for these rules, and the key that sets it. `of_edge` is `accept.body_size`.
+    pub(crate) fn find_body_size(&self, matched: Matched, of_edge: u64) -> (u64, &'static str) {
+        let of_rule = self.rules.body_size(matched).map(|size| (size, "site.rule.body_size"));
+        let of_site = self.config.body_size.map(|size| (size.get(), "site.body_size"));
+        of_rule.or(of_site).unwrap_or((of_edge, "accept.body_size"))
+    }
+
     /// Whether any of its responses may be on disk: a rule counts more than the site.
     pub(crate) fn may_use_disk(&self) -> bool {
         let allows = || self.config.rule.iter().any(|rule| rule.disk == Some(true));
@@ -162,23 +183,22 @@ impl Site {
 
     /// The path that a rule gives to requests that match these rules.
     pub(crate) fn rewrite(&self, matched: Matched) -> Option<&Rewrite> {
-        let rules =
-            self.access_rules.iter().enumerate().rev().filter(|(place, _)| matched.has(*place));
-        rules.map(|(_, layers)| layers).find_map(|layers| layers.rewrite.as_ref())?.as_ref()
+        matched
+            .places()
+            .rev()
+            .find_map(|place| self.access_rules.get(place)?.rewrite.as_ref())?
+            .as_ref()
     }
 
     /// The security headers for a request that matches these rules.
     pub(crate) fn security_headers(&self, matched: Matched) -> &[FieldChange] {
-        let rules =
-            self.security_headers.iter().enumerate().rev().filter(|(place, _)| matched.has(*place));
-        rules.map(|(_, fields)| fields).find_map(Option::as_deref).unwrap_or_default()
+        let mut places = matched.places().rev();
+        places.find_map(|place| self.security_headers.get(place)?.as_deref()).unwrap_or_default()
     }
 
     /// The pages in place of errors for requests that match these rules.
     pub(crate) fn error_pages(&self, matched: Matched) -> Option<&BTreeMap<String, String>> {
-        let rules = self.config.rule.iter().enumerate().rev();
-        let mut matching = rules.filter(|(place, _)| matched.has(*place)).map(|(_, rule)| rule);
-        matching.find_map(|rule| rule.error_pages.as_ref())
+        matched.places().rev().find_map(|place| self.config.rule.get(place)?.error_pages.as_ref())
     }
 
     /// The paths of all such pages.
@@ -224,16 +244,22 @@ pub(crate) fn hsts(site: &SiteConfig) -> Option<FieldChange> {
     value.map(|value| (STRICT_TRANSPORT_SECURITY, Change::Offer(value)))
 }
 
+/// `rule` with its path patterns normalized as in cache keys.
+fn spell_paths(rule: &SiteRule) -> SiteRule {
+    let mut rule = rule.clone();
+    for path in &mut rule.when.path {
+        let known = spelled(path.as_str()).parse();
+        *path = known.unwrap_or_else(|_unlike| path.clone());
+    }
+    rule
+}
+
 /// What the rules of a site decide before its cache is asked. Limits go on counting as `before` a change.
 pub(crate) fn build_access_rules(site: &SiteConfig, before: Option<&Site>) -> Box<[Layers]> {
-    let layers = site.rule.iter().map(|rule| {
-        let mut rule = rule.clone();
-        for path in &mut rule.when.path {
-            let known = spelled(path.as_str()).parse();
-            *path = known.unwrap_or_else(|_unlike| path.clone());
-        }
-        Layers::of(&rule)
-    });
+    let layers = site
+        .rule
+        .iter()
+        .map(|rule| Layers::of(&spell_paths(rule), |path| spelled(path).into_owned()));
     let mut layers: Vec<Layers> = layers.collect();
     for (rule, layers) in site.rule.iter().zip(&mut layers) {
         let same = before.and_then(|before| {
@@ -243,10 +269,11 @@ pub(crate) fn build_access_rules(site: &SiteConfig, before: Option<&Site>) -> Bo
         same.into_iter().for_each(|same| layers.go_on_after(same));
     }
     let is_open = layers.iter().all(Layers::is_empty)
-        && site
-            .rule
-            .iter()
-            .all(|rule| rule.security_headers.is_none() && rule.error_pages.is_none());
+        && site.rule.iter().all(|rule| {
+            rule.security_headers.is_none()
+                && rule.error_pages.is_none()
+                && (rule.variables != Some(true) || rule.response_set.is_empty())
+        });
     if is_open { Box::default() } else { layers.into() }
 }
 
@@ -315,6 +342,9 @@ pub(crate) fn policy(site: &SiteConfig) -> Policy {
 /// All sites of an edge.
 pub(crate) struct Sites {
     by_host: HashMap<String, Arc<Site>, FixedState>,
+    has_wildcards: bool,
+    /// The origins that sites bring themselves.
+    own_upstreams: Vec<Arc<Upstream>>,
     /// Shields find the site of every request here.
     by_name: HashMap<String, Arc<Site>, FixedState>,
     default: Option<Arc<Site>>,
@@ -324,12 +354,23 @@ pub(crate) struct Sites {
 impl Sites {
     pub(crate) fn new(configured: Vec<Arc<Site>>) -> Self {
         let (by_host, by_name) = (HashMap::default(), HashMap::default());
-        let mut sites = Self { by_host, by_name, default: None, all: Vec::default() };
+        let mut sites = Self {
+            by_host,
+            by_name,
+            default: None,
+            all: Vec::default(),
+            has_wildcards: false,
+            own_upstreams: Vec::new(),
+        };
         for site in configured {
             let config = &site.config;
             for host in &config.hosts {
                 sites.by_host.insert(host.as_str().to_owned(), Arc::clone(&site));
+                sites.has_wildcards |= host.is_wildcard();
             }
+            sites
+                .own_upstreams
+                .extend(site.origins.iter().filter(|origin| origin.is_of_site()).cloned());
             if config.default {
                 sites.default = Some(Arc::clone(&site));
             }
@@ -349,7 +390,10 @@ impl Sites {
             let host = host.trim_end_matches('.');
             self.by_host.get(host).or_else(|| {
                 let lower = host.to_ascii_lowercase();
-                self.by_host.get(&lower)
+                let mut parents = list_parents(&lower).take_while(|_| self.has_wildcards);
+                self.by_host
+                    .get(&lower)
+                    .or_else(|| parents.find_map(|parent| self.by_host.get(&format!("*{parent}"))))
             })
         });
         claimed.or(self.default.as_ref())
@@ -362,6 +406,10 @@ impl Sites {
 
     pub(crate) fn named(&self, name: &str) -> Option<&Arc<Site>> {
         self.by_name.get(name)
+    }
+
+    pub(crate) fn own_upstreams(&self) -> &[Arc<Upstream>] {
+        &self.own_upstreams
     }
 
     pub(crate) fn all(&self) -> &[Arc<Site>] {

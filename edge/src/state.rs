@@ -63,6 +63,7 @@ use crate::sys::clock::{self, SharedClock};
 use crate::sys::memory_file::MemoryFiles;
 use crate::sys::process_metrics::Runtimes;
 use crate::tls::Tls;
+use crate::upstream::Upstream;
 use crate::upstream::peer_edges::Nodes;
 
 /// The shared state of an edge.
@@ -77,6 +78,8 @@ pub(crate) struct Edge {
     pub(crate) clock: SharedClock,
     /// Addresses for clients, `host:port`: the listener and the public URL.
     pub(crate) authorities: Vec<String>,
+    /// The host and port of `site_url`.
+    pub(crate) site_host: Option<String>,
     /// Whether clients use HTTPS, which a proxy in front of the edge terminates.
     pub(crate) is_https: bool,
     /// HTTPS of this edge itself.
@@ -201,7 +204,7 @@ impl Edge {
         let (sites, mut hosts) = (self.sites.load(), BTreeSet::new());
         for site in sites.all() {
             if site.config.certificate == CertificateSource::Local {
-                hosts.extend(site.hosts.iter().cloned());
+                hosts.extend(site.config.hosts.iter().map(ToString::to_string));
             }
         }
         tls.shown.make_for(hosts);
@@ -257,7 +260,8 @@ impl Edge {
         let folded = folded(authority);
         let host = without_port(&folded).unwrap_or_default();
         self.authorities.iter().any(|known| *known == folded)
-            || site.hosts.iter().any(|known| known == host || *known == folded)
+            || site.has_host(host)
+            || site.has_host(&folded)
     }
 
     /// The scheme of the clients that an operator means by `url`, which may be a path. Clients of a site that
@@ -270,7 +274,20 @@ impl Edge {
     /// Replaces its sites.
     pub(crate) fn take_sites(&self, sites: Sites) {
         self.access.mask(sites.all().iter().map(|site| &*site.config));
+        self.cover_origins(&sites);
         self.sites.store(Arc::new(sites));
+    }
+
+    /// Lets clients wait as long as the origins of `sites` may take.
+    pub(crate) fn cover_origins(&self, sites: &Sites) {
+        if let Some(settings) = self.settings().cover_origins(sites.own_upstreams()) {
+            self.settings.store(Arc::new(settings));
+        }
+    }
+
+    /// Its shields and origins, and the origins of its sites.
+    pub(crate) fn list_upstreams(&self) -> Vec<Arc<Upstream>> {
+        [&self.settings().upstreams, self.sites.load().own_upstreams()].concat()
     }
 
     /// Whether `peer` is one of `accept.trusted_proxies`.

@@ -51,7 +51,7 @@ pub(crate) async fn upkeep(edge: Arc<Edge>, stop: CancellationToken) -> Result<(
         checks.spawn(stop.clone().run_until_cancelled_owned(keep_popular(Arc::clone(&edge))));
     }
     let mut is_watching = false;
-    of_origins.follow(&edge, &edge.settings().upstreams);
+    of_origins.follow(&edge, &edge.list_upstreams());
     while stop.run_until_cancelled(sleep(PAUSE)).await.is_some() {
         let now = edge.clock.mono();
         edge.store.unpin(now);
@@ -62,13 +62,13 @@ pub(crate) async fn upkeep(edge: Arc<Edge>, stop: CancellationToken) -> Result<(
             edge.disk_validity.set_loading(disk.is_loading());
             disk.let_go();
         }
-        let settings = edge.settings();
-        for upstream in &settings.upstreams {
+        let upstreams = edge.list_upstreams();
+        for upstream in &upstreams {
             upstream.reap(now);
             upstream.guard.tick(now);
             upstream.bulkhead.relieve(now);
         }
-        of_origins.follow(&edge, &settings.upstreams);
+        of_origins.follow(&edge, &upstreams);
         problems::refresh(&edge);
         let functions = &edge.functions;
         if !is_watching && !functions.shelf.files().is_empty() {
@@ -86,7 +86,7 @@ fn has_files(edge: &Edge) -> bool {
     edge.tls.is_some()
         || edge.certificate.server_config().is_some()
         || settings.countries.have_file()
-        || settings.upstreams.iter().any(|upstream| upstream.tls.is_some())
+        || edge.list_upstreams().iter().any(|upstream| upstream.tls.is_some())
 }
 
 /// Gets the folder of the disk when another process has left it, and offers it what has become popular
@@ -147,5 +147,5 @@ fn look(edge: &Edge) {
         tls.shown.renew(now);
         edge.take_certificates();
     }
-    settings.upstreams.iter().for_each(|upstream| upstream.renew(now));
+    edge.list_upstreams().iter().for_each(|upstream| upstream.renew(now));
 }

@@ -2,7 +2,7 @@
 //!
 //! - [`exchange`] one request, up to the response head · [`request`] its form · [`body`] response
 //!   bodies
-//! - [`connect`] a connection for a request · [`origin_tls`] files for its TLS
+//! - [`connect`] a connection for a request · [`origin_tls`] files for its TLS · [`networks`] where it may be
 //! - [`http1`] HTTP/1.1 · [`http2`](mod@http2) HTTP/2
 //! - [`pinned`] connections that belong to one client · [`pin_key`] their owners
 //! - [`repeat`] which requests may be sent more than once
@@ -17,6 +17,7 @@ mod connect;
 pub(crate) mod exchange;
 mod http1;
 mod http2;
+pub(crate) mod networks;
 pub(crate) mod origin_tls;
 pub(crate) mod peer_edges;
 pub(crate) mod pin_key;
@@ -39,7 +40,7 @@ use meridian_config::edge::origin_tls::Scheme;
 use meridian_config::edge::resilience::Health;
 use meridian_config::edge::shield::Shield;
 use meridian_config::edge::{Edge as EdgeConfig, Upstream as UpstreamConfig};
-use meridian_config::shared::Peers;
+use meridian_config::origin_url::Transport;
 use meridian_config::units::{Address, NodeName};
 use meridian_control_node::http1::limits::HeadLimits;
 use meridian_control_node::http1::pool::Pools;
@@ -53,6 +54,7 @@ use crate::http::least_rate::LeastRate;
 use crate::http::request_body::RequestBody;
 use crate::sys::clock::SharedClock;
 use crate::upstream::http2::connections::Connections;
+use crate::upstream::networks::AllowedNetworks;
 use crate::upstream::origin_tls::OriginTls;
 use crate::upstream::peer_edges::TIME;
 use crate::upstream::pinned::PinnedConnections;
@@ -66,8 +68,15 @@ pub(crate) struct Upstream {
     pub(crate) name: String,
     /// Another edge of this CDN, which is used instead of an origin.
     pub(crate) is_shield: bool,
-    /// `host:port`, from `[peers]`.
+    /// `host:port`, or the path of a Unix socket.
     pub(crate) address: String,
+    pub(crate) is_unix: bool,
+    /// The prefix of the paths of all requests; may be empty.
+    pub(crate) base_path: String,
+    /// Its share among the origins of a site.
+    pub(crate) weight: u16,
+    /// Where it may be, if the control plane has named it.
+    pub(crate) allowed: Option<AllowedNetworks>,
     /// The `Host` in requests to it.
     pub(crate) authority: HeaderValue,
     /// Makes its connections ones of TLS; `None`: they are clear text.
@@ -116,6 +125,23 @@ pub(crate) struct Limits {
     pub(crate) head: HeadLimits,
     /// The minimum transfer rate of bodies.
     pub(crate) least_rate: LeastRate,
+}
+
+impl Limits {
+    fn of(config: &UpstreamConfig) -> Self {
+        Self {
+            connect: config.connect_timeout.get(),
+            queue: config.queue_timeout.get(),
+            between_bytes: config.between_bytes_timeout.get(),
+            between_events: config.event_stream_timeout.max(config.between_bytes_timeout).get(),
+            total: config.total().get(),
+            head: HeadLimits {
+                fields: usize::from(config.max_headers.get()),
+                bytes: config.max_header_size.to_usize(),
+            },
+            least_rate: LeastRate { bytes: config.min_rate.get(), grace: config.rate_grace.get() },
+        }
+    }
 }
 
 /// Counters of requests and their results.
@@ -183,19 +209,55 @@ impl Upstream {
         clock: &SharedClock,
         earlier: Option<Earlier<'_>>,
     ) -> Result<Vec<Arc<Self>>, RunError> {
-        let (peers, shields) = (&config.peers, config.shield.as_ref());
         let earlier = earlier.map(|earlier| (earlier, earlier.index_by_name()));
-        let new = |origin| match earlier
+        let new = |origin: &UpstreamConfig| match earlier
             .as_ref()
             .and_then(|(earlier, by_name)| earlier.find(by_name, origin, config))
         {
             Some((known, true)) => Ok(Arc::clone(known)),
             known => {
                 let known = known.map(|(known, _)| &**known);
-                Self::new(origin, peers, shields, certificate, cores, clock, known)
+                let address = config.peers.get(&origin.name);
+                let liveness = address.and_then(|address| {
+                    watch_shield(config.shield.as_ref(), &origin.name, address, certificate)
+                });
+                let shield = liveness.map(|liveness| (liveness, certificate));
+                Self::new(origin.name.as_str(), origin, address, shield, cores, clock, known)
+                    .map(Arc::new)
             }
         };
         config.origin.iter().map(new).collect()
+    }
+
+    /// An origin that the site `site` brings as `name`.
+    ///
+    /// # Errors
+    /// As for [`Self::new`].
+    pub(crate) fn of_site(
+        site: &str,
+        name: &str,
+        config: &UpstreamConfig,
+        allowed: Option<AllowedNetworks>,
+        cores: usize,
+        clock: &SharedClock,
+        known: Option<&Self>,
+    ) -> Result<Arc<Self>, RunError> {
+        let name = format!("{site}/{}", name.strip_prefix("http://").unwrap_or(name));
+        Ok(Arc::new(Self { allowed, ..Self::new(&name, config, None, None, cores, clock, known)? }))
+    }
+
+    /// Whether a site has brought it. No name in the edge's file has a slash.
+    pub(crate) fn is_of_site(&self) -> bool {
+        self.name.contains('/')
+    }
+
+    /// Whether both are known to be the same server.
+    pub(crate) fn is_same_server(&self, other: &Self) -> bool {
+        let fold = |address: &str| address.replace("localhost:", "127.0.0.1:");
+        let name = |one: &Self| {
+            fold(one.authority.to_str().ok().filter(|_| !one.is_unix).unwrap_or(&one.address))
+        };
+        fold(&self.address) == fold(&other.address) || name(self) == name(other)
     }
 
     /// Goes on with the counters of `known`, and with what an operator has told its breaker.
@@ -204,59 +266,61 @@ impl Upstream {
     /// If `[peers]` does not contain its name, its authority is not a valid field value, or a file of
     /// `[origin.tls]` cannot be used.
     fn new(
+        name: &str,
         config: &UpstreamConfig,
-        peers: &Peers,
-        shields: Option<&Shield>,
-        certificate: &Identity,
+        peer: Option<&Address>,
+        shield: Option<(Liveness, &Identity)>,
         cores: usize,
         clock: &SharedClock,
         known: Option<&Self>,
-    ) -> Result<Arc<Self>, RunError> {
-        let breaks = |rule| RunError::Config {
-            key: "origin.name".to_owned(),
-            value: config.name.to_string(),
-            rule,
-        };
-        let address = peers.get(&config.name).ok_or_else(|| breaks("must be a name in [peers]"))?;
-        let authority = config.authority.as_ref().unwrap_or(address).as_str();
+    ) -> Result<Self, RunError> {
+        let breaks =
+            |rule| RunError::Config { key: "origin.name".to_owned(), value: name.to_owned(), rule };
+        let config = &config.clone().with_url_defaults();
+        let url = config.url.as_ref();
+        let address = url.map(|url| url.address.as_str()).or(peer.map(Address::as_str));
+        let address = address.ok_or_else(|| breaks("must be a name in [peers]"))?;
+        let is_unix = url.is_some_and(|url| url.transport == Transport::Unix);
+        let own = if is_unix { "localhost" } else { address };
+        let own = own
+            .strip_suffix(":80")
+            .filter(|_| url.is_some() && config.secured().is_none())
+            .unwrap_or(own);
+        let authority = config.authority.as_ref().map_or(own, Address::as_str);
         let host = without_port(authority).unwrap_or(authority);
-        let tls = config.secured().map(|tls| OriginTls::open(config.name.as_str(), tls, host));
+        let tls = config.secured().map(|tls| OriginTls::open(name, tls, host));
         let tls = tls.transpose()?;
         // Browsers leave out the default port, and applications compare the field with their own name.
         let default_port = tls.as_ref().map_or("", |_| ":443");
         let authority = authority.strip_suffix(default_port).unwrap_or(authority);
-        let liveness = watch_shield(shields, &config.name, address, certificate);
+        let (liveness, certificate) = shield.unzip();
         let is_shield = liveness.is_some();
         let deadline_header = config.deadline_header.as_ref().filter(|_| !is_shield);
         let invalid = |_| breaks("its deadline_header is not a valid header name");
         let deadline_header =
             deadline_header.map(HeaderName::try_from).transpose().map_err(invalid)?;
-        Ok(Arc::new(Self {
-            name: config.name.to_string(),
+        Ok(Self {
+            name: name.to_owned(),
             is_shield,
-            address: address.to_string(),
+            address: address.to_owned(),
+            is_unix,
+            base_path: url.map(|url| url.base_path.clone()).unwrap_or_default(),
+            weight: config.weight.map_or(1, u16::from),
+            allowed: None,
             authority: HeaderValue::from_str(authority)
                 .map_err(|_invalid| breaks("its authority is not a valid Host"))?,
             tls,
-            certificate: is_shield.then(|| certificate.clone()),
+            certificate: certificate.cloned(),
             client_scheme: config.secured().and_then(|tls| tls.client_scheme).map(Scheme::token),
-            limits: Limits {
-                connect: config.connect_timeout.get(),
-                queue: config.queue_timeout.get(),
-                between_bytes: config.between_bytes_timeout.get(),
-                between_events: config.event_stream_timeout.max(config.between_bytes_timeout).get(),
-                total: config.total().get(),
-                head: HeadLimits {
-                    fields: usize::from(config.max_headers.get()),
-                    bytes: config.max_header_size.to_usize(),
-                },
-                least_rate: LeastRate {
-                    bytes: config.min_rate.get(),
-                    grace: config.rate_grace.get(),
-                },
-            },
+            limits: Limits::of(config),
             bulkhead: Bulkhead::new(Size::of(config)),
-            guard: Guard::new(config, liveness, clock.mono(), known.map(|known| &*known.guard)),
+            guard: Guard::new(
+                name,
+                config,
+                liveness,
+                clock.mono(),
+                known.map(|known| &*known.guard),
+            ),
             silence: Silence::new(clock.mono()),
             checks: config.health.clone(),
             deadline_header: deadline_header.or(is_shield.then_some(TIME)),
@@ -268,7 +332,7 @@ impl Upstream {
             counters: known.map(|known| Arc::clone(&known.counters)).unwrap_or_default(),
             clock: Arc::clone(clock),
             failing: AtomicBool::new(false),
-        }))
+        })
     }
 
     /// The deadline and the timeout for the response headers. A gRPC server sends them with its first message.

@@ -5,7 +5,6 @@ mod proxies;
 
 use bytes::Bytes;
 use http::{Method, Request, StatusCode};
-use meridian_config::units::Host;
 use meridian_tests::client::Client;
 use meridian_tests::edge::{EdgeProcess, bound, port};
 use meridian_tests::origin::{ScriptedOrigin, ok, status};
@@ -170,7 +169,7 @@ async fn unknown_hosts_are_misdirected() {
     origin.script("/a", ok("a"));
     let edge = EdgeProcess::start(&origin, |edge| {
         edge.site[0].default = false;
-        edge.site[0].hosts = vec!["shop.example".parse::<Host>().unwrap()];
+        edge.site[0].hosts = vec!["shop.example".parse().unwrap()];
     })
     .await;
     let url = format!("{}/a", edge.url());

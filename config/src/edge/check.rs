@@ -4,7 +4,6 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::num::{NonZeroU16, NonZeroU32};
 use std::path::Path;
 
-use crate::control_loss::{MAX_LAG, MIN_LAG};
 use crate::edge::purge::Purge;
 use crate::edge::resilience::FirstByte;
 use crate::edge::{Accept, Cache, Edge, Follow, MAX_RANGES, Site, Upstream};
@@ -12,24 +11,16 @@ use crate::limits::{
     guarded, listeners_differ, path, proxy_protocol, reachable, read_token, replicas, time_limit,
     tokens, unique, within,
 };
+use crate::origin_url::Transport;
 use crate::places::place;
 use crate::reload;
 use crate::role::{Role, resolve};
-use crate::site_rule::check::check_rules;
+use crate::site_rule::condition::Condition;
+use crate::site_rule::header_template::{Variable, list_variables};
 use crate::site_rule::networks::Networks;
 use crate::tls::{self, CertificateSource, ClearText};
-use crate::units::{ByteSize, HumanDuration, Language, NodeName, Protocol, SiteName};
+use crate::units::{ByteSize, HumanDuration, SiteName};
 use crate::violation::{KeyPath, Violation};
-
-/// Limit of lifetimes and staleness: one year, the longest that HTTP recommended (RFC 2616 §14.21),
-/// and which means "forever".
-const MAX_TTL: HumanDuration = HumanDuration::secs(365 * 86_400);
-
-/// Limit of `hsts`: what lists of browsers ask for at most.
-const MAX_HSTS: HumanDuration = HumanDuration::secs(2 * 365 * 86_400);
-
-/// Each is compared with the client's field.
-const MAX_LANGUAGES: usize = 64;
 
 impl Role for Edge {
     const NAME: &'static str = "edge";
@@ -61,7 +52,11 @@ impl Role for Edge {
             let max = NonZeroU16::new(1_024).unwrap_or(NonZeroU16::MAX);
             within(&at.key("cores"), cores, NonZeroU16::MIN, max, found);
         }
-        for (key, url) in [("public_url", &self.public_url), ("admin_url", &self.admin_url)] {
+        for (key, url) in [
+            ("public_url", &self.public_url),
+            ("admin_url", &self.admin_url),
+            ("site_url", &self.site_url),
+        ] {
             if let Some(url) = url.as_ref().filter(|url| !is_base_url(url)) {
                 let rule = "must be http:// or https:// and a host, such as \"http://fra-1:80\"";
                 found.push(at.key(key).breaks(url, rule));
@@ -147,12 +142,17 @@ impl Role for Edge {
         }
     }
 
+    fn read_files(&mut self, at: &KeyPath<'_>, found: &mut Vec<Violation>) {
+        for (index, site) in self.site.iter_mut().enumerate() {
+            site.read_files(&at.key("site").index(index), found);
+        }
+    }
+
     fn resolve_element(&mut self, array: &str, index: usize, folder: &Path) {
         match array {
             "site" => {
-                let function = self.site.get_mut(index).and_then(|site| site.function.as_mut());
-                if let Some(file) = function.and_then(|function| function.file.as_mut()) {
-                    resolve(file, folder);
+                if let Some(site) = self.site.get_mut(index) {
+                    site.resolve(folder);
                 }
             }
             "origin" => {
@@ -224,7 +224,12 @@ impl Edge {
         unique(&here, Some("name"), self.origin.iter().map(|origin| origin.name.as_str()), found);
         for (index, origin) in self.origin.iter().enumerate() {
             let here = here.index(index);
-            reachable(at, &here.key("name"), &origin.name, &self.peers, found);
+            if origin.url.is_none() {
+                reachable(at, &here.key("name"), &origin.name, &self.peers, found);
+            } else if self.peers.contains_key(&origin.name) {
+                let rule = "cannot be combined with an address in [peers]";
+                found.push(here.key("url").breaks(&origin.url, rule));
+            }
             origin.check(&here, found);
         }
     }
@@ -234,7 +239,8 @@ impl Edge {
         unique(&here, Some("name"), self.site.iter().map(|site| site.name.as_str()), found);
         let mut default: Option<(usize, &SiteName)> = None;
         let mut claimed = BTreeMap::new();
-        let origins: BTreeSet<&NodeName> = self.origin.iter().map(|origin| &origin.name).collect();
+        let origins: BTreeSet<&str> =
+            self.origin.iter().map(|origin| origin.name.as_str()).collect();
         for (index, site) in self.site.iter().enumerate() {
             let place = here.index(index);
             if let Some((first, name)) = default.filter(|_| site.default) {
@@ -253,7 +259,7 @@ impl Edge {
                     claimed.insert(host, (&site.name, place));
                 }
             }
-            site.check(&origins, at, &place, found);
+            site.check_at_edge(&origins, at, &place, found);
             self.check_redirect(site, at, &place, found);
             self.check_countries(site, at, &place, found);
             let has_authority = self.tls.as_ref().is_none_or(|tls| tls.local_authority.is_some());
@@ -273,13 +279,24 @@ impl Edge {
         found: &mut Vec<Violation>,
     ) {
         let names = |networks: &Networks| networks.names_countries();
+        if self.geoip.is_enabled() {
+            return;
+        }
         for (index, rule) in site.rule.iter().enumerate() {
-            if rule.networks.as_ref().is_some_and(names) && !self.geoip.is_enabled() {
-                let rule =
-                    "needs [geoip], which tells the edge how to find the country of a client";
-                let at = at.key("rule").index(index).key("networks");
-                found.push(at.lacks(rule).with(&root.key("geoip")));
-            }
+            let lines = rule.request_set.iter().chain(&rule.response_set);
+            let mut variables = lines.flat_map(|line| list_variables(line));
+            let here = at.key("rule").index(index);
+            let here = if rule.networks.as_ref().is_some_and(names) {
+                here.key("networks")
+            } else if rule.conditions().any(|condition| matches!(condition, Condition::Country(_)))
+                || rule.variables == Some(true) && variables.any(|one| one == Variable::Country)
+            {
+                here
+            } else {
+                continue;
+            };
+            let rule = "needs [geoip], which tells the edge how to find the country of a client";
+            found.push(here.lacks(rule).with(&root.key("geoip")));
         }
     }
 
@@ -386,7 +403,7 @@ impl Purge {
 }
 
 impl Upstream {
-    fn check(&self, at: &KeyPath<'_>, found: &mut Vec<Violation>) {
+    pub(super) fn check(&self, at: &KeyPath<'_>, found: &mut Vec<Violation>) {
         let (minute, hour) = (HumanDuration::secs(60), HumanDuration::secs(3_600));
         time_limit(&at.key("connect_timeout"), self.connect_timeout, minute, found);
         if let Some(FirstByte::Fixed(time)) = self.first_byte_timeout {
@@ -410,7 +427,15 @@ impl Upstream {
         if let Some(tls) = &self.tls {
             tls.check(&at.key("tls"), found);
         }
-        if self.h2c && self.secured().is_some() {
+        let is_https = self.url.as_ref().map(|url| url.transport == Transport::Https);
+        if self.tls.is_some()
+            && is_https.is_some_and(|is_https| is_https != self.secured().is_some())
+        {
+            found.push(
+                at.key("url").breaks(&self.url, "must be https:// exactly if tls is enabled"),
+            );
+        }
+        if self.h2c && (self.secured().is_some() || is_https == Some(true)) {
             found.push(at.key("h2c").breaks(&true, "must be false with TLS: use tls.http2"));
         }
         time_limit(&at.key("queue_timeout"), self.queue_timeout, hour, found);
@@ -448,94 +473,6 @@ impl Upstream {
                 let violation = at.key("total_timeout").breaks(&total, rule);
                 found.push(violation.with(&at.key(part)));
             }
-        }
-    }
-}
-
-impl Site {
-    fn check(
-        &self,
-        origins: &BTreeSet<&NodeName>,
-        root: &KeyPath<'_>,
-        at: &KeyPath<'_>,
-        found: &mut Vec<Violation>,
-    ) {
-        self.check_alone(at, found);
-        for (key, names) in [("origins", &self.origins), ("backup_origins", &self.backup_origins)] {
-            for (index, name) in names.iter().enumerate() {
-                if !origins.contains(name) {
-                    let rule = format!("names no [[origin]]: add one with name = \"{name}\"");
-                    let violation = at.key(key).index(index).breaks(name, rule);
-                    found.push(violation.with(&root.key("origin")));
-                }
-            }
-        }
-    }
-
-    /// Checks a site without the edge that will use it.
-    pub(super) fn check_alone(&self, at: &KeyPath<'_>, found: &mut Vec<Violation>) {
-        if self.hosts.is_empty() && !self.default {
-            let rule = "must name a host, or the site must be the default one (default = true)";
-            found.push(at.key("hosts").breaks(&self.hosts, rule).with(&at.key("default")));
-        }
-        let here = at.key("origins");
-        if self.origins.is_empty() {
-            found.push(here.breaks(&self.origins, "must name at least one origin"));
-        }
-        unique(&here, None, self.origins.iter().map(NodeName::as_str), found);
-        let here = at.key("backup_origins");
-        unique(&here, None, self.backup_origins.iter().map(NodeName::as_str), found);
-        for (index, name) in self.backup_origins.iter().enumerate() {
-            if self.origins.contains(name) {
-                let rule = "is already in origins";
-                found.push(here.index(index).breaks(name, rule).with(&at.key("origins")));
-            }
-        }
-        let times =
-            [("serve_stale_after", self.serve_stale_after), ("failure_ttl", self.failure_ttl)];
-        for (key, time) in times {
-            if let Some(time) = time {
-                let (none, max) = (HumanDuration::millis(0), HumanDuration::secs(3_600));
-                within(&at.key(key), time, none, max, found);
-            }
-        }
-        if let Some(time) = self.total_timeout {
-            time_limit(&at.key("total_timeout"), time, HumanDuration::secs(3_600), found);
-        }
-        within(&at.key("hsts"), self.hsts, HumanDuration::secs(0), MAX_HSTS, found);
-        let lifetimes = [
-            ("default_ttl", self.default_ttl),
-            ("heuristic_max", self.heuristic_max),
-            ("stale_if_error", self.stale_if_error),
-            ("stale_if_disconnected", self.stale_if_disconnected),
-            ("stale_max", self.stale_max),
-        ];
-        for (key, lifetime) in lifetimes {
-            if let Some(lifetime) = lifetime {
-                let none = HumanDuration::millis(0);
-                within(&at.key(key), lifetime, none, MAX_TTL, found);
-            }
-        }
-        within(&at.key("max_control_lag"), self.max_control_lag, MIN_LAG, MAX_LAG, found);
-        for (statuses, lifetime) in self.negative.iter().flatten() {
-            let here = at.key("negative").key(&statuses.to_string());
-            within(&here, *lifetime, HumanDuration::millis(0), MAX_TTL, found);
-        }
-        let here = at.key("languages");
-        unique(&here, None, self.languages.iter().map(Language::as_str), found);
-        if self.languages.len() > MAX_LANGUAGES {
-            let rule = format!("must name at most {MAX_LANGUAGES} languages");
-            found.push(here.breaks(&self.languages, rule));
-        }
-        unique(&at.key("upgrade"), None, self.upgrade.iter().map(Protocol::as_str), found);
-        let (min, max) = (ByteSize::kib(64), ByteSize::mib(64)); // 10,000 reads; limited by the core's time
-        within(&at.key("slice_size"), self.slice_size, min, max, found);
-        self.query.check(&at.key("query"), found);
-        self.compression.check(&at.key("compression"), found);
-        self.check_cookies(at, found);
-        check_rules(&self.rule, &self.ordered_origins(), &at.key("rule"), MAX_TTL, found);
-        if let Some(function) = &self.function {
-            function.check(&at.key("function"), found);
         }
     }
 }

@@ -5,6 +5,7 @@ use std::num::NonZeroU32;
 use crate::edge::Edge;
 use crate::edge::shield::Shield;
 use crate::limits::{path, time_limit, unique, within};
+use crate::origin_url::OriginRef;
 use crate::units::{HumanDuration, NodeName};
 use crate::violation::{KeyPath, Violation};
 
@@ -49,6 +50,10 @@ impl Shield {
                 let rule = "has h2c, which is for origins: edges use HTTP/1.1 between each other";
                 found.push(place.breaks(name, rule).with(&at.key("origin")));
             }
+            if edge.origin.iter().any(|origin| origin.name == *name && origin.url.is_some()) {
+                let rule = "has url, which is for origins: the address of an edge is in [peers]";
+                found.push(place.breaks(name, rule).with(&at.key("origin")));
+            }
             self.check_apart(edge, name, &place, at, found);
         }
     }
@@ -63,7 +68,10 @@ impl Shield {
         found: &mut Vec<Violation>,
     ) {
         for (index, site) in edge.site.iter().enumerate() {
-            if site.origins.contains(name) || site.backup_origins.contains(name) {
+            let is_shield = |origin: &&OriginRef| {
+                origin.as_str() == name.as_str() && site.find_url(origin).is_none()
+            };
+            if site.ordered_origins().iter().any(is_shield) {
                 let rule = format!("is an origin of site {}: remove it there", site.name);
                 found.push(place.breaks(name, rule).with(&at.key("site").index(index)));
             }

@@ -59,6 +59,11 @@ pub struct Compression {
     /// The compression level for Zstandard.
     /// Range: 1 to 19.
     pub zstd_level: u8,
+    /// Also compresses responses that are not cached, with gzip and as they arrive. Leave it off for
+    /// pages that have both a secret and input from the request, unless the secret is masked:
+    /// their compressed length can reveal it (BREACH).
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub uncacheable: bool,
 }
 
 /// A content coding that the edge can produce, by its registered name (RFC 9110 §8.4.1).
@@ -94,6 +99,7 @@ impl Default for Compression {
     fn default() -> Self {
         Self {
             codings: None,
+            uncacheable: false,
             types: TYPES.into_iter().filter_map(|text| text.parse().ok()).collect(),
             min_size: ByteSize::kib(1), // within one packet nothing is gained
             max_size: ByteSize::mib(10), // takes 0.2 s of a worker

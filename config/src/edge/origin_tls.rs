@@ -47,6 +47,10 @@ pub struct OriginTls {
     /// The trusted CAs: `"system"` for those of this machine (or Mozilla's, if it has none), or a
     /// PEM file. A self-signed certificate is its own CA.
     pub roots: PathBuf,
+    /// The content of such a PEM file, in place of `roots`.
+    /// Example: `"-----BEGIN CERTIFICATE-----..."`
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub roots_pem: Option<String>,
     /// A client certificate for an origin that requires mTLS: `NAME` for the files `NAME.pem` and
     /// `NAME.key`. Only the edge's user may read the key.
     /// Example: `"to-origin"`
@@ -68,6 +72,7 @@ impl Default for OriginTls {
             enabled: true,
             name: None,
             roots: SYSTEM.into(),
+            roots_pem: None,
             identity: None,
             http2: false,
             client_scheme: None,
@@ -90,6 +95,9 @@ impl OriginTls {
             found.push(at.key("name").breaks(name, rule));
         }
         path(&at.key("roots"), &self.roots, found);
+        if self.roots_pem.is_some() && self.roots_file().is_some() {
+            found.push(at.key("roots_pem").lacks("cannot be combined with roots"));
+        }
         if let Some(identity) = &self.identity {
             path(&at.key("identity"), identity, found);
         }

@@ -9,27 +9,29 @@ use serde::{Deserialize, Serialize};
 use crate::control_loss::{ControlLoss, default_max_lag};
 use crate::edge::compression::{Coding, Compression};
 use crate::edge::statuses::Statuses;
+use crate::edge::upstream::Upstream;
+use crate::host_pattern::HostPattern;
+use crate::origin_url::OriginRef;
 use crate::query::Query;
 use crate::site_function::Function;
-use crate::site_rule::SiteRule;
+use crate::site_rule::{SiteRule, read_rules};
 use crate::tls::{CertificateSource, ClearText};
-use crate::units::{
-    Address, ByteSize, Host, HumanDuration, Language, NodeName, Protocol, Ratio, SiteName,
-};
+use crate::units::{Address, ByteSize, HumanDuration, Language, Protocol, Ratio, SiteName};
 
 /// A site: a set of hosts with their origins, caching policy and rules. It is a `[[site]]` table in
-/// the file of an edge, or a file of its own for `meridian config put site/NAME`. In its own file
-/// the keys have no `site.` prefix, and `name` is optional.
+/// the file of an edge, or a site file for `meridian up`, `meridian edge`, `meridian site put` and
+/// `include`. In a site file the keys have no `site.` prefix, and only an origin is required.
 #[derive(Debug, Clone, PartialEq, Deserialize, Serialize)]
 pub struct Site {
     /// Its name in metrics and logs.
     /// Example: `"shop"`
     pub name: SiteName,
     /// Its host names, without port. Each host belongs to one site. Required unless `default` is
-    /// set.
+    /// set. `*.shop.example` stands for all names below that one that no other site has, and implies
+    /// `preserve_host`.
     /// Example: `["shop.example", "www.shop.example"]`
     #[serde(default)]
-    pub hosts: Vec<Host>,
+    pub hosts: Vec<HostPattern>,
     /// Makes this the site for all hosts that no site names. Only one site can be the default.
     #[serde(default)]
     pub default: bool,
@@ -48,21 +50,38 @@ pub struct Site {
     /// Where the site's certificate comes from.
     #[serde(default)]
     pub certificate: CertificateSource,
-    /// Its origin servers by name, in order of preference. An origin that a rule names serves only
-    /// that rule, unless it is the first.
+    /// Its origin, in place of `origins`: the name of an `[[upstream]]` or of an `[[origin]]` of the
+    /// edge, or a URL. That is `http://`, `https://` or `h2c://` with an optional base path, or
+    /// `unix:/run/app.sock` with an optional `:/path`.
+    /// Example: `"http://127.0.0.1:8000"`
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub origin: Option<OriginRef>,
+    /// Its origins, in order of preference. One that a rule names serves only that rule, unless it
+    /// is the first.
     /// Example: `["origin-1"]`
-    pub origins: Vec<NodeName>,
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub origins: Vec<OriginRef>,
     /// Failover origins, which are only used while the others are unhealthy or unreachable. Rules
     /// may name them too.
     #[serde(default)]
-    pub backup_origins: Vec<NodeName>,
+    pub backup_origins: Vec<OriginRef>,
     /// Fetches through the shields of the edge (`shield.nodes`), if it has any.
     #[serde(default = "default_shielded")]
     pub shielded: bool,
     /// Load balancing: each request goes to the better of two random origins, by load and latency.
-    /// Otherwise the origins are used in order.
+    /// If their `weight` differs, it alone decides. Without this the origins are used in order.
     #[serde(default)]
     pub spread: bool,
+    /// Session affinity: the name of a cookie that keeps a client at one origin while that is
+    /// healthy. The edge sets it on responses that are not cached.
+    /// Example: `"server"`
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub affinity_cookie: Option<String>,
+    /// The largest request body. A larger one gets a 413.
+    /// Default: `accept.body_size` of the edge.
+    /// Example: `"10MiB"`
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub body_size: Option<ByteSize>,
     /// If a smaller fraction of its origins is healthy, all are treated as healthy.
     #[serde(default = "default_panic_threshold")]
     pub panic_threshold: Ratio,
@@ -203,7 +222,7 @@ pub struct Site {
     pub negative: Option<BTreeMap<Statuses, HumanDuration>>,
     /// The protocols that HTTP/1.1 clients may upgrade to (RFC 9110 §7.8). For others the edge
     /// ignores the `Upgrade` header. HTTP itself (`h2c`) is not allowed. The default applies only
-    /// in the file of an edge: a site in the control plane allows no protocol unless it has this
+    /// in files: a site from `meridian config put` or the API allows no protocol unless it has this
     /// key.
     #[serde(default = "default_upgrade")]
     pub upgrade: Vec<Protocol>,
@@ -265,8 +284,12 @@ pub struct Site {
     /// Includes the cache key in `Cache-Status`.
     #[serde(default)]
     pub cache_status_key: bool,
+    /// An origin of this site with settings of its own. It has the keys of an edge's `[[origin]]`,
+    /// and needs `url`.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub upstream: Vec<Upstream>,
     /// See [`SiteRule`].
-    #[serde(default)]
+    #[serde(default, deserialize_with = "read_rules")]
     pub rule: Vec<SiteRule>,
     /// See [`Function`].
     #[serde(default)]
@@ -290,6 +313,11 @@ fn default_shielded() -> bool {
 }
 
 impl Site {
+    /// Whether the origin gets the client's host, which is then part of the cache key.
+    pub fn preserves_host(&self) -> bool {
+        self.preserve_host || self.hosts.iter().any(HostPattern::is_wildcard)
+    }
+
     /// Codings for its stored responses, in order of preference.
     pub fn codings(&self) -> &[Coding] {
         match (&self.compression.codings, self.profile) {

@@ -3,12 +3,16 @@
 //! Reports everything that is wrong with it. Only each edge can check whether it has the named
 //! origins, and whether the hosts are free.
 
-use serde_json::{Map, Value};
+use serde::Deserialize;
+use serde_json::{Map, Value, json};
 
 use crate::decode::decode;
 use crate::document::Document;
 use crate::edge::Site;
 use crate::old_names::SITE;
+use crate::renamed::use_new_names;
+use crate::site_rule::SiteRule;
+use crate::site_rule::header_template::mark_rules;
 use crate::site_secrets::{has_sealed, touched};
 use crate::units::SiteName;
 use crate::violation::{KeyPath, MAX_VIOLATIONS, Violation, Violations};
@@ -42,6 +46,19 @@ pub fn is_site(name: &str, value: &Value) -> bool {
     }
 }
 
+/// The keys of `site` that differ from their defaults in the control plane, and those without a default.
+pub fn without_defaults(site: &Site) -> Value {
+    let mut value = json!(site);
+    let plain = json!({"name": site.name, "origins": [], "upgrade": []});
+    let plain = serde_json::from_value::<Site>(plain).map(|plain| json!(plain));
+    if let (Some(keys), Ok(plain)) = (value.as_object_mut(), plain) {
+        keys.retain(|key, value| {
+            matches!(key.as_str(), "name" | "origins") || plain.get(key) != Some(value)
+        });
+    }
+    value
+}
+
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Source {
     New,
@@ -64,11 +81,15 @@ fn read(name: &str, value: &Value, source: Source) -> Result<Site, Violations> {
     let name: SiteName = name.parse().map_err(|rule: String| {
         Violations::from(at.lacks(format!("the name after site/ {rule}")))
     })?;
-    let Value::Object(fields) = value else {
+    let mut value = value.clone();
+    if source == Source::Stored {
+        // Earlier releases had no variables, and older edges still send such values literally.
+        mark_rules(&mut value, false);
+    }
+    let Value::Object(mut fields) = value else {
         return Err(at.lacks("must be an object: a site as in the file of an edge").into());
     };
     let (mut found, mut misnamed) = (Vec::new(), None);
-    let mut fields = fields.clone();
     without_nulls(&mut fields);
     // Stored sites without the key have never allowed WebSocket, and older edges read them that way.
     fields.entry("upgrade").or_insert_with(|| Value::Array(Vec::new()));
@@ -84,7 +105,7 @@ fn read(name: &str, value: &Value, source: Source) -> Result<Site, Violations> {
         .map_err(|found| Violations::none_of(found).err().unwrap_or_else(|| unreadable(&at)))?
         .rooted_at(SITE);
     let site = judged(&key, &document, &mut found);
-    found.retain(|violation| source == Source::New || !violation.fails_closed);
+    found.retain(|violation| source == Source::New || !violation.is_tolerated_if_stored());
     // Lines of a generated text mean nothing.
     let locate = |violation| Violation { line: None, ..document.locate(violation) };
     let mut found: Vec<Violation> = found.into_iter().map(locate).collect();
@@ -93,6 +114,37 @@ fn read(name: &str, value: &Value, source: Source) -> Result<Site, Violations> {
     found.truncate(MAX_VIOLATIONS);
     Violations::none_of(found)?;
     site.ok_or_else(|| unreadable(&at))
+}
+
+/// A stored site as a site file, without the keys of rules that have their defaults.
+///
+/// # Errors
+/// If `stored` is no table.
+pub fn format_site_file(stored: &Value) -> Result<String, toml::ser::Error> {
+    let mut site = stored.clone();
+    if let Some(keys) = site.as_object_mut() {
+        // A site file has other defaults for these.
+        for (key, value) in [("upgrade", json!([])), ("preserve_host", json!(false))] {
+            keys.entry(key).or_insert(value);
+        }
+    }
+    let plain = SiteRule::deserialize(json!({})).map(|rule| json!(rule)).unwrap_or_default();
+    for rule in site.get_mut("rule").and_then(Value::as_array_mut).into_iter().flatten() {
+        remove_same(rule, &plain);
+    }
+    let mut file = json!({ "site": site });
+    use_new_names(&mut file);
+    inside_without_nulls(&mut file);
+    toml::to_string(&file.get("site"))
+}
+
+/// Removes the keys of `value` that are the same in `plain`, at every depth.
+fn remove_same(value: &mut Value, plain: &Value) {
+    let Some(keys) = value.as_object_mut() else { return };
+    keys.retain(|key, value| plain.get(key) != Some(value));
+    for (key, value) in keys {
+        plain.get(key).into_iter().for_each(|plain| remove_same(value, plain));
+    }
 }
 
 /// TOML has no null: removes such keys.
@@ -114,6 +166,7 @@ fn judged(key: &str, document: &Document<'_>, found: &mut Vec<Violation>) -> Opt
     let mut broken = Vec::new();
     if let Some(site) = &decoded.value {
         site.check_alone(&KeyPath::root(key), &mut broken);
+        site.refuse_files(&KeyPath::root(key), &mut broken);
     }
     decoded.add_checked(document, broken);
     found.extend(decoded.found);
@@ -128,7 +181,7 @@ fn unreadable(at: &KeyPath<'_>) -> Violations {
 mod tests {
     use serde_json::{Value, json};
 
-    use super::{is_site, site_from_json, stored_site_from_json};
+    use super::{is_site, site_from_json, stored_site_from_json, without_defaults};
     use crate::edge::{Profile, Site};
 
     fn rules(name: &str, value: &Value) -> Vec<String> {
@@ -239,6 +292,27 @@ mod tests {
         assert!(rules("shop", &json!([])).join("").contains("must be an object"));
         assert!(rules("Shop!", &json!({})).join("").contains("must be 1-63 of a-z"));
         let none = rules("shop", &json!({}));
-        assert!(none.iter().any(|rule| rule.starts_with("origins: is required")), "{none:?}");
+        assert!(none.iter().any(|rule| rule.starts_with("origins: must name at")), "{none:?}");
+    }
+
+    #[test]
+    fn a_site_is_shown_as_it_can_be_written() {
+        let text = "name = \"shop\"\ndefault = true\norigins = [\"o\"]\npreserve_host = true\n\
+                    serve_stale_after = \"2s\"\nupgrade = [\"websocket\"]";
+        let site: Site = toml::from_str(text).unwrap();
+        let shown = without_defaults(&site);
+        let want = json!({"name": "shop", "default": true, "origins": ["o"],
+            "preserve_host": true, "stale_patience": "2s", "upgrade": ["websocket"]});
+        assert_eq!(shown, want);
+        assert_eq!(site_from_json("shop", &shown).unwrap(), site);
+    }
+
+    #[test]
+    fn a_site_keeps_its_upgrades_when_it_moves_to_the_control_plane() {
+        for more in ["", "upgrade = []"] {
+            let text = format!("name = 'shop'\ndefault = true\norigins = ['o']\n{more}");
+            let site: Site = toml::from_str(&text).unwrap();
+            assert_eq!(site_from_json("shop", &without_defaults(&site)).unwrap(), site, "{more}");
+        }
     }
 }

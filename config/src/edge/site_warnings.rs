@@ -1,7 +1,10 @@
 //! Settings of a site that load, but may not do what their author expects.
 
 use crate::edge::Site;
+use crate::host_pattern::HostPattern;
+use crate::origin_url::OriginRef;
 use crate::site_rule::SiteRule;
+use crate::tls::CertificateSource;
 use crate::violation::{KeyPath, Violation};
 
 impl Site {
@@ -9,8 +12,8 @@ impl Site {
     pub fn warnings(&self, at: &KeyPath<'_>) -> Vec<Violation> {
         let mut found = Vec::new();
         self.check_alone(at, &mut found);
-        found.retain(|violation| violation.fails_closed);
-        for violation in &mut found {
+        found.retain(Violation::is_tolerated_if_stored);
+        for violation in found.iter_mut().filter(|violation| violation.fails_closed) {
             violation.rule.push_str("; until then the rule rejects every client");
         }
         let origins = self.origins.iter().enumerate();
@@ -19,7 +22,15 @@ impl Site {
                         also be a failover for other requests";
             found.push(at.key("origins").index(index).breaks(name, text));
         }
+        for (index, host) in self.hosts.iter().enumerate() {
+            if host.is_wildcard() && self.certificate == CertificateSource::Acme {
+                let text = "gets no certificate by ACME: a wildcard needs a [[certificate]]";
+                found.push(at.key("hosts").index(index).breaks(host, text));
+            }
+        }
         for (index, rule) in self.rule.iter().enumerate() {
+            self.warn_of_conditions(rule, &at.key("rule").index(index), &mut found);
+            warn_of_actions(rule, &at.key("rule").index(index), &mut found);
             if let Some(cors) = &rule.cors {
                 cors.add_warnings(&at.key("rule").index(index).key("cors"), &mut found);
             }
@@ -33,6 +44,55 @@ impl Site {
             }
         }
         found
+    }
+
+    /// Conditions that never match, or less than they seem to.
+    fn warn_of_conditions(&self, rule: &SiteRule, at: &KeyPath<'_>, found: &mut Vec<Violation>) {
+        let (when, here) = (&rule.when, at.key("when"));
+        for (index, host) in when.host.iter().enumerate() {
+            let overlaps =
+                |own: &HostPattern| own.matches(host.as_str()) || host.matches(own.as_str());
+            if !self.default && !self.hosts.iter().any(overlaps) {
+                let text = "never matches: it is not among the hosts of the site";
+                found.push(here.key("host").index(index).breaks(host, text));
+            }
+        }
+        let has_star = when.path.iter().any(|path| path.stars() > 0);
+        for (index, path) in when.path.iter().enumerate() {
+            let prefix = match path.as_str().strip_suffix("/.*") {
+                Some(prefix) => Some(prefix),
+                None => {
+                    path.as_str().strip_suffix('/').filter(|_| !has_star && rule.redirect.is_none())
+                }
+            };
+            if let Some(prefix) = prefix.filter(|prefix| !prefix.is_empty()) {
+                let text = format!("is not a prefix: write \"{prefix}/*\" for all paths below it");
+                found.push(here.key("path").index(index).breaks(path, text));
+            }
+        }
+        for (index, regex) in when.path_regex.iter().enumerate() {
+            if regex.as_str().contains("\\?")
+                || regex.literal_prefix().starts_with(|one| one != '/')
+            {
+                let text = "never matches: a path starts with / and has no query";
+                found.push(here.key("path_regex").index(index).breaks(regex, text));
+            }
+        }
+        for (index, test) in when.header.iter().enumerate() {
+            let value = test.equals.as_ref().or(test.matches.as_ref());
+            if test.name.eq_ignore_ascii_case("cookie")
+                && value.is_some_and(|one| !one.starts_with('*'))
+            {
+                let text = "misses clients with further cookies: use the condition cookie";
+                found.push(here.key("header").index(index).lacks(text));
+            }
+        }
+        let is_implied =
+            |one| when.conditions().any(|own| format!("{own:?}") == format!("{one:?}"));
+        if rule.unless.as_ref().is_some_and(|unless| unless.conditions().all(is_implied)) {
+            found
+                .push(at.key("unless").lacks("matches whenever when does: the rule never applies"));
+        }
     }
 
     /// A rule that restricts `path`, judged by path patterns alone.
@@ -50,5 +110,22 @@ impl Site {
             let last = self.rule.iter().filter(matches).rfind(|rule| is_open(rule).is_some());
             last.filter(|rule| is_open(rule) == Some(false))
         })
+    }
+}
+
+fn warn_of_actions(rule: &SiteRule, at: &KeyPath<'_>, found: &mut Vec<Violation>) {
+    if rule.basic_auth.as_ref().is_some_and(|auth| auth.has_weak_hash()) {
+        let text = "has MD5 hashes, which are easy to crack: create new ones with `htpasswd -B` or \
+                    `meridian password`";
+        found.push(at.key("basic_auth").lacks(text));
+    }
+    if let Some(OriginRef::Url(url)) = &rule.origin
+        && url.as_str().ends_with('/')
+        && rule.when.has_path()
+        && rule.rewrite.is_none()
+    {
+        let text = "gets the whole path: unlike in nginx, the last slash removes no prefix; add \
+                    rewrite = \"/$1\" for that";
+        found.push(at.key("origin").breaks(url, text));
     }
 }

@@ -7,6 +7,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::edge::origin_tls::OriginTls;
 use crate::edge::resilience::{Adaptive, Breaker, FirstByte, Health, Retry};
+use crate::origin_url::{OriginUrl, Transport};
 use crate::units::{Address, ByteSize, HumanDuration, NodeName, Ratio};
 
 /// An origin server or a shield, and the limits for requests to it.
@@ -16,11 +17,20 @@ use crate::units::{Address, ByteSize, HumanDuration, NodeName, Ratio};
 /// against it: it has its own retries and circuit breaker for the origin.
 #[derive(Debug, Clone, PartialEq, Deserialize, Serialize)]
 pub struct Upstream {
-    /// Its name. `[peers]` has the address.
+    /// Its name.
     /// Example: `"origin-1"`
     pub name: NodeName,
-    /// The `Host` header of requests to it.
+    /// Its URL, as in `site.origin`.
     /// Default: its address in `[peers]`.
+    /// Example: `"http://127.0.0.1:8000"`
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub url: Option<OriginUrl>,
+    /// Its share of the requests of a site with `spread`, relative to the other origins.
+    /// Default: `1`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub weight: Option<NonZeroU16>,
+    /// The `Host` header of requests to it.
+    /// Default: its address.
     /// Example: `"origin.example:80"`
     #[serde(default)]
     pub authority: Option<Address>,
@@ -158,6 +168,25 @@ const MORE: Duration = Duration::from_secs(5);
 const SLOW_REQUESTS: u32 = 4_096;
 
 impl Upstream {
+    /// The server at `url`, with default settings.
+    pub fn of_url(url: OriginUrl) -> Self {
+        let name = serde_json::json!({ "name": "url" });
+        Self { url: Some(url), ..Self::deserialize(name).expect("only the name is required") }
+    }
+
+    /// With the settings that the scheme of `url` implies.
+    #[must_use]
+    pub fn with_url_defaults(mut self) -> Self {
+        match self.url.as_ref().map(|url| url.transport) {
+            Some(Transport::Https) => {
+                self.tls.get_or_insert_with(|| OriginTls { http2: true, ..OriginTls::default() });
+            }
+            Some(Transport::H2c) => self.h2c = true,
+            Some(Transport::Http | Transport::Unix) | None => {}
+        }
+        self
+    }
+
     /// `max_slow_requests` or its default. A lowered `max_requests` marks an origin with few connections.
     pub fn slow_requests(&self) -> u32 {
         let max = self.max_requests;

@@ -3,6 +3,7 @@
 //! No violation shows a hash, or what was written in its place.
 
 use std::collections::BTreeMap;
+use std::path::PathBuf;
 
 use serde::{Deserialize, Serialize};
 
@@ -26,12 +27,15 @@ const MAX_ROUNDS: u32 = 500_000;
 pub struct BasicAuth {
     /// The realm, which browsers may show in their password prompt.
     pub realm: String,
-    /// Users and their password hashes: bcrypt, Argon2 or SHA-crypt. `meridian password` creates a
-    /// hash.
+    /// Users and their password hashes: bcrypt, Argon2, SHA-crypt, or Apache's weak `$apr1$`.
+    /// `meridian password` creates a hash.
     /// Example: `{ anna = "$2y$05$abcdefghijklmnopqrstuuVWu8RjbNovPZWAMRdd7iqaaG0mI53Uu" }`
     pub users: BTreeMap<String, String>,
     /// Further users: the content of an `.htpasswd` file, as a multi-line string.
     pub htpasswd: String,
+    /// The path of such a file, in place of `htpasswd`. It is read together with the site.
+    /// Example: `".htpasswd"`
+    pub htpasswd_file: Option<PathBuf>,
     /// Keys were written, but only with their defaults. Unlike `{}`, that cancels nothing.
     pub is_blank: bool,
 }
@@ -46,6 +50,8 @@ struct Written {
     users: Option<BTreeMap<String, String>>,
     #[serde(skip_serializing_if = "Option::is_none")]
     htpasswd: Option<String>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    htpasswd_file: Option<PathBuf>,
 }
 
 impl From<Written> for BasicAuth {
@@ -56,6 +62,7 @@ impl From<Written> for BasicAuth {
             realm: written.realm.unwrap_or(default.realm),
             users: written.users.unwrap_or(default.users),
             htpasswd: written.htpasswd.unwrap_or(default.htpasswd),
+            htpasswd_file: written.htpasswd_file,
             is_blank: false,
         };
         let is_blank = rule.is_open() && given.contains(&true) && given.contains(&false);
@@ -68,14 +75,25 @@ impl From<BasicAuth> for Written {
         if rule.is_blank {
             return Self { users: Some(rule.users), ..Self::default() };
         }
-        Self { realm: Some(rule.realm), users: Some(rule.users), htpasswd: Some(rule.htpasswd) }
+        Self {
+            realm: Some(rule.realm),
+            users: Some(rule.users),
+            htpasswd: Some(rule.htpasswd),
+            htpasswd_file: rule.htpasswd_file,
+        }
     }
 }
 
 impl Default for BasicAuth {
     fn default() -> Self {
         let (users, htpasswd) = (BTreeMap::new(), String::new());
-        Self { realm: "restricted".to_owned(), users, htpasswd, is_blank: false }
+        Self {
+            realm: "restricted".to_owned(),
+            users,
+            htpasswd,
+            htpasswd_file: None,
+            is_blank: false,
+        }
     }
 }
 
@@ -114,6 +132,21 @@ impl BasicAuth {
             let rule = "must be visible ASCII characters: browsers display it";
             found.push(at.key("realm").breaks(&self.realm, rule));
         }
+        if self.htpasswd_file.is_none() {
+            self.check_users("htpasswd", at, found);
+        } else if !self.htpasswd.is_empty() {
+            let rule = "cannot be combined with htpasswd: use one of them";
+            found.push(at.key("htpasswd_file").lacks(rule));
+        }
+    }
+
+    /// Whether a hash is MD5.
+    pub(crate) fn has_weak_hash(&self) -> bool {
+        self.all().any(|(_, hash)| hash.starts_with("$apr1$") || hash.starts_with("$1$"))
+    }
+
+    /// `key` is the one that the text of `htpasswd` comes from.
+    pub(crate) fn check_users(&self, key: &str, at: &KeyPath<'_>, found: &mut Vec<Violation>) {
         let count = self.users.len() + self.lines().count();
         if count == 0 {
             let rule = "has no users, so no client could log in: add one to users; {} cancels an \
@@ -139,7 +172,7 @@ impl BasicAuth {
                 },
             };
             let rule = rule.map(|rule| format!("line {number} {rule}"));
-            found.extend(rule.map(|rule| at.key("htpasswd").lacks(rule)));
+            found.extend(rule.map(|rule| at.key(key).lacks(rule)));
         }
     }
 }
@@ -180,8 +213,8 @@ fn broken_hash(hash: &str) -> Option<String> {
         {
             return broken_rounds(between);
         }
-        ["", "apr1" | "1", ..] => {
-            "is MD5, which is easy to crack: create a new hash with `htpasswd -B` or `meridian password`"
+        ["", "apr1" | "1", salt, hash] if salt.len() <= 8 && hash.len() == 22 && is_code(hash) => {
+            return None;
         }
         ["", "y" | "gy" | "7", ..] => {
             "is yescrypt or scrypt, which is not supported: create a new hash with `meridian password`"

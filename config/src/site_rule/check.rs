@@ -3,16 +3,12 @@
 use crate::control_loss::{MAX_LAG, MIN_LAG};
 use crate::limits::{is_token, is_value, unique, within};
 use crate::site_rule::condition::Condition;
+use crate::site_rule::header_template::{Variable, advise_on_foreign, list_variables};
 use crate::site_rule::rate_limits::check_rate_limits;
-use crate::site_rule::{FieldTest, SiteRule, When, field_line, status_range};
-use crate::site_rule::{error_pages, rewrite};
-use crate::units::{HumanDuration, NodeName};
+use crate::site_rule::when::{MAX_ENTRIES, check_unless, check_when};
+use crate::site_rule::{MAX_RULES, SiteRule, error_pages, field_line, rewrite};
+use crate::units::HumanDuration;
 use crate::violation::{KeyPath, Violation};
-
-/// Limit of rules per site: matches are kept in a 64-bit set.
-const MAX_RULES: usize = 64;
-/// Limit of list entries in a rule: each request is compared with all of them.
-const MAX_ENTRIES: usize = 64;
 
 /// Fields of the connection or the message framing, and those that Meridian sets itself.
 const RESERVED_HEADERS: [&str; 21] = [
@@ -52,10 +48,9 @@ const CONDITIONAL_HEADERS: [&str; 6] = [
 /// Fields for purges and surrogates.
 const SURROGATE_HEADERS: [&str; 3] = ["cache-tag", "surrogate-control", "surrogate-key"];
 
-/// Checks the `rules` of a site at `here` with these `origins`.
+/// Checks the `rules` of a site at `here`.
 pub(crate) fn check_rules(
     rules: &[SiteRule],
-    origins: &[NodeName],
     here: &KeyPath<'_>,
     max_ttl: HumanDuration,
     found: &mut Vec<Violation>,
@@ -68,6 +63,9 @@ pub(crate) fn check_rules(
     for (index, rule) in rules.iter().enumerate() {
         let at = here.index(index);
         check_when(&rule.when, &at.key("when"), found);
+        if let Some(unless) = &rule.unless {
+            check_unless(unless, &at.key("unless"), found);
+        }
         check_actions(rule, &at, max_ttl, found);
         check_request_side(rule, &at, found);
         check_layers(rule, &at, found);
@@ -75,7 +73,10 @@ pub(crate) fn check_rules(
         if let Some(limits) = &rule.rate_limits {
             check_rate_limits(limits, &at.key("rate_limits"), found);
         }
-        check_origin(rule, origins, &at, found);
+        check_variables(rule, &at, found);
+        if let Some(cookies) = &rule.cookies {
+            cookies.check(&at.key("cookies"), found);
+        }
         if let Some(basic_auth) = &rule.basic_auth {
             basic_auth.check(&at.key("basic_auth"), found);
         }
@@ -83,69 +84,6 @@ pub(crate) fn check_rules(
             signed.check(&at.key("signed"), found);
         }
         check_overridden(rules, index, here, found);
-    }
-}
-
-/// Checks conditions, of a rule or of a function.
-pub(crate) fn check_when(when: &When, at: &KeyPath<'_>, found: &mut Vec<Violation>) {
-    for condition in when.conditions() {
-        let (here, count) = (at.key(condition.name()), condition.entry_count());
-        if count > MAX_ENTRIES {
-            found.push(here.breaks(&count, format!("must have at most {MAX_ENTRIES} entries")));
-        }
-        check_condition(condition, &here, found);
-    }
-}
-
-fn check_condition(condition: Condition<'_>, at: &KeyPath<'_>, found: &mut Vec<Violation>) {
-    match condition {
-        Condition::Path(_) | Condition::Host(_) => {} // checked when they are parsed
-        Condition::Method(methods) => {
-            for (index, method) in methods.iter().enumerate() {
-                if !is_token(method) || method.bytes().any(|b| b.is_ascii_lowercase()) {
-                    found.push(at.index(index).breaks(method, "must be a method, such as \"GET\""));
-                }
-            }
-        }
-        Condition::Status(statuses) => {
-            for (index, status) in statuses.iter().enumerate() {
-                if status_range(status).is_none() {
-                    let rule = "must be a status or a class of them, such as \"404\" or \"5xx\"";
-                    found.push(at.index(index).breaks(status, rule));
-                }
-            }
-        }
-        Condition::Header(tests) | Condition::ResponseHeader(tests) => {
-            for (index, test) in tests.iter().enumerate() {
-                let here = at.index(index);
-                if !is_token(&test.name) {
-                    found.push(here.key("name").breaks(&test.name, "must be a header name"));
-                }
-                check_test(test, &here, found);
-            }
-        }
-        Condition::Query(tests) => {
-            for (index, test) in tests.iter().enumerate() {
-                let here = at.index(index);
-                if test.name.is_empty() {
-                    found.push(here.key("name").breaks(&test.name, "must be a parameter name"));
-                }
-                check_test(test, &here, found);
-            }
-        }
-    }
-}
-
-fn check_test(test: &FieldTest, at: &KeyPath<'_>, found: &mut Vec<Violation>) {
-    let given = [
-        ("present", test.present.is_some()),
-        ("equals", test.equals.is_some()),
-        ("matches", test.matches.is_some()),
-    ];
-    let mut given = given.into_iter().filter_map(|(key, is_given)| is_given.then_some(key));
-    if let (Some(first), Some(second)) = (given.next(), given.next()) {
-        let rule = format!("sets both {first} and {second} for {}: use only one", test.name);
-        found.push(at.lacks(rule).with(&at.key(first)).with(&at.key(second)));
     }
 }
 
@@ -200,24 +138,14 @@ fn check_actions(
 }
 
 fn does_something(rule: &SiteRule) -> bool {
-    rule.bypass.is_some()
-        || rule.origin.is_some()
-        || rule.query.is_some()
-        || rule.ttl.is_some()
-        || rule.browser_ttl.is_some()
-        || rule.stale_while_revalidate.is_some()
-        || rule.stale_if_error.is_some()
-        || rule.control_loss.is_some()
-        || rule.max_control_lag.is_some()
-        || rule.disk.is_some()
-        || rule.set_cookie.is_some()
-        || layers(rule).iter().any(|(_, is_given)| *is_given)
-        || field_lists(rule).iter().any(|(_, list)| !list.is_empty())
+    of_store(rule).iter().chain(&layers(rule)).any(|(_, is_given)| *is_given)
 }
 
 /// What is decided before the cache is asked.
-fn layers(rule: &SiteRule) -> [(&'static str, bool); 9] {
+fn layers(rule: &SiteRule) -> [(&'static str, bool); 11] {
     [
+        ("respond", rule.respond.is_some()),
+        ("redirects", rule.redirects.is_some() || rule.redirects_file.is_some()),
         ("redirect", rule.redirect.is_some()),
         ("rewrite", rule.rewrite.is_some()),
         ("networks", rule.networks.is_some()),
@@ -231,7 +159,7 @@ fn layers(rule: &SiteRule) -> [(&'static str, bool); 9] {
 }
 
 /// What counts for the path under which a response is stored.
-fn of_store(rule: &SiteRule) -> [(&'static str, bool); 17] {
+fn of_store(rule: &SiteRule) -> [(&'static str, bool); 19] {
     [
         ("bypass", rule.bypass.is_some()),
         ("origin", rule.origin.is_some()),
@@ -250,6 +178,8 @@ fn of_store(rule: &SiteRule) -> [(&'static str, bool); 17] {
         ("request_remove", !rule.request_remove.is_empty()),
         ("response_set", !rule.response_set.is_empty()),
         ("response_remove", !rule.response_remove.is_empty()),
+        ("cookies", rule.cookies.is_some()),
+        ("body_size", rule.body_size.is_some()),
     ]
 }
 
@@ -267,12 +197,27 @@ fn check_layers(rule: &SiteRule, at: &KeyPath<'_>, found: &mut Vec<Violation>) {
         networks.check(&at.key("networks"), found);
     }
     if let Some(redirect) = &rule.redirect {
-        redirect.check(&rule.when.path, &at.key("redirect"), found);
+        redirect.check(&rule.when, &at.key("redirect"), found);
+    }
+    if rule.redirects.is_some() && rule.redirects_file.is_some() {
+        found.push(at.key("redirects_file").lacks("cannot be combined with redirects"));
+    }
+    if let Some(respond) = &rule.respond {
+        respond.check(&at.key("respond"), found);
+        let others = [("redirect", rule.redirect.is_some()), ("rewrite", rule.rewrite.is_some())];
+        let others = others.into_iter().chain(of_store(rule));
+        let mut unused = others.filter(|(key, is_given)| *is_given && *key != "response_set");
+        if let (Some(_), Some((key, _))) = (respond.effective_status(), unused.next()) {
+            let rule = format!("answers the request, so {key} has no effect");
+            found.push(at.key("respond").lacks(rule).with(&at.key(key)));
+        }
     }
     if let Some(rewrite) = &rule.rewrite {
-        rewrite::check(rewrite, &rule.when.path, &at.key("rewrite"), found);
+        rewrite::check(rewrite, &rule.when, &at.key("rewrite"), found);
         let of_store = of_store(rule).into_iter().find(|(_, is_given)| *is_given);
-        if let Some((key, _)) = of_store.filter(|_| rewrite::leads_away(rewrite, &rule.when.path)) {
+        if let Some((key, _)) =
+            of_store.filter(|_| !rule.is_route() && rewrite::leads_away(rewrite, &rule.when))
+        {
             let why = format!(
                 "leads to a path that this rule does not match: move {key} to a rule for the new path"
             );
@@ -303,8 +248,11 @@ fn check_request_side(rule: &SiteRule, at: &KeyPath<'_>, found: &mut Vec<Violati
         ("key_cookies", !rule.key_cookies.is_empty()),
         ("request_set", !rule.request_set.is_empty()),
         ("request_remove", !rule.request_remove.is_empty()),
+        ("cookies", rule.cookies.is_some()),
+        ("body_size", rule.body_size.is_some()),
+        ("response_set", rule.variables == Some(true) && rule.request_set.is_empty()),
     ];
-    if let Some(condition) = rule.when.conditions().find(|condition| condition.needs_response()) {
+    if let Some(condition) = rule.conditions().find(|condition| condition.needs_response()) {
         let of_response = condition.name();
         let request_side = request_side.into_iter().chain(layers(rule));
         for (key, _) in request_side.filter(|(_, is_given)| *is_given) {
@@ -316,8 +264,9 @@ fn check_request_side(rule: &SiteRule, at: &KeyPath<'_>, found: &mut Vec<Violati
     }
     if rule.query.is_some() {
         // A purge knows only the URL, and must find the responses of every request for it.
-        let others = rule.when.conditions().filter(|condition| {
-            !condition.needs_response() && !matches!(condition, Condition::Path(_))
+        let others = rule.conditions().filter(|condition| {
+            !condition.needs_response()
+                && !matches!(condition, Condition::Path(_) | Condition::PathRegex(_))
         });
         for key in others.map(Condition::name) {
             let rule =
@@ -350,6 +299,9 @@ fn check_fields(rule: &SiteRule, at: &KeyPath<'_>, found: &mut Vec<Violation>) {
                 }
                 _ if sets && !is_value(field_line(entry).1) => {
                     Some("must have a value of visible characters after the ':'")
+                }
+                "request_set" if name == "host" => {
+                    Some("is a reserved header: use preserve_host or default_host of the site")
                 }
                 _ if RESERVED_HEADERS.contains(&name.as_str()) || name.starts_with("meridian-") => {
                     Some("is a hop-by-hop or reserved header: rules cannot change it")
@@ -390,14 +342,21 @@ fn check_fields(rule: &SiteRule, at: &KeyPath<'_>, found: &mut Vec<Violation>) {
     }
 }
 
-fn check_origin(
-    rule: &SiteRule,
-    origins: &[NodeName],
-    at: &KeyPath<'_>,
-    found: &mut Vec<Violation>,
-) {
-    if let Some(origin) = rule.origin.as_ref().filter(|origin| !origins.contains(origin)) {
-        found.push(at.key("origin").breaks(origin, "must be one of the site's origins"));
+fn check_variables(rule: &SiteRule, at: &KeyPath<'_>, found: &mut Vec<Violation>) {
+    if rule.variables == Some(false) {
+        return;
+    }
+    for (key, lines) in [("request_set", &*rule.request_set), ("response_set", &rule.response_set)]
+    {
+        for (index, line) in lines.iter().enumerate() {
+            let here = at.key(key).index(index);
+            found.extend(advise_on_foreign(line).map(|advice| here.habit(line, advice)));
+            let is_outcome =
+                |one| matches!(one, Variable::CacheStatus | Variable::UpstreamCacheStatus);
+            if key == "request_set" && list_variables(line).any(is_outcome) {
+                found.push(here.breaks(line, "cannot have the cache status, which is known later"));
+            }
+        }
     }
 }
 
@@ -411,27 +370,18 @@ fn check_overridden(
     let Some((rule, later)) = rules.get(index..).and_then(<[SiteRule]>::split_first) else {
         return;
     };
-    let adds_up = field_lists(rule).iter().any(|(_, list)| !list.is_empty());
+    let adds_up = field_lists(rule).iter().any(|(_, list)| !list.is_empty())
+        || rule.cookies.is_some()
+        || rule.redirects.is_some()
+        || rule.redirects_file.is_some();
     if adds_up || !does_something(rule) {
         return;
     }
     let covers = |later: &&SiteRule| {
-        let w = &later.when;
-        let any = w.conditions().next().is_none();
-        let sets = |this: bool, that: bool| !this || that;
-        (any || w == &rule.when)
-            && sets(rule.bypass.is_some(), later.bypass.is_some())
-            && sets(rule.origin.is_some(), later.origin.is_some())
-            && sets(rule.query.is_some(), later.query.is_some())
-            && sets(rule.ttl.is_some(), later.ttl.is_some())
-            && sets(rule.browser_ttl.is_some(), later.browser_ttl.is_some())
-            && sets(rule.stale_while_revalidate.is_some(), later.stale_while_revalidate.is_some())
-            && sets(rule.stale_if_error.is_some(), later.stale_if_error.is_some())
-            && sets(rule.control_loss.is_some(), later.control_loss.is_some())
-            && sets(rule.max_control_lag.is_some(), later.max_control_lag.is_some())
-            && sets(rule.disk.is_some(), later.disk.is_some())
-            && sets(rule.set_cookie.is_some(), later.set_cookie.is_some())
-            && layers(rule).iter().zip(layers(later)).all(|(one, other)| sets(one.1, other.1))
+        let keys = |rule| of_store(rule).into_iter().chain(layers(rule));
+        (later.conditions().next().is_none()
+            || (&later.when, &later.unless) == (&rule.when, &rule.unless))
+            && keys(rule).zip(keys(later)).all(|(own, other)| !own.1 || other.1)
     };
     if let Some(later) = later.iter().find(covers) {
         let rule_text = format!(

@@ -1,9 +1,11 @@
 //! The conditions of a `when` table as one enum. Code that depends on the kind of a condition matches on it
 //! exhaustively, so a new kind does not compile until each such place handles it.
 
+use crate::host_pattern::HostPattern;
+use crate::network_set::NetworkSet;
 use crate::pattern::PathPattern;
-use crate::site_rule::{FieldTest, When};
-use crate::units::Host;
+use crate::regex_pattern::RegexPattern;
+use crate::site_rule::{FieldTest, SiteRule, When};
 
 /// One key of `when`, with its entries.
 #[derive(Debug, Clone, Copy)]
@@ -11,7 +13,15 @@ pub enum Condition<'w> {
     /// `path`
     Path(&'w [PathPattern]),
     /// `host`
-    Host(&'w [Host]),
+    Host(&'w [HostPattern]),
+    /// `path_regex`
+    PathRegex(&'w [RegexPattern]),
+    /// `cookie`
+    Cookie(&'w [String]),
+    /// `network`
+    Network(&'w NetworkSet),
+    /// `country`
+    Country(&'w [String]),
     /// `method`
     Method(&'w [String]),
     /// `header`
@@ -30,6 +40,10 @@ impl Condition<'_> {
         match self {
             Self::Path(_) => "path",
             Self::Host(_) => "host",
+            Self::PathRegex(_) => "path_regex",
+            Self::Cookie(_) => "cookie",
+            Self::Network(_) => "network",
+            Self::Country(_) => "country",
             Self::Method(_) => "method",
             Self::Header(_) => "header",
             Self::Query(_) => "query",
@@ -39,11 +53,16 @@ impl Condition<'_> {
     }
 
     /// The number of its entries.
-    pub const fn entry_count(self) -> usize {
+    pub fn entry_count(self) -> usize {
         match self {
             Self::Path(patterns) => patterns.len(),
             Self::Host(hosts) => hosts.len(),
-            Self::Method(names) | Self::Status(names) => names.len(),
+            Self::PathRegex(regexes) => regexes.len(),
+            Self::Network(networks) => networks.len(),
+            Self::Method(names)
+            | Self::Status(names)
+            | Self::Cookie(names)
+            | Self::Country(names) => names.len(),
             Self::Header(tests) | Self::Query(tests) | Self::ResponseHeader(tests) => tests.len(),
         }
     }
@@ -54,8 +73,10 @@ impl Condition<'_> {
         match self {
             // The site may leave the host and any parameter out of the key.
             Self::Host(_) | Self::Header(_) | Self::Query(_) => true,
+            Self::Cookie(_) | Self::Network(_) | Self::Country(_) => true,
             // Every key has the path, and a response is only cached under the rules for a GET.
-            Self::Path(_) | Self::Method(_) | Self::Status(_) | Self::ResponseHeader(_) => false,
+            Self::Path(_) | Self::PathRegex(_) | Self::Method(_) => false,
+            Self::Status(_) | Self::ResponseHeader(_) => false,
         }
     }
 
@@ -63,9 +84,15 @@ impl Condition<'_> {
     pub const fn needs_response(self) -> bool {
         match self {
             Self::Status(_) | Self::ResponseHeader(_) => true,
-            Self::Path(_) | Self::Host(_) | Self::Method(_) | Self::Header(_) | Self::Query(_) => {
-                false
-            }
+            Self::Path(_)
+            | Self::PathRegex(_)
+            | Self::Host(_)
+            | Self::Method(_)
+            | Self::Header(_)
+            | Self::Query(_)
+            | Self::Cookie(_)
+            | Self::Network(_)
+            | Self::Country(_) => false,
         }
     }
 }
@@ -73,17 +100,46 @@ impl Condition<'_> {
 impl When {
     /// The conditions that are set.
     pub fn conditions(&self) -> impl Iterator<Item = Condition<'_>> {
-        let Self { path, host, method, header, query, status, response_header } = self;
+        let Self {
+            path,
+            path_regex,
+            ignore_case: _,
+            host,
+            method,
+            cookie,
+            network,
+            country,
+            header,
+            query,
+            status,
+            response_header,
+        } = self;
         let all = [
             Condition::Path(path),
+            Condition::PathRegex(path_regex),
             Condition::Host(host),
             Condition::Method(method),
+            Condition::Cookie(cookie),
+            Condition::Network(network),
+            Condition::Country(country),
             Condition::Header(header),
             Condition::Query(query),
             Condition::Status(status),
             Condition::ResponseHeader(response_header),
         ];
         all.into_iter().filter(|condition| condition.entry_count() > 0)
+    }
+
+    /// Whether it has a condition on the path.
+    pub fn has_path(&self) -> bool {
+        !self.path.is_empty() || !self.path_regex.is_empty()
+    }
+}
+
+impl SiteRule {
+    /// The conditions of `when` and `unless`.
+    pub fn conditions(&self) -> impl Iterator<Item = Condition<'_>> {
+        self.when.conditions().chain(self.unless.iter().flat_map(When::conditions))
     }
 
     /// Whether any condition [affects the cache key](Condition::affects_key).

@@ -2,9 +2,11 @@
 
 use serde::{Deserialize, Serialize};
 
-use crate::pattern::PathPattern;
+use crate::site_rule::When;
 use crate::site_rule::template::{Piece, missing_star, pieces};
 use crate::violation::{KeyPath, Violation};
+
+pub(super) const STATUSES: [u16; 5] = [301, 302, 303, 307, 308];
 
 /// Redirects clients to another path or URL. A client that is already there is not redirected. `{}`
 /// cancels an earlier rule.
@@ -12,7 +14,7 @@ use crate::violation::{KeyPath, Violation};
 #[serde(default)]
 pub struct Redirect {
     /// The target path or URL. `$1` to `$9` are what the stars of the path pattern match: each as
-    /// little as possible, the last one the rest. `$host` (with port), `$path` and `$query` are
+    /// little as possible, the last one the rest. With `path_regex` they are its groups. `$host` (with port), `$path` and `$query` are
     /// those of the request, and `$$` is a dollar sign. The query string is appended unless the
     /// target has a `?`.
     /// Example: `"https://store.example/$1"`
@@ -29,14 +31,9 @@ impl Default for Redirect {
 }
 
 impl Redirect {
-    /// Checks it for a rule with these `paths`.
-    pub(crate) fn check(
-        &self,
-        paths: &[PathPattern],
-        at: &KeyPath<'_>,
-        found: &mut Vec<Violation>,
-    ) {
-        if ![301, 302, 303, 307, 308].contains(&self.status) {
+    /// Checks it for a rule with these conditions.
+    pub(crate) fn check(&self, when: &When, at: &KeyPath<'_>, found: &mut Vec<Violation>) {
+        if !STATUSES.contains(&self.status) {
             let rule = "must be 301, 302, 303, 307 or 308";
             found.push(at.key("status").breaks(&self.status, rule));
         }
@@ -44,7 +41,7 @@ impl Redirect {
             return;
         }
         let broken = match pieces(&self.to) {
-            Ok(pieces) => missing_star(&pieces, paths).or_else(|| misleading(&self.to, &pieces)),
+            Ok(pieces) => missing_star(&pieces, when).or_else(|| misleading(&self.to, &pieces)),
             Err(why) => Some(why),
         };
         found.extend(broken.map(|rule| at.key("to").breaks(&self.to, rule)));

@@ -1,13 +1,14 @@
 //! `rewrite` of a rule: the path by which the cache key and the origin know a request.
 
 use crate::pattern::PathPattern;
+use crate::site_rule::When;
 use crate::site_rule::template::{Piece, missing_star, pieces};
 use crate::violation::{KeyPath, Violation};
 
-/// Checks `to` for a rule with these `paths`. An empty text cancels that of an earlier rule.
-pub(crate) fn check(to: &str, paths: &[PathPattern], at: &KeyPath<'_>, found: &mut Vec<Violation>) {
+/// Checks `to` for a rule with these conditions. An empty text cancels that of an earlier rule.
+pub(crate) fn check(to: &str, when: &When, at: &KeyPath<'_>, found: &mut Vec<Violation>) {
     let broken = match pieces(to) {
-        Ok(pieces) => missing_star(&pieces, paths).or_else(|| no_path(to, &pieces)),
+        Ok(pieces) => missing_star(&pieces, when).or_else(|| no_path(to, &pieces)),
         Err(why) => Some(why),
     };
     found.extend(broken.map(|rule| at.breaks(&to, rule)));
@@ -28,14 +29,15 @@ fn example(to: &[Piece], from: &PathPattern) -> String {
     whole.split('?').next().unwrap_or_default().to_owned()
 }
 
-/// Whether what a rule with these `paths` says of stored responses is lost: they follow the rules for the new path.
-pub(crate) fn leads_away(to: &str, paths: &[PathPattern]) -> bool {
+/// Whether what a rule with these conditions says of stored responses is lost: they follow the rules for the new path.
+pub(crate) fn leads_away(to: &str, when: &When) -> bool {
     let Ok(to) = pieces(to) else { return false };
+    let paths = &when.path;
     let stays = |from: &PathPattern| {
         let path = example(&to, from);
         paths.iter().any(|pattern| pattern.matches(&path))
     };
-    !to.is_empty() && !paths.is_empty() && !paths.iter().any(stays)
+    !to.is_empty() && when.has_path() && !paths.iter().any(stays)
 }
 
 fn no_path(to: &str, pieces: &[Piece]) -> Option<String> {

@@ -1,6 +1,6 @@
 //! Texts of rules with references to the request: `https://store.example/$1`.
 
-use crate::pattern::PathPattern;
+use crate::site_rule::When;
 
 /// A part of such a text.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -41,6 +41,11 @@ pub fn pieces(text: &str) -> Result<Vec<Piece>, String> {
                 push(&mut pieces, parts.next().unwrap_or_default());
                 continue;
             }
+            ("request" | "uri" | "args" | "is", _) => {
+                let rule = "has an unknown variable after $: write $path for $uri or $request_uri; \
+                            the query is appended by itself";
+                return Err(rule.to_owned());
+            }
             _ => {
                 let known = "$1 to $9, $host, $path, $query, and $$ for a dollar sign";
                 return Err(format!("has an unknown variable after $: expected {known}"));
@@ -60,17 +65,23 @@ fn push(pieces: &mut Vec<Piece>, text: &str) {
     }
 }
 
-/// What is wrong with the stars that `pieces` name, given the patterns of their rule.
-pub(crate) fn missing_star(pieces: &[Piece], paths: &[PathPattern]) -> Option<String> {
+/// What is wrong with the stars that `pieces` name, given the conditions of their rule.
+pub(crate) fn missing_star(pieces: &[Piece], when: &When) -> Option<String> {
     let stars = pieces.iter().filter_map(|piece| match piece {
         Piece::Star(index) => Some(index + 1),
         Piece::Text(_) | Piece::Host | Piece::Path | Piece::Query => None,
     });
     let max = stars.max()?;
-    if paths.is_empty() {
+    if let Some(short) = when.path_regex.iter().find(|regex| regex.groups() < max) {
+        return Some(format!(
+            "has ${max}, but the path_regex {short} has {} groups",
+            short.groups()
+        ));
+    }
+    if !when.has_path() {
         return Some(format!("has ${max}, but the rule has no path with a star"));
     }
-    let short = paths.iter().find(|path| path.stars() < max)?;
+    let short = when.path.iter().find(|path| path.stars() < max)?;
     Some(format!("has ${max}, but the path {short} has {} stars", short.stars()))
 }
 

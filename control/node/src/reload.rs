@@ -12,6 +12,7 @@ use bytes::Bytes;
 use http::header::{CACHE_CONTROL, CONTENT_TYPE};
 use http::{HeaderValue, Response, StatusCode};
 use meridian_config::file::read_text;
+use meridian_config::include::Fingerprint;
 use meridian_config::load::{check, parse};
 use meridian_config::reload::{Changes, changes};
 use meridian_config::renamed::respell_reloaded;
@@ -33,6 +34,8 @@ pub type Take<C> = Box<dyn Fn(&C) -> Result<(), String> + Send>;
 /// See the module.
 pub struct Reloads<C> {
     file: Option<PathBuf>,
+    /// Takes the place of the content of `file`, and includes the files that do exist.
+    text: Option<String>,
     state: Mutex<State<C>>,
     /// Has its own lock, because a reload holds the other one while it reads files.
     last: Mutex<LastReload>,
@@ -93,7 +96,25 @@ impl<C: Role + Clone + Send + 'static> Reloads<C> {
     pub fn new(running: C, file: Option<&Path>) -> Arc<Self> {
         let state = State { running, node: None, process: None };
         let (state, last) = (Mutex::new(state), Mutex::default());
-        Arc::new(Self { file: file.map(Path::to_owned), state, last })
+        Arc::new(Self { file: file.map(Path::to_owned), text: None, state, last })
+    }
+
+    /// For a node whose configuration is `text` with the files that it includes. Errors call it `name`.
+    ///
+    /// # Errors
+    /// If it is invalid.
+    pub fn of_text(text: String, name: &Path) -> Result<Arc<Self>, Violations> {
+        let state = State { running: parse(&text, name)?, node: None, process: None };
+        let (state, last) = (Mutex::new(state), Mutex::default());
+        Ok(Arc::new(Self { file: Some(name.to_owned()), text: Some(text), state, last }))
+    }
+
+    /// Tells changes of its files. `None`: there is no file, or it is just being replaced. Blocks.
+    pub fn take_fingerprint(&self, last: Option<Fingerprint>) -> Option<Fingerprint> {
+        match &self.text {
+            Some(text) => Some(Fingerprint::take_of_text(text, self.file()?, last)),
+            None => Fingerprint::take(self.file()?, last).ok(),
+        }
     }
 
     fn state(&self) -> MutexGuard<'_, State<C>> {
@@ -173,7 +194,7 @@ impl<C: Role + Clone + Send + 'static> Reloads<C> {
     fn reloaded(&self) -> Result<Reloaded, ReloadError> {
         let file = self.file.as_ref().ok_or(ReloadError::NoFile)?;
         let mut state = self.state();
-        let outcome = Self::apply_file(file, &mut state);
+        let outcome = self.apply_file(file, &mut state);
         let mut last = self.last.lock();
         match &outcome {
             Ok(done) => *last = LastReload { failure: None, restart: done.restart.clone() },
@@ -191,8 +212,8 @@ impl<C: Role + Clone + Send + 'static> Reloads<C> {
         outcome
     }
 
-    fn apply_file(file: &Path, state: &mut State<C>) -> Result<Reloaded, ReloadError> {
-        let text = read_text(file)?;
+    fn apply_file(&self, file: &Path, state: &mut State<C>) -> Result<Reloaded, ReloadError> {
+        let text = self.text.clone().map_or_else(|| read_text(file), Ok)?;
         let wanted: C = parse(&text, file)?;
         let changes = changes(&state.running, wanted);
         let changes = changes.map_err(|error| ReloadError::Unusable(error.to_string()))?;

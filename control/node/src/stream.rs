@@ -17,6 +17,7 @@ use meridian_control_tls::connect::Secured;
 use rustls::pki_types::ServerName;
 use rustls::{ClientConfig, CommonState, ServerConfig, ServerConnection};
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
+use tokio::net::UnixStream;
 use tokio::task::coop::unconstrained;
 use tokio_rustls::{TlsAcceptor, TlsConnector, server};
 
@@ -31,6 +32,8 @@ pub enum Stream {
     Accepted(Box<server::TlsStream<Rewound>>),
     /// Over TLS, to a server.
     Opened(Box<Secured<TcpStream>>),
+    /// In clear text, to a server at a Unix socket.
+    Unix(UnixStream),
     /// Closed, since its handshake did not succeed.
     Closed,
 }
@@ -75,13 +78,13 @@ impl Stream {
         }
     }
 
-    /// The connection below, unless it is closed.
+    /// The TCP connection below, if there is one.
     pub fn tcp(&self) -> Option<&TcpStream> {
         match self {
             Self::Clear(stream) => Some(stream),
             Self::Accepted(stream) => Some(&stream.get_ref().0.stream),
             Self::Opened(stream) => Some(stream.get_ref().0),
-            Self::Closed => None,
+            Self::Unix(_) | Self::Closed => None,
         }
     }
 
@@ -90,7 +93,7 @@ impl Stream {
         let alpn = match self {
             Self::Accepted(stream) => stream.get_ref().1.alpn_protocol(),
             Self::Opened(stream) => stream.get_ref().1.alpn_protocol(),
-            Self::Clear(_) | Self::Closed => None,
+            Self::Clear(_) | Self::Unix(_) | Self::Closed => None,
         };
         alpn == Some(H2)
     }
@@ -111,7 +114,7 @@ impl Stream {
         match self {
             Self::Accepted(stream) => Some(Handshake::of(stream.get_ref().1)),
             Self::Opened(stream) => Some(Handshake::with(stream.get_ref().1)),
-            Self::Clear(_) | Self::Closed => None,
+            Self::Clear(_) | Self::Unix(_) | Self::Closed => None,
         }
     }
 }
@@ -151,6 +154,7 @@ impl AsyncRead for Stream {
     ) -> Poll<io::Result<()>> {
         match self.get_mut() {
             Self::Clear(stream) => Pin::new(stream).poll_read(context, into),
+            Self::Unix(stream) => Pin::new(stream).poll_read(context, into),
             Self::Accepted(stream) => match Pin::new(stream).poll_read(context, into) {
                 // A client that ends without a last word. Its messages tell their lengths.
                 Poll::Ready(Err(error)) if error.kind() == io::ErrorKind::UnexpectedEof => {
@@ -172,6 +176,7 @@ impl AsyncWrite for Stream {
     ) -> Poll<io::Result<usize>> {
         match self.get_mut() {
             Self::Clear(stream) => Pin::new(stream).poll_write(context, bytes),
+            Self::Unix(stream) => Pin::new(stream).poll_write(context, bytes),
             Self::Accepted(stream) => Pin::new(stream).poll_write(context, bytes),
             Self::Opened(stream) => Pin::new(stream).poll_write(context, bytes),
             Self::Closed => Poll::Ready(Err(io::ErrorKind::BrokenPipe.into())),
@@ -185,6 +190,7 @@ impl AsyncWrite for Stream {
     ) -> Poll<io::Result<usize>> {
         match self.get_mut() {
             Self::Clear(stream) => Pin::new(stream).poll_write_vectored(context, slices),
+            Self::Unix(stream) => Pin::new(stream).poll_write_vectored(context, slices),
             Self::Accepted(stream) => Pin::new(stream).poll_write_vectored(context, slices),
             Self::Opened(stream) => Pin::new(stream).poll_write_vectored(context, slices),
             Self::Closed => Poll::Ready(Err(io::ErrorKind::BrokenPipe.into())),
@@ -194,6 +200,7 @@ impl AsyncWrite for Stream {
     fn is_write_vectored(&self) -> bool {
         match self {
             Self::Clear(stream) => stream.is_write_vectored(),
+            Self::Unix(stream) => stream.is_write_vectored(),
             Self::Accepted(stream) => stream.is_write_vectored(),
             Self::Opened(stream) => stream.is_write_vectored(),
             Self::Closed => false,
@@ -203,6 +210,7 @@ impl AsyncWrite for Stream {
     fn poll_flush(self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
         match self.get_mut() {
             Self::Clear(stream) => Pin::new(stream).poll_flush(context),
+            Self::Unix(stream) => Pin::new(stream).poll_flush(context),
             Self::Accepted(stream) => Pin::new(stream).poll_flush(context),
             Self::Opened(stream) => Pin::new(stream).poll_flush(context),
             Self::Closed => Poll::Ready(Ok(())),
@@ -212,6 +220,7 @@ impl AsyncWrite for Stream {
     fn poll_shutdown(self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
         match self.get_mut() {
             Self::Clear(stream) => Pin::new(stream).poll_shutdown(context),
+            Self::Unix(stream) => Pin::new(stream).poll_shutdown(context),
             Self::Accepted(stream) => Pin::new(stream).poll_shutdown(context),
             Self::Opened(stream) => Pin::new(stream).poll_shutdown(context),
             Self::Closed => Poll::Ready(Ok(())),

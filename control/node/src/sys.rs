@@ -300,17 +300,32 @@ pub async fn connect(address: &str) -> io::Result<TcpStream> {
 
 /// Connects to `address`, which is `host:port`. The caller enforces `limit`; here it paces the attempts
 /// at the addresses of a name, and ends a slow lookup with a [`dns_error::DnsError`].
-#[cfg(not(feature = "simulation"))]
 pub async fn connect_within(address: &str, limit: Duration) -> io::Result<TcpStream> {
+    connect_checked(address, limit, &|_| Ok(())).await
+}
+
+/// Decides whether a resolved address may be used.
+pub type AddressCheck<'c> = &'c (dyn Fn(SocketAddr) -> io::Result<()> + Sync);
+
+/// [`connect_within`], to those addresses only that pass `check`.
+#[cfg(not(feature = "simulation"))]
+pub async fn connect_checked(
+    address: &str,
+    limit: Duration,
+    check: AddressCheck<'_>,
+) -> io::Result<TcpStream> {
     use std::sync::{Arc, LazyLock};
 
     use crate::sys::resolver::{Resolver, query_system};
 
     static RESOLVER: LazyLock<Arc<Resolver>> = LazyLock::new(|| Resolver::new(query_system, now));
     let stream = match address.parse::<SocketAddr>() {
-        Ok(address) => TcpStream::connect(address).await?,
+        Ok(address) => {
+            check(address)?;
+            TcpStream::connect(address).await?
+        }
         // Boxed, to keep the futures of all callers small.
-        Err(_name) => Box::pin(dial::dial(&RESOLVER, address, limit)).await?,
+        Err(_name) => Box::pin(dial::dial(&RESOLVER, address, limit, check)).await?,
     };
     stream.set_nodelay(true)?;
     Ok(stream)
@@ -318,8 +333,13 @@ pub async fn connect_within(address: &str, limit: Duration) -> io::Result<TcpStr
 
 /// Connects on the simulated network, where a name has one address.
 #[cfg(feature = "simulation")]
-pub async fn connect_within(address: &str, _limit: Duration) -> io::Result<TcpStream> {
+pub async fn connect_checked(
+    address: &str,
+    _limit: Duration,
+    check: AddressCheck<'_>,
+) -> io::Result<TcpStream> {
     let stream = TcpStream::connect(address).await?;
+    check(stream.peer_addr()?)?;
     stream.set_nodelay(true)?;
     Ok(stream)
 }

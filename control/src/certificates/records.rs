@@ -15,8 +15,8 @@ use std::net::IpAddr;
 use std::sync::Arc;
 
 use meridian_config::control::acme::SHORT_LIVED;
+use meridian_config::host_pattern::HostPattern;
 use meridian_config::site_secrets::is_sealed;
-use meridian_config::units::Host;
 use meridian_control_tls::error::SealError;
 use meridian_control_tls::seal::Seals;
 use meridian_control_tls::site_tls::{CERTIFICATE, Private, SiteCertificate, is_for_edges};
@@ -240,7 +240,7 @@ fn names_of(site: &Value, profile: &str) -> (Vec<String>, Vec<String>) {
         return (Vec::new(), Vec::new());
     }
     let hosts = site.get("hosts").and_then(Value::as_array).into_iter().flatten();
-    let hosts = hosts.filter_map(|host| host.as_str()?.parse::<Host>().ok());
+    let hosts = hosts.filter_map(|host| host.as_str()?.parse::<HostPattern>().ok());
     let mut hosts: Vec<String> = hosts.map(|host| as_in_certificates(host.as_str())).collect();
     hosts.sort();
     hosts.dedup();

@@ -12,6 +12,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use arc_swap::ArcSwap;
+use meridian_config::host_pattern::list_parents;
 use parking_lot::Mutex;
 
 use crate::authority::Authority;
@@ -73,7 +74,7 @@ impl Local {
     /// The certificate for a client that asks for `host`, if its site wants it from here.
     pub(crate) fn of_site(&self, host: &str) -> Option<Certificate> {
         let hosts = self.hosts.load();
-        if hosts.is_empty() || !hosts.contains(&bare(host)) {
+        if hosts.is_empty() || !is_listed(&hosts, &bare(host)) {
             return None;
         }
         self.certificate(Some(host))
@@ -82,7 +83,7 @@ impl Local {
     /// The certificate for a client that asks for `host`. `None` as host: it asks for an address.
     pub fn certificate(&self, host: Option<&str>) -> Option<Certificate> {
         let host = bare(host.unwrap_or(LOCALHOST));
-        if !is_local(&host) && !self.hosts.load().contains(&host) {
+        if !is_local(&host) && !is_listed(&self.hosts.load(), &host) {
             return None;
         }
         let now = (self.clock)();
@@ -122,6 +123,11 @@ fn bare(host: &str) -> String {
 /// Whether a name means this machine without a question to anyone (RFC 6761 §6.3).
 fn is_local(host: &str) -> bool {
     host == LOCALHOST || host.ends_with(".localhost")
+}
+
+/// Whether `hosts` has `host`, or a wildcard for it.
+fn is_listed(hosts: &BTreeSet<String>, host: &str) -> bool {
+    hosts.contains(host) || list_parents(host).any(|parent| hosts.contains(&format!("*{parent}")))
 }
 
 #[cfg(test)]

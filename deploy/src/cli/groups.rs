@@ -32,6 +32,7 @@ pub(crate) const GROUPS: &[Group] = &[
     Group {
         title: "Manage sites and content",
         commands: &[
+            ("site", Some("guides/rules")),
             ("config", Some("guides/rules")),
             ("publish", Some("guides/releases")),
             ("rollback", Some("guides/releases")),

@@ -28,8 +28,9 @@ pub(crate) struct NodeArgs {
 #[group(skip)]
 #[command(group(ArgGroup::new("what").required(true)))]
 #[command(after_help = "\
-With --origin, no configuration file is needed: the edge serves one site with typical CDN defaults
-and caches in memory. For anything else, start from `meridian config example edge`.
+With --origin or site files, no configuration file is needed: the edge has typical CDN defaults and
+caches in memory. Site files apply on save. With --email, their hosts get certificates from Let's
+Encrypt and are redirected to HTTPS. For anything else, start from `meridian config example edge`.
 
 Signals:
   SIGHUP            reload the configuration file, like `meridian reload`
@@ -38,13 +39,19 @@ Signals:
 
 Examples:
   meridian edge --config edge.toml
+  meridian edge site.toml --email ops@shop.example
   meridian edge --listen :8080 --origin http://app:3000")]
 pub(crate) struct EdgeArgs {
+    /// Site files to serve
+    #[arg(value_name = "SITE", group = "what")]
+    pub(crate) files: Vec<PathBuf>,
     /// The configuration file
     #[arg(long, value_name = "FILE", env = "MERIDIAN_CONFIG", group = "what")]
     pub(crate) config: Option<PathBuf>,
     #[command(flatten)]
     pub(crate) site: SiteArgs,
+    #[command(flatten)]
+    pub(crate) acme: AcmeArgs,
     #[command(flatten)]
     pub(crate) process: ProcessArgs,
 }
@@ -55,15 +62,35 @@ pub(crate) struct SiteArgs {
     /// URL of the origin server to cache
     #[arg(long, value_name = "URL", group = "what")]
     pub(crate) origin: Option<String>,
-    /// Listen address for clients; :8080 means all interfaces [default: 127.0.0.1:8080]
-    #[arg(long, value_name = "ADDRESS", requires = "origin")]
+    /// Listen address for clients; :8080 means all interfaces [default: 127.0.0.1:8080, or :80 with --email]
+    #[arg(long, value_name = "ADDRESS", conflicts_with = "config")]
     pub(crate) listen: Option<String>,
     /// Listen address for the admin API, metrics and health checks [default: 127.0.0.1:9081]
-    #[arg(long, value_name = "ADDRESS", requires = "origin")]
+    #[arg(long, value_name = "ADDRESS", conflicts_with = "config")]
     pub(crate) admin: Option<String>,
     /// Memory cache size [default: 256MiB]
-    #[arg(long, value_name = "SIZE", requires = "origin")]
+    #[arg(long, value_name = "SIZE", conflicts_with = "config")]
     pub(crate) capacity: Option<ByteSize>,
+}
+
+/// HTTPS for an edge with site files.
+#[derive(Debug, Args)]
+pub(crate) struct AcmeArgs {
+    /// Get certificates by ACME, with this contact address; this accepts the CA's terms
+    #[arg(long, value_name = "ADDRESS", conflicts_with_all = ["config", "origin"])]
+    pub(crate) email: Option<String>,
+    /// Listen address for HTTPS [default: :443]
+    #[arg(long, value_name = "ADDRESS", requires = "email")]
+    pub(crate) https: Option<String>,
+    /// Directory for the account and the certificates [default: acme-state]
+    #[arg(long, value_name = "DIR", requires = "email")]
+    pub(crate) acme_state: Option<String>,
+    /// Directory URL of another CA, such as a staging one
+    #[arg(long, value_name = "URL", requires = "email")]
+    pub(crate) acme_directory: Option<String>,
+    /// PEM file with the CA of that URL, if it is a private one
+    #[arg(long, value_name = "FILE", requires = "acme_directory")]
+    pub(crate) acme_roots: Option<String>,
 }
 
 /// How any node runs.

@@ -13,17 +13,17 @@ use crate::output::notice;
 use crate::target::Target;
 
 /// Prefix of the keys that hold sites.
-pub(super) const KEY: &str = "site/";
+pub(crate) const KEY: &str = "site/";
 
 /// The query for a site without placeholders, which is written to the control plane and never shown.
-pub(super) const WITH_SECRETS: &str = "?secrets=stored";
+pub(crate) const WITH_SECRETS: &str = "?secrets=stored";
 
 /// Time limit for the answer of an edge.
 const ASK: Duration = Duration::from_secs(2);
 
 /// The site that `key` names as the first edge with an answer uses it, and that edge. `None`: no
 /// edge has it, or the key is not that of a site. `query` is appended to the path.
-pub(super) async fn in_force(
+pub(crate) async fn in_force(
     target: &Target,
     key: &str,
     query: &str,
@@ -41,7 +41,7 @@ pub(super) async fn in_force(
 }
 
 /// Refuses a site with an origin that no edge has: all edges would reject it.
-pub(super) async fn check_origins(
+pub(crate) async fn check_origins(
     target: &Target,
     key: &str,
     site: &Value,
@@ -72,18 +72,24 @@ pub(super) async fn check_origins(
     Err(CommandError::Usage(text))
 }
 
-/// The origins that a site names.
+/// The origins that a site expects in the files of edges.
 fn named_origins(site: &Value) -> BTreeSet<String> {
-    let lists = ["origins", "backup_origins"].into_iter().filter_map(|key| site.get(key));
-    let names = lists.filter_map(Value::as_array).flatten().filter_map(Value::as_str);
-    names.map(str::to_owned).collect()
+    let list = |key| site.get(key).and_then(Value::as_array).into_iter().flatten();
+    let all = list("origins").chain(list("backup_origins")).chain(site.get("origin"));
+    let is_own = |name: &Value| list("upstream").any(|upstream| upstream.get("name") == Some(name));
+    let names = all.filter(|name| !is_own(name)).filter_map(Value::as_str);
+    names.filter(|name| !name.contains([':', '.'])).map(str::to_owned).collect()
 }
 
 /// The origins in the status of an edge, without shields.
 fn origins_in(status: &Value) -> Vec<String> {
     let all = status.get("origins").and_then(Value::as_array).into_iter().flatten();
     let origins = all.filter(|origin| origin.get("shield") != Some(&Value::Bool(true)));
-    origins.filter_map(|origin| Some(origin.get("name")?.as_str()?.to_owned())).collect()
+    origins
+        .filter_map(|origin| {
+            Some(origin.get("name")?.as_str().filter(|name| !name.contains('/'))?.to_owned())
+        })
+        .collect()
 }
 
 #[cfg(test)]

@@ -32,7 +32,7 @@ pub(crate) fn from_file<C: Role + Clone + Send + 'static>(
 
 /// What is in the file of a node that has just read it. Blocks.
 pub(super) fn read<C: Role + Clone + Send + 'static>(reloads: &Reloads<C>) -> Option<Fingerprint> {
-    Fingerprint::take(reloads.file()?, None).ok()
+    reloads.take_fingerprint(None)
 }
 
 /// Reloads when `asked` says so, and when the file has changed while `watches` says that it counts by itself. `read` is
@@ -43,7 +43,7 @@ pub(super) async fn follow<C: Role + Clone + Send + 'static>(
     asked: Arc<Notify>,
     watches: fn(&C) -> bool,
 ) -> Infallible {
-    let mut watched = Watched { known: read.clone(), last: read };
+    let mut watched = Watched::new(read);
     loop {
         tokio::select! {
             () = asked.notified() => {
@@ -71,24 +71,29 @@ async fn reload<C: Role + Clone + Send + 'static>(reloads: &Arc<Reloads<C>>, by:
 
 /// What is in the file. `None`: there is none, or it is just being replaced.
 async fn seen<C: Role + Clone + Send + 'static>(
-    reloads: &Reloads<C>,
+    reloads: &Arc<Reloads<C>>,
     last: Option<Fingerprint>,
 ) -> Option<Fingerprint> {
-    let file = reloads.file()?.to_owned();
-    sys::blocking(move || Fingerprint::take(&file, last).ok()).await.ok()?
+    let reloads = Arc::clone(reloads);
+    sys::blocking(move || reloads.take_fingerprint(last)).await.ok()?
 }
 
 /// A file that is looked at again and again. An editor may be writing it: a change counts when two looks have seen
 /// the same.
 #[derive(Debug)]
-struct Watched<T> {
+pub(crate) struct Watched<T> {
     /// What counts, or was refused.
     known: Option<T>,
     /// What the last look saw.
-    last: Option<T>,
+    pub(crate) last: Option<T>,
 }
 
 impl<T: Clone + PartialEq> Watched<T> {
+    /// `read` is what the file had when it was loaded.
+    pub(crate) fn new(read: Option<T>) -> Self {
+        Self { known: read.clone(), last: read }
+    }
+
     /// The node reads it now.
     fn counts(&mut self, content: Option<T>) {
         self.known.clone_from(&content);
@@ -96,7 +101,7 @@ impl<T: Clone + PartialEq> Watched<T> {
     }
 
     /// Whether `content` is a change that counts.
-    fn saw(&mut self, content: T) -> bool {
+    pub(crate) fn saw(&mut self, content: T) -> bool {
         let is_settled = self.last.as_ref() == Some(&content);
         let is_known = self.known.as_ref().is_none_or(|known| *known == content);
         if is_settled || self.known.is_none() {

@@ -9,6 +9,7 @@ use std::path::{Path, PathBuf};
 
 use meridian_config::control::consistency::Consistency;
 use meridian_config::edge::Profile;
+use meridian_config::edge::origin_networks::OriginNetwork;
 use meridian_config::loopback::is_address;
 use meridian_config::network::Network;
 use meridian_config::places::{Place, named_place, places};
@@ -24,6 +25,7 @@ use crate::output::Format;
 use crate::up::error::UpError;
 use crate::up::options::settings::{ControlSettings, read_origin_settings};
 use crate::up::remembered::Remembered;
+use crate::up::site_file::WatchedSite;
 use crate::up::web_server::WebServer;
 
 /// More control replicas would only make commits slower.
@@ -43,6 +45,10 @@ pub(crate) struct Options {
     pub(crate) consistency: Consistency,
     /// The site.
     pub(crate) site: Site,
+    /// The site file, if SITE is one. `site` is then its first origin.
+    pub(crate) site_file: Option<WatchedSite>,
+    /// Where the origins of sites from the control plane may be.
+    pub(crate) origin_networks: Vec<OriginNetwork>,
     /// The cache defaults of the site.
     pub(crate) profile: Profile,
     /// The port of the front door; 0 is any free one.
@@ -125,11 +131,7 @@ impl Options {
             let text = format!("--replicas {}: at most {MAX_REPLICAS}", args.replicas);
             return Err(UpError::Option(text).into());
         }
-        let mut site = match (&args.trace, &args.site) {
-            (Some(file), _) => Site::Trace(trace(file)?),
-            (None, Some(site)) => self::site(site)?,
-            (None, None) => Site::Sample,
-        };
+        let (mut site, site_file) = read_site(args)?;
         refuse_inside(&args.dir, &site)?;
         let mut origin_settings =
             args.origin_settings.as_deref().map_or(Ok(Table::new()), read_origin_settings)?;
@@ -152,6 +154,8 @@ impl Options {
             replicas: args.replicas.get(),
             consistency: args.consistency,
             site,
+            site_file,
+            origin_networks: args.origin_networks.clone(),
             profile: match args.profile {
                 ProfileArg::Cdn => Profile::Cdn,
                 ProfileArg::Rfc => Profile::Rfc,
@@ -198,6 +202,26 @@ impl Options {
             },
         }
     }
+}
+
+fn read_site(args: &UpArgs) -> Result<(Site, Option<WatchedSite>), CommandError> {
+    let is_file = |text: &str| {
+        text.to_ascii_lowercase().ends_with(".toml")
+            && !text.contains("://")
+            && !Path::new(text).is_dir()
+    };
+    Ok(match (&args.trace, &args.site) {
+        (Some(file), _) => (Site::Trace(trace(file)?), None),
+        (None, Some(text)) if is_file(text) => {
+            let file = WatchedSite::load(
+                Path::new(text),
+                args.preserve_host.map(|flag| flag == YesNo::Yes),
+            )?;
+            (file.find_origin(), Some(file))
+        }
+        (None, Some(text)) => (site(text)?, None),
+        (None, None) => (Site::Sample, None),
+    })
 }
 
 /// Moves what the options say of TLS to the site that is reached over it.

@@ -14,17 +14,9 @@ use meridian_config::control::raft::Raft;
 use meridian_config::control::seeds::Seeds;
 use meridian_config::control::steering::Steering;
 use meridian_config::control::{Control, Front, Health, Journal, Limits, Stream};
-use meridian_config::edge::compression::Compressor;
-use meridian_config::edge::disk::Disk;
-use meridian_config::edge::functions::Functions;
-use meridian_config::edge::geoip::GeoIp;
-use meridian_config::edge::memory::Memory;
-use meridian_config::edge::origin_tls::OriginTls;
-use meridian_config::edge::password_checks::PasswordChecks;
-use meridian_config::edge::purge::Purge;
-use meridian_config::edge::seeding::Seeding;
-use meridian_config::edge::shield::{Shield, default_probe_timeout};
-use meridian_config::edge::{Accept, Cache, Edge, Follow, Upstream, default_admin_connections};
+use meridian_config::edge::Edge;
+use meridian_config::edge::shield::default_probe_timeout;
+use meridian_config::edge::site_file::SiteFile;
 use meridian_config::identity::Identity;
 use meridian_config::load::check;
 use meridian_config::network::ProxyProtocol;
@@ -156,6 +148,11 @@ impl Plan {
         if let Site::Server(server) = &options.site {
             ports.leave(server.port()); // people start the two in any order
         }
+        let site_file = options.site_file.as_ref().map(|file| file.loaded.clone());
+        site_file
+            .iter()
+            .flat_map(|file| file.site.list_urls())
+            .for_each(|url| ports.leave(url.port()));
         let mut addresses = Addresses::take(options, ports, front)?;
         let mut wiring = addresses.wire(options)?;
         let links = wiring.spec(ports, tokens(dir))?;
@@ -176,7 +173,7 @@ impl Plan {
                 Some(Https { listen, authority, http3: ports.no_datagrams().is_none() })
             }
         };
-        let ground = Ground { addresses, site, https, wiring };
+        let ground = Ground { addresses, site, https, wiring, site_file };
         let planner = Planner { options, dir, ground: &ground };
         let mut nodes = vec![planner.front()?];
         for control in &planner.ground.addresses.controls {
@@ -202,6 +199,8 @@ pub(crate) struct Ground {
     site: SocketAddr,
     https: Option<Https>,
     wiring: Wiring,
+    /// The last good version of the site file.
+    pub(crate) site_file: Option<SiteFile>,
 }
 
 /// What nodes need for HTTPS.
@@ -371,101 +370,6 @@ impl Planner<'_> {
         [private].into_iter().chain(self.options.lifetime.map(fresh)).collect()
     }
 
-    fn edge(&self, edge: &EdgeAddresses) -> Result<Node, UpError> {
-        let origin = node_name("origin-1");
-        let replicas = self.replicas();
-        let dialled = replicas.iter().chain([&origin]);
-        let Pair { listen, admin } = edge.pair;
-        let shields = self.ground.addresses.shields_of(self.options, edge);
-        let shields: Vec<NodeName> = shields.map(|shield| shield.name.clone()).collect();
-        let config = Edge {
-            name: edge.name.clone(),
-            region: region(edge.place),
-            watch: false,
-            include: Vec::new(),
-            metrics: None,
-            memory: Memory::default(),
-            city: Some(edge.place.city.to_owned()),
-            location: Some(edge.place.location),
-            listen,
-            admin,
-            public_url: Some(url(listen)),
-            admin_url: Some(url(admin)),
-            admin_hosts: Vec::new(),
-            require_read_token: false,
-            admin_connections: default_admin_connections(),
-            cores: None,
-            tls: self.ground.https.as_ref().zip(edge.https).map(|(https, at)| https.tls(at)),
-            certificate: Vec::new(),
-            accept: Accept {
-                drain_timeout: EDGE_DRAIN,
-                trusted_proxies: self.options.trusted_proxies.clone().into(),
-                ..Accept::default()
-            },
-            geoip: GeoIp::default(),
-            cache: self.cache(),
-            disk: self.disk(&edge.name),
-            compression: Compressor::default(),
-            purge: Purge::default(),
-            password_checks: PasswordChecks::default(),
-            seeding: Seeding::default(),
-            functions: Functions::default(),
-            control: Some(Follow {
-                token_file: self.dir.token_file(),
-                state: Some(self.dir.data(&edge.name)),
-                encryption_key_file: Some(self.dir.encryption_key_file()),
-                replicas: replicas.clone(),
-                ..table("replicas = []\ntoken_file = \"\"")
-            }),
-            peers: self.peers(&edge.name, dialled.chain(&shields)),
-            origin: std::iter::once(Upstream {
-                authority: Some(self.ground.addresses.origin()), // the link has another address
-                tls: self.tls(),
-                ..self.upstream()
-            })
-            .chain(shields.iter().map(shield))
-            .collect(),
-            shield: Some(Shield {
-                nodes: shields.clone(),
-                secret_file: self.dir.node_secret_file(), // the front door has it, too
-                ..table("secret_file = \"\"")
-            }),
-            identity: self.identity(&edge.name),
-            site: vec![self.site()],
-            token: self.tokens(),
-            log: self.log(),
-            telemetry: Traces::default(),
-            access_log: None,
-        };
-        let name = edge.name.clone();
-        node(Kind::Edge, name, Some(edge.place), listen, admin, EDGE_DRAIN, &config)
-    }
-
-    /// The settings of the origin in the configuration of every edge.
-    fn upstream(&self) -> Upstream {
-        let mut settings = self.options.origin_settings.clone();
-        settings.insert("name".to_owned(), "origin-1".into());
-        settings.try_into().expect("the settings were checked with the options")
-    }
-
-    /// TLS to a web server with an `https://` URL.
-    fn tls(&self) -> Option<OriginTls> {
-        match &self.options.site {
-            Site::Server(server) => server.tls.clone(),
-            Site::Sample | Site::Folder(_) | Site::Trace(_) => None,
-        }
-    }
-
-    fn cache(&self) -> Cache {
-        self.options.capacity.map(Cache::of).unwrap_or_default()
-    }
-
-    /// What an edge keeps for its next start.
-    fn disk(&self, edge: &NodeName) -> Option<Disk> {
-        let capacity = self.options.disk?;
-        Some(Disk { capacity, ..Disk::at(self.dir.disk(edge)) })
-    }
-
     fn cluster(&self) -> Cluster {
         let home = region(self.home());
         let control = |control: &ControlAddress| ControlEntry {
@@ -483,7 +387,7 @@ impl Planner<'_> {
             https: self.ground.https.as_ref().map(|https| {
                 format!("https://localhost:{}", https.listen.port()) // the name in its certificate
             }),
-            content: Some(self.options.remembered().site),
+            content: Some(self.describe_content()),
             console: None,
             net: None,
             token_file: self.dir.token_file(),
@@ -557,16 +461,6 @@ fn tokens(dir: &ClusterDir) -> Vec<Token> {
     vec![Token { name: TOKEN_NAME.to_owned(), scopes, file: dir.token_file() }]
 }
 
-/// The settings for a shield. Edges give up on it earlier than on an origin, since they can ask the
-/// origin instead.
-fn shield(name: &NodeName) -> Upstream {
-    Upstream {
-        name: name.clone(),
-        connect_timeout: HumanDuration::secs(1),
-        ..table("name = \"shield\"")
-    }
-}
-
 /// A configuration table from `text`, with defaults for the other keys.
 fn table<T: DeserializeOwned>(text: &str) -> T {
     toml::from_str(text).expect("the text sets all required keys")
@@ -588,6 +482,7 @@ fn node<R: Role>(
     Ok(Node { name, kind, place, listen, health, config, drain: drain.get() })
 }
 
+mod edge;
 pub(crate) mod growth;
 mod site;
 #[cfg(test)]

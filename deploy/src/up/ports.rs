@@ -33,7 +33,7 @@ pub(crate) struct Ports {
     /// The same for HTTPS.
     next_https: Option<u16>,
     /// The port of a web server that may start later: no node takes it.
-    left: Option<u16>,
+    left: Vec<u16>,
     /// Why no node can speak HTTP/3 here.
     no_datagrams: Option<io::Error>,
     held: Vec<Socket>,
@@ -49,12 +49,12 @@ impl Ports {
         let next = if first == 0 { None } else { first.checked_add(1) };
         let next_https = (first > 0).then_some(HTTPS);
         let held = vec![socket];
-        Ok((Self { next, next_https, left: None, no_datagrams: None, held }, address))
+        Ok((Self { next, next_https, left: Vec::new(), no_datagrams: None, held }, address))
     }
 
     /// Leaves `port` to another program, even if it is free now.
     pub(crate) fn leave(&mut self, port: Option<u16>) {
-        self.left = port;
+        self.left.extend(port);
     }
 
     /// The next port, or a free one if that is in use.
@@ -92,7 +92,7 @@ impl Ports {
         loop {
             let wanted = self.next_https;
             self.next_https = wanted.and_then(|port| port.checked_add(1));
-            if wanted.is_some() && wanted == self.left {
+            if wanted.is_some_and(|port| self.left.contains(&port)) {
                 continue;
             }
             let address = self.hold(LOOPBACK, wanted, "--port")?;
@@ -132,7 +132,7 @@ impl Ports {
     fn advance(&mut self) -> Option<u16> {
         let wanted = self.next;
         self.next = wanted.and_then(|port| port.checked_add(1));
-        wanted.filter(|port| Some(*port) != self.left)
+        wanted.filter(|port| !self.left.contains(port))
     }
 }
 

@@ -72,7 +72,7 @@ fn split_name(path: &[u8]) -> (&[u8], &[u8]) {
 }
 
 /// `path` up to the first segment that names a script, if more follows.
-fn find_script(path: &[u8]) -> Option<&[u8]> {
+pub fn find_script(path: &[u8]) -> Option<&[u8]> {
     let slashes = path.iter().enumerate().filter(|(_, byte)| **byte == b'/');
     let is_script = |script: &[u8]| {
         SCRIPTS.iter().any(|extension| {

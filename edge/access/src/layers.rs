@@ -9,6 +9,8 @@ use crate::limit::decide::Limits;
 use crate::networks::Networks;
 use crate::passwords::Passwords;
 use crate::redirect::Redirect;
+use crate::redirect_table::RedirectTable;
+use crate::respond::Respond;
 use crate::rewrite::Rewrite;
 use crate::signature::Signed;
 
@@ -25,15 +27,22 @@ pub struct Layers {
     pub signed: Option<Option<Signed>>,
     /// Basic authentication.
     pub passwords: Option<Option<Passwords>>,
+    /// A fixed response that refuses clients.
+    pub block: Option<Option<Respond>>,
     /// Another URL for the client.
     pub redirect: Option<Option<Redirect>>,
+    /// Other URLs for single paths.
+    pub redirects: Option<RedirectTable>,
+    /// Any other fixed response.
+    pub respond: Option<Option<Respond>>,
     /// Another path for key and origin.
     pub rewrite: Option<Option<Rewrite>>,
 }
 
 impl Layers {
-    /// The layers of a checked rule, whose paths are normalised as in cache keys.
-    pub fn of(rule: &SiteRule) -> Self {
+    /// The layers of a checked rule, whose paths are normalised as in cache keys. `spelled` does that.
+    pub fn of(rule: &SiteRule, spelled: impl Fn(&str) -> String) -> Self {
+        let respond = rule.respond.as_ref().map(Respond::new);
         Self {
             networks: rule.networks.as_ref().map(Networks::new),
             cors: rule.cors.as_ref().map(Cors::new),
@@ -43,8 +52,15 @@ impl Layers {
                 .map(|limits| Limits::new(rule.name.as_str(), limits)),
             signed: rule.signed.as_ref().map(Signed::new),
             passwords: rule.basic_auth.as_ref().map(Passwords::new),
-            redirect: rule.redirect.as_ref().map(|to| Redirect::new(to, &rule.when.path)),
-            rewrite: rule.rewrite.as_deref().map(|to| Rewrite::new(to, &rule.when.path)),
+            redirect: rule.redirect.as_ref().map(|to| Redirect::new(to, &rule.when)),
+            redirects: rule.redirects.as_ref().map(|table| RedirectTable::new(table, spelled)),
+            block: respond.clone().map(|respond| respond.filter(Respond::is_refusal)),
+            respond: respond.map(|respond| respond.filter(|respond| !respond.is_refusal())),
+            // That of a route applies later, on the way to its origin.
+            rewrite: rule
+                .rewrite
+                .as_deref()
+                .map(|to| Rewrite::new(to, &rule.when).filter(|_| !rule.is_route())),
         }
     }
 
@@ -57,13 +73,27 @@ impl Layers {
 
     /// Whether the rule has no layer.
     pub fn is_empty(&self) -> bool {
-        let Self { networks, cors, limits, signed, passwords, redirect, rewrite } = self;
+        let Self {
+            networks,
+            cors,
+            limits,
+            signed,
+            passwords,
+            block,
+            redirect,
+            redirects,
+            respond,
+            rewrite,
+        } = self;
         networks.is_none()
             && cors.is_none()
             && limits.is_none()
             && signed.is_none()
             && passwords.is_none()
+            && block.is_none()
             && redirect.is_none()
+            && redirects.is_none()
+            && respond.is_none()
             && rewrite.is_none()
     }
 }

@@ -8,7 +8,8 @@
 //! | [`limit`] | how often a client may ask |
 //! | [`signature`] | whether a URL or cookie was signed |
 //! | [`passwords`] | whether a client may enter (Basic authentication) |
-//! | [`redirect`], [`rewrite`] | where a request goes instead, by its [`target`] |
+//! | [`respond`] | which fixed response a client gets |
+//! | [`redirect`], [`redirect_table`], [`rewrite`] | where a request goes instead, by its [`target`] |
 //! | [`readings`], [`aliases`] | what origins may make of a path, for all that protects one |
 //!
 //! The modules of `edge/src/access_rules.rs` apply them, in this order.
@@ -25,6 +26,8 @@ pub mod networks;
 pub mod passwords;
 pub mod readings;
 pub mod redirect;
+pub mod redirect_table;
+pub mod respond;
 pub mod rewrite;
 pub mod signature;
 pub mod target;

@@ -1,7 +1,7 @@
 //! The URL to which a client is sent.
 
 use http::{HeaderValue, StatusCode};
-use meridian_config::pattern::PathPattern;
+use meridian_config::site_rule::When;
 use meridian_config::site_rule::redirect::Redirect as Config;
 
 use crate::target::{Asked, Template};
@@ -15,10 +15,10 @@ pub struct Redirect {
 }
 
 impl Redirect {
-    /// From a checked configuration of a rule with these `paths`. `None`: it cancels that of an earlier rule.
-    pub fn new(config: &Config, paths: &[PathPattern]) -> Option<Self> {
+    /// From a checked configuration of a rule with these conditions. `None`: it cancels that of an earlier rule.
+    pub fn new(config: &Config, when: &When) -> Option<Self> {
         let status = StatusCode::from_u16(config.status).unwrap_or(StatusCode::FOUND);
-        (!config.to.is_empty()).then(|| Self { status, to: Template::new(&config.to, paths) })
+        (!config.to.is_empty()).then(|| Self { status, to: Template::new(&config.to, when) })
     }
 
     /// Where the client goes. `None`: it is there already, so that a rule can lead all others to one place.
@@ -29,7 +29,7 @@ impl Redirect {
 }
 
 /// Whether `location` is the URL that was asked for.
-fn is_here(location: &str, asked: &Asked<'_>) -> bool {
+pub(crate) fn is_here(location: &str, asked: &Asked<'_>) -> bool {
     let target = match location.split_once("://") {
         None => location,
         Some((scheme, rest)) => {
@@ -54,7 +54,8 @@ mod tests {
 
     fn redirect(to: &str, path: &str) -> Redirect {
         let config = Config { to: to.to_owned(), status: 301 };
-        Redirect::new(&config, &[path.parse().unwrap()]).unwrap()
+        Redirect::new(&config, &When { path: vec![path.parse().unwrap()], ..When::default() })
+            .unwrap()
     }
 
     #[test]

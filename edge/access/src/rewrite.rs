@@ -1,6 +1,6 @@
 //! The path by which key and origin know a request.
 
-use meridian_config::pattern::PathPattern;
+use meridian_config::site_rule::When;
 
 use crate::target::{Asked, Template, join_query, split_query};
 
@@ -9,9 +9,9 @@ use crate::target::{Asked, Template, join_query, split_query};
 pub struct Rewrite(Template);
 
 impl Rewrite {
-    /// From a checked configuration of a rule with these `paths`. `None`: it cancels that of an earlier rule.
-    pub fn new(config: &str, paths: &[PathPattern]) -> Option<Self> {
-        (!config.is_empty()).then(|| Self(Template::new(config, paths)))
+    /// From a checked configuration of a rule with these conditions. `None`: it cancels that of an earlier rule.
+    pub fn new(config: &str, when: &When) -> Option<Self> {
+        (!config.is_empty()).then(|| Self(Template::new(config, when)))
     }
 
     /// The path with its query.
@@ -63,7 +63,9 @@ mod tests {
             ("*", "/v2$path", "/x", "/v20", None),
         ];
         for (pattern, to, path, link, want) in rows {
-            let rewrite = Rewrite::new(to, &[pattern.parse().unwrap()]).unwrap();
+            let rewrite =
+                Rewrite::new(to, &When { path: vec![pattern.parse().unwrap()], ..When::default() })
+                    .unwrap();
             let asked = Asked { scheme: "http", host: "h", path, query: None };
             let sources = rewrite.guess_sources(&asked, link);
             assert_eq!(sources.first().map(String::as_str), want, "{pattern} to {to}: {link}");

@@ -1,7 +1,9 @@
 //! The target of a request, and texts of rules that are filled in with parts of it.
 
 use meridian_config::pattern::PathPattern;
+use meridian_config::site_rule::When;
 use meridian_config::site_rule::template::{Piece, pieces};
+use regex::bytes::Regex;
 
 /// What texts can refer to.
 #[derive(Debug, Clone, Copy)]
@@ -20,22 +22,55 @@ pub struct Asked<'a> {
 #[derive(Debug)]
 pub(crate) struct Template {
     pieces: Vec<Piece>,
+    /// In lower case if `ignore_case` is set.
     paths: Box<[PathPattern]>,
+    regexes: Box<[Regex]>,
+    ignore_case: bool,
     /// Whether it says what becomes of the query.
     has_query: bool,
 }
 
 impl Template {
-    /// From a checked text; its rule has these `paths`.
-    pub(crate) fn new(text: &str, paths: &[PathPattern]) -> Self {
+    /// From a checked text; its rule has these conditions.
+    pub(crate) fn new(text: &str, when: &When) -> Self {
         // A text that was not checked leads nowhere, rather than to a wrong place.
         let pieces = pieces(text).unwrap_or_default();
-        Self { pieces, paths: paths.into(), has_query: text.contains('?') }
+        let ignore_case = when.ignore_case;
+        let fold = |path: &PathPattern| {
+            let lower = path.as_str().to_ascii_lowercase().parse().ok().filter(|_| ignore_case);
+            lower.unwrap_or_else(|| path.clone())
+        };
+        let paths = when.path.iter().map(fold).collect();
+        let regexes = when.path_regex.iter().map(|regex| regex.compile(ignore_case)).collect();
+        Self { pieces, paths, regexes, ignore_case, has_query: text.contains('?') }
+    }
+
+    /// What the stars or groups of the first matching pattern match in `path`.
+    fn find_captures<'p>(&self, path: &'p str) -> Option<Vec<&'p str>> {
+        let part = |range| path.get(range).unwrap_or_default();
+        if let Some(groups) = self.regexes.iter().find_map(|regex| regex.captures(path.as_bytes()))
+        {
+            return Some(
+                groups
+                    .iter()
+                    .skip(1)
+                    .map(|group| group.map_or("", |one| part(one.range())))
+                    .collect(),
+            );
+        }
+        if !self.ignore_case {
+            return self.paths.iter().find_map(|pattern| pattern.captures(path));
+        }
+        // The same places in the client's spelling.
+        let lower = path.to_ascii_lowercase();
+        let stars = self.paths.iter().find_map(|pattern| pattern.captures(&lower))?;
+        let start = |star: &str| star.as_ptr().addr() - lower.as_ptr().addr();
+        Some(stars.into_iter().map(|star| part(start(star)..start(star) + star.len())).collect())
     }
 
     /// The text for a request. Its query is added unless the text has a question mark.
     pub(crate) fn fill(&self, asked: &Asked<'_>) -> String {
-        let stars = self.paths.iter().find_map(|path| path.captures(asked.path));
+        let stars = self.find_captures(asked.path);
         let mut text = String::new();
         for piece in &self.pieces {
             text.push_str(match piece {

@@ -28,6 +28,7 @@ use crate::respond;
 use crate::seeding::pull::{Puller, aimed};
 use crate::site::access_rules::AccessRules;
 use crate::site::rules::Matched;
+use crate::site::visitor::Visitor;
 use crate::site::{Site, evaluate};
 use crate::state::seed_queue::Work;
 use crate::state::{Asker, Core, Edge};
@@ -53,6 +54,10 @@ const OF_BODY: [HeaderName; 10] = [
     header::TRANSFER_ENCODING,
 ];
 
+/// Marks a response whose body a rule has chosen. No page replaces it.
+#[derive(Clone, Copy)]
+pub(super) struct HasOwnPage;
+
 /// The pages for errors of one request.
 pub(crate) struct ErrorPages {
     core: Arc<Core>,
@@ -60,6 +65,7 @@ pub(crate) struct ErrorPages {
     matched: Matched,
     /// The access rules that the request has passed.
     passed: AccessRules,
+    visitor: Visitor,
     method: Method,
 }
 
@@ -70,16 +76,26 @@ impl ErrorPages {
         site: &Arc<Site>,
         progress: &Progress,
         method: &Method,
+        visitor: &Visitor,
     ) -> Option<Self> {
-        let (matched, passed) = (progress.client_matched, progress.clearance.passed);
+        let matched = progress.client_matched;
         site.error_pages(matched).filter(|pages| !pages.is_empty())?;
         let (core, site, method) = (Arc::clone(core), Arc::clone(site), method.clone());
-        Some(Self { core, site, matched, passed, method })
+        Some(Self {
+            core,
+            site,
+            matched,
+            passed: progress.clearance.passed,
+            visitor: *visitor,
+            method,
+        })
     }
 
     /// Puts the page for its status into a response, if there is one.
     pub(crate) fn put(&self, response: &mut Response<Body>) {
-        if let Some(page) = self.page(response.status()) {
+        if response.extensions().get::<HasOwnPage>().is_none()
+            && let Some(page) = self.page(response.status())
+        {
             let (head, body) = page.into_parts();
             response.body_mut().put(body);
             let fields = response.headers_mut();
@@ -100,8 +116,9 @@ impl ErrorPages {
     /// Whether the client has passed everything that protects the page at `target`.
     fn may_show(&self, target: &Uri, headers: &HeaderMap) -> bool {
         let site = &self.site;
-        let matched = evaluate::matched(site, &Method::GET, target, headers);
-        let required = AccessRules::select(site, matched, &Method::GET, target, headers);
+        let matched = evaluate::matched(site, &Method::GET, target, headers, &self.visitor);
+        let required =
+            AccessRules::select(site, matched, &Method::GET, target, headers, &self.visitor);
         let missing = AccessRules { limits: Matched::NONE, ..required.without(self.passed) };
         let is_guarded =
             site.function.as_ref().is_some_and(|function| function.may_guard(target, headers));
@@ -138,7 +155,10 @@ impl ErrorPages {
 
 /// The URL of a page of `site`.
 fn url(site: &Site, path: &str) -> String {
-    site.hosts.first().map_or_else(|| path.to_owned(), |host| format!("http://{host}{path}"))
+    // A wildcard is no host, but any name below it leads to the site.
+    let any = || site.config.hosts.first().map(|host| host.as_str().replace('*', "www"));
+    let host = site.first_host().map(str::to_owned).or_else(any);
+    host.map_or_else(|| path.to_owned(), |host| format!("http://{host}{path}"))
 }
 
 /// The request for a page: the same for all clients.

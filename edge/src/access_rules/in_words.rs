@@ -16,6 +16,7 @@ pub(crate) fn in_words(rule: &SiteRule) -> Vec<String> {
     });
     let rewrite = rule.rewrite.as_ref().map(|rewrite| match rewrite.as_str() {
         "" => "no rewrite".to_owned(),
+        to if rule.is_route() => format!("sends {to} to its origin"),
         to => format!("rewrite to {to}"),
     });
     let networks = rule.networks.as_ref().map(|networks| {
@@ -44,7 +45,15 @@ pub(crate) fn in_words(rule: &SiteRule) -> Vec<String> {
         or("error pages: ", &pages.collect::<Vec<_>>().join(", "), "no error pages")
     });
     let (signed, passwords) = (signed::words(rule), passwords::words(rule));
-    let all = [networks, cors, signed, passwords, redirect, rewrite, fields, pages];
+    let respond = rule.respond.as_ref().map(|respond| {
+        or(
+            "responds with ",
+            &respond.effective_status().map(|status| status.to_string()).unwrap_or_default(),
+            "no fixed response",
+        )
+    });
+    let table = rule.redirects.as_ref().map(|_| "a table of redirects".to_owned());
+    let all = [networks, cors, signed, passwords, respond, table, redirect, rewrite, fields, pages];
     all.into_iter().flatten().collect()
 }
 

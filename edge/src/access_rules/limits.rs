@@ -40,7 +40,7 @@ pub(crate) fn upstream(
     request: &Request<ClientBody>,
     peer: Peer<'_>,
 ) -> Result<Extra, Box<Response<Body>>> {
-    if peer.limited_by == Matched::NONE {
+    if peer.limited_by.is_empty() {
         return Ok(Extra::default());
     }
     counted(core, site, request, peer, false).map(Option::unwrap_or_default)
@@ -48,8 +48,8 @@ pub(crate) fn upstream(
 
 /// The limits of these rules.
 fn of(site: &Site, rules: Matched) -> impl Iterator<Item = &Limit> {
-    let rules = site.access_rules.iter().enumerate().filter(move |(place, _)| rules.has(*place));
-    rules.filter_map(|(_, layers)| layers.limits.as_ref()?.as_ref()).flat_map(Limits::iter)
+    let rules = rules.places().filter_map(|place| site.access_rules.get(place));
+    rules.filter_map(|layers| layers.limits.as_ref()?.as_ref()).flat_map(Limits::iter)
 }
 
 /// Counts a request for the limits that count hits, or for the others. `None`: there are none.
@@ -60,7 +60,7 @@ fn counted(
     peer: Peer<'_>,
     hits: bool,
 ) -> Result<Option<Extra>, Box<Response<Body>>> {
-    let limits = of(site, peer.limited_by).filter(|limit| limit.config.count_hits == hits);
+    let limits = of(site, *peer.limited_by).filter(|limit| limit.config.count_hits == hits);
     let mut limits = limits.peekable();
     if limits.peek().is_none() {
         return Ok(None);

@@ -16,6 +16,7 @@ use crate::http::links::{LINK_HEADERS, Link, normalise_target, split_link};
 use crate::http::proxy_headers::PublicUrl;
 use crate::site::origin_links::is_site_host;
 use crate::site::rules::Matched;
+use crate::site::visitor::Visitor;
 use crate::site::{Site, evaluate};
 use crate::store::key::spelled;
 
@@ -28,6 +29,7 @@ pub(crate) struct LinkMap {
     /// Empty unless a rewrite depends on headers, which saves hits an allocation.
     headers: HeaderMap,
     matched: Matched,
+    visitor: Visitor,
     public_url: PublicUrl,
 }
 
@@ -39,7 +41,7 @@ impl LinkMap {
         peer: Peer<'_>,
         progress: &Progress,
     ) -> Option<Self> {
-        if progress.rewritten_by == Matched::NONE {
+        if progress.rewritten_by.is_empty() {
             return None;
         }
         let headers = request.headers();
@@ -52,6 +54,7 @@ impl LinkMap {
             host: headers.get(header::HOST).cloned(),
             headers: if needs_headers { headers.clone() } else { HeaderMap::new() },
             matched: progress.rewritten_by,
+            visitor: *peer.visitor,
             public_url: peer.read_public_url(headers),
         })
     }
@@ -110,7 +113,8 @@ impl LinkMap {
     ) -> Option<String> {
         let host = if host.is_empty() { "localhost" } else { host };
         let url: Uri = format!("{}://{host}{target}", self.scheme).parse().ok()?;
-        let rewrite = site.rewrite(evaluate::matched(site, method, &url, &self.headers))?;
+        let rewrite =
+            site.rewrite(evaluate::matched(site, method, &url, &self.headers, &self.visitor))?;
         let path = spelled(url.path());
         let to = rewrite.target(&evaluate::asked(self.scheme, &url, &path, &self.headers));
         Some(normalise_target(&to))

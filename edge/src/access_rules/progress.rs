@@ -56,7 +56,7 @@ pub(crate) struct Progress {
     pub(super) required: Option<AccessRules>,
     /// The number of its steps that are done.
     pub(super) done: usize,
-    /// The access rules of the current step.
+    /// The access rules that it has passed if the current step lets it go on.
     pub(super) pending: AccessRules,
     pub(crate) clearance: Clearance,
     /// What the layers add to the response.
@@ -97,7 +97,7 @@ impl Progress {
     /// Records that the current step has let the request go on.
     pub(crate) fn complete_step(&mut self, extra: Extra) {
         self.done += 1;
-        self.clearance.passed = self.clearance.passed.and(self.pending);
+        self.clearance.passed = self.pending;
         self.extra.join(extra);
     }
 

@@ -30,7 +30,7 @@ pub(super) fn rewrite(
         progress.clearance.is_rewrite_deferred = true;
         return false;
     }
-    let matched = evaluate::matched(site, method, &to, headers);
+    let matched = evaluate::matched(site, method, &to, headers, peer.visitor);
     progress.follow_rewrite(mem::replace(request.uri_mut(), to), matched, seen_as);
     true
 }

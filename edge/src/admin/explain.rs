@@ -10,6 +10,7 @@ use std::time::UNIX_EPOCH;
 
 use http::{HeaderMap, Method, Uri};
 use meridian_config::site_rule::SiteRule;
+use meridian_control_node::forwarded::client_before;
 use meridian_control_wire::explain::{
     AppliedPurge, AppliedRules, ControlLoss, ExplainedBreaker, ExplainedFunction, ExplainedOrigin,
     Explanation, KnownPurges, MatchingRule, MatchingSelector, NextRequest, NotStored, OnDisk,
@@ -23,7 +24,8 @@ use meridian_edge_rules::time::{Now, Span};
 use serde_json::json;
 
 use crate::access_rules::in_words::in_words;
-use crate::access_rules::{self, limits};
+use crate::access_rules::limits;
+use crate::access_rules::redirect::find_redirect;
 use crate::disk::{Back, Disk};
 use crate::functions::last_fetches::Fetched;
 use crate::http::host;
@@ -36,8 +38,9 @@ use crate::purge::selector_table::Newest;
 use crate::purge::tags::{refused, tags};
 use crate::respond::from_store::missing;
 use crate::respond::suffices;
-use crate::site::rules::Matched;
+use crate::site::rules::{Matched, Values};
 use crate::site::signatures::without_signature;
+use crate::site::visitor::Visitor;
 use crate::site::{Site, Sites, evaluate};
 use crate::state::Edge;
 use crate::store::Stored;
@@ -75,8 +78,7 @@ pub(crate) async fn explain(edge: &Edge, question: &mut Question) -> Option<Expl
     let mut led = led(edge, site, question);
     let (site, function) = follow_function(edge, &sites, site, &client_target, question, &mut led)?;
     let Led { of_client, redirected_to, rewritten_to, seen_as } = led;
-    let matched = evaluate::matched(site, &Method::GET, &question.target, &question.headers);
-    site.rules.withhold_headers(matched, &mut question.headers);
+    let matched = make_effective(edge, site, question);
     let question = &*question;
     let (key, mut variants) = stored(edge, site, question, matched, seen_as.as_deref());
     let back = on_disk(edge, site, &key).await;
@@ -116,6 +118,9 @@ pub(crate) async fn explain(edge: &Edge, question: &mut Question) -> Option<Expl
             .map(|upstream| origin(upstream, site, now))
             .collect(),
         next: match redirected_to {
+            None if is_answered_by_rule(site, of_client.and(matched)) => {
+                NextRequest { decision: "respond".to_owned(), ..NextRequest::default() }
+            }
             None => next(edge, site, &key, &variants, question, matched, now),
             Some(_) => NextRequest { decision: "redirect".to_owned(), ..NextRequest::default() },
         },
@@ -123,6 +128,33 @@ pub(crate) async fn explain(edge: &Edge, question: &mut Question) -> Option<Expl
         rewritten_to,
         key,
     })
+}
+
+/// The client in `X-Forwarded-For`, if the question has that header.
+fn find_visitor(edge: &Edge, headers: &HeaderMap) -> Visitor {
+    let address = client_before(headers, |_| false);
+    let country = address.and_then(|address| edge.settings().countries.of(headers, true, address));
+    Visitor { address, country, ..Visitor::UNKNOWN }
+}
+
+fn match_rules(edge: &Edge, site: &Site, question: &Question) -> Matched {
+    let Question { target, headers, .. } = question;
+    evaluate::matched(site, &Method::GET, target, headers, &find_visitor(edge, headers))
+}
+
+/// Applies the matching rules to the headers of `question`, and returns them.
+fn make_effective(edge: &Edge, site: &Site, question: &mut Question) -> Matched {
+    let (matched, visitor) =
+        (match_rules(edge, site, question), find_visitor(edge, &question.headers));
+    let named = host::authority(&question.target, &question.headers);
+    let host = evaluate::meant_host(site, named, edge.site_host.as_deref()).map(str::to_owned);
+    let values = Values {
+        visitor: &visitor,
+        scheme: edge.meant_scheme(site, &question.target),
+        host: host.as_deref(),
+    };
+    site.rules.withhold_headers(matched, &mut question.headers, Some(&values));
+    matched
 }
 
 /// What the edge knows of purges, and what that means for a request.
@@ -154,7 +186,7 @@ struct Led {
 /// Gives `question` the path under which the response is stored.
 fn led(edge: &Edge, site: &Site, question: &mut Question) -> Led {
     let Question { target, headers, .. } = &*question;
-    let of_client = evaluate::matched(site, &Method::GET, target, headers);
+    let of_client = match_rules(edge, site, question);
     let scheme = edge.meant_scheme(site, target);
     let redirected_to = redirected(site, of_client, scheme, question);
     let rewritten = evaluate::rewritten(site, of_client, scheme, target, headers, None);
@@ -166,12 +198,18 @@ fn led(edge: &Edge, site: &Site, question: &mut Question) -> Led {
     Led { of_client, redirected_to, rewritten_to, seen_as: Some(seen_as) }
 }
 
+fn is_answered_by_rule(site: &Site, matched: Matched) -> bool {
+    let last =
+        matched.places().rev().find_map(|place| site.config.rule.get(place)?.respond.as_ref());
+    last.is_some_and(|respond| respond.effective_status().is_some())
+}
+
 /// Where a rule sends the client.
 fn redirected(site: &Site, matched: Matched, scheme: &str, question: &Question) -> Option<String> {
     let Question { target, headers, .. } = question;
     let path = spelled(target.path());
     let asked = evaluate::asked(scheme, target, &path, headers);
-    let location = access_rules::redirect_for(site, matched)?.location(&asked)?;
+    let (_, location) = find_redirect(site, matched, &asked)?;
     location.to_str().ok().map(str::to_owned)
 }
 
@@ -197,7 +235,7 @@ fn follow_function<'s>(
         led.of_client = Matched::NONE;
     } else if is_rewrite_deferred {
         let Question { target, headers, .. } = &*question;
-        let matched = evaluate::matched(site, &Method::GET, target, headers);
+        let matched = match_rules(edge, site, question);
         let (scheme, seen_as) = (edge.meant_scheme(site, target), last.seen_as.as_deref());
         if let Some((to, seen_as)) =
             evaluate::rewritten(site, matched, scheme, target, headers, seen_as)
@@ -246,7 +284,7 @@ fn stored(
 ) -> (String, Vec<Stored>) {
     let Question { target, headers, said, .. } = question;
     let named = host::authority(target, headers);
-    let meant = evaluate::meant_host(site, named);
+    let meant = evaluate::meant_host(site, named, edge.site_host.as_deref());
     let scheme = edge.meant_scheme(site, target);
     let other = if scheme == "https" { "http" } else { "https" };
     let at = |scheme: &str, host: Option<&str>| {

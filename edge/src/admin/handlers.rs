@@ -173,8 +173,8 @@ impl Admin {
     }
 
     fn origin(&self, name: &str) -> Option<Arc<Upstream>> {
-        let settings = self.edge.settings();
-        settings.upstreams.iter().find(|upstream| upstream.name == name).cloned()
+        let name = percent_encoding::percent_decode_str(name).decode_utf8_lossy(); // as in `blog%2Fapp`
+        self.edge.list_upstreams().into_iter().find(|upstream| upstream.name == name)
     }
 
     fn breaker_of(&self, upstream: &Upstream) -> BreakerView {
@@ -263,9 +263,9 @@ impl Admin {
         let sites = self.edge.sites.load();
         let seed = |stored: Stored| {
             let place = key::resource(stored.key()).places().last()?; // where clients see it
-            let hosts = sites.named(place.site).map(|site| site.hosts.first());
+            let hosts = sites.named(place.site).and_then(|site| site.first_host());
             let host = Some(place.host).filter(|host| !host.is_empty());
-            let host = host.or_else(|| hosts.flatten().map(String::as_str));
+            let host = host.or(hosts);
             let scheme = key::scheme(stored.key());
             let host = host.map(|host| format!("{scheme}://{host}")).unwrap_or_default();
             let is_whole = stored.body().is_whole() && stored.head().status == StatusCode::OK;

@@ -48,12 +48,7 @@ pub(crate) fn status(edge: &Edge, ready: bool) -> EdgeStatus {
         disk: edge.disk.as_deref().map(disk_metrics::status),
         hit_ratio_estimates: by_memory,
         disk_hit_ratio_estimates: by_disk,
-        origins: edge
-            .settings()
-            .upstreams
-            .iter()
-            .map(|upstream| of_origin(edge, upstream))
-            .collect(),
+        origins: edge.list_upstreams().iter().map(|upstream| of_origin(edge, upstream)).collect(),
         purges: PurgeStatus {
             applied: load(&edge.purges.counters.applied),
             epoch: edge.epochs.current(),

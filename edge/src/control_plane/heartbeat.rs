@@ -58,8 +58,8 @@ pub(crate) fn load(edge: &Edge) -> Ping {
         sites.all().iter().flat_map(|site| site.counters.iter()).map(|core| read(core)).sum()
     };
     let now = edge.clock.mono();
-    let settings = edge.settings();
-    let origins = || settings.upstreams.iter().filter(|upstream| !upstream.is_shield);
+    let (settings, upstreams) = (edge.settings(), edge.list_upstreams());
+    let origins = || upstreams.iter().filter(|upstream| !upstream.is_shield);
     let breakers = |phase| {
         let there = origins().filter(|origin| origin.guard.breaker(now).phase == phase);
         u32::try_from(there.count()).ok()

@@ -14,41 +14,101 @@ use crate::site::counters::SiteCounters;
 use crate::site::function::SiteFunction;
 use crate::site::languages::SiteLanguages;
 use crate::site::resilience::Resilience;
+use crate::site::routes::build_routes;
 use crate::site::rules::SiteRules;
 use crate::site::{self, RangeRules, Site, SiteControl, Sites};
 use crate::store::encoder::Plan;
 use crate::store::key::spelled;
+use crate::sys::clock::SharedClock;
 use crate::upstream::Upstream;
+use crate::upstream::networks::AllowedNetworks;
 
-/// Builds the sites `wanted` for an edge with `config`. Existing sites keep their counters, and
-/// those marked `true` are taken from `before` as they are.
-pub(super) fn sites<'c>(
-    config: &EdgeConfig,
-    wanted: impl Iterator<Item = (&'c SiteConfig, bool)>,
-    upstreams: &[Arc<Upstream>],
-    cores: usize,
-    control: Option<(&Arc<ControlLag>, bool)>,
-    before: Option<&Sites>,
-    shelf: &Arc<Shelf>,
-) -> Result<Sites, RunError> {
-    let spelled = |text: &str| spelled(text).into_owned();
-    let known = before.iter().flat_map(|sites| sites.all());
-    let known: HashMap<&str, _> = known.map(|site| (site.name.as_str(), site)).collect();
-    let upstreams: HashMap<&str, _> = upstreams.iter().map(|one| (&*one.name, one)).collect();
-    let ready = wanted.map(|(site, is_unchanged)| {
-        let same = known.get(site.name.as_str()).copied();
-        if let Some(same) = same.filter(|_| is_unchanged) {
-            return Ok(Arc::clone(same));
-        }
-        let origin_names = site.ordered_origins();
-        let origins = origin_names.iter().map(|name| {
-            let found = upstreams.get(name.as_str()).copied();
-            found.cloned().ok_or_else(|| RunError::Config {
-                key: format!("site {}: origins", site.name),
-                value: name.to_string(),
-                rule: "must be the name of an [[origin]]",
-            })
+/// What sites are built from.
+pub(super) struct Builder<'b> {
+    /// The edge's own configuration, without the sites of the control plane.
+    pub(super) file: &'b EdgeConfig,
+    pub(super) upstreams: &'b [Arc<Upstream>],
+    pub(super) cores: usize,
+    pub(super) clock: &'b SharedClock,
+    pub(super) control: Option<(&'b Arc<ControlLag>, bool)>,
+    /// The sites so far, whose counters and origins go on.
+    pub(super) before: Option<&'b Sites>,
+    pub(super) shelf: &'b Arc<Shelf>,
+}
+
+impl Builder<'_> {
+    /// Builds the sites `wanted`. Those marked `true` are taken from `before` as they are.
+    pub(super) fn build_sites<'c>(
+        &self,
+        wanted: impl Iterator<Item = (&'c SiteConfig, bool)>,
+    ) -> Result<Sites, RunError> {
+        let upstreams = self.upstreams.iter().map(|one| (&*one.name, one)).collect();
+        let of_file: HashMap<_, _> = self.file.site.iter().map(|site| (&site.name, site)).collect();
+        let ready = wanted.map(|(site, is_unchanged)| {
+            let same = self.before.and_then(|sites| sites.named(site.name.as_str()));
+            if let Some(same) = same.filter(|_| is_unchanged) {
+                return Ok(Arc::clone(same));
+            }
+            let is_of_file = of_file.get(&site.name) == Some(&site);
+            let origins = self.build_origins(site, is_of_file, same, &upstreams)?;
+            self.build_site(site, origins, same).map(Arc::new)
         });
+        Ok(Sites::new(ready.collect::<Result<_, RunError>>()?))
+    }
+
+    /// An origin of the site whose settings stay the same keeps its connections and breaker.
+    fn build_origins(
+        &self,
+        site: &SiteConfig,
+        is_of_file: bool,
+        same: Option<&Arc<Site>>,
+        of_edge: &HashMap<&str, &Arc<Upstream>>,
+    ) -> Result<Vec<Arc<Upstream>>, RunError> {
+        let known = same.map(|same| (same, same.config.ordered_origins()));
+        let origins = site.ordered_origins().into_iter().map(|name| {
+            let Some(config) = site.find_upstream(name) else {
+                return of_edge.get(name.as_str()).copied().cloned().ok_or_else(|| {
+                    RunError::Config {
+                        key: format!("site {}: origins", site.name),
+                        value: name.to_string(),
+                        rule: "must be the name of an [[origin]]",
+                    }
+                });
+            };
+            let allowed = (!is_of_file).then(|| AllowedNetworks::of(self.file));
+            let before = known.as_ref().and_then(|(same, names)| {
+                let upstream = same.origins.get(names.iter().position(|known| *known == name)?)?;
+                Some((upstream, same.config.find_upstream(name)?))
+            });
+            match before {
+                Some((upstream, old)) if old == config && upstream.allowed == allowed => {
+                    Ok(Arc::clone(upstream))
+                }
+                before => {
+                    let known = before.map(|(upstream, _)| &**upstream);
+                    Upstream::of_site(
+                        site.name.as_str(),
+                        name.as_str(),
+                        &config,
+                        allowed,
+                        self.cores,
+                        self.clock,
+                        known,
+                    )
+                }
+            }
+        });
+        origins.collect()
+    }
+
+    fn build_site(
+        &self,
+        site: &SiteConfig,
+        origins: Vec<Arc<Upstream>>,
+        same: Option<&Arc<Site>>,
+    ) -> Result<Site, RunError> {
+        let Self { file: config, cores, control, shelf, .. } = *self;
+        let spelled = |text: &str| spelled(text).into_owned();
         let counters = same.map_or_else(
             || (0..cores).map(|_| Arc::new(SiteCounters::of(site.name.as_str()))).collect(),
             |known| Arc::clone(&known.counters),
@@ -56,15 +116,14 @@ pub(super) fn sites<'c>(
         if same.is_none_or(|known| *known.config != *site) {
             log_warnings(site);
         }
-        let ready = Site {
+        Ok(Site {
             name: site.name.to_string(),
             config: Box::new(site.clone()),
             policy: site::policy(site),
             https: site.https,
             hsts: site::hsts(site),
-            preserve_host: site.preserve_host,
+            preserve_host: site.preserves_host(),
             default_host: site.default_host.as_ref().map(ToString::to_string),
-            hosts: site.hosts.iter().map(ToString::to_string).collect(),
             interim: site.interim_responses.unwrap_or(site.profile == Profile::Rfc),
             upgrade: site.upgrade.iter().map(ToString::to_string).collect(),
             expose_surrogate_headers: site.expose_surrogate_headers,
@@ -72,7 +131,7 @@ pub(super) fn sites<'c>(
             languages: SiteLanguages::new(&site.languages),
             ranges: RangeRules::of(site, config.cache.max_body.get()),
             compression: Plan::of(site),
-            rules: SiteRules::new(&site.rule, &origin_names, spelled),
+            rules: SiteRules::new(&site.rule, &site.ordered_origins(), spelled),
             access_rules: site::build_access_rules(site, same.map(|known| &**known)),
             security_headers: site::build_security_headers(site),
             function: site.function.as_ref().map(|function| {
@@ -83,13 +142,12 @@ pub(super) fn sites<'c>(
             shows_cache_status: site.cache_status,
             shows_key: site.cache_status_key,
             shielded: site.shielded,
-            origins: origins.collect::<Result<_, _>>()?,
+            routes: build_routes(site, &origins),
+            origins,
             resilience: Resilience::of(site),
             counters,
-        };
-        Ok(Arc::new(ready))
-    });
-    Ok(Sites::new(ready.collect::<Result<_, RunError>>()?))
+        })
+    }
 }
 
 fn log_warnings(site: &SiteConfig) {

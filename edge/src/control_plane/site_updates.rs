@@ -29,6 +29,7 @@ use meridian_config::edge::site_value::stored_site_from_json;
 use meridian_config::edge::{Edge as EdgeConfig, Site as SiteConfig};
 use meridian_config::load;
 use meridian_config::loopback::is_address;
+use meridian_config::origin_url::OriginRef;
 use meridian_config::site_rule::SiteRule;
 use meridian_config::units::Address;
 use meridian_config::violation::Violations;
@@ -42,7 +43,7 @@ use xxhash_rust::xxh3::xxh3_64;
 
 use crate::control_plane::function_updates::{self, Unready};
 use crate::control_plane::sealed_values::SealedValues;
-use crate::control_plane::site_building::sites;
+use crate::control_plane::site_building::Builder;
 use crate::control_plane::stored_code::StoredCode;
 use crate::control_plane::stored_sites::{self, FILE, StoredSites, Unreadable};
 use crate::error::RunError;
@@ -50,7 +51,9 @@ use crate::functions::shelf::Shelf;
 use crate::purge::control_lag::ControlLag;
 use crate::site::Sites;
 use crate::state::Edge;
+use crate::sys::clock::SharedClock;
 use crate::upstream::Upstream;
+use crate::upstream::networks::AllowedNetworks;
 
 /// Prefix of the configuration keys that hold sites.
 const KEY: &str = "site/";
@@ -106,6 +109,10 @@ enum Refusal {
     Unready(#[from] RunError),
     #[error(transparent)]
     Function(#[from] Unready),
+    #[error("its origin {0}")]
+    Network(io::Error),
+    #[error("sites would have more origins than control.max_origins = {0}")]
+    TooManyOrigins(u32),
 }
 
 impl SiteBook {
@@ -157,11 +164,15 @@ impl SiteBook {
     ///
     /// # Errors
     /// If a site names an unknown origin.
-    pub(crate) fn first(&self, upstreams: &[Arc<Upstream>]) -> Result<Sites, RunError> {
+    pub(crate) fn first(
+        &self,
+        upstreams: &[Arc<Upstream>],
+        clock: &SharedClock,
+    ) -> Result<Sites, RunError> {
         let named = self.named.lock();
         let config = self.with(&named);
         self.declared.lock().fail_closed = fail_closed(&config.site);
-        self.ready(&config, upstreams, None, false)
+        self.ready(&config, upstreams, clock, None, false)
     }
 
     /// The state of the routes for the next ping.
@@ -181,7 +192,13 @@ impl SiteBook {
             return;
         }
         let config = self.with(&named);
-        match self.ready(&config, &edge.settings().upstreams, Some(&edge.sites.load()), false) {
+        match self.ready(
+            &config,
+            &edge.settings().upstreams,
+            &edge.clock,
+            Some(&edge.sites.load()),
+            false,
+        ) {
             Ok(sites) => {
                 edge.take_sites(sites);
                 declared.held = false;
@@ -194,11 +211,14 @@ impl SiteBook {
         &self,
         config: &EdgeConfig,
         upstreams: &[Arc<Upstream>],
+        clock: &SharedClock,
         before: Option<&Sites>,
         held: bool,
     ) -> Result<Sites, RunError> {
         let all = config.site.iter().map(|site| (site, false));
-        sites(config, all, upstreams, self.cores, self.control(held), before, &self.shelf)
+        let (file, control, shelf) = (&*self.file.load_full(), self.control(held), &self.shelf);
+        Builder { file, upstreams, cores: self.cores, clock, control, before, shelf }
+            .build_sites(all)
     }
 
     fn control(&self, held: bool) -> Option<(&Arc<ControlLag>, bool)> {
@@ -214,7 +234,7 @@ impl SiteBook {
                     named.insert(name.to_owned(), self.told(edge, name, value)?);
                 }
             }
-            Ok(())
+            self.check_origin_count(count_origins(named.values()))
         };
         if self.change(edge, "site/*", change).is_err() {
             // One of them does not fit the configuration any more: the others still count.
@@ -226,7 +246,20 @@ impl SiteBook {
     fn told(&self, edge: &Edge, name: &str, value: &Value) -> Result<SiteConfig, Refusal> {
         let key = format!("{KEY}{name}");
         let opened = self.sealed.open(edge.secrets.seals(), &key, name, value)?;
-        Ok(stored_site_from_json(name, &opened)?)
+        let site = stored_site_from_json(name, &opened)?;
+        let allowed = AllowedNetworks::of(&self.file.load());
+        site.list_urls().try_for_each(|url| allowed.check_url(url)).map_err(Refusal::Network)?;
+        Ok(site)
+    }
+
+    /// Checks the number of origins that the sites of the control plane bring.
+    fn check_origin_count(&self, count: usize) -> Result<(), Refusal> {
+        let max = self.file.load().control.as_ref().map_or(u32::MAX, |control| control.max_origins);
+        if u32::try_from(count).is_ok_and(|count| count <= max) {
+            Ok(())
+        } else {
+            Err(Refusal::TooManyOrigins(max))
+        }
     }
 
     /// Uses other secrets of the seal file, if there are any: for values that did not open, and for the stored sites.
@@ -297,7 +330,7 @@ impl SiteBook {
         load::check_with_stored_sites(after, cause)?;
         function_updates::check(&self.shelf, before, after)?;
         let live = edge.sites.load_full();
-        let build = |held| self.ready(after, upstreams, Some(&live), held);
+        let build = |held| self.ready(after, upstreams, &edge.clock, Some(&live), held);
         self.swap(edge, fail_closed(&after.site), build)?;
         edge.look_at_certificates();
         if edge.journal.has_facts() {
@@ -380,6 +413,10 @@ fn strip_sites(file: &EdgeConfig) -> EdgeConfig {
     EdgeConfig { site: Vec::new(), origin: Vec::new(), ..file.clone() }
 }
 
+fn count_origins<'s>(sites: impl IntoIterator<Item = &'s SiteConfig>) -> usize {
+    sites.into_iter().map(|site| site.list_urls().count()).sum()
+}
+
 fn report_refusal(edge: &Edge, key: &str, refusal: &Refusal) {
     edge.counters.site_refusals.fetch_add(1, Ordering::Relaxed);
     warn!(target: "event", key, %refusal, "site update rejected; the last good configuration stays active");
@@ -400,12 +437,20 @@ fn rewritten<'s>(
     let differs = |old: &&SiteConfig| {
         after.get(old.name.as_str()).is_none_or(|new| {
             new.query != old.query
-                || new.preserve_host != old.preserve_host
+                || new.preserves_host() != old.preserves_host()
+                || has_other_urls(old, new)
                 || new.harmless_cookies != old.harmless_cookies
                 || !in_keys(&new.rule).eq(in_keys(&old.rule))
         })
     };
     before.into_iter().filter(differs).map(|site| site.name.as_str()).collect()
+}
+
+/// Whether the primary origins were given as URLs, and none of them is left. Other servers have other content.
+fn has_other_urls(old: &SiteConfig, new: &SiteConfig) -> bool {
+    let mut both = old.primary_origins().chain(new.primary_origins());
+    both.any(|origin| matches!(origin, OriginRef::Url(_)))
+        && !old.primary_origins().any(|origin| new.ordered_origins().contains(&origin))
 }
 
 /// A fingerprint for each site, which changes whenever [`rewritten`] names the site, and an entry for each of its hosts
@@ -415,15 +460,15 @@ fn rules_of_keys<'s>(sites: impl IntoIterator<Item = &'s SiteConfig>) -> BTreeMa
     for site in sites {
         let (name, rules) = (&site.name, in_keys(&site.rule).collect::<Vec<&SiteRule>>());
         // An address may be another one after each start, with the same content.
-        let is_name = |host: &&Address| !site.preserve_host && !is_address(host.as_str());
+        let is_name = |host: &&Address| !site.preserves_host() && !is_address(host.as_str());
         let host = site.default_host.as_ref().filter(is_name);
-        let text = serde_json::to_vec(&(&site.query, site.preserve_host, host, rules));
+        let text = serde_json::to_vec(&(&site.query, site.preserves_host(), host, rules));
         let mut text = text.unwrap_or_default();
         text.extend(site.harmless_cookies.join(" ").bytes());
         entries.insert(name.to_string(), xxh3_64(&text));
         let hosts = site.hosts.iter().map(|host| host.as_str()).chain(site.default.then_some("*"));
         entries.extend(hosts.map(|host| (format!("{name}{HOST}{host}"), 0)));
-        let origins = site.origins.iter().chain(&site.backup_origins);
+        let origins = site.origin.iter().chain(&site.origins).chain(&site.backup_origins);
         entries.extend(origins.map(|origin| (format!("{name}{ORIGIN}{origin}"), 0)));
     }
     entries
@@ -474,7 +519,8 @@ fn in_keys(rules: &[SiteRule]) -> impl Iterator<Item = &SiteRule> {
     rules.iter().filter(|rule| {
         let lists: [&[String]; 4] =
             [&rule.key_headers, &rule.key_cookies, &rule.request_set, &rule.request_remove];
-        rule.when.affects_key()
+        rule.affects_key()
+            || rule.cookies.is_some()
             || rule.query.is_some()
             || rule.origin.is_some()
             || lists.iter().any(|list| !list.is_empty())

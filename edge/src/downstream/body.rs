@@ -23,6 +23,7 @@ use meridian_edge_rules::ranges::{ByteRange, Piece};
 
 use crate::collapse::arriving_body::Reader;
 use crate::downstream::connection::Busy;
+use crate::downstream::gzip_stream::GzipStream;
 use crate::downstream::record::Record;
 use crate::error::BodyError;
 use crate::http::least_rate::Waits;
@@ -67,6 +68,7 @@ enum Kind {
     },
     Upstream(UpstreamBody),
     Cut(Cut),
+    Compressed(Box<(Kind, GzipStream)>),
     /// Ends with this error after the earlier bytes are sent.
     Broken(BodyError),
 }
@@ -192,15 +194,23 @@ impl Body {
         Self { kind: Kind::Cut(cut), ..self }
     }
 
+    /// Compresses it from now on.
+    pub(crate) fn compress(&mut self, stream: GzipStream) {
+        let original = std::mem::replace(&mut self.kind, Kind::Empty);
+        self.kind = Kind::Compressed(Box::new((original, stream)));
+    }
+
     /// Marks the connection as busy until this body is dropped.
     pub(crate) fn hold(&mut self, mut busy: Busy) {
         busy.places = self.take_places();
         // Not for stored bodies: they hold no scarce resource while they wait.
         self.withheld = match &self.kind {
             Kind::Empty | Kind::Whole(_) | Kind::Pieces { .. } | Kind::Broken(_) => None,
-            Kind::Arriving(_) | Kind::Assembled { .. } | Kind::Upstream(_) | Kind::Cut(_) => {
-                busy.withheld()
-            }
+            Kind::Arriving(_)
+            | Kind::Assembled { .. }
+            | Kind::Upstream(_)
+            | Kind::Cut(_)
+            | Kind::Compressed(_) => busy.withheld(),
         };
         self.held = Held::Busy(busy);
     }
@@ -259,7 +269,7 @@ impl HttpBody for Body {
             Kind::Assembled { left, .. } => *left == 0,
             Kind::Upstream(body) => body.is_end_stream(),
             Kind::Cut(cut) => cut.left == 0,
-            Kind::Broken(_) => false,
+            Kind::Compressed(_) | Kind::Broken(_) => false,
         }
     }
 
@@ -273,7 +283,7 @@ impl HttpBody for Body {
             }
             Kind::Upstream(body) => body.size_hint(),
             Kind::Cut(cut) => SizeHint::with_exact(cut.left),
-            Kind::Broken(_) => SizeHint::new(),
+            Kind::Compressed(_) | Kind::Broken(_) => SizeHint::new(),
         }
     }
 }
@@ -298,6 +308,10 @@ impl Kind {
             Self::Assembled { left, now, rest } => poll_assembled(left, now, &mut **rest, context),
             Self::Upstream(body) => Pin::new(body).poll_frame(context),
             Self::Cut(cut) => cut.poll_frame(context),
+            Self::Compressed(both) => {
+                let (original, stream) = &mut **both;
+                stream.poll_frame(|| original.poll_frame(context))
+            }
             Self::Broken(error) => Poll::Ready(Some(Err(*error))),
         }
     }

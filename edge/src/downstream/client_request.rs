@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 
 use http::header::{HeaderName, HeaderValue};
 use http::request::Parts;
-use http::{HeaderMap, Method, StatusCode, Version, header};
+use http::{HeaderMap, Method, StatusCode, Uri, Version, header};
 use meridian_control_node::forwarded::client_before;
 use meridian_control_node::interim::Interims;
 use meridian_control_node::trailers::accepts_trailers;
@@ -24,7 +24,8 @@ use crate::http::signed::{has_credentials, is_signed};
 use crate::http::unkeyed_input::is_override;
 use crate::purge::seen_as::SeenAs;
 use crate::site::Site;
-use crate::site::rules::Matched;
+use crate::site::rules::{Matched, Values};
+use crate::site::visitor::Visitor;
 use crate::upstream::peer_edges::Child;
 
 const X_FORWARDED_PROTO: HeaderName = HeaderName::from_static("x-forwarded-proto");
@@ -38,9 +39,11 @@ pub(crate) struct Peer<'c> {
     pub(crate) trusted: bool,
     pub(crate) connection: &'c Arc<Connection>,
     /// The rules of the site that match the request, after they were evaluated.
-    pub(crate) matched: Matched,
+    pub(crate) matched: &'c Matched,
     /// Those whose limits count it. Some do so only when it goes upstream.
-    pub(crate) limited_by: Matched,
+    pub(crate) limited_by: &'c Matched,
+    /// Known only if the rules of the site use it.
+    pub(crate) visitor: &'c Visitor,
     /// Set if the client is another edge of this CDN.
     pub(crate) child: Option<&'c Arc<Child>>,
     /// Whether the request is plain ([`crate::request::fast_path`]).
@@ -58,13 +61,14 @@ pub(crate) struct Peer<'c> {
 impl<'c> Peer<'c> {
     /// A client of which only the connection is known.
     pub(crate) const fn new(connection: &'c Arc<Connection>, address: SocketAddr) -> Self {
-        let (trusted, matched, is_plain) = (false, Matched::NONE, false);
+        let (trusted, matched, is_plain) = (false, &Matched::NONE, false);
         Self {
             address,
             trusted,
             connection,
             matched,
-            limited_by: Matched::NONE,
+            limited_by: &Matched::NONE,
+            visitor: &Visitor::UNKNOWN,
             child: None,
             is_plain,
             https_port: None,
@@ -83,8 +87,9 @@ impl<'c> Peer<'c> {
             address,
             trusted,
             connection,
-            matched,
-            limited_by: self.limited_by,
+            matched: *matched,
+            limited_by: *self.limited_by,
+            visitor: *self.visitor,
             child,
             is_plain,
             https_port,
@@ -130,6 +135,18 @@ impl<'c> Peer<'c> {
         if is_https { "https" } else { "http" }
     }
 
+    /// What the variables of rules stand for in this request.
+    pub(crate) fn values<'r>(&self, target: &'r Uri, headers: &'r HeaderMap) -> Values<'r>
+    where
+        'c: 'r,
+    {
+        Values {
+            visitor: self.visitor,
+            scheme: self.scheme(headers),
+            host: host::authority(target, headers),
+        }
+    }
+
     /// The port and path prefix that a trusted proxy reports. They are part of the cache key, too.
     pub(crate) fn read_public_url(&self, headers: &HeaderMap) -> PublicUrl {
         if self.trusted {
@@ -148,6 +165,7 @@ pub(crate) struct KeptPeer {
     connection: Arc<Connection>,
     matched: Matched,
     limited_by: Matched,
+    visitor: Visitor,
     child: Option<Arc<Child>>,
     is_plain: bool,
     https_port: Option<u16>,
@@ -158,7 +176,16 @@ pub(crate) struct KeptPeer {
 
 impl KeptPeer {
     pub(crate) fn peer(&self) -> Peer<'_> {
-        let Self { address, trusted, matched, limited_by, is_plain, https_port, .. } = *self;
+        let Self {
+            address,
+            trusted,
+            ref matched,
+            ref limited_by,
+            ref visitor,
+            is_plain,
+            https_port,
+            ..
+        } = *self;
         let (connection, child) = (&self.connection, self.child.as_ref());
         let (seen_as, inner) = (self.seen_as.as_ref(), self.inner.as_ref());
         Peer {
@@ -167,6 +194,7 @@ impl KeptPeer {
             connection,
             matched,
             limited_by,
+            visitor,
             child,
             is_plain,
             https_port,
@@ -202,6 +230,7 @@ pub(crate) struct ClientRequest {
     pub(crate) interims: Option<Arc<Interims>>,
     /// The rules of its site that match it.
     pub(crate) matched: Matched,
+    pub(crate) visitor: Visitor,
     /// Time of its arrival.
     pub(crate) since: Instant,
     /// Set if another edge of this CDN sent it.
@@ -245,7 +274,8 @@ impl ClientRequest {
             address: peer.address.ip(),
             trusted: peer.trusted,
             interims: None,
-            matched: peer.matched,
+            matched: *peer.matched,
+            visitor: *peer.visitor,
             since: peer.connection.now(),
             child: peer.child.cloned(),
             is_plain: peer.is_plain,
@@ -313,6 +343,11 @@ impl ClientRequest {
             }
             address => address,
         }
+    }
+
+    /// What the variables of rules stand for.
+    pub(crate) fn values(&self) -> Values<'_> {
+        Values { visitor: &self.visitor, scheme: self.scheme, host: self.authority.as_deref() }
     }
 
     /// The `X-Real-IP` of a trusted proxy.

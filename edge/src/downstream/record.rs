@@ -28,7 +28,7 @@ pub(crate) struct Record {
     is_counted: bool,
     /// They have counted it already, except for its bytes.
     is_done: bool,
-    outcome: Option<Outcome>,
+    pub(crate) outcome: Option<Outcome>,
     /// 0: the client left before there was a response.
     status: u16,
     /// How long the request waited for an origin or a shield.

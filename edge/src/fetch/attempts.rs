@@ -27,6 +27,8 @@ use crate::downstream::client_request::ClientRequest;
 use crate::downstream::tunnel::{Far, is_to};
 use crate::downstream::uncounted::UNCOUNTED;
 use crate::error::{BodyError, FetchError};
+use crate::fetch::affinity::offer_cookie;
+use crate::fetch::origin_path::OriginPath;
 use crate::fetch::priority::{Need, Priority};
 use crate::fetch::request_head::{Purpose, Sender, request_head};
 use crate::fetch::span;
@@ -43,7 +45,7 @@ use crate::store::key::counted;
 use crate::upstream::Upstream;
 use crate::upstream::body::UpstreamBody;
 use crate::upstream::exchange::{Failed, Lease, exchange};
-use crate::upstream::peer_edges::{is_signed, remove_internal};
+use crate::upstream::peer_edges::{VISITOR, is_signed, remove_internal};
 use crate::upstream::repeat::is_repeatable;
 use crate::upstream::request::{OriginRequest, set};
 use crate::upstream::resilience::bulkhead::{Full, Rank};
@@ -106,7 +108,7 @@ pub(super) async fn try_upstreams(
     let had_body = body.is_of_client();
     let mut body = buffer_body(core, site, body).await?;
     let (is_timed, settings) = (!body.is_of_client(), core.edge.settings.load_full());
-    let order = order_upstreams(core, &settings.shields, site, client, purpose);
+    let order = order_upstreams(core, &settings.shields, site, client, withheld, purpose);
     let mut attempts =
         Attempts { core, site, client, withheld, purpose, priority, is_timed, order };
     attempts.skip_disagreeing_shields();
@@ -213,7 +215,13 @@ impl Attempts<'_> {
             for (name, value) in request.fields {
                 headers.try_append(name, value).ok()?;
             }
-            Some(evaluate::matched(site, &request.method, &request.target.parse().ok()?, &headers))
+            Some(evaluate::matched(
+                site,
+                &request.method,
+                &request.target.parse().ok()?,
+                &headers,
+                &client.visitor,
+            ))
         });
         if !at_shield.is_some_and(|matched| site.rules.shape_alike(matched, client.matched)) {
             self.order.retain(|upstream| !upstream.is_shield);
@@ -426,6 +434,10 @@ impl Attempts<'_> {
             head.extensions.insert(AgeUnsure);
         }
         self.name_form(&mut head);
+        if let Some(path) = OriginPath::of(self.site, self.client, upstream) {
+            path.map_links(&self.find_target(), &mut head.headers);
+        }
+        offer_cookie(self.site, self.client, self.withheld, upstream, &mut head.extensions);
         if kinds.has(HeaderKinds::CORS) {
             vary_by_origin(&mut head.headers);
         }
@@ -469,6 +481,14 @@ impl Attempts<'_> {
         Err(FetchError::HttpProtocolError { upstream, reason })
     }
 
+    /// The client's target. A shared response must not depend on anything outside the cache key.
+    fn find_target(&self) -> String {
+        let Self { site, client, .. } = *self;
+        let counting = self.purpose.is_shared().then(|| evaluate::query(site, client.matched));
+        let target = counting.and_then(|query| counted(&client.target, query));
+        target.unwrap_or_else(|| client.target.clone())
+    }
+
     fn request(
         &self,
         upstream: &Upstream,
@@ -485,10 +505,10 @@ impl Attempts<'_> {
                 || (site.preserve_host && client.effective_host() == client.authority.as_deref())
                 || client.effective_host().is_some_and(|host| edge.knows(site, host)),
         };
-        // The response must not depend on anything outside the cache key.
-        let counting = self.purpose.is_shared().then(|| evaluate::query(site, client.matched));
-        let target = counting.and_then(|query| counted(&client.target, query));
-        let target = target.unwrap_or_else(|| client.target.clone());
+        let mut target = self.find_target();
+        if let Some(path) = OriginPath::of(site, client, upstream) {
+            target = path.map_target(&target)?;
+        }
         // A shield applies the rules itself, so it needs the headers that they match on.
         let withheld = upstream.is_shield.then_some(self.withheld);
         let mut request =
@@ -497,11 +517,13 @@ impl Attempts<'_> {
             Some(nodes) => {
                 let (seen_as, said) = (client.seen_as.as_deref(), client.said.as_deref());
                 nodes.introduce(&mut request.fields, &site.name, need, seen_as, said);
+                let visitor = client.visitor.format().and_then(|text| text.try_into().ok());
+                request.fields.extend(visitor.map(|visitor| (VISITOR, visitor)));
                 if !self.core.is_counted() {
                     set(&mut request.fields, &UNCOUNTED, HeaderValue::from_static("yes"));
                 }
             }
-            None => site.rules.amend_request(client.matched, &mut request.fields),
+            None => site.rules.amend_request(client.matched, &mut request.fields, &client.values()),
         }
         // Credentials that a rule sets are the site's: the client must not inherit their login.
         request.pin = pin_key(site, client, self.purpose)

@@ -143,6 +143,7 @@ pub(crate) fn request_head(
     let own = client
         .headers
         .iter()
+        .filter(|(name, _)| !withheld.is_some_and(|withheld| withheld.is_replaced(name)))
         .chain(withheld.into_iter().flat_map(Withheld::lines))
         .filter(|(name, _)| !(ends_here(name) || is_shared && is_left_out(name)));
     fields.extend(own.map(|(name, value)| (name.clone(), value.clone())));

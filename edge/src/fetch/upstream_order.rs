@@ -4,7 +4,9 @@ use std::sync::Arc;
 
 use crate::downstream::client_request::ClientRequest;
 use crate::downstream::login::Login;
+use crate::fetch::affinity::is_chosen;
 use crate::fetch::request_head::Purpose;
+use crate::http::withheld::Withheld;
 use crate::site::Site;
 use crate::state::Core;
 use crate::upstream::Upstream;
@@ -18,9 +20,16 @@ pub(super) fn order_upstreams<'a>(
     shields: &'a Shields,
     site: &'a Site,
     client: &ClientRequest,
+    withheld: &Withheld,
     purpose: Purpose<'_>,
 ) -> Vec<&'a Arc<Upstream>> {
     let mut origins = order_origins(core, site, client);
+    if site.config.affinity_cookie.is_some() {
+        let is_preferred = |origin: &Upstream| {
+            origin.guard.is_up(core.mono()) && is_chosen(site, client, withheld, origin)
+        };
+        origins.sort_by_cached_key(|origin| !is_preferred(origin));
+    }
     if let Some(key) = pin_key(site, client, purpose) {
         origins.sort_by_key(|origin| !origin.pinned.contains(&key));
     }
@@ -56,6 +65,7 @@ fn order_origins<'a>(
     let candidate = |is_backup, upstream: &Arc<Upstream>| Candidate {
         is_up: upstream.guard.is_up(now),
         is_backup,
+        weight: upstream.weight,
         load: upstream.bulkhead.in_flight().saturating_add(upstream.bulkhead.waiting()),
         latency: upstream.guard.latency(0.5),
     };

@@ -337,7 +337,8 @@ impl Waiter<'_> {
         let child = self.context.client.child.as_deref();
         let response =
             fetch::for_client(&self.context.site, self.context.client.matched, child, response);
-        Some(self.counted(respond::from_upstream(response, &status)))
+        let RequestContext { site, client, .. } = self.context;
+        Some(self.counted(respond::from_upstream(site, client, response, &status)))
     }
 
     /// The stored response that may replace an error (RFC 5861 §4).

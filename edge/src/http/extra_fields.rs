@@ -6,6 +6,21 @@ use http::header::{HeaderMap, HeaderName, HeaderValue};
 use meridian_control_node::http1::writer::write_field;
 use meridian_edge_access::limit::in_flight::Places;
 
+/// In the value of [`Change::Fill`], where the outcome goes. Hosts have no braces, so clients cannot supply one.
+pub(crate) const CACHE_STATUS_MARK: &str = "{$cache_status}";
+pub(crate) const UPSTREAM_CACHE_STATUS_MARK: &str = "{$upstream_cache_status}";
+
+/// The outcome of a request, for each of these marks.
+pub(crate) type OutcomeWords = [&'static str; 2];
+
+fn fill_outcome(value: &HeaderValue, [own, of_nginx]: OutcomeWords) -> HeaderValue {
+    let text = value.to_str().ok().filter(|text| text.contains("{$"));
+    let text = text.map(|text| {
+        text.replace(CACHE_STATUS_MARK, own).replace(UPSTREAM_CACHE_STATUS_MARK, of_nginx)
+    });
+    text.and_then(|text| text.try_into().ok()).unwrap_or_else(|| value.clone())
+}
+
 /// What becomes of a field.
 #[derive(Debug, Clone)]
 pub(crate) enum Change {
@@ -13,6 +28,8 @@ pub(crate) enum Change {
     Offer(HeaderValue),
     /// It replaces those of that name.
     Set(HeaderValue),
+    /// The same, with the outcome in place of its marks.
+    Fill(HeaderValue),
     /// It is one more line.
     Add(HeaderValue),
     /// The response has none of that name.
@@ -79,21 +96,29 @@ impl<'a> ExtraFields<'a> {
 
     /// Whether they may take away what a response says: such a response has to be written for its client.
     pub(crate) fn replaces(&self) -> bool {
-        self.all().any(|(_, change)| matches!(change, Change::Set(_) | Change::Remove))
+        self.all()
+            .any(|(_, change)| matches!(change, Change::Set(_) | Change::Fill(_) | Change::Remove))
     }
 
     /// Whether it is enough to write them behind fields that are written already. `has`: whether one of that name is.
     pub(crate) fn only_adds(&self, has: impl Fn(&HeaderName) -> bool) -> bool {
-        let takes = |change: &Change| matches!(change, Change::Set(_) | Change::Remove);
+        let takes =
+            |change: &Change| matches!(change, Change::Set(_) | Change::Fill(_) | Change::Remove);
         !self.all().any(|(name, change)| takes(change) && has(name))
     }
 
     /// Writes them behind those fields.
-    pub(crate) fn write(&self, into: &mut Vec<u8>, has: impl Fn(&HeaderName) -> bool) {
+    pub(crate) fn write(
+        &self,
+        into: &mut Vec<u8>,
+        outcome: impl Fn() -> OutcomeWords,
+        has: impl Fn(&HeaderName) -> bool,
+    ) {
         for (name, change) in self.all() {
             match change {
                 Change::Remove => {}
                 Change::Offer(_) if has(name) => {}
+                Change::Fill(value) => write_field(into, name, &fill_outcome(value, outcome())),
                 Change::Offer(value) | Change::Set(value) | Change::Add(value) => {
                     write_field(into, name, value);
                 }
@@ -111,6 +136,7 @@ impl<'a> ExtraFields<'a> {
 pub(crate) fn applied(
     changes: Vec<FieldChange>,
     mut fields: HeaderMap,
+    outcome: OutcomeWords,
     has: impl Fn(&HeaderName) -> bool,
 ) -> HeaderMap {
     for (name, change) in changes {
@@ -118,6 +144,7 @@ pub(crate) fn applied(
             Change::Offer(_) if has(&name) => {}
             Change::Offer(value) => drop(fields.entry(name).or_insert(value)),
             Change::Set(value) => drop(fields.insert(name, value)),
+            Change::Fill(value) => drop(fields.insert(name, fill_outcome(&value, outcome))),
             Change::Add(value) => drop(fields.append(name, value)),
             Change::Remove => drop(fields.remove(name)),
         }
@@ -138,6 +165,7 @@ mod tests {
         extra.push(name("x-kept"), Change::Offer(value("new")));
         extra.push(name("x-added"), Change::Add(value("new")));
         extra.push(name("x-set"), Change::Set(value("new")));
+        extra.push(name("x-cache"), Change::Fill(value(CACHE_STATUS_MARK)));
         extra.push(name("x-gone"), Change::Remove);
         let of_site = [(name("x-site"), Change::Offer(value("new")))];
         let all = ExtraFields { of_site: &of_site, ..ExtraFields::default() }.and(&extra);
@@ -148,8 +176,8 @@ mod tests {
         assert!(all.only_adds(has) && all.replaces());
         let mut written = Vec::new();
         before.iter().for_each(|(name, value)| write_field(&mut written, name, value));
-        all.write(&mut written, has);
-        let fields = applied(all.to_vec(), before.clone(), |_| false);
+        all.write(&mut written, || ["hit", "HIT"], has);
+        let fields = applied(all.to_vec(), before.clone(), ["hit", "HIT"], |_| false);
         let mut lines = Vec::new();
         fields.iter().for_each(|(name, value)| write_field(&mut lines, name, value));
         let sorted = |text: Vec<u8>| {

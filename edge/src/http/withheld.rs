@@ -11,9 +11,9 @@ use http::header::{self, Entry, HeaderMap, HeaderName, HeaderValue};
 use crate::http::unkeyed_input::{is_claim, is_underscore_twin};
 
 /// The client's values of headers that rules remove or replace. Rate limits still count by them, and shields need
-/// them to match the same rules.
+/// them to match the same rules. An entry without a value marks a header that has the value of a rule.
 #[derive(Debug, Clone, Default)]
-pub(crate) struct Withheld(Vec<(HeaderName, HeaderValue)>);
+pub(crate) struct Withheld(Vec<(HeaderName, Option<HeaderValue>)>);
 
 impl Withheld {
     /// Moves a header here, unless the edge itself acts on it.
@@ -22,9 +22,32 @@ impl Withheld {
             && !is_for_edge(name)
             && let Ok(Entry::Occupied(entry)) = headers.try_entry(name)
         {
+            let is_replaced = self.is_replaced(name);
             let (name, values) = entry.remove_entry_mult();
-            self.0.extend(values.map(|value| (name.clone(), value)));
+            if !is_replaced {
+                self.0.extend(values.map(|value| (name.clone(), Some(value))));
+            }
         }
+    }
+
+    /// Like [`Self::take`], and puts `value` in its place.
+    pub(crate) fn replace(
+        &mut self,
+        headers: &mut HeaderMap,
+        name: &HeaderName,
+        value: Option<HeaderValue>,
+    ) {
+        self.take(headers, name);
+        if let Some(value) = value.filter(|_| !is_for_edge(name))
+            && headers.try_insert(name, value).is_ok()
+        {
+            self.0.push((name.clone(), None));
+        }
+    }
+
+    /// Whether the effective request has a rule's value for this header.
+    pub(crate) fn is_replaced(&self, name: &HeaderName) -> bool {
+        self.0.iter().any(|(known, value)| known == name && value.is_none())
     }
 
     /// Moves the headers here that some origins would read as `name`.
@@ -36,12 +59,15 @@ impl Withheld {
     }
 
     pub(crate) fn lines(&self) -> impl Iterator<Item = (&HeaderName, &HeaderValue)> {
-        self.0.iter().map(|(name, value)| (name, value))
+        self.0.iter().filter_map(|(name, value)| Some((name, value.as_ref()?)))
     }
 
     /// The headers as they were before the rules.
     pub(crate) fn restore<'h>(&self, effective: &'h HeaderMap) -> Cow<'h, HeaderMap> {
         let mut headers = Cow::Borrowed(effective);
+        for (name, _) in self.0.iter().filter(|(_, value)| value.is_none()) {
+            headers.to_mut().remove(name);
+        }
         for (name, value) in self.lines() {
             headers.to_mut().append(name, value.clone());
         }

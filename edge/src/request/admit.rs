@@ -30,7 +30,7 @@ use crate::access_rules::error_pages::ErrorPages;
 use crate::access_rules::function;
 use crate::access_rules::function::subrequest::Answering;
 use crate::access_rules::link_map::LinkMap;
-use crate::access_rules::passage::{Passage, Waiting};
+use crate::access_rules::passage::{Passage, Waiting, find_visitor};
 use crate::access_rules::progress::{Clearance, Progress};
 use crate::access_rules::{self, Halt};
 use crate::downstream::body::Body;
@@ -41,14 +41,15 @@ use crate::http::extra_fields::{ExtraFields, FieldChange};
 use crate::http::host;
 use crate::http::signed::is_signed;
 use crate::http::unkeyed_input::is_ambiguous;
-use crate::http::withheld::remove_connection_options;
+use crate::http::withheld::{Withheld, remove_connection_options};
 use crate::request::serve::{self, Admitted, Answer, Answered};
 use crate::request::upgrade::{self, Obstacle};
 use crate::request::{https, purge_method, reject};
 use crate::respond;
 use crate::site::outcome::Outcome;
-use crate::site::rules::Matched;
+use crate::site::rules::{Matched, Values};
 use crate::site::settings::Settings;
+use crate::site::visitor::Visitor;
 use crate::site::{Site, evaluate};
 use crate::state::{Core, Edge};
 use crate::store::Stored;
@@ -141,8 +142,13 @@ fn at_site<R: Answered>(
         remove_connection_options(request.headers_mut(), is_country);
     }
     site.languages.negotiate(request.headers_mut());
-    let matched = evaluate::matched(site, request.method(), request.uri(), request.headers());
-    let peer = Peer { matched, limited_by: Matched::NONE, ..peer };
+    // A function may fetch from a site that needs it, after changing the headers that it comes from.
+    let needs_visitor = site.rules.uses_visitor() || site.function.is_some();
+    let visitor = needs_visitor.then(|| find_visitor(core, request.headers(), peer));
+    let visitor = visitor.as_ref().unwrap_or(&Visitor::UNKNOWN);
+    let matched =
+        evaluate::matched(site, request.method(), request.uri(), request.headers(), visitor);
+    let peer = Peer { matched: &matched, limited_by: &Matched::NONE, visitor, ..peer };
     let is_checked = site.access_rules.is_empty() || peer.child.is_some();
     if is_checked || purge_method::is_order(&core.edge, request) {
         let extra = ExtraFields { of_site, ..ExtraFields::default() };
@@ -164,16 +170,20 @@ fn at_gate<R: Answered>(
     let halted = access_rules::pass(core, site, request, peer, &mut progress);
     let is_waiting = matches!(halted, Some(Halt::Later(_)));
     let places = if is_waiting { Places::NONE } else { progress.extra.take_places() };
+    if site.rules.uses_visitor() && !is_waiting {
+        let values = peer.values(request.uri(), request.headers());
+        site.rules.add_variable_headers(progress.matched, &values, &mut progress.extra);
+    }
     let of_rule = site.security_headers(progress.client_matched);
     let extra = ExtraFields { of_site, of_rule, ..ExtraFields::default() }.and(&progress.extra);
-    let pages = ErrorPages::of(core, site, &progress, request.method());
+    let pages = ErrorPages::of(core, site, &progress, request.method(), peer.visitor);
     match halted {
         None => {
             // A head that was written for several clients cannot lose a field.
             let is_plain = peer.is_plain && !extra.replaces();
             let Progress { matched, clearance, seen_as, .. } = &progress;
-            let (limited_by, seen_as) = (clearance.passed.limits, seen_as.as_ref());
-            let peer = Peer { is_plain, matched: *matched, limited_by, seen_as, ..peer };
+            let (limited_by, seen_as) = (&clearance.passed.limits, seen_as.as_ref());
+            let peer = Peer { is_plain, matched, limited_by, seen_as, ..peer };
             let links = LinkMap::of(site, request, peer, &progress);
             behind_gate(core, site, request, peer, extra, Some(clearance), answer)
                 .map_links(site, links)
@@ -216,7 +226,8 @@ fn waited(
         let answer = if let Some(response) = refusal {
             let of_rule = site.security_headers(progress.client_matched);
             let extra = ExtraFields { of_site: &of_site, of_rule, ..ExtraFields::default() };
-            let pages = ErrorPages::of(&core, &site, &progress, request.method());
+            let pages =
+                ErrorPages::of(&core, &site, &progress, request.method(), peer.peer().visitor);
             Answer::ready(response).with_pages(pages).with(extra.and(&progress.extra))
         } else {
             let answer = |admitted: Admitted<'_>| serve::answer(&core, admitted);
@@ -264,8 +275,8 @@ fn at_cache<R: Answered>(
     extra: ExtraFields<'_>,
     answer: impl FnOnce(Admitted<'_>) -> R,
 ) -> R {
-    let matched = peer.matched;
-    let withheld = site.rules.withhold_headers(matched, request.headers_mut());
+    let matched = *peer.matched;
+    let withheld = withhold_headers(site, request, peer);
     if !peer.is_plain && request.headers().contains_key(header::UPGRADE) {
         if let Some(protocol) = wanted(site.upgrade.as_slice(), request) {
             let protocol = protocol.to_owned();
@@ -314,6 +325,17 @@ fn at_cache<R: Answered>(
     })
 }
 
+/// Applies the rules to the headers of `request`.
+fn withhold_headers(site: &Site, request: &mut Request<ClientBody>, peer: Peer<'_>) -> Withheld {
+    if !site.rules.uses_visitor() {
+        return site.rules.withhold_headers(*peer.matched, request.headers_mut(), None);
+    }
+    let Values { scheme, host, .. } = peer.values(request.uri(), request.headers());
+    let (scheme, host) = (scheme.to_owned(), host.map(str::to_owned));
+    let values = Values { visitor: peer.visitor, scheme: &scheme, host: host.as_deref() };
+    site.rules.withhold_headers(*peer.matched, request.headers_mut(), Some(&values))
+}
+
 /// The steps of a request that a function makes ([`crate::access_rules::function::subrequest::SubrequestHandler`]).
 fn handle_subrequest(
     core: &Arc<Core>,
@@ -329,7 +351,8 @@ fn handle_subrequest(
         }
         site.languages.negotiate(request.headers_mut());
     }
-    let matched = evaluate::matched(site, request.method(), request.uri(), request.headers());
+    let matched =
+        evaluate::matched(site, request.method(), request.uri(), request.headers(), peer.visitor);
     let progress = if is_own_site {
         Progress::of_subrequest(matched, clearance, peer.seen_as.cloned())
     } else {

@@ -188,7 +188,7 @@ fn unchanged<'a>(core: &'a Core, admitted: &'a Admitted<'_>) -> Option<Unchanged
     let Decision::Serve { stored, age, ttl, revalidate: None } = &admitted.decision else {
         return None;
     };
-    if site.lost(peer.matched, now.mono).is_some() {
+    if site.lost(*peer.matched, now.mono).is_some() {
         return None;
     }
     let status = site.cache_status(&core.edge.name, Some(key));
@@ -285,7 +285,7 @@ fn hit(core: &Core, admitted: &Admitted<'_>) -> Option<Hit> {
     let lines = &form.head.headers;
     let mut into = Vec::with_capacity(lines.room() + copied.len());
     lines.begin(&mut into, *age, status)?;
-    admitted.extra.write(&mut into, |name| lines.has(name));
+    admitted.extra.write(&mut into, || outcome.words(), |name| lines.has(name));
     if let Some(alternative) = https::alternative(&core.edge, admitted.peer) {
         write_field(&mut into, &header::ALT_SVC, alternative);
     }

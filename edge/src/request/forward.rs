@@ -30,15 +30,22 @@ use crate::respond::from_store::find_again;
 use crate::respond::range_outcome::RangeOutcome;
 use crate::site::Site;
 use crate::site::outcome::Outcome;
+use crate::site::rules::Matched;
 use crate::state::Core;
 use crate::state::request_context::RequestContext;
 use crate::store::Stored;
 use crate::store::key::CacheKey;
 
-/// The request body exceeds `accept.body_size`.
-pub(super) fn too_large(core: &Core, site: &Site, method: &Method, limit: u64) -> Response<Body> {
-    let detail = format!("the request body is larger than accept.body_size ({limit} bytes)");
-    core.edge.log_limit("accept.body_size", Some(site), &detail);
+/// The request body exceeds the limit for requests that match these rules.
+pub(super) fn too_large(
+    core: &Core,
+    site: &Site,
+    method: &Method,
+    matched: Matched,
+) -> Response<Body> {
+    let (limit, key) = site.find_body_size(matched, core.edge.settings().accept.body_size.get());
+    let detail = format!("the request body is larger than {key} ({limit} bytes)");
+    core.edge.log_limit(key, Some(site), &detail);
     let (error, status) = ("http_request_error", StatusCode::PAYLOAD_TOO_LARGE);
     respond::own_error(&core.edge.name, error, method, status, "too_large", &detail)
 }
@@ -90,7 +97,7 @@ pub(super) async fn forward_to(
                     let (matched, response) = (client.matched, answered.response);
                     let response =
                         fetch::for_client(site, matched, client.child.as_deref(), response);
-                    respond::from_upstream(response, &status)
+                    respond::from_upstream(site, client, response, &status)
                 }
                 Some(keep) => {
                     Box::pin(side_effects::serve_and_store(core, client, keep, answered, status))
@@ -98,7 +105,9 @@ pub(super) async fn forward_to(
                 }
             }
         }
-        Err(FetchError::RequestTooLarge { limit }) => too_large(core, site, &client.method, limit),
+        Err(FetchError::RequestTooLarge { .. }) => {
+            too_large(core, site, &client.method, client.matched)
+        }
         Err(error) => closed
             .refused(core, site, client, &error, &status)
             .unwrap_or_else(|| respond::upstream_error(&core.edge.name, client, &error, &status)),

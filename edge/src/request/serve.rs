@@ -105,7 +105,13 @@ impl Answered for Answer {
         self.changed(move |response| {
             let fields = mem::take(response.headers_mut());
             let has = |name: &HeaderName| response.body().has_in_head(name);
-            let fields = extra_fields::applied(changes, fields, has);
+            let outcome = response.body().record.as_ref().and_then(|record| record.outcome);
+            let fields = extra_fields::applied(
+                changes,
+                fields,
+                outcome.unwrap_or(Outcome::Refused).words(),
+                has,
+            );
             *response.headers_mut() = fields;
         })
     }
@@ -207,7 +213,7 @@ pub(crate) fn answer(core: &Arc<Core>, mut admitted: Admitted<'_>) -> Answer {
 fn after_recall(core: &Arc<Core>, admitted: Admitted<'_>, unread: Option<Unread>) -> Answer {
     let Admitted { site, request, peer, key, recalled, .. } = admitted;
     let (core, site, key) = (Arc::clone(core), Arc::clone(site), CacheKey::from(key));
-    let (mut request, matched, peer) = (mem::take(request), peer.matched, peer.kept());
+    let (mut request, matched, peer) = (mem::take(request), *peer.matched, peer.kept());
     Answer::later(async move {
         if let Some(unread) = unread {
             recall::prepare(&core, &site, matched, &unread).await;
@@ -259,7 +265,7 @@ fn decided(core: &Arc<Core>, admitted: Admitted<'_>) -> Answer {
     let view = RequestView { method: request.method(), headers: request.headers() };
     match decision {
         Decision::Serve { stored, age, ttl, revalidate } if respond::suffices(&view, &stored) => {
-            let (matched, child) = (peer.matched, peer.child.map(|child| &**child));
+            let (matched, child) = (*peer.matched, peer.child.map(|child| &**child));
             let answer = StoredAnswer { key, stored: &stored, age, ttl, matched, child };
             let mut response = hit(core, site, &view, &answer, now.mono);
             if response.status().is_redirection() {
@@ -374,9 +380,10 @@ pub(crate) fn pass(
         Ok(extra) => extra,
         Err(refused) => return *refused,
     };
-    let limit = core.edge.settings().accept.body_size.get();
+    let (limit, _) =
+        site.find_body_size(*peer.matched, core.edge.settings().accept.body_size.get());
     if request.body().size_hint().lower() > limit {
-        let response = too_large(core, site, request.method(), limit);
+        let response = too_large(core, site, request.method(), *peer.matched);
         return Answer::ready(core.counted(site, Outcome::Refused, response));
     }
     let (context, body) = outbound(core, site, request, peer);

@@ -86,7 +86,11 @@ pub(crate) fn aimed(
         fields.insert("x-forwarded-proto", HeaderValue::from_static("https"));
     }
     site.languages.negotiate(&mut fields);
-    let host = evaluate::meant_host(site, host::authority(&target, &fields));
+    let host = evaluate::meant_host(
+        site,
+        host::authority(&target, &fields),
+        core.edge.site_host.as_deref(),
+    );
     if let Some(Ok(host)) = host.map(HeaderValue::from_str) {
         fields.insert(header::HOST, host);
     }
@@ -338,13 +342,13 @@ impl Puller<'_> {
         let connection = Connection::new(Arc::clone(&core.edge.clock), Arc::default(), u32::MAX);
         let peer = Peer::new(&connection, ([127, 0, 0, 1], 0).into());
         let peer = Peer { trusted: true, ..peer };
-        let matched = evaluate::matched(site, &Method::GET, target, fields);
+        let matched = evaluate::matched(site, &Method::GET, target, fields, peer.visitor);
         let scheme = peer.scheme(fields);
         let rewritten = evaluate::rewritten(site, matched, scheme, target, fields, None);
         let (target, matched, seen_as) = match rewritten {
             None => (target.clone(), matched, None),
             Some((to, seen_as)) => {
-                let matched = evaluate::matched(site, &Method::GET, &to, fields);
+                let matched = evaluate::matched(site, &Method::GET, &to, fields, peer.visitor);
                 (to, matched, Some(seen_as))
             }
         };
@@ -352,8 +356,12 @@ impl Puller<'_> {
         let request = Request::get(path).body(());
         let (mut head, ()) = request.map_err(|error| never(error.to_string()))?.into_parts();
         head.headers = fields.clone();
-        site.rules.withhold_headers(matched, &mut head.headers);
-        let peer = Peer { matched, seen_as: seen_as.as_ref(), ..peer };
+        site.rules.withhold_headers(
+            matched,
+            &mut head.headers,
+            Some(&peer.values(&target, fields)),
+        );
+        let peer = Peer { matched: &matched, seen_as: seen_as.as_ref(), ..peer };
         Ok((ClientRequest::new(head, peer), target))
     }
 

@@ -1,10 +1,12 @@
-//! Which access rules apply to a URL: `networks`, `limits`, `signed` and `passwords`.
+//! Which access rules apply to a URL: `networks`, `limits`, `signed`, `passwords`, and `respond` with an error.
 
 use http::{HeaderMap, Method, Uri};
 use meridian_edge_access::layers::Layers;
 
 use crate::site::rules::{Guards, Matched};
+use crate::site::visitor::Visitor;
 use crate::site::{Site, evaluate};
+use crate::store::key::spelled;
 
 /// A set of rules for each kind of check.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
@@ -13,6 +15,7 @@ pub(crate) struct AccessRules {
     pub(crate) limits: Matched,
     pub(crate) signed: Matched,
     pub(crate) passwords: Matched,
+    pub(crate) blocks: Matched,
 }
 
 impl AccessRules {
@@ -24,37 +27,68 @@ impl AccessRules {
         method: &Method,
         target: &Uri,
         headers: &HeaderMap,
+        visitor: &Visitor,
     ) -> Self {
-        let access_rules = &*site.access_rules;
-        if access_rules.is_empty() {
+        if !site.rules.has_access_rules() {
             return Self::default();
         }
-        let guards = &evaluate::guards(site, matched, method, target, headers);
+        let own = Self::of_guards(
+            site,
+            &evaluate::guards(site, matched, method, target, headers, visitor),
+        );
+        // A route must not lead around the rules for the same path at the same server.
+        let Some(route) = site.find_route(matched).filter(|route| route.shares_server) else {
+            return own;
+        };
+        let to = route.rewrite.target(&evaluate::asked(
+            "http",
+            target,
+            &spelled(target.path()),
+            headers,
+        ));
+        let mut parts = target.clone().into_parts();
+        parts.path_and_query = to.parse().ok();
+        let Ok(to) = Uri::from_parts(parts) else { return own }; // it is not sent either
+        let matched = evaluate::matched(site, method, &to, headers, visitor);
+        own.and(Self::of_guards(
+            site,
+            &evaluate::guards(site, matched, method, &to, headers, visitor),
+        ))
+    }
+
+    fn of_guards(site: &Site, guards: &Guards) -> Self {
+        let access_rules = &*site.access_rules;
+        if guards.aliases.is_empty() && guards.readings().all(|rules| rules.is_empty()) {
+            return Self::default();
+        }
         Self {
             networks: select_last(access_rules, guards, |layers| layers.networks.as_ref()),
             limits: select_limits(access_rules, guards),
             signed: select_last(access_rules, guards, |layers| layers.signed.as_ref()),
             passwords: select_last(access_rules, guards, |layers| layers.passwords.as_ref()),
+            blocks: select_last(access_rules, guards, |layers| layers.block.as_ref()),
         }
     }
 
     /// Those that `other` does not have.
-    pub(crate) const fn without(self, other: Self) -> Self {
+    pub(crate) fn without(self, other: Self) -> Self {
         Self {
             networks: self.networks.without(other.networks),
             limits: self.limits.without(other.limits),
             signed: self.signed.without(other.signed),
             passwords: self.passwords.without(other.passwords),
+            blocks: self.blocks.without(other.blocks),
         }
     }
 
     /// Those of both.
-    pub(crate) const fn and(self, other: Self) -> Self {
+    pub(crate) fn and(self, other: Self) -> Self {
         Self {
             networks: self.networks.and(other.networks),
             limits: self.limits.and(other.limits),
             signed: self.signed.and(other.signed),
             passwords: self.passwords.and(other.passwords),
+            blocks: self.blocks.and(other.blocks),
         }
     }
 }
@@ -65,8 +99,8 @@ fn settings<'g, T: 'g>(
     among: Matched,
     setting: impl Fn(&'g Layers) -> Option<&'g Option<T>>,
 ) -> impl Iterator<Item = (usize, bool)> {
-    let rules = access_rules.iter().enumerate().rev().filter(move |(place, _)| among.has(*place));
-    rules.filter_map(move |(place, layers)| Some((place, setting(layers)?.is_some())))
+    let places = among.places().rev();
+    places.filter_map(move |place| Some((place, setting(access_rules.get(place)?)?.is_some())))
 }
 
 /// For each reading, the last rule with the setting; and each rule for an alias that no later one overrides.
@@ -97,5 +131,5 @@ fn select_limits(access_rules: &[Layers], guards: &Guards) -> Matched {
 
 fn collect_restricting(rules: impl Iterator<Item = (usize, bool)>) -> Matched {
     let restricting = rules.filter(|(_, restricts)| *restricts);
-    restricting.fold(Matched::NONE, |set, (place, _)| set.with(place))
+    restricting.map(|(place, _)| place).collect()
 }

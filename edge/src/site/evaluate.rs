@@ -22,16 +22,23 @@ use crate::http::unkeyed_input::Replaced;
 use crate::purge::seen_as::SeenAs;
 use crate::site::Site;
 use crate::site::rules::{Guards, Matched, OfResponse, Seen};
+use crate::site::visitor::Visitor;
 use crate::store::Stored;
 use crate::store::header_lines::{Fields as _, HeaderLines};
 use crate::store::key::{Parts, resource, spelled, write_key_with};
 
 /// The rules of `site` that match a request, before the response is known.
-pub(crate) fn matched(site: &Site, method: &Method, target: &Uri, fields: &HeaderMap) -> Matched {
+pub(crate) fn matched(
+    site: &Site,
+    method: &Method,
+    target: &Uri,
+    fields: &HeaderMap,
+    visitor: &Visitor,
+) -> Matched {
     if site.rules.is_empty() {
         return Matched::NONE;
     }
-    site.rules.matched(&seen(method, target, &spelled(target.path()), fields))
+    site.rules.matched(&seen(method, target, &spelled(target.path()), fields, visitor))
 }
 
 /// The rules for what protects the site, given those that match.
@@ -41,9 +48,10 @@ pub(crate) fn guards(
     method: &Method,
     target: &Uri,
     fields: &HeaderMap,
+    visitor: &Visitor,
 ) -> Guards {
     let path = spelled(target.path());
-    site.rules.guards(&seen(method, target, &path, fields), matched, Replaced::by(fields))
+    site.rules.guards(&seen(method, target, &path, fields, visitor), matched, Replaced::by(fields))
 }
 
 fn seen<'a>(
@@ -51,18 +59,26 @@ fn seen<'a>(
     target: &'a Uri,
     path: &'a str,
     headers: &'a HeaderMap,
+    visitor: &'a Visitor,
 ) -> Seen<'a> {
-    Seen { method, host: host::host(target, headers), path, query: target.query(), headers }
+    Seen {
+        method,
+        host: host::host(target, headers),
+        path,
+        query: target.query(),
+        headers,
+        visitor,
+    }
 }
 
 /// The rules that match a plain GET for `target`: a purge knows only the URL.
 pub(crate) fn matched_by_url(site: &Site, target: &Uri) -> Matched {
-    matched(site, &Method::GET, target, &HeaderMap::new())
+    matched(site, &Method::GET, target, &HeaderMap::new(), &Visitor::UNKNOWN)
 }
 
 /// The query parameters that are part of the key.
 pub(crate) fn query(site: &Site, matched: Matched) -> &Query {
-    let ruled = if matched == Matched::NONE { None } else { site.rules.query(matched) };
+    let ruled = if matched.is_empty() { None } else { site.rules.query(matched) };
     ruled.unwrap_or(&site.query)
 }
 
@@ -97,7 +113,7 @@ pub(crate) fn write_key_at(
         query: target.query(),
     };
     write_key_with(into, &parts, query(site, matched), |into| {
-        if matched != Matched::NONE {
+        if !matched.is_empty() {
             site.rules.write_key(into, matched, fields);
         }
     });
@@ -139,12 +155,19 @@ pub(crate) fn place(site: &Site, scheme: &str, target: &Uri, fields: &HeaderMap)
     resource(&key).target.to_owned()
 }
 
-/// The host that seeds mean with a URL at `authority`: clients of a site without a name use several, and
-/// most of them the default one.
-pub(crate) fn meant_host<'h>(site: &'h Site, authority: Option<&'h str>) -> Option<&'h str> {
-    let default = site.default_host.as_deref().filter(|_| site.preserve_host);
+/// The host that seeds mean with a URL at `authority`. An address or a path names no host, and stands for the one that
+/// most visitors use. `site_host` is that of the edge's `site_url`.
+pub(crate) fn meant_host<'h>(
+    site: &'h Site,
+    authority: Option<&'h str>,
+    site_host: Option<&'h str>,
+) -> Option<&'h str> {
+    let usual = site.default_host.as_deref().or(site_host).or_else(|| site.first_host());
     let named = authority.filter(|authority| !is_address(authority));
-    named.or(default).or(authority)
+    named
+        .or(usual
+            .filter(|_| site.preserve_host && (site.config.default || site.default_host.is_some())))
+        .or(authority)
 }
 
 /// How to answer a request, given the stored response and the age of the purge state.
@@ -184,7 +207,7 @@ pub(crate) fn stored_head(
     if keeps_codings(request.headers) && !is_told_apart(request.headers, response.headers) {
         return Err(NotStorable::Coding);
     }
-    let head = if matched == Matched::NONE {
+    let head = if matched.is_empty() {
         StoredHead::of(request, response, &site.policy, times)?
     } else {
         let fields = response.headers;
@@ -228,7 +251,7 @@ pub(crate) fn freshened(
     response: &HeaderMap,
     times: &Exchange,
 ) -> StoredHead {
-    if matched == Matched::NONE {
+    if matched.is_empty() {
         let head = before.freshened(response, &site.policy, times);
         return head.reselected(request, response, &site.policy);
     }

@@ -15,6 +15,7 @@ use crate::functions::version::Version;
 use crate::http::host;
 use crate::http::unkeyed_input::Replaced;
 use crate::site::rules::{Seen, When};
+use crate::site::visitor::Visitor;
 use crate::store::key::spelled;
 
 /// The function of one site.
@@ -79,7 +80,14 @@ impl SiteFunction {
     pub(crate) fn is_for(&self, method: &Method, target: &Uri, headers: &HeaderMap) -> bool {
         let path = spelled(target.path());
         let host = host::host(target, headers);
-        let seen = Seen { method, host, path: &path, query: target.query(), headers };
+        let seen = Seen {
+            method,
+            host,
+            path: &path,
+            query: target.query(),
+            headers,
+            visitor: &Visitor::UNKNOWN,
+        };
         self.when.may_match(&seen, Replaced::by(headers))
     }
 

@@ -71,10 +71,9 @@ pub(crate) fn restore_query<B>(
     let is_redirect = matches!(response.status().as_u16(), 301..=303 | 307 | 308);
     let Some(query) = query.filter(|_| is_redirect) else { return };
     let is_internal = |authority: &str| {
-        let origins = site.origins.iter().filter(|origin| !origin.is_shield);
-        let mut known = origins.flat_map(|origin| names(origin));
+        let mut origins = site.origins.iter().filter(|origin| !origin.is_shield);
         is_site_host(site, authority, own)
-            || known.any(|name| folded_https(&folded(name)) == folded_https(&folded(authority)))
+            || origins.any(|origin| is_origin_host(origin, authority))
     };
     let restored = response.headers().get(header::LOCATION).and_then(|value| {
         let link = Link::parse(str::from_utf8(value.as_bytes()).ok()?)?;
@@ -95,10 +94,17 @@ pub(crate) fn restore_query<B>(
 pub(crate) fn is_site_host(site: &Site, authority: &str, own: Option<&str>) -> bool {
     let (name, port) = split_port(authority);
     let is_usual = ["", ":80", ":443", split_port(own.unwrap_or_default()).1].contains(&port);
-    let hosts = site.hosts.iter().map(String::as_str).chain(site.default_host.as_deref());
-    hosts.chain(own).map(split_port).any(|(known, known_port)| {
-        folded(known) == folded(name) && (is_usual || known_port == port)
-    })
+    let hosts =
+        site.config.hosts.iter().map(|host| host.as_str()).chain(site.default_host.as_deref());
+    is_usual && site.has_host(&folded(name))
+        || hosts.chain(own).map(split_port).any(|(known, known_port)| {
+            folded(known) == folded(name) && (is_usual || known_port == port)
+        })
+}
+
+/// Whether the `authority` of a link is that of `origin`.
+pub(crate) fn is_origin_host(origin: &Upstream, authority: &str) -> bool {
+    names(origin).any(|name| folded_https(&folded(name)) == folded_https(&folded(authority)))
 }
 
 /// The host, and the port with its colon.

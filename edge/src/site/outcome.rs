@@ -2,6 +2,8 @@
 
 use meridian_edge_rules::decide::Fwd;
 
+use crate::http::extra_fields::OutcomeWords;
+
 /// The outcome of a request.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Outcome {
@@ -28,11 +30,13 @@ pub(crate) enum Outcome {
     Preflight,
     /// Answered by the function of the site, which has fetched nothing for it.
     Function,
+    /// Answered with the fixed response of a rule.
+    Responded,
 }
 
 impl Outcome {
     /// All outcomes, in the order of [`Outcome::index`].
-    pub(crate) const ALL: [Self; 18] = [
+    pub(crate) const ALL: [Self; 19] = [
         Self::Hit,
         Self::HitStale,
         Self::Collapsed,
@@ -51,6 +55,7 @@ impl Outcome {
         Self::Redirected,
         Self::Preflight,
         Self::Function,
+        Self::Responded,
     ];
 
     /// Its index in [`Outcome::ALL`].
@@ -76,12 +81,33 @@ impl Outcome {
             Self::Redirected => 15,
             Self::Preflight => 16,
             Self::Function => 17,
+            Self::Responded => 18,
         }
     }
 
     /// Whether the request needed no fetch of its own.
     pub(crate) const fn is_hit(self) -> bool {
         matches!(self, Self::Hit | Self::HitStale | Self::Collapsed)
+    }
+
+    /// Its name, and the nearest value of `$upstream_cache_status` in nginx.
+    pub(crate) fn words(self) -> OutcomeWords {
+        let of_nginx = match self {
+            Self::Hit | Self::Collapsed => "HIT",
+            Self::HitStale => "STALE",
+            Self::Forwarded(Fwd::Stale) => "EXPIRED",
+            Self::Forwarded(Fwd::Bypass | Fwd::Method | Fwd::Request) => "BYPASS",
+            Self::Forwarded(Fwd::UriMiss | Fwd::VaryMiss | Fwd::Miss | Fwd::Partial) => "MISS",
+            Self::Refused
+            | Self::Purged
+            | Self::Denied
+            | Self::Limited
+            | Self::Redirected
+            | Self::Preflight
+            | Self::Function
+            | Self::Responded => "-",
+        };
+        [self.token(), of_nginx]
     }
 
     /// Its name.
@@ -97,6 +123,7 @@ impl Outcome {
             Self::Redirected => "redirected",
             Self::Preflight => "preflight",
             Self::Function => "function",
+            Self::Responded => "responded",
             Self::Forwarded(fwd) => fwd.token(),
         }
     }

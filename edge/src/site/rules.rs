@@ -6,165 +6,66 @@
 //! response are determined when it arrives, and are stored with it.
 //!
 //! # Invariants
-//! - A site without rules costs one comparison per request. Matching allocates nothing.
-//! - If a rule depends on something that is not in the cache key (host, field, parameter), its name
+//! - A site without rules costs one comparison per request. Matching allocates nothing, and
+//!   looks only at the rules that the [`index`] finds for the path and host.
+//! - If a rule depends on something that is not in the cache key (host, header, parameter, client), its name
 //!   is added to the key. So one client's fields never determine what others get.
 
+mod glob;
+mod guards;
+mod index;
+mod matched;
+mod request_headers;
+mod rule;
 #[cfg(test)]
 mod tests;
+mod variables;
 mod when;
 
 use std::borrow::Cow;
 use std::collections::hash_map::DefaultHasher;
 use std::hash::{Hash, Hasher};
-use std::iter;
-use std::sync::Arc;
-use std::time::Duration;
 
-use http::header::{COOKIE, HeaderName, SET_COOKIE};
-use http::{HeaderMap, HeaderValue, StatusCode};
-use meridian_config::control_loss::ControlLoss;
+use http::header::{HeaderName, SET_COOKIE};
+use http::{HeaderMap, StatusCode};
+use meridian_config::origin_url::OriginRef;
 use meridian_config::query::Query;
+use meridian_config::site_rule::SiteRule;
 use meridian_config::site_rule::condition::Condition;
-use meridian_config::site_rule::{SetCookie, SiteRule, field_line};
-use meridian_config::units::NodeName;
-use meridian_edge_access::readings::Readings;
 use meridian_edge_rules::amend::Amendment;
-use meridian_edge_rules::policy::{Policy, Ruled};
+use meridian_edge_rules::policy::Policy;
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, percent_encode};
 
-use crate::http::unkeyed_input::Replaced;
-use crate::http::withheld::Withheld;
-use crate::purge::control_lag::{Limit, Plan};
-use crate::upstream::request::{FieldLines, remove, set};
+use crate::http::cookies::{find_cookies, list_cookies};
+use crate::http::extra_fields::{Change, Extra};
+use crate::purge::control_lag::Plan;
+use crate::site::rules::index::RuleIndex;
+use crate::site::rules::rule::Rule;
 
+pub(crate) use self::guards::Guards;
+pub(crate) use self::matched::Matched;
+pub(crate) use self::variables::Values;
 pub(crate) use self::when::{Seen, When};
 
 /// Characters that need no encoding in the part of the key that rules add.
 const IN_KEY: &AsciiSet = &NON_ALPHANUMERIC.remove(b'-').remove(b'_').remove(b'.').remove(b'/');
 
-/// The rules that match a request, as a bit set of their indices. Some may still depend on the
-/// response.
-#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-pub(crate) struct Matched(u64);
-
-impl Matched {
-    pub(crate) const NONE: Self = Self(0);
-
-    /// Those of both.
-    pub(crate) const fn and(self, other: Self) -> Self {
-        Self(self.0 | other.0)
-    }
-
-    /// Those that `other` does not have.
-    pub(crate) const fn without(self, other: Self) -> Self {
-        Self(self.0 & !other.0)
-    }
-
-    /// The places of its rules, in ascending order.
-    pub(crate) fn places(self) -> impl Iterator<Item = usize> {
-        let nonzero = |bits: u64| (bits != 0).then_some(bits);
-        let rests = iter::successors(nonzero(self.0), move |bits| nonzero(bits & (bits - 1)));
-        rests.filter_map(|bits| usize::try_from(bits.trailing_zeros()).ok())
-    }
-
-    /// Whether it has the rule at this place.
-    pub(crate) fn has(self, place: usize) -> bool {
-        self.0 & bit(place) != 0
-    }
-
-    /// With the rule at this place.
-    pub(crate) fn with(self, place: usize) -> Self {
-        Self(self.0 | bit(place))
-    }
-}
-
-/// The rules that count for what protects a site from a request: for each path that an origin may read, those that
-/// match it.
-#[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub(crate) struct Guards {
-    /// Those that match the request as it is spelled. Only they may cancel others.
-    pub(crate) cancelling: Matched,
-    first: Matched,
-    /// Origins read few paths in more than one way.
-    others: Vec<Matched>,
-    /// Those that match only an alias of the path, such as `/a` for `/a/`. They apply in addition.
-    pub(crate) aliases: Matched,
-    /// Those of `cancelling` that override `aliases`: they name the exact path, or none.
-    pub(crate) exact: Matched,
-}
-
-impl Guards {
-    /// The rules for each reading; some may be the same.
-    pub(crate) fn readings(&self) -> impl Iterator<Item = Matched> {
-        iter::once(self.first).chain(self.others.iter().copied())
-    }
-}
-
 /// The rules of one site.
 #[derive(Debug, Default)]
 pub(crate) struct SiteRules {
     rules: Box<[Rule]>,
+    index: RuleIndex,
+    /// Those that restrict clients or cancel such a rule, and their index for the readings of a path.
+    access_rules: Matched,
+    access_index: RuleIndex,
+    /// Whether a condition or variable needs a [`crate::site::visitor::Visitor`].
+    uses_visitor: bool,
+    filters_cookies: bool,
     /// Changes with any of the rules.
     set: u64,
     /// Whether any rule sets the behaviour without the control plane.
     has_control: bool,
     rewrites_by_header: bool,
-}
-
-#[derive(Debug)]
-struct Rule {
-    name: Arc<str>,
-    when: When,
-    /// Whether it sets `networks`, `limits`, `signed` or `passwords`.
-    is_access_rule: bool,
-    bypass: Option<bool>,
-    /// Index in the site's origins.
-    origin: Option<usize>,
-    query: Option<Query>,
-    key_headers: Box<[HeaderName]>,
-    key_cookies: Box<[Box<str>]>,
-    /// See [`Condition::affects_key`].
-    affects_key: bool,
-    /// Whether the key contains its name.
-    in_key: bool,
-    /// All that it does comes before the cache ([`crate::access_rules`]): what is stored does not depend on it.
-    is_before_cache: bool,
-    ruled: Ruled,
-    browser_lifetime: Option<Duration>,
-    control_loss: Option<ControlLoss>,
-    max_control_lag: Option<Limit>,
-    /// Whether responses may be written to disk.
-    disk: Option<bool>,
-    set_cookie: Option<SetCookie>,
-    request: Changes,
-    response: Changes,
-}
-
-/// Header fields to set, or to remove if there is no value.
-type Changes = Box<[(HeaderName, Option<HeaderValue>)]>;
-
-fn changes(remove: &[String], set: &[String]) -> Changes {
-    let line = |line: &String| {
-        let (name, value) = field_line(line);
-        let name = HeaderName::from_bytes(name.as_bytes()).ok()?;
-        Some((name, Some(HeaderValue::from_str(value).ok()?)))
-    };
-    let removed = names(remove).into_iter().map(|name| (name, None));
-    removed.chain(set.iter().filter_map(line)).collect()
-}
-
-/// Keeps the values out of debug output: they may be credentials.
-fn hidden(mut changes: Changes) -> Changes {
-    changes
-        .iter_mut()
-        .filter_map(|(_, value)| value.as_mut())
-        .for_each(|value| value.set_sensitive(true));
-    changes
-}
-
-fn names(names: &[String]) -> Box<[HeaderName]> {
-    names.iter().filter_map(|name| HeaderName::from_bytes(name.as_bytes()).ok()).collect()
 }
 
 /// The effects of the rules on one response.
@@ -206,7 +107,7 @@ impl SiteRules {
     /// `spelled` normalizes text as in cache keys. `check` has already validated the rules.
     pub(crate) fn new(
         config: &[SiteRule],
-        origins: &[NodeName],
+        origins: &[&OriginRef],
         spelled: impl Fn(&str) -> String,
     ) -> Self {
         let rule = |config: &SiteRule| Rule::new(config, origins, &spelled);
@@ -215,17 +116,43 @@ impl SiteRules {
         let has_control =
             config.iter().any(|rule| rule.control_loss.is_some() || rule.max_control_lag.is_some());
         let rewrites = config.iter().filter(|rule| rule.rewrite.is_some());
-        let rewrites_by_header = rewrites.flat_map(|rule| rule.when.conditions()).any(|one| {
+        let rewrites_by_header = rewrites.flat_map(|rule| rule.conditions()).any(|one| {
             !matches!(
                 one,
                 Condition::Path(_)
+                    | Condition::PathRegex(_)
                     | Condition::Host(_)
                     | Condition::Method(_)
                     | Condition::Query(_)
             )
         });
-        let rules = config.iter().map(rule).collect();
-        Self { rules, set: hasher.finish(), has_control, rewrites_by_header }
+        let rules: Box<[Rule]> = config.iter().map(rule).collect();
+        let all = || rules.iter().enumerate();
+        let of_access = || all().filter(|(_, rule)| rule.is_access_rule);
+        let is_of_client = |one| matches!(one, Condition::Network(_) | Condition::Country(_));
+        Self {
+            index: RuleIndex::new(
+                all().map(|(place, rule)| (place, rule.when.list_anchors())).collect(),
+            ),
+            access_rules: of_access().map(|(place, _)| place).collect(),
+            access_index: RuleIndex::new(
+                of_access()
+                    .map(|(place, rule)| (place, rule.when.list_reading_anchors()))
+                    .collect(),
+            ),
+            uses_visitor: config
+                .iter()
+                .any(|rule| rule.variables == Some(true) || rule.conditions().any(is_of_client)),
+            filters_cookies: config.iter().any(|rule| rule.cookies.is_some()),
+            rules,
+            set: hasher.finish(),
+            has_control,
+            rewrites_by_header,
+        }
+    }
+
+    pub(crate) const fn uses_visitor(&self) -> bool {
+        self.uses_visitor
     }
 
     /// Whether a rewrite may depend on more than method and URL.
@@ -244,53 +171,28 @@ impl SiteRules {
 
     /// The rules that match a request, before the response is known.
     pub(crate) fn matched(&self, seen: &Seen<'_>) -> Matched {
-        let all = self.rules.iter().enumerate();
-        let matching = all.filter(|(_, rule)| rule.when.matches_request(seen));
-        Matched(matching.fold(0, |set, (place, _)| set | bit(place)))
+        let host = seen.host.unwrap_or_default().trim_end_matches('.');
+        let candidates = self.index.find_candidates(seen.path.as_bytes(), host.as_bytes());
+        let matching = self.enumerate(candidates).filter(|(_, rule)| rule.matches_request(seen));
+        matching.map(|(place, _)| place).collect()
     }
 
-    /// The same for what protects the site; `matched` are those that match the request as it is spelled.
-    pub(crate) fn guards(&self, seen: &Seen<'_>, matched: Matched, replaced: Replaced) -> Guards {
-        let readings = Readings::of(seen.path);
-        let all = self.rules.iter().enumerate();
-        let all = all.filter(|(_, rule)| rule.when.may_match_apart_from_path(seen, replaced));
-        if readings.is_unclear() || replaced.path {
-            let others = all.map(|(place, _)| Matched(bit(place))).collect();
-            return Guards { others, ..Guards::default() }; // it has to be allowed by each of them
-        }
-        let of = |path: &[u8]| {
-            let matching = all.clone().filter(|(_, rule)| rule.when.matches_reading(path));
-            Matched(matching.fold(0, |set, (place, _)| set | bit(place)))
-        };
-        let mut each = readings.iter().map(of);
-        let first = each.next().unwrap_or_default();
-        let others = each.filter(|other| *other != first).collect();
-        let cancelling = if replaced == Replaced::default() { matched } else { Matched::NONE };
-        let mut guards = Guards { cancelling, first, others, ..Guards::default() };
-        for (place, rule) in all.filter(|(_, rule)| rule.is_access_rule) {
-            if cancelling.has(place) && rule.when.is_exact_for(seen.path) {
-                guards.exact = guards.exact.with(place);
-            }
-            if !first.has(place) && readings.iter().any(|path| rule.when.matches_alias(path)) {
-                guards.aliases = guards.aliases.with(place);
-            }
-        }
-        guards
+    fn enumerate(&self, set: Matched) -> impl DoubleEndedIterator<Item = (usize, &Rule)> + Clone {
+        set.places().filter_map(|place| Some((place, self.rules.get(place)?)))
     }
 
     fn of(&self, matched: Matched) -> impl DoubleEndedIterator<Item = &Rule> {
-        let rules = self.rules.iter().enumerate();
-        rules.filter(move |(place, _)| matched.has(*place)).map(|(_, rule)| rule)
+        self.enumerate(matched).map(|(_, rule)| rule)
     }
 
     /// Those of `matched` that do not depend on the response.
     fn of_request(&self, matched: Matched) -> impl DoubleEndedIterator<Item = &Rule> {
-        self.of(matched).filter(|rule| !rule.when.needs_response())
+        self.of(matched).filter(|rule| !rule.needs_response)
     }
 
     /// Whether the request bypasses the store.
     pub(crate) fn bypasses(&self, matched: Matched) -> bool {
-        matched != Matched::NONE
+        !matched.is_empty()
             && self.of_request(matched).rev().find_map(|rule| rule.bypass) == Some(true)
     }
 
@@ -301,7 +203,7 @@ impl SiteRules {
 
     /// The behaviour without the control plane; `plan` is that of the site.
     pub(crate) fn control(&self, matched: Matched, plan: Plan) -> Plan {
-        if !self.has_control || matched == Matched::NONE {
+        if !self.has_control || matched.is_empty() {
             return plan;
         }
         let loss = self.of_request(matched).rev().find_map(|rule| rule.control_loss);
@@ -332,7 +234,7 @@ impl SiteRules {
             for name in &rule.key_cookies {
                 into.push_str(";cookie=");
                 into.extend(percent_encode(name.as_bytes(), IN_KEY));
-                for value in cookies(fields, name.as_bytes()) {
+                for value in find_cookies(fields, name) {
                     into.push('=');
                     into.extend(percent_encode(value, IN_KEY));
                 }
@@ -340,26 +242,37 @@ impl SiteRules {
         }
     }
 
-    /// Takes the headers out of a request that rules remove or replace, as the origin never sees the client's values.
-    /// What rules set is the same for all requests with one key, so [`Self::amend_request`] adds it last. An
-    /// `Authorization` for the origin then does not count as a client's.
-    pub(crate) fn withhold_headers(&self, matched: Matched, headers: &mut HeaderMap) -> Withheld {
-        let mut withheld = Withheld::default();
-        if matched != Matched::NONE {
-            for rule in self.of_request(matched) {
-                for (name, _) in &rule.request {
-                    withheld.take(headers, name);
-                    withheld.take_twins(headers, name);
-                }
-                rule.key_headers.iter().for_each(|name| withheld.take_twins(headers, name));
+    /// The largest request body, if a rule sets it.
+    pub(crate) fn body_size(&self, matched: Matched) -> Option<u64> {
+        self.of_request(matched).rev().find_map(|rule| rule.body_size)
+    }
+
+    /// Adds the headers of `response_set` that have variables, unless a later rule changes them again.
+    pub(crate) fn add_variable_headers(
+        &self,
+        matched: Matched,
+        values: &Values<'_>,
+        extra: &mut Extra,
+    ) {
+        for (place, rule) in self.enumerate(matched) {
+            let is_final = |name: &HeaderName| {
+                let later = self
+                    .enumerate(matched)
+                    .filter(|(other, rule)| *other > place && !rule.needs_response);
+                !later.flat_map(|(_, rule)| &rule.response).any(|(other, _)| other == name)
+            };
+            for (name, template) in
+                rule.response_templates.iter().filter(|(name, _)| is_final(name))
+            {
+                extra
+                    .push(name.clone(), template.fill(values).map_or(Change::Remove, Change::Fill));
             }
         }
-        withheld
     }
 
     /// Whether two sets of rules agree on the origin of a request, its headers, and which requests share its response.
     pub(crate) fn shape_alike(&self, one: Matched, other: Matched) -> bool {
-        !self.of(Matched(one.0 ^ other.0)).any(Rule::shapes_request)
+        !self.of(one.without(other).and(other.without(one))).any(Rule::shapes_request)
     }
 
     /// Whether that depends on anything but path and method.
@@ -379,21 +292,8 @@ impl SiteRules {
                 .any(|keyed| keyed.as_bytes() == name)
         };
         let unkeyed =
-            cookie_pairs(headers).filter(move |(name, value)| value.is_none() || !is_keyed(name));
-        unkeyed.map(|(name, _)| name)
-    }
-
-    /// Changes the fields of a request to an origin.
-    pub(crate) fn amend_request(&self, matched: Matched, fields: &mut FieldLines) {
-        if matched == Matched::NONE {
-            return;
-        }
-        for (name, value) in self.of_request(matched).flat_map(|rule| &rule.request) {
-            match value {
-                Some(value) => set(fields, name, value.clone()),
-                None => remove(fields, name),
-            }
-        }
+            list_cookies(headers).filter(move |one| one.value.is_none() || !is_keyed(one.name));
+        unkeyed.map(|cookie| cookie.name)
     }
 
     /// The effects on a response to a request that matched these rules.
@@ -405,12 +305,12 @@ impl SiteRules {
         fields: &HeaderMap,
     ) -> OfResponse {
         let mut said = OfResponse::none(policy);
-        if matched == Matched::NONE {
+        if matched.is_empty() {
             return said;
         }
         said.amendment.set = self.set;
         let of_cache = self.of(matched).filter(|rule| !rule.is_before_cache);
-        for rule in of_cache.filter(|rule| rule.when.matches_response(status, fields)) {
+        for rule in of_cache.filter(|rule| rule.matches_response(status, fields)) {
             rule.say(&mut said, status);
         }
         said
@@ -418,161 +318,11 @@ impl SiteRules {
 
     /// The names of the matching rules, and whether each also depends on the response.
     pub(crate) fn names(&self, matched: Matched) -> impl Iterator<Item = (&str, bool)> {
-        self.of(matched).map(|rule| (&*rule.name, rule.when.needs_response()))
+        self.of(matched).map(|rule| (&*rule.name, rule.needs_response))
     }
 
     /// Describes the effects of a rule.
     pub(crate) fn does(&self, name: &str) -> Vec<String> {
         self.rules.iter().find(|rule| &*rule.name == name).map(Rule::words).unwrap_or_default()
-    }
-}
-
-/// The bit of a rule; 0 beyond the number of rules that `check` allows.
-fn bit(place: usize) -> u64 {
-    u32::try_from(place).ok().and_then(|place| 1_u64.checked_shl(place)).unwrap_or(0)
-}
-
-/// The values of the cookie `name`.
-fn cookies<'a>(headers: &'a HeaderMap, name: &'a [u8]) -> impl Iterator<Item = &'a [u8]> {
-    cookie_pairs(headers).filter(move |(key, _)| *key == name).filter_map(|(_, value)| value)
-}
-
-/// The name of each cookie, and its value if it has a `=`.
-fn cookie_pairs(headers: &HeaderMap) -> impl Iterator<Item = (&[u8], Option<&[u8]>)> {
-    let lines = headers.get_all(COOKIE).iter();
-    let pairs = lines.flat_map(|line| line.as_bytes().split(|byte| *byte == b';'));
-    pairs.filter(|pair| !pair.trim_ascii().is_empty()).map(|pair| {
-        let mut parts = pair.splitn(2, |byte| *byte == b'=').map(<[u8]>::trim_ascii);
-        (parts.next().unwrap_or_default(), parts.next())
-    })
-}
-
-impl Rule {
-    fn new(config: &SiteRule, origins: &[NodeName], spelled: impl Fn(&str) -> String) -> Self {
-        let when = When::new(&config.when, spelled);
-        let origin = config.origin.as_ref();
-        let mut rule = Self {
-            name: config.name.as_str().into(),
-            is_access_rule: config.networks.is_some()
-                || config.rate_limits.is_some()
-                || config.signed.is_some()
-                || config.basic_auth.is_some(),
-            bypass: config.bypass,
-            origin: origin.and_then(|name| origins.iter().position(|known| known == name)),
-            query: config.query.clone(),
-            key_headers: names(&config.key_headers),
-            key_cookies: config.key_cookies.iter().map(|name| Box::from(name.as_str())).collect(),
-            affects_key: config.when.affects_key(),
-            in_key: false,
-            is_before_cache: false,
-            ruled: Ruled {
-                bypass: config.bypass == Some(true) && when.needs_response(),
-                lifetime: config.ttl.map(|lifetime| lifetime.get()),
-                lift_restrictions: config.override_no_store,
-                stale_while_revalidate: config.stale_while_revalidate.map(|limit| limit.get()),
-                stale_if_error: config.stale_if_error.map(|limit| limit.get()),
-                memory_only: false, // does not shape what clients get
-            },
-            browser_lifetime: config.browser_ttl.map(|lifetime| lifetime.get()),
-            control_loss: config.control_loss,
-            max_control_lag: config.max_control_lag.map(|lag| Limit::of(lag.get())),
-            disk: config.disk,
-            set_cookie: config.set_cookie,
-            request: hidden(changes(&config.request_remove, &config.request_set)),
-            response: changes(&config.response_remove, &config.response_set),
-            when,
-        };
-        rule.in_key = rule.affects_key && rule.shapes_what_is_stored();
-        rule.is_before_cache = rule.words().is_empty();
-        rule
-    }
-
-    fn shapes_request(&self) -> bool {
-        self.origin.is_some()
-            || self.bypass.is_some()
-            || !self.request.is_empty()
-            || !self.key_headers.is_empty()
-            || !self.key_cookies.is_empty()
-    }
-
-    /// Whether it does anything else than bypass the store.
-    fn shapes_what_is_stored(&self) -> bool {
-        self.origin.is_some()
-            || self.ruled != Ruled::default()
-            || self.browser_lifetime.is_some()
-            || self.set_cookie.is_some()
-            || !self.request.is_empty()
-            || !self.response.is_empty()
-    }
-
-    fn say(&self, said: &mut OfResponse, status: StatusCode) {
-        let ruled = &mut said.policy.ruled;
-        said.amendment.rules.push(Arc::clone(&self.name));
-        // A lifetime does not apply to errors, unless the rule names their status.
-        let is_meant = self.when.names_status() || status.as_u16() < 400;
-        if is_meant && self.ruled.lifetime.is_some() {
-            ruled.lifetime = self.ruled.lifetime;
-            ruled.lift_restrictions = self.ruled.lift_restrictions;
-            said.amendment.lift_restrictions = self.ruled.lift_restrictions;
-        }
-        if let Some(bypass) = self.bypass {
-            ruled.bypass = bypass;
-        }
-        if let Some(disk) = self.disk {
-            ruled.memory_only = !disk;
-        }
-        ruled.stale_while_revalidate =
-            self.ruled.stale_while_revalidate.or(ruled.stale_while_revalidate);
-        ruled.stale_if_error = self.ruled.stale_if_error.or(ruled.stale_if_error);
-        if is_meant && self.browser_lifetime.is_some() {
-            said.amendment.browser_lifetime = self.browser_lifetime;
-        }
-        if let Some(what) = self.set_cookie {
-            said.strips_cookie = what == SetCookie::Strip;
-            said.policy.store_set_cookie = what != SetCookie::Pass;
-        }
-        said.amendment.changes.extend(self.response.iter().cloned());
-    }
-
-    fn words(&self) -> Vec<String> {
-        let seconds = |name: &str, length: Option<Duration>| {
-            length.map(|length| format!("{name} {} s", length.as_secs_f64()))
-        };
-        let cookie = |what| match what {
-            SetCookie::Pass => "does not cache responses with Set-Cookie",
-            SetCookie::Store => "caches Set-Cookie",
-            SetCookie::Strip => "strips Set-Cookie",
-        };
-        let list = |verb: &str, names: Vec<String>| {
-            (!names.is_empty()).then(|| format!("{verb} {}", names.join(", ")))
-        };
-        let fields = |names: &[HeaderName]| names.iter().map(ToString::to_string).collect();
-        let changed = |changes: &Changes, sets: bool| {
-            let those = changes.iter().filter(|(_, value)| value.is_some() == sets);
-            those.map(|(name, _)| name.to_string()).collect::<Vec<_>>()
-        };
-        [
-            self.bypass.map(|bypass| if bypass { "bypass" } else { "no bypass" }.to_owned()),
-            self.origin.map(|_| "its own origin".to_owned()),
-            self.query.as_ref().map(|_| "its own query in the key".to_owned()),
-            list("key by", fields(&self.key_headers)),
-            list("key by cookie", self.key_cookies.iter().map(ToString::to_string).collect()),
-            seconds("ttl", self.ruled.lifetime),
-            self.ruled.lift_restrictions.then(|| "override_no_store".to_owned()),
-            seconds("browser_ttl", self.browser_lifetime),
-            seconds("stale_while_revalidate", self.ruled.stale_while_revalidate),
-            seconds("stale_if_error", self.ruled.stale_if_error),
-            self.control_loss.map(|loss| format!("control_loss {}", loss.token())),
-            self.max_control_lag.map(|_| "its own max_control_lag".to_owned()),
-            self.disk.map(|disk| if disk { "disk" } else { "no disk" }.to_owned()),
-            self.set_cookie.map(|what| cookie(what).to_owned()),
-            list("request_set", changed(&self.request, true)),
-            list("request_remove", changed(&self.request, false)),
-            list("response_set", changed(&self.response, true)),
-            list("response_remove", changed(&self.response, false)),
-        ]
-        .into_iter()
-        .flatten()
-        .collect()
     }
 }

@@ -26,6 +26,7 @@ use crate::upstream::{Earlier, Limits, Upstream};
 pub(crate) type SharedSettings = Arc<ArcSwap<Settings>>;
 
 /// See the module.
+#[derive(Clone)]
 pub(crate) struct Settings {
     /// Shared with open connections.
     pub(crate) accept: Arc<Accept>,
@@ -45,7 +46,7 @@ pub(crate) struct Settings {
 }
 
 /// Limits for a request in flight without a byte in either direction: longer than any upstream may take.
-#[derive(Debug, Clone, Copy)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Silence {
     pub(crate) usual: Duration,
     /// While a stream is in flight.
@@ -119,6 +120,12 @@ impl Settings {
             tokens: Arc::new(Tokens::read(&config.token)?),
             countries,
         })
+    }
+
+    /// Raises the limits of silence to what the origins of sites need. `None`: they are long enough.
+    pub(crate) fn cover_origins(&self, upstreams: &[Arc<Upstream>]) -> Option<Self> {
+        let silence = self.silence.max(silence(&self.accept, upstreams));
+        (silence != self.silence).then(|| Self { silence, ..self.clone() })
     }
 
     /// Whether `peer` is one of `accept.trusted_proxies`.

@@ -6,6 +6,7 @@ use http::{HeaderMap, Method, Uri};
 use meridian_edge_access::signature::{Signed, taken_from_query};
 
 use crate::site::access_rules::AccessRules;
+use crate::site::visitor::Visitor;
 use crate::site::{Site, evaluate};
 
 /// The signatures that the site demands for `target`, or for the URL that it is rewritten to.
@@ -16,8 +17,10 @@ pub(crate) fn demanded<'s>(site: &'s Site, target: &Uri) -> Option<&'s Signed> {
     let headers = &HeaderMap::new();
     let find_rule = |target: &Uri| {
         let matched = evaluate::matched_by_url(site, target);
-        let rules = AccessRules::select(site, matched, &Method::GET, target, headers).signed;
-        site.access_rules.get(rules.places().last()?)?.signed.as_ref()?.as_ref()
+        let rules =
+            AccessRules::select(site, matched, &Method::GET, target, headers, &Visitor::UNKNOWN)
+                .signed;
+        site.access_rules.get(rules.places().next_back()?)?.signed.as_ref()?.as_ref()
     };
     find_rule(target).or_else(|| {
         let matched = evaluate::matched_by_url(site, target);

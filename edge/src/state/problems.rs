@@ -172,7 +172,7 @@ fn check_function(edge: &Edge, site: &str, function: &SiteFunction, problems: &m
 
 fn check_upstreams(edge: &Edge, history: &mut History, now: Instant, problems: &mut Problems) {
     let mut before = std::mem::take(&mut history.breakers);
-    for upstream in &edge.settings().upstreams {
+    for upstream in &edge.list_upstreams() {
         let (name, guard) = (&upstream.name, &upstream.guard);
         let role = if upstream.is_shield { "shield" } else { "origin" };
         let breaker = guard.breaker(now);

@@ -80,7 +80,7 @@ impl RequestContext {
     /// The rules that would match the client's request if it were a GET for `target`.
     pub(crate) fn match_get(&self, target: &Uri) -> Matched {
         let headers = self.withheld.restore(&self.client.headers);
-        evaluate::matched(&self.site, &Method::GET, target, &headers)
+        evaluate::matched(&self.site, &Method::GET, target, &headers, &self.client.visitor)
     }
 
     pub(crate) fn view(&self) -> RequestView<'_> {

@@ -107,7 +107,7 @@ impl MemoryWatch {
             edge.counters.problems.set("connections_full", "", message);
             // Responses that are passed through for lack of memory must not block their origin.
             let (now, lacks_memory) = (edge.clock.mono(), pressure != MemoryPressure::Normal);
-            for upstream in &edge.settings().upstreams {
+            for upstream in &edge.list_upstreams() {
                 upstream.bulkhead.relieve_queue(now);
                 upstream.bulkhead.lacks_memory.store(lacks_memory, Ordering::Relaxed);
             }

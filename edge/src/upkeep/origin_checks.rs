@@ -4,6 +4,7 @@ use std::convert::Infallible;
 use std::sync::Arc;
 
 use meridian_config::edge::Site as SiteConfig;
+use meridian_config::origin_url::OriginRef;
 use tokio::task::{AbortHandle, JoinSet};
 
 use crate::state::Edge;
@@ -59,12 +60,16 @@ fn select_origin_host<'s>(
 ) -> Option<&'s str> {
     let mut first = None;
     for site in sites {
-        if !site.origins.iter().chain(&site.backup_origins).any(|name| name.as_str() == origin) {
+        let is_it = |name: &&OriginRef| site.find_url(name).is_none() && name.as_str() == origin;
+        let owner = origin.split_once('/').map(|(owner, _)| owner);
+        if owner != Some(site.name.as_str()) && !site.ordered_origins().iter().any(is_it) {
             continue;
         }
         let host = match &site.default_host {
             Some(host) => Some(host.as_str()),
-            None if site.preserve_host => site.hosts.first().map(|host| host.as_str()),
+            None if site.preserves_host() => {
+                site.hosts.iter().find(|host| !host.is_wildcard()).map(|host| host.as_str())
+            }
             None => return None,
         };
         first = first.or(host);

@@ -8,6 +8,7 @@ use meridian_control_node::sys;
 use meridian_control_node::sys::dns_error::DnsError;
 use meridian_control_tls::handshake::HandshakeError;
 use meridian_control_tls::node_role::NodeRole;
+use tokio::net::UnixStream;
 
 use crate::error::FetchError;
 use crate::sys::net;
@@ -158,8 +159,22 @@ async fn open(upstream: &Upstream, offer: Offer, limit: Duration) -> Result<Stre
             FetchError::ConnectionRefused { upstream: name(), source }
         }
     };
-    let dial =
-        || async { sys::connect_within(&upstream.address, limit).await.inspect(net::limit_unsent) };
+    let allowed = upstream.allowed.as_ref();
+    if upstream.is_unix {
+        allowed
+            .map_or(Ok(()), |allowed| allowed.check_socket(&upstream.address))
+            .map_err(failed)?;
+        return UnixStream::connect(&upstream.address).await.map(Stream::Unix).map_err(failed);
+    }
+    let dial = || async {
+        let check = |address| allowed.map_or(Ok(()), |allowed| allowed.check_address(address));
+        let stream = sys::connect_checked(&upstream.address, limit, &check).await?;
+        if let Some(allowed) = allowed {
+            allowed.check_connection(stream.local_addr()?, stream.peer_addr()?)?;
+        }
+        net::limit_unsent(&stream);
+        Ok(stream)
+    };
     if let Some(certificate) = &upstream.certificate {
         let opened = certificate.connect_by(&upstream.address, NodeRole::Edge, dial).await;
         return opened.map_err(failed);

@@ -118,7 +118,10 @@ fn connector(
     now: Option<Duration>,
 ) -> Result<(Connector, Option<Certificate>), RunError> {
     let refused = |key| move |source| refused(origin, config, key, source);
-    let roots = config.roots_file().map_or_else(roots::system, roots::file);
+    let roots = match &config.roots_pem {
+        Some(pem) => roots::only(pem.as_bytes()),
+        None => config.roots_file().map_or_else(roots::system, roots::file),
+    };
     let roots = roots.map_err(refused("roots"))?;
     let own = config.identity.as_ref().map(|base| {
         let own = Certificate::of_client(base)?;

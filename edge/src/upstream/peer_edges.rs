@@ -55,6 +55,9 @@ pub(crate) const TIME: HeaderName = HeaderName::from_static("meridian-time");
 /// What the key has to say of the fields that a function has set or changed at the child.
 const SAID: HeaderName = HeaderName::from_static("meridian-said");
 
+/// What the child knows of its client, for rules.
+pub(crate) const VISITOR: HeaderName = HeaderName::from_static("meridian-visitor");
+
 /// The port for HTTPS of a front door, where its client may come in again.
 const HTTPS_PORT: HeaderName = HeaderName::from_static("meridian-https-port");
 

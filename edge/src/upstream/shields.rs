@@ -16,7 +16,7 @@ use crate::error::FetchError;
 use crate::upstream::Upstream;
 
 /// The shields of this edge.
-#[derive(Debug, Default)]
+#[derive(Debug, Clone, Default)]
 pub(crate) struct Shields(Vec<Arc<Upstream>>);
 
 impl Shields {

@@ -23,10 +23,12 @@ use meridian_config::query::Query;
 use meridian_config::shared::traces::{ClientTraces, Traces};
 use meridian_config::shared::{Location, Log, Scope, Token};
 use meridian_config::site_rule::basic_auth::BasicAuth;
+use meridian_config::site_rule::cookies::Cookies;
 use meridian_config::site_rule::cors::Cors;
 use meridian_config::site_rule::networks::Networks;
 use meridian_config::site_rule::rate_limits::{By, RateLimit};
 use meridian_config::site_rule::redirect::Redirect;
+use meridian_config::site_rule::respond::Respond;
 use meridian_config::site_rule::security_headers::SecurityHeaders;
 use meridian_config::site_rule::signed::Signed;
 use meridian_config::site_rule::{FieldTest, SetCookie, SiteRule, When};
@@ -75,6 +77,7 @@ pub(crate) fn full_edge() -> Edge {
         admin: "[::1]:2".parse().unwrap(),
         public_url: Some("http://a".to_owned()),
         admin_url: Some("http://b".to_owned()),
+        site_url: Some("http://s".to_owned()),
         admin_hosts: vec!["a".parse().unwrap()],
         admin_connections: some(3),
         cores: NonZeroU16::new(2),
@@ -101,6 +104,8 @@ pub(crate) fn full_edge() -> Edge {
             ready_after: HumanDuration::millis(160),
             state: Some("s".into()),
             encryption_key_file: Some("s".into()),
+            origin_networks: vec!["public".parse().unwrap()],
+            max_origins: 1,
         }),
         peers: [("c".parse().unwrap(), "c:1".parse().unwrap())].into(),
         origin: vec![full_upstream()],
@@ -127,6 +132,8 @@ pub(crate) fn full_edge() -> Edge {
 pub(crate) fn full_upstream() -> Upstream {
     Upstream {
         name: "o".parse().unwrap(),
+        url: Some("http://o:1/a".parse().unwrap()),
+        weight: NonZeroU16::new(2),
         authority: Some("o:1".parse().unwrap()),
         connect_timeout: HumanDuration::secs(1),
         first_byte_timeout: Some(FirstByte::Fixed(HumanDuration::secs(2))),
@@ -161,6 +168,7 @@ pub(crate) fn full_upstream() -> Upstream {
         tls: Some(OriginTls {
             name: Some("o".parse().unwrap()),
             identity: Some("i".into()),
+            roots_pem: Some("p".to_owned()),
             client_scheme: Some(Scheme::Https),
             ..OriginTls::default()
         }),
@@ -188,10 +196,14 @@ pub(crate) fn full_site() -> Site {
         https: ClearText::Only,
         hsts: HumanDuration::secs(1),
         certificate: CertificateSource::Files,
+        origin: Some("unix:/o".parse().unwrap()),
         origins: vec!["o".parse().unwrap()],
         backup_origins: vec![],
         shielded: false,
         spread: true,
+        affinity_cookie: Some("a".to_owned()),
+        body_size: Some(ByteSize::mib(1)),
+        upstream: vec![full_upstream()],
         panic_threshold: Ratio::new(0.1),
         resilience: Some(true),
         total_timeout: Some(HumanDuration::secs(1)),
@@ -227,7 +239,11 @@ pub(crate) fn full_site() -> Site {
         max_control_lag: HumanDuration::millis(260),
         disk: Some(false),
         expose_surrogate_headers: true,
-        compression: Compression { codings: Some(vec![Coding::Zstd]), ..Compression::default() },
+        compression: Compression {
+            codings: Some(vec![Coding::Zstd]),
+            uncacheable: true,
+            ..Compression::default()
+        },
         query: full_query(),
         cache_status: false,
         cache_status_key: true,
@@ -244,11 +260,24 @@ pub(crate) fn full_when() -> When {
     let test = || {
         let some = Some("v".to_owned());
         let (equals, matches) = (some.clone(), some);
-        vec![FieldTest { name: "n".to_owned(), present: Some(true), equals, matches }]
+        vec![FieldTest {
+            name: "n".to_owned(),
+            present: Some(true),
+            equals,
+            matches,
+            one_of: Some(vec!["v".to_owned()]),
+            regex: Some("v+".parse().unwrap()),
+            ignore_case: true,
+        }]
     };
     let one = |text: &str| vec![text.to_owned()];
     When {
         path: vec!["/a*".parse().unwrap()],
+        path_regex: vec!["^/a".parse().unwrap()],
+        ignore_case: true,
+        cookie: one("c"),
+        network: vec!["10.0.0.0/8".parse().unwrap()].into(),
+        country: one("DE"),
         host: vec!["h".parse().unwrap()],
         method: one("GET"),
         header: test(),
@@ -263,6 +292,7 @@ pub(crate) fn full_rule() -> SiteRule {
     SiteRule {
         name: "r".parse().unwrap(),
         when: full_when(),
+        unless: Some(full_when()),
         bypass: Some(true),
         origin: Some("o".parse().unwrap()),
         query: Some(full_query()),
@@ -279,6 +309,16 @@ pub(crate) fn full_rule() -> SiteRule {
         set_cookie: Some(SetCookie::Strip),
         request_set: one("a: b").into(),
         request_remove: one("a"),
+        variables: Some(false),
+        cookies: Some(Cookies { keep: one("a"), remove: one("b") }),
+        body_size: Some(ByteSize::mib(1)),
+        respond: Some(Respond {
+            status: Some(200),
+            body: Some("b".to_owned()),
+            content_type: Some("a/b".to_owned()),
+        }),
+        redirects_file: Some("r".into()),
+        redirects: Some("/a,/b".parse().unwrap()),
         response_set: one("a: b"),
         response_remove: one("a"),
         redirect: Some(Redirect { to: "/".to_owned(), status: 308 }),
@@ -305,6 +345,7 @@ pub(crate) fn full_rule() -> SiteRule {
             realm: "r".to_owned(),
             users: [("u".to_owned(), "h".to_owned())].into(),
             htpasswd: "v:h".to_owned(),
+            htpasswd_file: Some("h".into()),
         }),
         signed: Some(Signed {
             is_blank: false,

@@ -1,5 +1,6 @@
 //! `[site.function]` with every key.
 
+use meridian_config::network_set::NetworkSet;
 use meridian_config::site_function::{Canary, Function, KeyUrl, OnError};
 use meridian_config::site_rule::When;
 use meridian_config::units::Ratio;
@@ -11,7 +12,13 @@ pub(crate) fn full(when: When) -> Function {
         code: Some(code()),
         file: Some("f".into()),
         on_error: OnError::Pass,
-        when: When { status: vec![], response_header: vec![], ..when },
+        when: When {
+            status: vec![],
+            response_header: vec![],
+            network: NetworkSet::default(),
+            country: vec![],
+            ..when
+        },
         env: [("A".to_owned(), "b".to_owned())].into(),
         secrets: [("B".to_owned(), "c".to_owned())].into(),
         sees_ranges: true,

@@ -27,8 +27,12 @@ pub(crate) static FILES: LazyLock<[File; 4]> = LazyLock::new(|| {
 });
 
 /// Fields of a shared struct that the checks reject in this place.
-pub(crate) const NOT_ALLOWED: [&str; 2] =
-    ["site.function.when.status", "site.function.when.response_header"];
+pub(crate) const NOT_ALLOWED: [&str; 4] = [
+    "site.function.when.network",
+    "site.function.when.country",
+    "site.function.when.status",
+    "site.function.when.response_header",
+];
 
 /// `[[site]]` in the file of an edge.
 pub(crate) fn find_site() -> &'static Key {
@@ -119,7 +123,11 @@ static SCALARS: &[Scalar] = &[
     string(&["String", "Destination", "Format", "By", "Rate", "CodeName"], "string"),
     string(&["Language", "Protocol", "PathPattern", "MediaPattern"], "string"),
     string(&["NodeName", "SiteName", "Region"], "name"),
-    string(&["Host"], "host"),
+    string(&["Host", "HostPattern"], "host"),
+    string(&["OriginNetwork", "RedirectTable"], "string"),
+    string(&["OriginUrl"], "URL"),
+    string(&["OriginRef"], "URL or name"),
+    string(&["RegexPattern"], "regular expression"),
     string(&["PathBuf"], "path"),
     string(&["HumanDuration"], "duration"),
     string(&["FirstByte"], "duration or `\"adaptive\"`"),

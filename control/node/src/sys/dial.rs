@@ -12,6 +12,7 @@ use tokio::net::TcpStream;
 use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout};
 
+use crate::sys::AddressCheck;
 use crate::sys::resolver::{MIN_INTERVAL, Resolver};
 
 /// Max addresses of one lookup that are tried.
@@ -24,6 +25,7 @@ pub(super) async fn dial(
     resolver: &Arc<Resolver>,
     address: &str,
     limit: Duration,
+    check: AddressCheck<'_>,
 ) -> io::Result<TcpStream> {
     let parts = address.rsplit_once(':').and_then(|(host, port)| Some((host, port.parse().ok()?)));
     let invalid = || io::Error::new(io::ErrorKind::InvalidInput, "the address is not host:port");
@@ -33,7 +35,7 @@ pub(super) async fn dial(
     // One more share is for the addresses of a new lookup.
     let shares = u32::try_from(cached.len() + 1).unwrap_or(u32::MAX);
     let delay = ATTEMPT_DELAY.min(limit / shares);
-    let mut race = Race { port, delay, attempts: JoinSet::new(), error: None };
+    let mut race = Race { port, delay, check, attempts: JoinSet::new(), error: None };
     if let Some(stream) = race.start_each(&cached).await {
         return Ok(stream);
     }
@@ -61,18 +63,23 @@ pub(super) async fn dial(
 }
 
 /// Connection attempts, which end when this is dropped.
-struct Race {
+struct Race<'c> {
+    check: AddressCheck<'c>,
     port: u16,
     delay: Duration,
     attempts: JoinSet<io::Result<TcpStream>>,
     error: Option<io::Error>,
 }
 
-impl Race {
+impl Race<'_> {
     /// Starts an attempt for each address: the next one after a failure or after the delay.
     async fn start_each(&mut self, addresses: &[SocketAddr]) -> Option<TcpStream> {
         for mut address in addresses.iter().copied() {
             address.set_port(self.port);
+            if let Err(error) = (self.check)(address) {
+                self.error.get_or_insert(error);
+                continue;
+            }
             self.attempts.spawn(TcpStream::connect(address));
             let delay = sleep(self.delay);
             tokio::select! {

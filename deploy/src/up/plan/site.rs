@@ -1,15 +1,23 @@
 //! The site in the configuration of every edge.
 
 use meridian_config::edge::Site as EdgeSite;
+use meridian_config::edge::site_file::SiteFile;
+use meridian_config::origin_url::OriginRef;
 use meridian_config::site_function::Function;
 use meridian_config::site_rule::SiteRule;
+use meridian_config::tls::CertificateSource;
 
 use crate::reachable::reachable;
-use crate::up::addresses::address;
+use crate::up::addresses::{address, node_name};
+use crate::up::options::Site;
 use crate::up::plan::{Planner, table};
+use crate::up::web_server::WebServer;
 
 impl Planner<'_> {
     pub(super) fn site(&self) -> EdgeSite {
+        if let Some(file) = &self.ground.site_file {
+            return self.adapt_site(file);
+        }
         EdgeSite {
             default: true,
             profile: self.options.profile,
@@ -18,6 +26,61 @@ impl Planner<'_> {
             function: self.function(),
             ..table("name = \"default\"\norigins = [\"origin-1\"]")
         }
+    }
+
+    /// The site of a file, with what `up URL` would add to it.
+    fn adapt_site(&self, file: &SiteFile) -> EdgeSite {
+        let (mut site, is_written) = (file.site.clone(), |key: &str| file.written.contains(key));
+        site.default = true; // visitors come by the local address
+        if !is_written("profile") {
+            site.profile = self.options.profile;
+        }
+        let flag = self.options.site_file.as_ref().and_then(|file| file.preserve_host);
+        if !is_written("preserve_host") && !is_written("default_host") {
+            site.preserve_host = flag.unwrap_or(site.preserve_host);
+            // One host in shared requests gives all local addresses one cache.
+            if site.preserve_host && site.hosts.is_empty() {
+                (site.preserve_host, site.default_host) =
+                    (false, Some(address(reachable(self.ground.site))));
+            }
+        }
+        if site.certificate == CertificateSource::Acme {
+            site.certificate = CertificateSource::Files; // no CA reaches this machine
+        }
+        site.function = self.function().or(site.function);
+        site.rule.extend(self.site_rules());
+        self.use_link(&mut site);
+        site
+    }
+
+    /// Replaces the URL of `origin-1` by that name, so that `meridian net` can cut and delay it.
+    fn use_link(&self, site: &mut EdgeSite) {
+        let Site::Server(server) = &self.options.site else { return };
+        let first = site.primary_origins().next().cloned();
+        let is_server = |url: &str| {
+            WebServer::parse(url).is_ok_and(|own| own.to_string() == server.to_string())
+        };
+        let Some(first) = first.filter(|first| is_server(first.as_str())) else { return };
+        let of_rules = site.rule.iter_mut().flat_map(|rule| &mut rule.origin);
+        for origin in site
+            .origin
+            .iter_mut()
+            .chain(&mut site.origins)
+            .chain(of_rules)
+            .filter(|origin| **origin == first)
+        {
+            *origin = OriginRef::Name(node_name("origin-1"));
+        }
+    }
+
+    /// What the cluster serves, for people.
+    pub(super) fn describe_content(&self) -> String {
+        let file = self
+            .options
+            .site_file
+            .as_ref()
+            .map(|file| format!("site file {}", file.path.display()));
+        file.unwrap_or_else(|| self.options.remembered().site)
     }
 
     /// A site for https may have browsers refuse clear text for months. Here that would mean every program at

@@ -19,12 +19,10 @@ impl Reader {
         limit: &mut SeriesLimit,
         encoder: &mut DescriptorEncoder<'_>,
     ) -> fmt::Result {
-        let settings = self.0.settings();
+        let upstreams = self.0.list_upstreams();
         // Shields come first: they are few, and serve all sites.
-        let shields = settings.upstreams.iter().filter(|upstream| upstream.is_shield);
-        limit.update_owners(
-            shields.chain(&settings.upstreams).map(|upstream| upstream.name.as_str()),
-        );
+        let shields = upstreams.iter().filter(|upstream| upstream.is_shield);
+        limit.update_owners(shields.chain(&upstreams).map(|upstream| upstream.name.as_str()));
         self.upstreams(limit, encoder)?;
         self.guards(limit, encoder)?;
         self.breakers(limit, encoder)
@@ -36,8 +34,8 @@ impl Reader {
         encoder: &mut DescriptorEncoder<'_>,
     ) -> fmt::Result {
         type Read = fn(&Upstream) -> u64;
-        let settings = self.0.settings();
-        let all = || settings.upstreams.iter();
+        let upstreams = self.0.list_upstreams();
+        let all = || upstreams.iter();
         let counters: [(&str, &str, Read); 3] = [
             (
                 "edge_upstream_requests",
@@ -136,8 +134,8 @@ impl Reader {
             let metric = encoder.encode_descriptor(name, help, None, MetricType::Counter)?;
             self.encode_counter(name, limit, metric, |upstream| read(&upstream.guard))?;
         }
-        let (now, settings) = (self.0.clock.mono(), self.0.settings());
-        let all = || settings.upstreams.iter();
+        let (now, upstreams) = (self.0.clock.mono(), self.0.list_upstreams());
+        let all = || upstreams.iter();
         let metric = encoder.encode_descriptor(
             "edge_upstream_up",
             "1 while an origin is healthy, else 0: it is used last",
@@ -169,8 +167,8 @@ impl Reader {
             None,
             MetricType::Gauge,
         )?;
-        let (now, settings) = (self.0.clock.mono(), self.0.settings());
-        let all = || settings.upstreams.iter();
+        let (now, upstreams) = (self.0.clock.mono(), self.0.list_upstreams());
+        let all = || upstreams.iter();
         let rows = all().flat_map(|upstream| {
             let phase = upstream.guard.breaker(now).phase;
             Phase::ALL.map(|state| {
@@ -229,8 +227,8 @@ impl Reader {
         metric: MetricEncoder<'_>,
         read: impl Fn(&Upstream) -> u64,
     ) -> fmt::Result {
-        let settings = self.0.settings();
-        let rows = settings.upstreams.iter().map(|upstream| (label(upstream), read(upstream)));
+        let upstreams = self.0.list_upstreams();
+        let rows = upstreams.iter().map(|upstream| (label(upstream), read(upstream)));
         limit.encode_counters(name, metric, rows)
     }
 }

@@ -23,10 +23,10 @@ use tracing::info;
 
 use crate::control_plane::function_updates;
 use crate::control_plane::selector_hosts::find_host;
-use crate::control_plane::site_building::sites;
+use crate::control_plane::site_building::Builder;
 use crate::control_plane::site_updates::{
-    KEY, REJECTED, Refusal, SiteBook, fail_closed, outdated, report_refusal, rewritten,
-    rules_of_keys,
+    KEY, REJECTED, Refusal, SiteBook, count_origins, fail_closed, outdated, report_refusal,
+    rewritten, rules_of_keys,
 };
 use crate::site::Sites;
 use crate::state::Edge;
@@ -55,6 +55,8 @@ pub(super) struct Draft<'d> {
     /// Running sites may use this code until the swap.
     removed_code: BTreeSet<CodeName>,
     accepted: u64,
+    /// The origins that the sites in `named` bring, once a change has needed that number.
+    origin_count: Option<usize>,
 }
 
 impl SiteBook {
@@ -95,6 +97,7 @@ impl SiteBook {
             outdated: BTreeSet::new(),
             removed_code: BTreeSet::new(),
             accepted: 0,
+            origin_count: None,
         };
         let result = edit(&mut draft);
         draft.commit();
@@ -150,7 +153,11 @@ impl Draft<'_> {
         if let Ok(site) = &site {
             let after = site.as_ref().or_else(|| self.file_sites.get(name).copied());
             let mut hosts = self.find_site(name).into_iter().chain(after).flat_map(list_hosts);
-            if hosts.any(|host| self.purged_hosts.contains(host)) {
+            let is_purged = |host: &str| match host.strip_prefix('*') {
+                Some(parent) => self.purged_hosts.iter().any(|purged| purged.ends_with(parent)),
+                None => self.purged_hosts.contains(host),
+            };
+            if hosts.any(is_purged) {
                 return ControlFlow::Break(());
             }
         }
@@ -175,6 +182,11 @@ impl Draft<'_> {
         if self.named.get(name) == site.as_ref() {
             return Ok(());
         }
+        let (removed, added) = (count_origins(self.named.get(name)), count_origins(&site));
+        if added > removed {
+            let all = *self.origin_count.get_or_insert_with(|| count_origins(self.named.values()));
+            self.book.check_origin_count(all + added - removed)?;
+        }
         let before = self.find_site(name);
         let after = site.as_ref().or_else(|| self.file_sites.get(name).copied());
         if let Some(after) = after {
@@ -192,6 +204,7 @@ impl Draft<'_> {
             None => self.named.remove(name),
         };
         self.replaced.entry(name.to_owned()).or_insert(old);
+        self.origin_count = self.origin_count.map(|all| all + added - removed);
         self.accepted += 1;
         Ok(())
     }
@@ -208,9 +221,9 @@ impl Draft<'_> {
         rivals.remove(site.name.as_str());
         let rivals = rivals.into_iter().filter_map(|name| self.find_site(name));
         let sites: Vec<SiteConfig> = rivals.chain([site]).cloned().collect();
-        let origins = sites.iter().flat_map(|site| site.origins.iter().chain(&site.backup_origins));
+        let origins = sites.iter().flat_map(SiteConfig::ordered_origins).map(|name| name.as_str());
         let shields = self.file.shield.iter().flat_map(|shield| &shield.nodes);
-        let names: BTreeSet<&str> = origins.chain(shields).map(|name| name.as_str()).collect();
+        let names: BTreeSet<&str> = origins.chain(shields.map(|name| name.as_str())).collect();
         let origins = names.into_iter().filter_map(|name| self.origins.get(name).copied());
         let mut config = self.book.stripped.lock();
         config.origin = origins.cloned().collect();
@@ -256,7 +269,17 @@ impl Draft<'_> {
             let is_same = |name: &str| held == was_held && !self.replaced.contains_key(name);
             let all = all.map(|site| (site, is_same(site.name.as_str())));
             let (upstreams, control) = (&settings.upstreams, book.control(held));
-            sites(self.file, all, upstreams, book.cores, control, Some(self.live), &book.shelf)
+            let (file, before, shelf) = (self.file, Some(self.live), &book.shelf);
+            Builder {
+                file,
+                upstreams,
+                cores: book.cores,
+                clock: &edge.clock,
+                control,
+                before,
+                shelf,
+            }
+            .build_sites(all)
         })?;
         self.outdated.iter().for_each(|name| edge.purges.purge_site(name));
         Ok(())

@@ -51,6 +51,7 @@ impl SiteBook {
         *self.stripped.lock() = strip_sites(file);
         let (capacity, pinned) = (next.cache.capacity.get(), next.pinned);
         edge.settings.store(Arc::new(next));
+        edge.cover_origins(&edge.sites.load());
         drop(named);
         if let Some((tls, files)) = certificates {
             tls.shown.show(files);

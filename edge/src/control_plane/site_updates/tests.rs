@@ -157,7 +157,13 @@ fn sites_of_the_control_plane_outlive_a_changed_file() {
     let book = SiteBook::open(&first, 1, &lag);
     let edge = build(&first, &book, 1, clock, lag).unwrap();
     let hosts = || -> Vec<String> {
-        edge.sites.load().all().iter().flat_map(|site| site.hosts.clone()).collect()
+        edge.sites
+            .load()
+            .all()
+            .iter()
+            .flat_map(|site| &site.config.hosts)
+            .map(ToString::to_string)
+            .collect()
     };
     let upstream = || Arc::clone(&edge.settings().upstreams[0]);
     let before = upstream();

@@ -1,9 +1,13 @@
 //! Tests which rules match, their effects, and the cache keys.
 
+use std::time::Duration;
+
 use http::Method;
 use meridian_edge_rules::policy::Policy;
 
 use super::*;
+use crate::http::unkeyed_input::Replaced;
+use crate::site::visitor::Visitor;
 
 fn rules(text: &str) -> SiteRules {
     #[derive(serde::Deserialize)]
@@ -11,8 +15,8 @@ fn rules(text: &str) -> SiteRules {
         rule: Vec<SiteRule>,
     }
     let file: File = toml::from_str(text).unwrap();
-    let origins = ["a", "b"].map(|name| name.parse().unwrap());
-    SiteRules::new(&file.rule, &origins, str::to_owned)
+    let origins: [OriginRef; 2] = ["a", "b"].map(|name| name.parse().unwrap());
+    SiteRules::new(&file.rule, &origins.each_ref(), str::to_owned)
 }
 
 fn fields(fields: &[(&'static str, &str)]) -> HeaderMap {
@@ -25,7 +29,14 @@ fn fields(fields: &[(&'static str, &str)]) -> HeaderMap {
 
 fn matched(rules: &SiteRules, path: &str, headers: &HeaderMap) -> Matched {
     let method = &Method::GET;
-    rules.matched(&Seen { method, host: Some("h"), path, query: None, headers })
+    rules.matched(&Seen {
+        method,
+        host: Some("h"),
+        path,
+        query: None,
+        headers,
+        visitor: &Visitor::UNKNOWN,
+    })
 }
 
 fn key(rules: &SiteRules, path: &str, headers: &HeaderMap) -> String {
@@ -173,13 +184,15 @@ fn what_comes_before_the_cache_does_not_change_what_is_stored() {
 /// The rules that count for each reading of a request, as their indices, and those that may cancel others.
 fn guards(method: &Method, path: &str, headers: &HeaderMap) -> (Vec<Vec<usize>>, Vec<usize>) {
     let rules = rules(
-        "[[rule]]\nname = 'all'\n\
+        &"[[rule]]\nname = 'all'\n\
          [[rule]]\nname = 'staff'\nwhen = { path = ['/staff/*'] }\n\
          [[rule]]\nname = 'changes'\nwhen = { method = ['POST'] }\n\
          [[rule]]\nname = 'reads'\nwhen = { path = ['/staff/*'], method = ['GET'] }\n\
-         [[rule]]\nname = 'host'\nwhen = { host = ['a'] }",
+         [[rule]]\nname = 'host'\nwhen = { host = ['a'] }"
+            .replace("[[rule]]", "[[rule]]\nnetworks = {}"),
     );
-    let seen = Seen { method, host: Some("h"), path, query: None, headers };
+    let seen =
+        Seen { method, host: Some("h"), path, query: None, headers, visitor: &Visitor::UNKNOWN };
     let guards = rules.guards(&seen, rules.matched(&seen), Replaced::by(headers));
     let places = |matched: Matched| (0..5).filter(|place| matched.has(*place)).collect::<Vec<_>>();
     let mut readings: Vec<_> = guards.readings().map(places).collect();

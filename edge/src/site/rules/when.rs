@@ -1,16 +1,30 @@
 //! The conditions of a rule, compiled once: matching a request neither parses patterns nor
 //! allocates.
 
+use std::borrow::Cow;
+
 use http::header::HeaderName;
 use http::{HeaderMap, Method, StatusCode};
+use meridian_config::host_pattern::HostPattern;
+use meridian_config::network_set::NetworkSet;
 use meridian_config::pattern::PathPattern;
+use meridian_config::regex_pattern::RegexPattern;
 use meridian_config::site_rule::condition::Condition;
 use meridian_config::site_rule::{FieldTest, When as WhenConfig, status_range};
 use meridian_edge_access::aliases;
-use meridian_edge_access::readings::{Readings, plain};
-use percent_encoding::percent_decode;
+use meridian_edge_access::countries::Country;
+use meridian_edge_access::readings::Readings;
+use percent_encoding::{AsciiSet, CONTROLS, percent_decode, percent_encode};
+use regex::bytes::Regex;
 
+use crate::http::cookies::list_cookies;
 use crate::http::unkeyed_input::Replaced;
+use crate::site::rules::glob::Glob;
+use crate::site::rules::index::Anchor;
+use crate::site::visitor::Visitor;
+
+/// What a regular expression has to spell as an escape, apart from bytes beyond ASCII.
+const ESCAPED: &AsciiSet = &CONTROLS.add(b' ');
 
 /// The parts of a request that conditions use.
 #[derive(Debug, Clone, Copy)]
@@ -22,6 +36,7 @@ pub(crate) struct Seen<'a> {
     pub(crate) path: &'a str,
     pub(crate) query: Option<&'a str>,
     pub(crate) headers: &'a HeaderMap,
+    pub(crate) visitor: &'a Visitor,
 }
 
 /// The conditions of one rule. All must hold; for a list, one entry is enough.
@@ -33,21 +48,35 @@ pub(crate) struct When {
     response: Vec<ResponseMatcher>,
 }
 
-#[derive(Debug, Clone)]
+/// Has either patterns or regular expressions.
+#[derive(Debug, Clone, Default)]
 struct PathMatcher {
     /// For the path as in the cache key.
     spelled: Box<[Glob]>,
-    /// For what origins may read ([`plain`]).
+    /// For what origins may read ([`Readings`]).
     readings: Box<[Glob]>,
     /// See [`aliases::short_forms`].
     short_forms: Box<[Glob]>,
     /// See [`aliases::directory`].
     directories: Box<[Glob]>,
+    regexes: Box<[PathRegex]>,
+}
+
+#[derive(Debug, Clone)]
+struct PathRegex {
+    spelled: Regex,
+    /// For readings, which are in lower case.
+    any_case: Regex,
+    prefix: Box<[u8]>,
 }
 
 #[derive(Debug, Clone)]
 enum RequestMatcher {
-    Host(Box<[Box<str>]>),
+    Host(Box<[HostPattern]>),
+    /// Patterns for the name, and for the value if that matters.
+    Cookie(Box<[(Glob, Option<Glob>)]>),
+    Network(NetworkSet),
+    Country(Box<[Country]>),
     Method(Box<[Method]>),
     Header(Box<[(HeaderName, Test)]>),
     Query(Box<[(Box<str>, Test)]>),
@@ -69,13 +98,30 @@ impl When {
             };
             tests.iter().filter_map(one).collect()
         };
-        let mut when = Self::default();
+        let (mut when, ignore_case) = (Self::default(), config.ignore_case);
         for condition in config.conditions() {
             match condition {
-                Condition::Path(patterns) => when.path = Some(PathMatcher::new(patterns, &spelled)),
-                Condition::Host(hosts) => {
-                    let hosts = hosts.iter().map(|host| Box::from(host.as_str()));
-                    when.request.push(RequestMatcher::Host(hosts.collect()));
+                Condition::Path(patterns) => {
+                    when.path = Some(PathMatcher::new(patterns, ignore_case, &spelled))
+                }
+                Condition::PathRegex(regexes) => {
+                    when.path = Some(PathMatcher::of_regexes(regexes, ignore_case))
+                }
+                Condition::Host(hosts) => when.request.push(RequestMatcher::Host(hosts.into())),
+                Condition::Cookie(cookies) => {
+                    let glob = |pattern| Glob::new(pattern, ignore_case);
+                    let cookies = cookies.iter().map(|cookie| match cookie.split_once('=') {
+                        Some((name, value)) => (glob(name), Some(glob(value))),
+                        None => (glob(cookie), None),
+                    });
+                    when.request.push(RequestMatcher::Cookie(cookies.collect()));
+                }
+                Condition::Network(networks) => {
+                    when.request.push(RequestMatcher::Network(networks.clone()))
+                }
+                Condition::Country(codes) => {
+                    let countries = codes.iter().filter_map(|code| Country::of(code));
+                    when.request.push(RequestMatcher::Country(countries.collect()));
                 }
                 Condition::Method(names) => {
                     let methods = names.iter().filter_map(|name| name.parse().ok());
@@ -110,7 +156,7 @@ impl When {
 
     /// Whether the request matches as it is spelled.
     pub(crate) fn matches_request(&self, seen: &Seen<'_>) -> bool {
-        self.path.as_ref().is_none_or(|path| any_matches(&path.spelled, seen.path.as_bytes()))
+        self.path.as_ref().is_none_or(|path| path.matches_spelled(seen.path.as_bytes()))
             && self.request.iter().all(|matcher| matcher.matches(seen))
     }
 
@@ -124,7 +170,11 @@ impl When {
                     replaced.method
                         || *seen.method == Method::HEAD && methods.contains(&Method::GET)
                 }
-                RequestMatcher::Header(_) | RequestMatcher::Query(_) => false,
+                RequestMatcher::Header(_)
+                | RequestMatcher::Query(_)
+                | RequestMatcher::Cookie(_)
+                | RequestMatcher::Network(_)
+                | RequestMatcher::Country(_) => false,
             };
             is_possible || matcher.matches(seen)
         })
@@ -143,24 +193,81 @@ impl When {
             && (self.path.is_none() || replaced.path || is_path())
     }
 
+    /// Whether every origin treats the request as one that matches, if it reads the path as `reading`. `None`: it may
+    /// read any path.
+    pub(super) fn must_match(
+        &self,
+        seen: &Seen<'_>,
+        replaced: Replaced,
+        reading: Option<&[u8]>,
+    ) -> bool {
+        let is_certain = |matcher: &RequestMatcher| match matcher {
+            RequestMatcher::Host(_) => !replaced.host,
+            RequestMatcher::Method(methods) => {
+                !replaced.method && (*seen.method != Method::HEAD || methods.contains(&Method::GET))
+            }
+            RequestMatcher::Header(_)
+            | RequestMatcher::Query(_)
+            | RequestMatcher::Cookie(_)
+            | RequestMatcher::Network(_)
+            | RequestMatcher::Country(_) => true,
+        };
+        // `/a.php/b.css` runs the script.
+        let is_path = |path| {
+            self.matches_reading(path)
+                && aliases::find_script(path).is_none_or(|script| self.matches_reading(script))
+        };
+        self.matches_request(seen)
+            && self.request.iter().all(is_certain)
+            && (self.path.is_none() || reading.is_some_and(is_path))
+    }
+
+    /// For the index of requests as they are spelled.
+    pub(super) fn list_anchors(&self) -> Vec<Anchor<'_>> {
+        let of_path = self.path.as_ref().map(|path| path.list_anchors(path.spelled.iter()));
+        let of_hosts = self.request.iter().find_map(|matcher| {
+            let RequestMatcher::Host(hosts) = matcher else { return None };
+            let names = hosts.iter().map(|host| host.as_str().trim_start_matches('*'));
+            Some(names.map(|name| Anchor::HostEnd(name.as_bytes())).collect())
+        });
+        of_path.filter(|anchors| !anchors.is_empty()).or(of_hosts).unwrap_or_default()
+    }
+
+    /// For the index of readings and their aliases. A header may replace the host, so that is no anchor.
+    pub(super) fn list_reading_anchors(&self) -> Vec<Anchor<'_>> {
+        let Some(path) = &self.path else { return Vec::new() };
+        path.list_anchors(path.readings.iter().chain(&path.short_forms).chain(&path.directories))
+    }
+
     /// Whether one of the [`Readings`] of a path matches.
     pub(crate) fn matches_reading(&self, reading: &[u8]) -> bool {
-        self.path.as_ref().is_none_or(|path| any_matches(&path.readings, reading))
+        self.path
+            .as_ref()
+            .is_none_or(|path| any_matches(&path.readings, reading) || path.matches_regex(reading))
     }
 
     /// Whether frameworks route a reading to the handler of a path that matches: see [`aliases`].
     pub(crate) fn matches_alias(&self, reading: &[u8]) -> bool {
-        let Some(PathMatcher { readings, short_forms, directories, .. }) = &self.path else {
+        let Some(matcher @ PathMatcher { readings, short_forms, directories, .. }) = &self.path
+        else {
             return false;
         };
-        let is_handler = |path| any_matches(readings, path) || any_matches(short_forms, path);
+        let is_handler = |path| {
+            // A regular expression has no short forms, so the path gets its slash back.
+            let has_regex = !matcher.regexes.is_empty();
+            any_matches(readings, path)
+                || any_matches(short_forms, path)
+                || has_regex
+                    && (matcher.matches_regex(path)
+                        || matcher.matches_regex(&[path, b"/"].concat()))
+        };
         aliases::handler_paths(reading).any(is_handler)
             || aliases::routes(reading).any(|route| any_matches(directories, route))
     }
 
     /// Whether it has no path condition, or names `path` without a star.
     pub(crate) fn is_exact_for(&self, path: &str) -> bool {
-        let is_exact = |glob: &Glob| glob.rest.is_none() && *glob.first == *path.as_bytes();
+        let is_exact = |glob: &Glob| !glob.has_star() && glob.matches(path.as_bytes());
         self.path.as_ref().is_none_or(|matcher| matcher.spelled.iter().any(is_exact))
     }
 
@@ -175,16 +282,52 @@ impl When {
 }
 
 impl PathMatcher {
-    fn new(patterns: &[PathPattern], spelled: impl Fn(&str) -> String) -> Self {
+    fn new(patterns: &[PathPattern], ignore_case: bool, spelled: impl Fn(&str) -> String) -> Self {
         let lower: Vec<String> =
             patterns.iter().map(|path| path.as_str().to_ascii_lowercase()).collect();
         let lower = || lower.iter().map(String::as_str);
         Self {
-            spelled: patterns.iter().map(|path| Glob::new(&spelled(path.as_str()))).collect(),
+            spelled: patterns
+                .iter()
+                .map(|path| Glob::new(&spelled(path.as_str()), ignore_case))
+                .collect(),
             readings: lower().map(Glob::plain).collect(),
             short_forms: lower().flat_map(aliases::short_forms).map(Glob::plain).collect(),
             directories: lower().filter_map(aliases::directory).map(Glob::plain).collect(),
+            regexes: Box::default(),
         }
+    }
+
+    fn of_regexes(regexes: &[RegexPattern], ignore_case: bool) -> Self {
+        let compile = |regex: &RegexPattern| PathRegex {
+            spelled: regex.compile(ignore_case),
+            any_case: regex.compile(true),
+            // Aliases have no slash at their end.
+            prefix: regex.literal_prefix().trim_end_matches('/').as_bytes().into(),
+        };
+        Self { regexes: regexes.iter().map(compile).collect(), ..Self::default() }
+    }
+
+    fn matches_spelled(&self, path: &[u8]) -> bool {
+        any_matches(&self.spelled, path)
+            || self.regexes.iter().any(|regex| regex.spelled.is_match(path))
+    }
+
+    fn matches_regex(&self, reading: &[u8]) -> bool {
+        self.regexes.iter().any(|regex| {
+            let escaped = Cow::from(percent_encode(reading, ESCAPED));
+            regex.any_case.is_match(reading)
+                || escaped.len() > reading.len() && regex.any_case.is_match(escaped.as_bytes())
+        })
+    }
+
+    /// One for each of `globs` and of its regular expressions; none if any of them has no anchor.
+    fn list_anchors<'s>(&'s self, globs: impl Iterator<Item = &'s Glob>) -> Vec<Anchor<'s>> {
+        let of_regexes = self
+            .regexes
+            .iter()
+            .map(|regex| (regex.prefix.len() > 1).then_some(Anchor::PathStart(&regex.prefix)));
+        globs.map(Glob::find_anchor).chain(of_regexes).collect::<Option<_>>().unwrap_or_default()
     }
 }
 
@@ -193,7 +336,19 @@ impl RequestMatcher {
         match self {
             Self::Host(hosts) => {
                 let host = seen.host.unwrap_or_default().trim_end_matches('.');
-                hosts.iter().any(|known| known.eq_ignore_ascii_case(host))
+                hosts.iter().any(|known| known.matches(host))
+            }
+            Self::Cookie(patterns) => list_cookies(seen.headers).any(|cookie| {
+                let has_value = |glob: &Glob| glob.matches(cookie.value.unwrap_or_default());
+                patterns.iter().any(|(name, value)| {
+                    name.matches(cookie.name) && value.as_ref().is_none_or(has_value)
+                })
+            }),
+            Self::Network(networks) => {
+                seen.visitor.address.is_some_and(|one| networks.contains(one))
+            }
+            Self::Country(countries) => {
+                seen.visitor.country.is_some_and(|one| countries.contains(&one))
             }
             Self::Method(methods) => methods.contains(seen.method),
             Self::Header(tests) => all_pass(tests, seen.headers),
@@ -212,106 +367,56 @@ fn all_pass(tests: &[(HeaderName, Test)], headers: &HeaderMap) -> bool {
     tests.iter().all(|(name, test)| test.of_field(name, headers))
 }
 
-/// The condition for one field or parameter.
+/// The condition for one header or parameter.
 #[derive(Debug, Clone)]
 enum Test {
     Present,
     Absent,
-    Equals(Box<[u8]>),
-    Matches(Glob),
+    OneOf(Box<[Glob]>),
+    Regex(Regex),
 }
 
 impl Test {
     fn new(config: &FieldTest) -> Self {
-        match (&config.equals, &config.matches) {
-            (Some(text), _) => Self::Equals(text.as_bytes().into()),
-            (None, Some(pattern)) => Self::Matches(Glob::new(pattern)),
-            (None, None) if config.present == Some(false) => Self::Absent,
-            (None, None) => Self::Present,
+        let FieldTest { name: _, present, equals, one_of, matches, regex, ignore_case } = config;
+        let exact = equals
+            .iter()
+            .chain(one_of.iter().flatten())
+            .map(|text| Glob::exact(text, *ignore_case));
+        let globs: Box<[Glob]> =
+            exact.chain(matches.iter().map(|pattern| Glob::new(pattern, *ignore_case))).collect();
+        match regex {
+            Some(regex) => Self::Regex(regex.compile(*ignore_case)),
+            None if !globs.is_empty() => Self::OneOf(globs),
+            None if *present == Some(false) => Self::Absent,
+            None => Self::Present,
+        }
+    }
+
+    fn passes(&self, mut values: impl Iterator<Item = impl AsRef<[u8]>>) -> bool {
+        match self {
+            Self::Present => values.next().is_some(),
+            Self::Absent => values.next().is_none(),
+            Self::OneOf(globs) => values.any(|value| any_matches(globs, value.as_ref())),
+            Self::Regex(regex) => values.any(|value| regex.is_match(value.as_ref())),
         }
     }
 
     fn of_field(&self, name: &HeaderName, fields: &HeaderMap) -> bool {
-        let mut lines = fields.get_all(name).iter();
-        match self {
-            Self::Present => lines.next().is_some(),
-            Self::Absent => lines.next().is_none(),
-            Self::Equals(text) => lines.any(|line| line.as_bytes() == &**text),
-            Self::Matches(glob) => lines.any(|line| glob.matches(line.as_bytes())),
-        }
+        self.passes(fields.get_all(name).iter())
     }
 
     /// Names and values are compared percent-decoded, as the origin reads them.
     fn of_parameter(&self, name: &str, query: Option<&str>) -> bool {
         let pairs = query.into_iter().flat_map(|query| query.split('&'));
-        let mut values = pairs.filter_map(|pair| {
+        self.passes(pairs.filter_map(|pair| {
             let (key, value) = pair.split_once('=').unwrap_or((pair, ""));
-            percent_decode(key.as_bytes()).eq(name.bytes()).then_some(value.as_bytes())
-        });
-        match self {
-            Self::Present => values.next().is_some(),
-            Self::Absent => values.next().is_none(),
-            Self::Equals(text) => {
-                values.any(|value| percent_decode(value).eq(text.iter().copied()))
-            }
             // A value without percent-encoding is borrowed.
-            Self::Matches(glob) => {
-                values.any(|value| glob.matches(&std::borrow::Cow::from(percent_decode(value))))
-            }
-        }
+            percent_decode(key.as_bytes())
+                .eq(name.bytes())
+                .then(|| Cow::from(percent_decode(value.as_bytes())))
+        }))
     }
-}
-
-/// A pattern in which `*` matches any sequence of bytes.
-#[derive(Debug, Clone)]
-struct Glob {
-    first: Box<[u8]>,
-    /// `None`: the pattern has no star.
-    rest: Option<Rest>,
-}
-
-/// The parts after the first star.
-#[derive(Debug, Clone)]
-struct Rest {
-    /// Between stars, in this order.
-    middle: Box<[Box<[u8]>]>,
-    /// At the end.
-    last: Box<[u8]>,
-}
-
-impl Glob {
-    fn new(pattern: &str) -> Self {
-        Self::of(pattern.split('*').map(|piece| piece.as_bytes().into()).collect())
-    }
-
-    /// For readings of a path.
-    fn plain(pattern: &str) -> Self {
-        Self::of(pattern.split('*').map(|piece| plain(piece).into()).collect())
-    }
-
-    fn of(mut pieces: Vec<Box<[u8]>>) -> Self {
-        let first = pieces.remove(0); // a split returns at least one piece
-        let rest = pieces.pop().map(|last| Rest { middle: pieces.into(), last });
-        Self { first, rest }
-    }
-
-    /// Whether the whole `text` matches. Takes time proportional to its length times the pieces.
-    fn matches(&self, text: &[u8]) -> bool {
-        let Some(mut left) = text.strip_prefix(&*self.first) else { return false };
-        let Some(Rest { middle, last }) = &self.rest else { return left.is_empty() };
-        for piece in middle {
-            let Some(at) = position(left, piece) else { return false };
-            left = left.get(at + piece.len()..).unwrap_or_default();
-        }
-        left.ends_with(last)
-    }
-}
-
-fn position(text: &[u8], piece: &[u8]) -> Option<usize> {
-    if piece.is_empty() {
-        return Some(0);
-    }
-    text.windows(piece.len()).position(|window| window == piece)
 }
 
 #[cfg(test)]
@@ -332,7 +437,14 @@ mod tests {
             None => (target, None),
         };
         let host = Some("Shop.example.");
-        let seen = Seen { method: &Method::GET, host, path, query, headers: &headers };
+        let seen = Seen {
+            method: &Method::GET,
+            host,
+            path,
+            query,
+            headers: &headers,
+            visitor: &Visitor::UNKNOWN,
+        };
         when(text).matches_request(&seen)
     }
 
@@ -380,7 +492,14 @@ mod tests {
                 .map(|(name, value)| (HeaderName::from_static(name), value.parse().unwrap()));
             let headers: HeaderMap = fields.collect();
             let method = method.parse().unwrap();
-            let seen = Seen { method: &method, host: None, path, query: None, headers: &headers };
+            let seen = Seen {
+                method: &method,
+                host: None,
+                path,
+                query: None,
+                headers: &headers,
+                visitor: &Visitor::UNKNOWN,
+            };
             let taken = when.may_match(&seen, Replaced::by(&headers));
             assert_eq!([when.matches_request(&seen), taken], want, "{method} {path} {headers:?}");
         }
@@ -434,7 +553,7 @@ mod tests {
         ) {
             let (pattern, text) = (pieces.join("*"), pieces.join(&fill));
             proptest::prop_assert!(
-                Glob::new(&pattern).matches(text.as_bytes()) == (pieces.len() > 1 || text == pattern)
+                Glob::new(&pattern, false).matches(text.as_bytes()) == (pieces.len() > 1 || text == pattern)
             );
         }
 
@@ -444,7 +563,7 @@ mod tests {
         ) {
             let parsed: PathPattern = pattern.parse().unwrap();
             proptest::prop_assert_eq!(
-                Glob::new(&pattern).matches(text.as_bytes()), parsed.matches(&text)
+                Glob::new(&pattern, false).matches(text.as_bytes()), parsed.matches(&text)
             );
         }
     }

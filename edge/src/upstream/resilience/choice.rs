@@ -2,7 +2,8 @@
 //!
 //! Healthy origins come before unhealthy ones, and a site's own before its backups. Among equals,
 //! the configured order applies, or the better of two random ones: that is almost as good as the
-//! best of all, but does not send all requests to the same origin (power of two choices).
+//! best of all, but does not send all requests to the same origin (power of two choices). Origins with
+//! different weights are chosen by weight alone.
 //!
 //! # Invariants
 //! - The order contains each origin exactly once, even unhealthy ones.
@@ -16,6 +17,8 @@ use std::time::Duration;
 pub(crate) struct Candidate {
     pub(crate) is_up: bool,
     pub(crate) is_backup: bool,
+    /// Its share of the requests.
+    pub(crate) weight: u16,
     /// Requests in flight and waiting.
     pub(crate) load: u32,
     /// Its typical latency, if known.
@@ -45,12 +48,32 @@ pub(crate) fn order(candidates: &[Candidate], rule: Rule, chances: [f64; 2]) -> 
     if rule.spreads {
         let best = order.first().map(class);
         let equals = order.iter().take_while(|index| Some(class(index)) == best).count();
-        if let Some(chosen) = better_of_two(&order, equals, candidates, chances) {
+        let weights = order
+            .iter()
+            .take(equals)
+            .filter_map(|index| candidates.get(*index))
+            .map(|one| one.weight);
+        let chosen = pick_by_weight(weights, chances[0]);
+        if let Some(chosen) = chosen.or_else(|| better_of_two(&order, equals, candidates, chances))
+        {
             let chosen = order.remove(chosen);
             order.insert(0, chosen);
         }
     }
     order
+}
+
+/// A position, as likely as its share of the `weights`. `None`: they are all the same.
+fn pick_by_weight(weights: impl Iterator<Item = u16> + Clone, chance: f64) -> Option<usize> {
+    if weights.clone().min() == weights.clone().max() {
+        return None;
+    }
+    let point = pick(weights.clone().map(usize::from).sum(), chance)?;
+    let mut sum = 0;
+    weights.map(usize::from).position(|weight| {
+        sum += weight;
+        point < sum
+    })
 }
 
 /// The position in `order` of the better of two random ones among its first `equals`.
@@ -107,6 +130,7 @@ mod tests {
             part.map(|number| number.parse().unwrap())
         };
         Candidate {
+            weight: number("weight=").map_or(1, |weight| u16::try_from(weight).unwrap()),
             is_up: !text.contains("down"),
             is_backup: text.contains("backup"),
             load: number("load=").unwrap_or(0),
@@ -142,14 +166,14 @@ mod tests {
     proptest! {
         #[test]
         fn contains_each_origin_once(
-            candidates in proptest::collection::vec((any::<bool>(), any::<bool>(), 0_u32..9), 0..9),
+            candidates in proptest::collection::vec((any::<bool>(), any::<bool>(), 0_u32..9, 1_u16..3), 0..9),
             spreads: bool,
             panic_threshold in 0.0_f64..1.0,
             chances in [0.0_f64..1.0, 0.0_f64..1.0],
         ) {
             let candidates: Vec<_> = candidates
                 .into_iter()
-                .map(|(is_up, is_backup, load)| Candidate { is_up, is_backup, load, latency: None })
+                .map(|(is_up, is_backup, load, weight)| Candidate { is_up, is_backup, load, weight, latency: None })
                 .collect();
             let rule = Rule { spreads, panic_threshold };
             let mut order = order(&candidates, rule, chances);

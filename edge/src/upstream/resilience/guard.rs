@@ -108,6 +108,7 @@ impl Guard {
     ///
     /// Goes on with the counters of `known`, and with the state that an operator has forced there.
     pub(crate) fn new(
+        name: &str,
         config: &Config,
         liveness: Option<Liveness>,
         now: Instant,
@@ -138,7 +139,7 @@ impl Guard {
             breakers.force(forced, now);
         }
         Arc::new(Self {
-            name: config.name.to_string(),
+            name: name.to_owned(),
             retry: Retry {
                 enabled: retry.enabled,
                 retries: retry.retries,

@@ -105,9 +105,27 @@ impl Rig {
     /// The address that accepted, without its port.
     async fn connect(&self) -> io::Result<SocketAddr> {
         let address = format!("origin:{}", self.port);
-        let stream = tokio::time::timeout(LIMIT, dial(&self.resolver, &address, LIMIT)).await;
+        let stream =
+            tokio::time::timeout(LIMIT, dial(&self.resolver, &address, LIMIT, &|_| Ok(()))).await;
         Ok(SocketAddr::new(stream.unwrap()?.peer_addr()?.ip(), 0))
     }
+}
+
+#[tokio::test]
+async fn checks_each_address_that_a_name_resolves_to() {
+    let rig = Rig::new(&[1, 2]);
+    let address = format!("origin:{}", rig.port);
+    let only_second = |address: SocketAddr| {
+        if address.ip() == v4(2).ip() { Ok(()) } else { Err(ErrorKind::PermissionDenied.into()) }
+    };
+    let stream = dial(&rig.resolver, &address, LIMIT, &only_second).await.unwrap();
+    assert_eq!(stream.peer_addr().unwrap().ip(), v4(2).ip());
+    // The name now points elsewhere.
+    rig.answer(&[1]);
+    rig.advance(MAX_AGE);
+    rig.settle().await;
+    let error = dial(&rig.resolver, &address, LIMIT, &only_second).await.unwrap_err();
+    assert_eq!(error.kind(), ErrorKind::PermissionDenied);
 }
 
 #[tokio::test]
@@ -162,7 +180,8 @@ async fn a_slow_first_lookup_is_a_dns_error_and_continues() {
     let rig = Rig::new(&[]);
     rig.script(None);
     let address = format!("origin:{}", rig.port);
-    let error = dial(&rig.resolver, &address, Duration::from_millis(10)).await.unwrap_err();
+    let error =
+        dial(&rig.resolver, &address, Duration::from_millis(10), &|_| Ok(())).await.unwrap_err();
     assert_eq!(error.to_string(), "DNS lookup of origin failed: no answer within 9.0ms");
     rig.answer(&[1]);
     assert_eq!((rig.connect().await.unwrap(), rig.queries()), (v4(1), 1));

@@ -1,0 +1,90 @@
+//! The hosts of sites and rules: a name, or `*.shop.example` for all names below one.
+
+use std::fmt;
+use std::str::FromStr;
+
+use crate::units::{Host, serde_as_text};
+
+/// A [`Host`], which may have `*.` in front.
+#[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]
+pub struct HostPattern(String);
+
+impl HostPattern {
+    /// In lower case and ASCII.
+    pub fn as_str(&self) -> &str {
+        &self.0
+    }
+
+    /// Whether it has a star.
+    pub fn is_wildcard(&self) -> bool {
+        self.0.starts_with('*')
+    }
+
+    /// Whether it matches `host`, which has no port and no trailing dot.
+    pub fn matches(&self, host: &str) -> bool {
+        match self.0.strip_prefix('*') {
+            Some(parent) => list_parents(host).any(|own| own.eq_ignore_ascii_case(parent)),
+            None => self.0.eq_ignore_ascii_case(host),
+        }
+    }
+}
+
+/// `.b.c` and `.c` for `a.b.c`: what follows the star of the wildcards that match, the most specific first.
+pub fn list_parents(host: &str) -> impl Iterator<Item = &str> {
+    host.match_indices('.').filter(|(at, _)| *at > 0).filter_map(|(at, _)| host.get(at..))
+}
+
+impl FromStr for HostPattern {
+    type Err = String;
+
+    fn from_str(text: &str) -> Result<Self, String> {
+        let (star, name) = text.strip_prefix("*.").map_or(("", text), |name| ("*.", name));
+        if name.contains(['*', '~']) {
+            let rule = "may have a star only as its first label, such as \"*.shop.example\"; \
+                        default = true serves all hosts";
+            return Err(rule.to_owned());
+        }
+        Ok(Self(format!("{star}{}", name.parse::<Host>()?)))
+    }
+}
+
+impl fmt::Display for HostPattern {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(&self.0)
+    }
+}
+
+/// Like that of a [`Host`], because edges keep a hash of this text: see [`crate::site_rule::SiteRule`].
+impl fmt::Debug for HostPattern {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_tuple("Host").field(&self.0).finish()
+    }
+}
+
+serde_as_text! {
+    HostPattern: "a host name such as \"shop.example\" or \"*.shop.example\"",
+}
+
+#[cfg(test)]
+mod tests {
+    use super::HostPattern;
+
+    #[test]
+    fn a_wildcard_matches_only_names_below_it() {
+        let rows = [
+            ("*.shop.example", "a.shop.example", true),
+            ("*.shop.example", "A.b.SHOP.example", true),
+            ("*.shop.example", "shop.example", false),
+            ("*.shop.example", ".shop.example", false),
+            ("*.shop.example", "ashop.example", false),
+            ("*.Bücher.example", "a.xn--bcher-kva.example", true),
+            ("shop.example", "a.shop.example", false),
+        ];
+        for (pattern, host, want) in rows {
+            assert_eq!(pattern.parse::<HostPattern>().unwrap().matches(host), want, "{host}");
+        }
+        for wrong in ["*", "*.", "a.*.example", "*shop.example", "~^www"] {
+            assert!(wrong.parse::<HostPattern>().is_err(), "{wrong}");
+        }
+    }
+}

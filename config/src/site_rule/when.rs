@@ -1,0 +1,261 @@
+//! `when` and `unless` of a rule, and their checks.
+
+use std::fmt;
+
+use serde::{Deserialize, Serialize};
+
+use crate::countries::country;
+use crate::host_pattern::HostPattern;
+use crate::limits::is_token;
+use crate::network_set::NetworkSet;
+use crate::pattern::PathPattern;
+use crate::regex_pattern::RegexPattern;
+use crate::site_rule::condition::Condition;
+use crate::site_rule::{habits, status_range};
+use crate::violation::{KeyPath, Violation};
+
+/// Max entries of a list in a rule: a request may be compared with all of them.
+pub(super) const MAX_ENTRIES: usize = 64;
+
+/// The conditions of the rule. All must match, and by default there are none. Of a list, one
+/// matching entry is enough, unless its description says otherwise. Each list except `network` may
+/// have 64 entries.
+#[derive(Clone, PartialEq, Default, Deserialize, Serialize)]
+#[serde(default)]
+pub struct When {
+    /// Patterns for the path. `*` matches any characters, including `/`. The path is normalized as
+    /// in the cache key, so `%41` is `A`.
+    /// Example: `["/img/*", "*.png"]`
+    pub path: Vec<PathPattern>,
+    /// Regular expressions for the URL-encoded path, in place of `path`. They match anywhere in it
+    /// unless they have `^` or `$`. Their groups are `$1` to `$9` in `redirect` and `rewrite`.
+    /// Example: `["^/blog/([0-9]+)$"]`
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub path_regex: Vec<RegexPattern>,
+    /// Ignores letter case in `path`, `path_regex` and `cookie`.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub ignore_case: bool,
+    /// Hosts of the request, without port. `*.shop.example` matches all names below that one.
+    /// Example: `["shop.example"]`
+    pub host: Vec<HostPattern>,
+    /// Request methods.
+    /// Example: `["GET"]`
+    pub method: Vec<String>,
+    /// Cookies of the request, as `name` or `name=value`. `*` matches any characters.
+    /// Example: `["session*", "lang=de"]`
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub cookie: Vec<String>,
+    /// Networks or addresses of the client.
+    /// Example: `["10.0.0.0/8"]`
+    #[serde(skip_serializing_if = "is_empty")]
+    pub network: NetworkSet,
+    /// Countries of the client, as two-letter codes. They need `[geoip]`.
+    /// Example: `["DE"]`
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub country: Vec<String>,
+    /// A condition on a request header. All must match.
+    pub header: Vec<FieldTest>,
+    /// A condition on a query parameter. All must match. Names and values are compared after
+    /// percent-decoding.
+    pub query: Vec<FieldTest>,
+    /// Response statuses, or classes of them.
+    /// Example: `["404", "5xx"]`
+    pub status: Vec<String>,
+    /// A condition on a response header. All must match.
+    pub response_header: Vec<FieldTest>,
+}
+
+fn is_empty(networks: &NetworkSet) -> bool {
+    networks.is_empty()
+}
+
+/// A condition on a header or query parameter.
+#[derive(Clone, PartialEq, Eq, Deserialize, Serialize)]
+pub struct FieldTest {
+    /// The name of the header (in any case) or parameter. Set at most one of `present`, `equals`,
+    /// `one_of`, `matches` and `regex`; with none, it only has to be present.
+    /// Example: `"x-beta"`
+    pub name: String,
+    /// With `false`, it must be absent.
+    /// Example: `false`
+    #[serde(default)]
+    pub present: Option<bool>,
+    /// The complete value. For a repeated header, one of its lines must have it.
+    /// Example: `"1"`
+    #[serde(default)]
+    pub equals: Option<String>,
+    /// Like `equals`, for any of these values.
+    /// Example: `["1", "yes"]`
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub one_of: Option<Vec<String>>,
+    /// A pattern for the value. `*` matches any characters.
+    /// Example: `"1*"`
+    #[serde(default)]
+    pub matches: Option<String>,
+    /// A regular expression that matches somewhere in the value.
+    /// Example: `"bot|spider"`
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub regex: Option<RegexPattern>,
+    /// Ignores letter case in the value.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub ignore_case: bool,
+}
+
+/// Has newer keys only if they are set, because edges keep a hash of this text: see [`super::SiteRule`].
+impl fmt::Debug for When {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let mut fields = f.debug_struct("When");
+        fields.field("path", &self.path).field("host", &self.host).field("method", &self.method);
+        fields.field("header", &self.header).field("query", &self.query);
+        fields.field("status", &self.status).field("response_header", &self.response_header);
+        for condition in self.conditions() {
+            if let Condition::PathRegex(_)
+            | Condition::Cookie(_)
+            | Condition::Network(_)
+            | Condition::Country(_) = condition
+            {
+                fields.field(condition.name(), &condition);
+            }
+        }
+        if self.ignore_case {
+            fields.field("ignore_case", &true);
+        }
+        fields.finish()
+    }
+}
+
+/// As for [`When`].
+impl fmt::Debug for FieldTest {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let Self { name, present, equals, one_of, matches, regex, ignore_case } = self;
+        let mut fields = f.debug_struct("FieldTest");
+        fields.field("name", name).field("present", present);
+        fields.field("equals", equals).field("matches", matches);
+        if one_of.is_some() || regex.is_some() || *ignore_case {
+            fields.field("newer", &(one_of, regex, ignore_case));
+        }
+        fields.finish()
+    }
+}
+
+/// Checks conditions, of a rule or of a function.
+pub(crate) fn check_when(when: &When, at: &KeyPath<'_>, found: &mut Vec<Violation>) {
+    for condition in when.conditions() {
+        let (here, count) = (at.key(condition.name()), condition.entry_count());
+        if count > MAX_ENTRIES && !matches!(condition, Condition::Network(_)) {
+            found.push(here.breaks(&count, format!("must have at most {MAX_ENTRIES} entries")));
+        }
+        check_condition(condition, &here, found);
+    }
+    if !when.path.is_empty() && !when.path_regex.is_empty() {
+        let rule = "cannot be combined with path: use one of them, or two rules";
+        found.push(at.key("path_regex").lacks(rule).with(&at.key("path")));
+    }
+    if when.ignore_case && !when.has_path() && when.cookie.is_empty() {
+        let rule = "applies only to path, path_regex and cookie: a header or parameter has its own";
+        found.push(at.key("ignore_case").breaks(&true, rule).with(at));
+    }
+}
+
+fn check_condition(condition: Condition<'_>, at: &KeyPath<'_>, found: &mut Vec<Violation>) {
+    let mut check_each = |entries: &[String], is_valid: fn(&str) -> bool, rule: &str| {
+        let broken = entries.iter().enumerate().filter(|(_, entry)| !is_valid(entry));
+        found.extend(broken.map(|(index, entry)| at.index(index).breaks(entry, rule)));
+    };
+    match condition {
+        Condition::Network(_) => {} // checked when they are parsed
+        Condition::Path(patterns) => habits::check_paths(patterns, at, found),
+        Condition::Host(hosts) => habits::check_hosts(hosts, at, found),
+        Condition::PathRegex(regexes) => {
+            let texts: Vec<String> = regexes.iter().map(ToString::to_string).collect();
+            let is_valid =
+                |text: &str| !text.is_empty() && text.bytes().all(|byte| byte.is_ascii_graphic());
+            check_each(&texts, is_valid, "must match a URL-encoded path: write é as %C3%A9");
+        }
+        Condition::Method(methods) => {
+            let is_valid = |name: &str| is_token(name) && !name.contains(char::is_lowercase);
+            check_each(methods, is_valid, "must be a method, such as \"GET\"");
+        }
+        Condition::Status(statuses) => {
+            let rule = "must be a status or a class of them, such as \"404\" or \"5xx\"";
+            check_each(statuses, |status| status_range(status).is_some(), rule);
+        }
+        Condition::Country(codes) => {
+            let rule = "must be a two-letter country code, such as \"DE\"";
+            check_each(codes, |code| country(code).is_some(), rule);
+        }
+        Condition::Cookie(cookies) => {
+            let is_valid = |cookie: &str| {
+                !cookie.starts_with('=') && !cookie.is_empty() && !cookie.contains([';', ' '])
+            };
+            check_each(
+                cookies,
+                is_valid,
+                "must be one cookie, such as \"session*\" or \"lang=de\"",
+            );
+            habits::check_names(cookies, at, found);
+        }
+        Condition::Header(tests) | Condition::ResponseHeader(tests) => {
+            check_tests(tests, is_token, "must be a header name", at, found);
+        }
+        Condition::Query(tests) => {
+            check_tests(tests, |name| !name.is_empty(), "must be a parameter name", at, found);
+        }
+    }
+}
+
+fn check_tests(
+    tests: &[FieldTest],
+    is_name: fn(&str) -> bool,
+    rule: &str,
+    at: &KeyPath<'_>,
+    found: &mut Vec<Violation>,
+) {
+    for (index, test) in tests.iter().enumerate() {
+        let here = at.index(index);
+        if !is_name(&test.name) {
+            found.push(here.key("name").breaks(&test.name, rule));
+        }
+        check_test(test, &here, found);
+    }
+}
+
+fn check_test(test: &FieldTest, at: &KeyPath<'_>, found: &mut Vec<Violation>) {
+    let given = [
+        ("present", test.present.is_some()),
+        ("equals", test.equals.is_some()),
+        ("one_of", test.one_of.is_some()),
+        ("matches", test.matches.is_some()),
+        ("regex", test.regex.is_some()),
+    ];
+    let mut given = given.into_iter().filter_map(|(key, is_given)| is_given.then_some(key));
+    match (given.next(), given.next()) {
+        (Some(first), Some(second)) => {
+            let rule = format!("sets both {first} and {second} for {}: use only one", test.name);
+            found.push(at.lacks(rule).with(&at.key(first)).with(&at.key(second)));
+        }
+        (None | Some("present"), _) if test.ignore_case => {
+            let rule = "needs a value to compare: equals, one_of, matches or regex";
+            found.push(at.key("ignore_case").breaks(&true, rule).with(at));
+        }
+        _ => {}
+    }
+    if test.one_of.as_ref().is_some_and(|values| !(1..=MAX_ENTRIES).contains(&values.len())) {
+        found.push(at.key("one_of").lacks(format!("must have 1 to {MAX_ENTRIES} entries")));
+    }
+    if let Some(pattern) = &test.matches {
+        habits::check_value_pattern(pattern, &at.key("matches"), found);
+    }
+}
+
+/// Checks `unless` of the rule at `at`.
+pub(super) fn check_unless(unless: &When, at: &KeyPath<'_>, found: &mut Vec<Violation>) {
+    check_when(unless, at, found);
+    let of_response = unless.conditions().filter(|condition| condition.needs_response()).count();
+    let all = unless.conditions().count();
+    if all == 0 {
+        found.push(at.lacks("has no condition, so the rule would never apply"));
+    } else if of_response != 0 && of_response != all {
+        found.push(at.lacks("cannot combine conditions on the request and on the response"));
+    }
+}

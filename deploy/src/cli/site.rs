@@ -1,0 +1,86 @@
+//! Arguments of `meridian site`.
+
+use std::path::PathBuf;
+
+use clap::{Args, Subcommand};
+use meridian_config::host_pattern::HostPattern;
+use meridian_config::origin_url::OriginRef;
+use meridian_config::units::{HumanDuration, SiteName};
+
+use crate::cli::target::TargetArgs;
+
+/// `meridian site`.
+#[derive(Debug, Args)]
+#[command(after_help = "\
+Each edge decides where the origins of these sites may be: see control.origin_networks.
+
+Examples:
+  meridian site add blog blog.example --origin http://127.0.0.1:8000
+  meridian site get blog >blog.toml
+  meridian site put blog blog.toml")]
+pub(crate) struct SiteArgs {
+    #[command(subcommand)]
+    pub(crate) command: SiteCommand,
+}
+
+#[derive(Debug, Subcommand)]
+pub(crate) enum SiteCommand {
+    /// Add a site with its hosts and origin
+    Add(SiteAddArgs),
+    /// List the sites with their hosts and origins
+    List(TargetArgs),
+    /// Print a site as a site file
+    Get(SiteNameArgs),
+    /// Add or replace a site from a site file
+    Put(SitePutArgs),
+    /// Remove a site and its cached responses
+    Remove(SiteNameArgs),
+}
+
+/// `meridian site add`.
+#[derive(Debug, Args)]
+pub(crate) struct SiteAddArgs {
+    /// The name of the site
+    pub(crate) name: SiteName,
+    /// Its hosts, such as shop.example or '*.shop.example'
+    #[arg(value_name = "HOST", required = true)]
+    pub(crate) hosts: Vec<HostPattern>,
+    /// Its origin: http://, https://, h2c:// or unix:; repeatable, in order of preference
+    #[arg(long = "origin", value_name = "URL", required = true)]
+    pub(crate) origins: Vec<OriginRef>,
+    #[command(flatten)]
+    pub(crate) write: SiteWriteArgs,
+}
+
+/// `meridian site put`.
+#[derive(Debug, Args)]
+pub(crate) struct SitePutArgs {
+    /// The name of the site
+    pub(crate) name: SiteName,
+    /// The site file
+    pub(crate) file: PathBuf,
+    /// Also purge the site, so that cached responses follow the new rules
+    #[arg(long)]
+    pub(crate) purge: bool,
+    #[command(flatten)]
+    pub(crate) write: SiteWriteArgs,
+}
+
+/// What commands that write a site have in common.
+#[derive(Debug, Args)]
+pub(crate) struct SiteWriteArgs {
+    /// How long to wait for the edges to apply it
+    #[arg(long, value_name = "DURATION", default_value = "30s")]
+    pub(crate) timeout: HumanDuration,
+    #[command(flatten)]
+    pub(crate) target: TargetArgs,
+}
+
+/// `meridian site get|remove`.
+#[derive(Debug, Args)]
+pub(crate) struct SiteNameArgs {
+    /// The name of the site
+    pub(crate) name: SiteName,
+    #[command(flatten)]
+    pub(crate) target: TargetArgs,
+}

@@ -1,0 +1,228 @@
+//! `meridian site`: adds, shows and removes the sites of the control plane.
+
+mod confirm;
+
+use std::collections::BTreeMap;
+use std::path::Path;
+
+use meridian_config::edge::Site;
+use meridian_config::edge::site_value::{format_site_file, without_defaults};
+use meridian_config::load::{load_site, parse_site};
+use meridian_config::units::SiteName;
+use meridian_config::violation::KeyPath;
+use meridian_control_wire::register::{Register, Registers};
+use meridian_control_wire::selector::Selector;
+use serde::Serialize;
+use serde_json::{Value, json};
+
+use crate::cli::site::{
+    SiteAddArgs, SiteArgs, SiteCommand, SiteNameArgs, SitePutArgs, SiteWriteArgs,
+};
+use crate::cli::target::TargetArgs;
+use crate::client::{Client, query_value};
+use crate::config::site::{KEY, check_origins, in_force};
+use crate::config::{current_in, path, seen, write};
+use crate::error::CommandError;
+use crate::output::{Format, notice, write_result};
+use crate::run::runtime;
+use crate::site::confirm::Confirmation;
+use crate::table::Table;
+use crate::target::Target;
+
+/// Runs the command.
+pub(crate) fn site(args: &SiteArgs) -> Result<(), CommandError> {
+    runtime(1)?.block_on(async {
+        match &args.command {
+            SiteCommand::Add(args) => add_site(args).await,
+            SiteCommand::List(args) => list_sites(args).await,
+            SiteCommand::Get(args) => print_site(args).await,
+            SiteCommand::Put(args) => put_site(args).await,
+            SiteCommand::Remove(args) => remove_site(args).await,
+        }
+    })
+}
+
+fn format_key(name: &SiteName) -> String {
+    format!("{KEY}{name}")
+}
+
+async fn add_site(args: &SiteAddArgs) -> Result<(), CommandError> {
+    let SiteAddArgs { name, hosts, origins, write } = args;
+    let text = toml::to_string(&json!({"name": name, "hosts": hosts, "origins": origins}));
+    let text = text.map_err(|error| CommandError::Failed(error.to_string()))?;
+    let site = parse_site(&text, Path::new("the command line"))?.site;
+    let (target, key) = (Target::find(&write.target)?, format_key(name));
+    if find_site(&target, &key).await?.is_some() {
+        return Err(CommandError::Failed(format!(
+            "site {name} exists: `meridian site put` replaces it"
+        )));
+    }
+    write_site(&target, &site, write, false).await
+}
+
+async fn put_site(args: &SitePutArgs) -> Result<(), CommandError> {
+    let (file, name) = (load_site(&args.file)?, args.file.display().to_string());
+    if file.written.contains("name") && file.site.name != args.name {
+        let text = format!("{name} has name = \"{}\", not {}", file.site.name, args.name);
+        return Err(CommandError::Usage(text));
+    }
+    if file.site.function.as_ref().is_some_and(|function| function.file.is_some()) {
+        let rule =
+            "edges do not have this file: remove the key, and use `meridian function deploy`";
+        return Err(CommandError::Usage(format!("{name}: function.file: {rule}")));
+    }
+    let site = Site { name: args.name.clone(), ..file.site };
+    site.warnings(&KeyPath::root(&name)).iter().for_each(|one| notice(&format!("warning: {one}")));
+    write_site(&Target::find(&args.write.target)?, &site, &args.write, args.purge).await
+}
+
+/// Writes the site, and waits until every edge uses it.
+async fn write_site(
+    target: &Target,
+    site: &Site,
+    args: &SiteWriteArgs,
+    purges: bool,
+) -> Result<(), CommandError> {
+    let (key, value) = (format_key(&site.name), without_defaults(site));
+    check_origins(target, &key, &value).await?;
+    let before = current_in(&target.control, &key).await?.map(|(before, _)| before);
+    let confirmation = Confirmation::begin(target, &site.name).await?;
+    write(&target.control, &key, &value, seen(&target.control, &key).await?.as_deref()).await?;
+    let edges = confirmation.wait(&value, args.timeout.get()).await?;
+    if purges {
+        purge_site(&target.control, site).await?;
+    } else if before.is_some_and(|before| list_upstream_urls(&before) != list_upstream_urls(&value))
+    {
+        notice("responses from the earlier upstreams stay cached; --purge removes them");
+    }
+    let result = json!({"site": site.name, "edges": edges, "purged": purges});
+    write_result(&result, Format::of(args.target.json), |_| {
+        format!(
+            "site {} is in use at {} edge{}",
+            site.name,
+            edges.len(),
+            if edges.len() == 1 { "" } else { "s" }
+        )
+    })
+}
+
+/// Purges all responses of `site`, and waits for the edges.
+pub(crate) async fn purge_site(control: &Client, site: &Site) -> Result<(), CommandError> {
+    // A name that is reserved and that no other site has leads to the default site.
+    let host = site
+        .hosts
+        .first()
+        .map_or("default.invalid".to_owned(), |host| host.as_str().replace('*', "wildcard"));
+    let order = json!({"selectors": [Selector::host(host).map_err(CommandError::Failed)?]});
+    control.post::<Value>("/v1/purges?ack=effective&timeout=5s", &order).await?;
+    Ok(())
+}
+
+fn list_upstream_urls(site: &Value) -> Vec<&str> {
+    let upstreams = site.get("upstream").and_then(Value::as_array).into_iter().flatten();
+    upstreams.filter_map(|upstream| upstream.get("url")?.as_str()).collect()
+}
+
+/// The site of the control plane, or else that in the file of an edge, with the name of that edge.
+async fn find_site(
+    target: &Target,
+    key: &str,
+) -> Result<Option<(Value, Option<String>)>, CommandError> {
+    if let Some((site, _etag)) = current_in(&target.control, key).await? {
+        return Ok(Some((site, None)));
+    }
+    Ok(in_force(target, key, "").await?.map(|(edge, site)| (site, Some(edge))))
+}
+
+async fn print_site(args: &SiteNameArgs) -> Result<(), CommandError> {
+    let found = find_site(&Target::find(&args.target)?, &format_key(&args.name)).await?;
+    let (site, edge) =
+        found.ok_or_else(|| CommandError::Failed(format!("there is no site {}", args.name)))?;
+    if let Some(edge) = edge {
+        notice(&format!("from the configuration file of {edge}; `meridian site put` replaces it"));
+    }
+    let text = format_site_file(&site).map_err(|error| CommandError::Failed(error.to_string()))?;
+    write_result(&site, Format::of(args.target.json), |_| text.trim_end().to_owned())
+}
+
+async fn remove_site(args: &SiteNameArgs) -> Result<(), CommandError> {
+    let (target, key, name) = (Target::find(&args.target)?, format_key(&args.name), &args.name);
+    let Some((_, etag)) = current_in(&target.control, &key).await? else {
+        return Err(CommandError::Failed(match in_force(&target, &key, "").await? {
+            Some((edge, _)) => {
+                format!("site {name} is in the configuration file of {edge}: remove it there")
+            }
+            None => format!("there is no site {name}"),
+        }));
+    };
+    target.control.delete_if(&path(&key), etag.as_deref()).await?; // edges purge a site that goes
+    write_result(&json!({"removed": name}), Format::of(args.target.json), |_| {
+        format!("removed site {name}")
+    })
+}
+
+/// One line of `meridian site list`.
+#[derive(Debug, Serialize)]
+struct ListedSite {
+    name: String,
+    hosts: Vec<String>,
+    origins: Vec<String>,
+    /// `control`, `file` or `conflict`.
+    source: &'static str,
+}
+
+impl ListedSite {
+    fn of(name: &str, site: &Value, source: &'static str) -> Self {
+        let list = |keys: &[&str]| -> Vec<String> {
+            let values = keys.iter().filter_map(|key| site.get(key));
+            let entries = values.flat_map(|value| {
+                value.as_array().map_or(std::slice::from_ref(value), Vec::as_slice)
+            });
+            entries.filter_map(Value::as_str).map(str::to_owned).collect()
+        };
+        let mut hosts = list(&["hosts"]);
+        hosts.extend((site.get("default") == Some(&Value::Bool(true))).then(|| "*".to_owned()));
+        Self {
+            name: name.to_owned(),
+            hosts,
+            origins: list(&["origin", "origins", "backup_origins"]),
+            source,
+        }
+    }
+}
+
+async fn list_sites(args: &TargetArgs) -> Result<(), CommandError> {
+    let (target, mut sites) = (Target::find(args)?, BTreeMap::new());
+    let mut after = Some(KEY.to_owned());
+    while let Some(key) = after.take().filter(|key| key.starts_with(KEY)) {
+        let page: Registers =
+            target.control.get(&format!("/v1/config?after={}", query_value(&key))).await?;
+        for register in &page.registers {
+            let (key, value, source) = match register {
+                Register::Single(one) => (&one.key, &one.value, "control"),
+                Register::Conflict(several) => (&several.key, &Value::Null, "conflict"),
+            };
+            sites.extend(
+                key.strip_prefix(KEY)
+                    .map(|name| (name.to_owned(), ListedSite::of(name, value, source))),
+            );
+        }
+        after = page.next;
+    }
+    for name in confirm::list_site_names(&target).await? {
+        if !sites.contains_key(&name)
+            && let Some((_, site)) = in_force(&target, &format!("{KEY}{name}"), "").await?
+        {
+            sites.insert(name.clone(), ListedSite::of(&name, &site, "file"));
+        }
+    }
+    let sites: Vec<ListedSite> = sites.into_values().collect();
+    write_result(&json!({ "sites": sites }), Format::of(args.json), |_| {
+        let mut table =
+            Table::default().words("site").words("hosts").words("origins").words("from");
+        for ListedSite { name, hosts, origins, source } in &sites {
+            table.row([name.clone(), hosts.join(" "), origins.join(" "), (*source).to_owned()]);
+        }
+        table.to_string()
+    })
+}

@@ -1,0 +1,109 @@
+//! Finds out whether the edges use a site. Only they know whether its hosts are free and its origins allowed.
+
+use std::convert::Infallible;
+use std::time::{Duration, Instant};
+
+use meridian_config::site_secrets::replace_secrets;
+use meridian_config::units::SiteName;
+use meridian_control_wire::edge_status::EdgeStatus;
+use serde_json::Value;
+use tokio::time::sleep;
+
+use crate::client::Client;
+use crate::error::{CommandError, chain};
+use crate::output::notice;
+use crate::target::Target;
+
+const POLL_INTERVAL: Duration = Duration::from_millis(50);
+
+/// The edges that are to apply a site.
+pub(super) struct Confirmation<'c> {
+    site: &'c SiteName,
+    edges: Vec<Edge>,
+}
+
+struct Edge {
+    name: String,
+    client: Client,
+    /// Why it had rejected an earlier version.
+    old_rejection: Option<String>,
+}
+
+/// The names of the sites at the first edge that answers.
+pub(super) async fn list_site_names(target: &Target) -> Result<Vec<String>, CommandError> {
+    for edge in target.edges().await? {
+        if let Ok(status) = target.edge_reader(&edge)?.get::<EdgeStatus>("/v1/status").await {
+            return Ok(status.sites.into_iter().map(|site| site.name).collect());
+        }
+    }
+    Ok(Vec::new())
+}
+
+async fn find_rejection(client: &Client, site: &SiteName) -> Result<Option<String>, CommandError> {
+    let mut problems = client.get::<EdgeStatus>("/v1/status").await?.problems.into_iter().flatten();
+    Ok(problems
+        .find(|one| one.code == "site_rejected" && one.subject == site.as_str())
+        .map(|one| one.message))
+}
+
+/// Edges show secrets encrypted or as placeholders.
+fn remove_secrets(mut site: Value) -> Value {
+    let Ok(()) = replace_secrets::<Infallible>(&mut site, &mut |_, _| Ok(Some(String::new())));
+    site
+}
+
+impl<'c> Confirmation<'c> {
+    /// Call it before the site is written. Edges that cannot be asked are left out, with a notice.
+    pub(super) async fn begin(target: &Target, site: &'c SiteName) -> Result<Self, CommandError> {
+        let mut edges = Vec::new();
+        for edge in target.edges().await? {
+            let (name, client) =
+                (edge.name.to_string(), Client::of_edge(&edge.admin, target.edge_token())?);
+            match find_rejection(&client, site).await {
+                Ok(old_rejection) => edges.push(Edge { name, client, old_rejection }),
+                Err(error) => notice(&format!("not waiting for {name}: {}", chain(&error))),
+            }
+        }
+        Ok(Self { site, edges })
+    }
+
+    /// Waits until each edge uses `value`, and returns their names.
+    ///
+    /// # Errors
+    /// If one rejects it, or has not applied it within `timeout`.
+    pub(super) async fn wait(
+        self,
+        value: &Value,
+        timeout: Duration,
+    ) -> Result<Vec<String>, CommandError> {
+        let (wanted, deadline, site) =
+            (remove_secrets(value.clone()), Instant::now() + timeout, self.site);
+        let mut done = Vec::new();
+        for Edge { name, client, old_rejection } in self.edges {
+            loop {
+                match client.get(&format!("/v1/sites/{site}")).await.map(remove_secrets) {
+                    Ok(shown) if shown == wanted => break done.push(name),
+                    Err(error) if !error.is_missing() => {
+                        break notice(&format!("not waiting for {name}: {}", chain(&error)));
+                    }
+                    Ok(_) | Err(_) => {}
+                }
+                let (rejection, is_late) =
+                    (find_rejection(&client, site).await?, Instant::now() >= deadline);
+                if let Some(why) =
+                    rejection.filter(|why| is_late || Some(why) != old_rejection.as_ref())
+                {
+                    return Err(CommandError::Failed(format!(
+                        "site {site} is written, but {name} rejects it and keeps what it had: {why}"
+                    )));
+                } else if is_late {
+                    return Err(CommandError::Failed(format!(
+                        "site {site} is written, but {name} does not use it yet"
+                    )));
+                }
+                sleep(POLL_INTERVAL).await;
+            }
+        }
+        Ok(done)
+    }
+}

@@ -1,0 +1,143 @@
+//! The configuration of an edge.
+
+use meridian_config::edge::compression::Compressor;
+use meridian_config::edge::disk::Disk;
+use meridian_config::edge::functions::Functions;
+use meridian_config::edge::geoip::GeoIp;
+use meridian_config::edge::memory::Memory;
+use meridian_config::edge::origin_tls::OriginTls;
+use meridian_config::edge::password_checks::PasswordChecks;
+use meridian_config::edge::purge::Purge;
+use meridian_config::edge::seeding::Seeding;
+use meridian_config::edge::shield::Shield;
+use meridian_config::edge::{Accept, Cache, Edge, Follow, Upstream, default_admin_connections};
+use meridian_config::shared::traces::Traces;
+use meridian_config::units::{HumanDuration, NodeName};
+
+use crate::reachable::reachable;
+use crate::up::addresses::{EdgeAddresses, Pair, node_name, region, url};
+use crate::up::dir::ClusterDir;
+use crate::up::error::UpError;
+use crate::up::options::{Options, Site};
+use crate::up::plan::{EDGE_DRAIN, Ground, Kind, Node, Planner, node, table};
+
+impl Ground {
+    /// Plans the running edges again, for a changed site file.
+    pub(crate) fn plan_edges(
+        &self,
+        options: &Options,
+        dir: &ClusterDir,
+    ) -> Result<Vec<Node>, UpError> {
+        let planner = Planner { options, dir, ground: self };
+        self.addresses.edges.iter().map(|edge| planner.edge(edge)).collect()
+    }
+}
+
+impl Planner<'_> {
+    pub(super) fn edge(&self, edge: &EdgeAddresses) -> Result<Node, UpError> {
+        let origin = node_name("origin-1");
+        let replicas = self.replicas();
+        let dialled = replicas.iter().chain([&origin]);
+        let Pair { listen, admin } = edge.pair;
+        let shields = self.ground.addresses.shields_of(self.options, edge);
+        let shields: Vec<NodeName> = shields.map(|shield| shield.name.clone()).collect();
+        let config = Edge {
+            name: edge.name.clone(),
+            region: region(edge.place),
+            watch: false,
+            include: Vec::new(),
+            metrics: None,
+            memory: Memory::default(),
+            city: Some(edge.place.city.to_owned()),
+            location: Some(edge.place.location),
+            listen,
+            admin,
+            public_url: Some(url(listen)),
+            site_url: Some(url(reachable(self.ground.site))),
+            admin_url: Some(url(admin)),
+            admin_hosts: Vec::new(),
+            require_read_token: false,
+            admin_connections: default_admin_connections(),
+            cores: None,
+            tls: self.ground.https.as_ref().zip(edge.https).map(|(https, at)| https.tls(at)),
+            certificate: Vec::new(),
+            accept: Accept {
+                drain_timeout: EDGE_DRAIN,
+                trusted_proxies: self.options.trusted_proxies.clone().into(),
+                ..Accept::default()
+            },
+            geoip: GeoIp::default(),
+            cache: self.cache(),
+            disk: self.disk(&edge.name),
+            compression: Compressor::default(),
+            purge: Purge::default(),
+            password_checks: PasswordChecks::default(),
+            seeding: Seeding::default(),
+            functions: Functions::default(),
+            control: Some(Follow {
+                token_file: self.dir.token_file(),
+                state: Some(self.dir.data(&edge.name)),
+                encryption_key_file: Some(self.dir.encryption_key_file()),
+                replicas: replicas.clone(),
+                origin_networks: self.options.origin_networks.clone(),
+                ..table("replicas = []\ntoken_file = \"\"")
+            }),
+            peers: self.peers(&edge.name, dialled.chain(&shields)),
+            origin: std::iter::once(Upstream {
+                authority: Some(self.ground.addresses.origin()), // the link has another address
+                tls: self.tls(),
+                ..self.upstream()
+            })
+            .chain(shields.iter().map(shield))
+            .collect(),
+            shield: Some(Shield {
+                nodes: shields.clone(),
+                secret_file: self.dir.node_secret_file(), // the front door has it, too
+                ..table("secret_file = \"\"")
+            }),
+            identity: self.identity(&edge.name),
+            site: vec![self.site()],
+            token: self.tokens(),
+            log: self.log(),
+            telemetry: Traces::default(),
+            access_log: None,
+        };
+        let name = edge.name.clone();
+        node(Kind::Edge, name, Some(edge.place), listen, admin, EDGE_DRAIN, &config)
+    }
+
+    /// The settings of the origin in the configuration of every edge.
+    fn upstream(&self) -> Upstream {
+        let mut settings = self.options.origin_settings.clone();
+        settings.insert("name".to_owned(), "origin-1".into());
+        settings.try_into().expect("the settings were checked with the options")
+    }
+
+    /// TLS to a web server with an `https://` URL.
+    pub(super) fn tls(&self) -> Option<OriginTls> {
+        match &self.options.site {
+            Site::Server(server) => server.tls.clone(),
+            Site::Sample | Site::Folder(_) | Site::Trace(_) => None,
+        }
+    }
+
+    fn cache(&self) -> Cache {
+        self.options.capacity.map(Cache::of).unwrap_or_default()
+    }
+
+    /// What an edge keeps for its next start.
+    fn disk(&self, edge: &NodeName) -> Option<Disk> {
+        let capacity = self.options.disk?;
+        Some(Disk { capacity, ..Disk::at(self.dir.disk(edge)) })
+    }
+}
+
+/// The settings for a shield. Edges give up on it earlier than on an origin, since they can ask the
+/// origin instead.
+fn shield(name: &NodeName) -> Upstream {
+    Upstream {
+        name: name.clone(),
+        connect_timeout: HumanDuration::secs(1),
+        ..table("name = \"shield\"")
+    }
+}

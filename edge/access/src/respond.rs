@@ -1,0 +1,36 @@
+//! The fixed response of a rule.
+
+use std::sync::Arc;
+
+use http::{HeaderValue, StatusCode};
+use meridian_config::site_rule::respond::Respond as Config;
+
+/// See the module.
+#[derive(Debug, Clone)]
+pub struct Respond {
+    /// Its status.
+    pub status: StatusCode,
+    /// Its body and `Content-Type`, if it has one.
+    pub content: Option<(Arc<[u8]>, HeaderValue)>,
+}
+
+impl Respond {
+    /// From a checked configuration. `None`: it cancels that of an earlier rule.
+    pub fn new(config: &Config) -> Option<Self> {
+        let status =
+            StatusCode::from_u16(config.effective_status()?).unwrap_or(StatusCode::FORBIDDEN);
+        let media_type =
+            config.content_type.as_deref().and_then(|text| HeaderValue::from_str(text).ok());
+        let media_type =
+            media_type.unwrap_or(HeaderValue::from_static("text/plain; charset=utf-8"));
+        Some(Self {
+            status,
+            content: config.body.as_ref().map(|body| (body.as_bytes().into(), media_type)),
+        })
+    }
+
+    /// Whether it keeps clients from a path.
+    pub fn is_refusal(&self) -> bool {
+        self.status.as_u16() >= 400
+    }
+}

@@ -1,0 +1,57 @@
+//! Routes: rules whose `rewrite` applies only on the way to their `origin`.
+
+use std::sync::Arc;
+
+use meridian_config::edge::Site as SiteConfig;
+use meridian_config::site_rule::SiteRule;
+use meridian_edge_access::rewrite::Rewrite;
+
+use crate::site::rules::Matched;
+use crate::site::{Site, spell_paths};
+use crate::upstream::Upstream;
+
+/// The route of one rule.
+pub(crate) struct Route {
+    pub(crate) rewrite: Rewrite,
+    /// Whether its server also gets paths as clients send them, so that access rules speak of its paths.
+    pub(crate) shares_server: bool,
+}
+
+/// The route of each rule; empty if there is none. `origins` are those of [`SiteConfig::ordered_origins`].
+pub(crate) fn build_routes(site: &SiteConfig, origins: &[Arc<Upstream>]) -> Box<[Option<Route>]> {
+    if !site.rule.iter().any(SiteRule::is_route) {
+        return Box::default();
+    }
+    let names = site.ordered_origins();
+    let find = |name| origins.get(names.iter().position(|known| *known == name)?);
+    let of_rules = site.rule.iter().filter(|rule| !rule.is_route()).flat_map(|rule| &rule.origin);
+    let direct: Vec<_> = site
+        .primary_origins()
+        .chain(&site.backup_origins)
+        .chain(of_rules)
+        .filter_map(find)
+        .collect();
+    let routes = site.rule.iter().map(|rule| {
+        let origin = find(rule.origin.as_ref().filter(|_| rule.is_route())?)?;
+        let rewrite = Rewrite::new(rule.rewrite.as_deref()?, &spell_paths(rule).when)?;
+        Some(Route {
+            rewrite,
+            shares_server: direct.iter().any(|other| other.is_same_server(origin)),
+        })
+    });
+    routes.collect()
+}
+
+impl Site {
+    /// The route for requests that match these rules: that of the last one with an origin, unless it is cancelled.
+    pub(crate) fn find_route(&self, matched: Matched) -> Option<&Route> {
+        if self.routes.is_empty() {
+            return None;
+        }
+        let decides =
+            |rule: &SiteRule| rule.origin.is_some() || rule.rewrite.as_deref() == Some("");
+        let last =
+            matched.places().rfind(|place| self.config.rule.get(*place).is_some_and(decides));
+        self.routes.get(last?)?.as_ref()
+    }
+}

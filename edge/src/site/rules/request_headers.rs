@@ -1,0 +1,99 @@
+//! What rules do to the headers of a request: `request_set`, `request_remove` and `cookies`.
+
+use http::header::{COOKIE, HeaderName};
+use http::{HeaderMap, HeaderValue};
+use meridian_config::pattern::stars_match;
+
+use crate::http::cookies::list_cookies;
+use crate::http::withheld::Withheld;
+use crate::site::rules::variables::Values;
+use crate::site::rules::{Matched, SiteRules};
+use crate::upstream::request::{FieldLines, remove, set};
+
+/// Carries the values of variables into the cache key. No origin gets a header with this prefix.
+pub(super) const KEYED_VALUES: HeaderName = HeaderName::from_static("meridian-values");
+
+impl SiteRules {
+    /// Makes `headers` those of the effective request, and returns what it took out.
+    ///
+    /// Fixed values of rules are the same for all requests with one key, so [`Self::amend_request`] adds them last. An
+    /// `Authorization` for the origin then does not count as a client's. Values with variables differ, so `Vary` and
+    /// `key_headers` have to see them. `values` may be `None` unless the rules [use them](Self::uses_visitor).
+    pub(crate) fn withhold_headers(
+        &self,
+        matched: Matched,
+        headers: &mut HeaderMap,
+        values: Option<&Values<'_>>,
+    ) -> Withheld {
+        let mut withheld = Withheld::default();
+        if matched.is_empty() {
+            return withheld;
+        }
+        for rule in self.of_request(matched) {
+            let templates = rule.request_templates.iter().map(|(name, _)| name);
+            for name in rule.request.iter().map(|(name, _)| name).chain(templates) {
+                withheld.take(headers, name);
+                withheld.take_twins(headers, name);
+            }
+            rule.key_headers.iter().for_each(|name| withheld.take_twins(headers, name));
+            for (name, template) in &rule.request_templates {
+                withheld.replace(headers, name, values.and_then(|values| template.fill(values)));
+            }
+        }
+        if self.filters_cookies && headers.contains_key(COOKIE) {
+            self.filter_cookies(matched, headers, &mut withheld);
+        }
+        if let Some(values) = values {
+            let variables = self.of(matched).flat_map(|rule| &rule.keyed_variables);
+            let keyed: Vec<_> = variables.map(|variable| values.read(*variable)).collect();
+            if !keyed.is_empty() {
+                withheld.replace(
+                    headers,
+                    &KEYED_VALUES,
+                    HeaderValue::try_from(keyed.join("/")).ok(),
+                );
+            }
+        }
+        withheld
+    }
+
+    fn filter_cookies(&self, matched: Matched, headers: &mut HeaderMap, withheld: &mut Withheld) {
+        let lists = || self.of_request(matched).filter_map(|rule| rule.cookies.as_ref());
+        let is_kept = |name: &[u8]| {
+            let name = String::from_utf8_lossy(name);
+            let matches = |pattern: &String| stars_match(pattern, &name);
+            let mut keep = lists().flat_map(|cookies| &cookies.keep).peekable();
+            (keep.peek().is_none() || keep.any(matches))
+                && !lists().flat_map(|cookies| &cookies.remove).any(matches)
+        };
+        if list_cookies(headers).all(|cookie| is_kept(cookie.name)) {
+            return;
+        }
+        let kept = list_cookies(headers).filter(|cookie| is_kept(cookie.name));
+        let line = kept.map(|cookie| cookie.text).collect::<Vec<_>>().join(&b"; "[..]);
+        let line = HeaderValue::from_bytes(&line).ok().filter(|line| !line.is_empty());
+        withheld.replace(headers, &COOKIE, line);
+    }
+
+    /// Changes the headers of a request to an origin.
+    pub(crate) fn amend_request(
+        &self,
+        matched: Matched,
+        fields: &mut FieldLines,
+        values: &Values<'_>,
+    ) {
+        if matched.is_empty() {
+            return;
+        }
+        for rule in self.of_request(matched) {
+            let fixed = rule.request.iter().map(|(name, value)| (name, value.clone()));
+            let filled = rule.request_templates.iter().map(|(name, one)| (name, one.fill(values)));
+            for (name, value) in fixed.chain(filled) {
+                match value {
+                    Some(value) => set(fields, name, value),
+                    None => remove(fields, name),
+                }
+            }
+        }
+    }
+}

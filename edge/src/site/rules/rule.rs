@@ -1,0 +1,276 @@
+//! One rule, compiled.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use http::header::HeaderName;
+use http::{HeaderMap, HeaderValue, StatusCode};
+use meridian_config::control_loss::ControlLoss;
+use meridian_config::origin_url::OriginRef;
+use meridian_config::query::Query;
+use meridian_config::site_rule::condition::Condition;
+use meridian_config::site_rule::cookies::Cookies;
+use meridian_config::site_rule::header_template::Variable;
+use meridian_config::site_rule::{SetCookie, SiteRule, field_line};
+use meridian_edge_rules::policy::Ruled;
+
+use crate::purge::control_lag::Limit;
+use crate::site::rules::request_headers::KEYED_VALUES;
+use crate::site::rules::variables::Template;
+use crate::site::rules::{OfResponse, Seen, When};
+
+#[derive(Debug)]
+pub(super) struct Rule {
+    pub(super) name: Arc<str>,
+    pub(super) when: When,
+    pub(super) unless: Option<When>,
+    pub(super) needs_response: bool,
+    /// Whether it sets `networks`, `limits`, `signed`, `passwords` or `respond`.
+    pub(super) is_access_rule: bool,
+    pub(super) bypass: Option<bool>,
+    /// Index in the site's origins.
+    pub(super) origin: Option<usize>,
+    pub(super) query: Option<Query>,
+    pub(super) key_headers: Box<[HeaderName]>,
+    pub(super) key_cookies: Box<[Box<str>]>,
+    /// See [`Condition::affects_key`].
+    pub(super) affects_key: bool,
+    /// Whether the key contains its name.
+    pub(super) in_key: bool,
+    /// All that it does comes before the cache ([`crate::access_rules`]): what is stored does not depend on it.
+    pub(super) is_before_cache: bool,
+    pub(super) ruled: Ruled,
+    pub(super) browser_lifetime: Option<Duration>,
+    pub(super) control_loss: Option<ControlLoss>,
+    pub(super) max_control_lag: Option<Limit>,
+    /// Whether responses may be written to disk.
+    pub(super) disk: Option<bool>,
+    pub(super) set_cookie: Option<SetCookie>,
+    pub(super) request: Changes,
+    pub(super) response: Changes,
+    /// The lines of `request_set` and `response_set` that have variables.
+    pub(super) request_templates: Templates,
+    pub(super) response_templates: Templates,
+    /// Those of the request's variables that select content.
+    pub(super) keyed_variables: Box<[Variable]>,
+    pub(super) cookies: Option<Cookies>,
+    pub(super) body_size: Option<u64>,
+}
+
+/// Header fields to set, or to remove if there is no value.
+type Changes = Box<[(HeaderName, Option<HeaderValue>)]>;
+
+type Templates = Box<[(HeaderName, Template)]>;
+
+/// Splits lines into those with a fixed value and those with variables.
+fn split_lines<'l>(lines: &'l [String], rule: &SiteRule) -> (Vec<&'l String>, Templates) {
+    let read = |line: &String| {
+        let (name, value) = field_line(line);
+        let template = Template::new(value).filter(|_| rule.variables == Some(true))?;
+        Some((HeaderName::from_bytes(name.as_bytes()).ok()?, template))
+    };
+    (
+        lines.iter().filter(|line| read(line).is_none()).collect(),
+        lines.iter().filter_map(read).collect(),
+    )
+}
+
+fn changes(remove: &[String], set: Vec<&String>) -> Changes {
+    let line = |line: &String| {
+        let (name, value) = field_line(line);
+        let name = HeaderName::from_bytes(name.as_bytes()).ok()?;
+        Some((name, Some(HeaderValue::from_str(value).ok()?)))
+    };
+    let removed = names(remove).into_iter().map(|name| (name, None));
+    removed.chain(set.into_iter().filter_map(line)).collect()
+}
+
+/// Keeps the values out of debug output: they may be credentials.
+fn hidden(mut changes: Changes) -> Changes {
+    changes
+        .iter_mut()
+        .filter_map(|(_, value)| value.as_mut())
+        .for_each(|value| value.set_sensitive(true));
+    changes
+}
+
+fn names(names: &[String]) -> Box<[HeaderName]> {
+    names.iter().filter_map(|name| HeaderName::from_bytes(name.as_bytes()).ok()).collect()
+}
+
+impl Rule {
+    pub(super) fn new(
+        config: &SiteRule,
+        origins: &[&OriginRef],
+        spelled: impl Fn(&str) -> String,
+    ) -> Self {
+        let needs_response = config.conditions().any(Condition::needs_response);
+        let (request_set, request_templates) = split_lines(&config.request_set, config);
+        let (response_set, response_templates) = split_lines(&config.response_set, config);
+        let variables = request_templates.iter().flat_map(|(_, template)| template.variables());
+        let keyed_variables: Box<[_]> =
+            variables.filter(|one| matches!(one, Variable::Host | Variable::Country)).collect();
+        let keyed = (!keyed_variables.is_empty()).then_some(KEYED_VALUES);
+        let origin = config.origin.as_ref();
+        let mut rule = Self {
+            name: config.name.as_str().into(),
+            is_access_rule: config.networks.is_some()
+                || config.rate_limits.is_some()
+                || config.signed.is_some()
+                || config.basic_auth.is_some()
+                || config.respond.is_some(),
+            bypass: config.bypass,
+            origin: origin.and_then(|name| origins.iter().position(|known| *known == name)),
+            query: config.query.clone(),
+            key_headers: names(&config.key_headers).into_iter().chain(keyed).collect(),
+            key_cookies: config.key_cookies.iter().map(|name| Box::from(name.as_str())).collect(),
+            affects_key: config.affects_key(),
+            in_key: false,
+            is_before_cache: false,
+            ruled: Ruled {
+                bypass: config.bypass == Some(true) && needs_response,
+                lifetime: config.ttl.map(|lifetime| lifetime.get()),
+                lift_restrictions: config.override_no_store,
+                stale_while_revalidate: config.stale_while_revalidate.map(|limit| limit.get()),
+                stale_if_error: config.stale_if_error.map(|limit| limit.get()),
+                memory_only: false, // does not shape what clients get
+            },
+            browser_lifetime: config.browser_ttl.map(|lifetime| lifetime.get()),
+            control_loss: config.control_loss,
+            max_control_lag: config.max_control_lag.map(|lag| Limit::of(lag.get())),
+            disk: config.disk,
+            set_cookie: config.set_cookie,
+            request: hidden(changes(&config.request_remove, request_set)),
+            response: changes(&config.response_remove, response_set),
+            when: When::new(&config.when, &spelled),
+            unless: config.unless.as_ref().map(|unless| When::new(unless, &spelled)),
+            needs_response,
+            request_templates,
+            response_templates,
+            keyed_variables,
+            cookies: config.cookies.clone(),
+            body_size: config.body_size.map(|size| size.get()),
+        };
+        rule.in_key = rule.affects_key && rule.shapes_what_is_stored();
+        rule.is_before_cache = rule.words().is_empty();
+        rule
+    }
+
+    pub(super) fn matches_request(&self, seen: &Seen<'_>) -> bool {
+        let is_exempt = |unless: &When| !unless.needs_response() && unless.matches_request(seen);
+        self.when.matches_request(seen) && !self.unless.as_ref().is_some_and(is_exempt)
+    }
+
+    pub(super) fn matches_response(&self, status: StatusCode, headers: &HeaderMap) -> bool {
+        let is_exempt =
+            |unless: &When| unless.needs_response() && unless.matches_response(status, headers);
+        self.when.matches_response(status, headers) && !self.unless.as_ref().is_some_and(is_exempt)
+    }
+
+    /// Whether it decides on the origin of a request, its headers, or which requests share its response.
+    pub(super) fn shapes_request(&self) -> bool {
+        self.origin.is_some()
+            || self.ruled.lift_restrictions
+            || self.set_cookie.is_some()
+            || self.cookies.is_some()
+            || !self.request_templates.is_empty()
+            || self.bypass.is_some()
+            || !self.request.is_empty()
+            || !self.key_headers.is_empty()
+            || !self.key_cookies.is_empty()
+    }
+
+    /// Whether it does anything else than bypass the store.
+    fn shapes_what_is_stored(&self) -> bool {
+        self.origin.is_some()
+            || self.ruled != Ruled::default()
+            || self.browser_lifetime.is_some()
+            || self.set_cookie.is_some()
+            || !self.request.is_empty()
+            || !self.response.is_empty()
+            || self.cookies.is_some()
+            || !self.request_templates.is_empty()
+    }
+
+    pub(super) fn say(&self, said: &mut OfResponse, status: StatusCode) {
+        let ruled = &mut said.policy.ruled;
+        said.amendment.rules.push(Arc::clone(&self.name));
+        // A lifetime does not apply to errors, unless the rule names their status.
+        let is_meant = self.when.names_status() || status.as_u16() < 400;
+        if is_meant && self.ruled.lifetime.is_some() {
+            ruled.lifetime = self.ruled.lifetime;
+            ruled.lift_restrictions = self.ruled.lift_restrictions;
+            said.amendment.lift_restrictions = self.ruled.lift_restrictions;
+        }
+        if let Some(bypass) = self.bypass {
+            ruled.bypass = bypass;
+        }
+        if let Some(disk) = self.disk {
+            ruled.memory_only = !disk;
+        }
+        ruled.stale_while_revalidate =
+            self.ruled.stale_while_revalidate.or(ruled.stale_while_revalidate);
+        ruled.stale_if_error = self.ruled.stale_if_error.or(ruled.stale_if_error);
+        if is_meant && self.browser_lifetime.is_some() {
+            said.amendment.browser_lifetime = self.browser_lifetime;
+        }
+        if let Some(what) = self.set_cookie {
+            said.strips_cookie = what == SetCookie::Strip;
+            said.policy.store_set_cookie = what != SetCookie::Pass;
+        }
+        said.amendment.changes.extend(self.response.iter().cloned());
+    }
+
+    pub(super) fn words(&self) -> Vec<String> {
+        let seconds = |name: &str, length: Option<Duration>| {
+            length.map(|length| format!("{name} {} s", length.as_secs_f64()))
+        };
+        let cookie = |what| match what {
+            SetCookie::Pass => "does not cache responses with Set-Cookie",
+            SetCookie::Store => "caches Set-Cookie",
+            SetCookie::Strip => "strips Set-Cookie",
+        };
+        let list = |verb: &str, names: Vec<String>| {
+            (!names.is_empty()).then(|| format!("{verb} {}", names.join(", ")))
+        };
+        let fields = |names: &[HeaderName]| names.iter().map(ToString::to_string).collect();
+        let changed = |changes: &Changes, sets: bool| {
+            let those = changes.iter().filter(|(_, value)| value.is_some() == sets);
+            those.map(|(name, _)| name.to_string()).collect::<Vec<_>>()
+        };
+        let filled =
+            |templates: &Templates| templates.iter().map(|(name, _)| name.to_string()).collect();
+        [
+            self.bypass.map(|bypass| if bypass { "bypass" } else { "no bypass" }.to_owned()),
+            self.origin.map(|_| "its own origin".to_owned()),
+            self.query.as_ref().map(|_| "its own query in the key".to_owned()),
+            list("key by", fields(&self.key_headers)),
+            list("key by cookie", self.key_cookies.iter().map(ToString::to_string).collect()),
+            seconds("ttl", self.ruled.lifetime),
+            self.ruled.lift_restrictions.then(|| "override_no_store".to_owned()),
+            seconds("browser_ttl", self.browser_lifetime),
+            seconds("stale_while_revalidate", self.ruled.stale_while_revalidate),
+            seconds("stale_if_error", self.ruled.stale_if_error),
+            self.control_loss.map(|loss| format!("control_loss {}", loss.token())),
+            self.max_control_lag.map(|_| "its own max_control_lag".to_owned()),
+            self.disk.map(|disk| if disk { "disk" } else { "no disk" }.to_owned()),
+            self.set_cookie.map(|what| cookie(what).to_owned()),
+            list("request_set", changed(&self.request, true)),
+            list("request_remove", changed(&self.request, false)),
+            list("response_set", changed(&self.response, true)),
+            list("response_remove", changed(&self.response, false)),
+            list("request_set", filled(&self.request_templates)),
+            list("response_set", filled(&self.response_templates)),
+            self.cookies
+                .as_ref()
+                .and_then(|cookies| list("keeps only the cookies", cookies.keep.clone())),
+            self.cookies
+                .as_ref()
+                .and_then(|cookies| list("removes the cookies", cookies.remove.clone())),
+            self.body_size.map(|size| format!("body_size {size} bytes")),
+        ]
+        .into_iter()
+        .flatten()
+        .collect()
+    }
+}

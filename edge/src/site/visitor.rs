@@ -1,0 +1,42 @@
+//! What rules know of a client beyond its request.
+//!
+//! The first edge determines it once, and only for sites whose rules use it. Shields and subrequests get that value, so
+//! all of them match the same rules.
+
+use std::net::IpAddr;
+
+use meridian_edge_access::countries::Country;
+
+/// See the module.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) struct Visitor {
+    /// `None` for the edge's own requests, such as seeds.
+    pub(crate) address: Option<IpAddr>,
+    pub(crate) country: Option<Country>,
+    /// `$request_id`
+    pub(crate) request_id: [u8; 16],
+}
+
+impl Visitor {
+    pub(crate) const UNKNOWN: Self = Self { address: None, country: None, request_id: [0; 16] };
+
+    /// As a header value for a shield. `None`: nothing is known.
+    pub(crate) fn format(&self) -> Option<String> {
+        let country = self.country.as_ref().map_or("-", Country::as_str);
+        Some(format!("{} {country} {}", self.address?, self.format_request_id()))
+    }
+
+    /// The reverse of [`Self::format`].
+    pub(crate) fn parse(text: &str) -> Option<Self> {
+        let mut words = text.split(' ');
+        Some(Self {
+            address: Some(words.next()?.parse().ok()?),
+            country: Country::of(words.next()?),
+            request_id: u128::from_str_radix(words.next()?, 16).ok()?.to_be_bytes(),
+        })
+    }
+
+    pub(crate) fn format_request_id(&self) -> String {
+        format!("{:032x}", u128::from_be_bytes(self.request_id))
+    }
+}
