@@ -14,8 +14,9 @@ use crate::units::{HumanDuration, listen_address};
 use crate::violation::{KeyPath, Violation};
 
 /// HTTPS for clients, on a listener of its own: TLS 1.2 and 1.3, with HTTP/1.1 and HTTP/2. It needs
-/// a source of certificates: `[[certificate]]`, `local_authority`, or an `encryption_key_file` for
-/// those that the control plane orders. Without this table there is no HTTPS.
+/// a source of certificates: `[[certificate]]`, `local_authority`, an edge's `[acme]`, or an
+/// `encryption_key_file` for those that the control plane orders. Without this table there is no
+/// HTTPS.
 #[derive(Debug, Clone, PartialEq, Eq, Deserialize, Serialize)]
 pub struct Tls {
     /// The listener for HTTPS. Port 0 selects a free port.
@@ -105,8 +106,9 @@ pub enum CertificateSource {
     /// A `[[certificate]]` of the node.
     #[default]
     Files,
-    /// The control plane orders one for the site's hosts, for example from Let's Encrypt. It needs
-    /// `[acme]`, and must have the site (`meridian config put site/NAME`).
+    /// One is ordered for the site's hosts, for example from Let's Encrypt. A single edge needs
+    /// `[acme]`. A control plane needs it at the replicas, and must have the site
+    /// (`meridian config put site/NAME`).
     Acme,
     /// The CA in `tls.local_authority` issues one for each host.
     Local,

@@ -47,6 +47,7 @@ use meridian_config::control::Control;
 use meridian_control_node::reload::Reloads;
 use tokio_util::sync::CancellationToken;
 
+pub use crate::certificates::single_edge::EdgeOrders;
 use crate::error::RunError;
 
 /// The control API as an OpenAPI document.

@@ -50,7 +50,7 @@ pub struct Acme {
 }
 
 /// External account binding (EAB), for CAs that issue only to their customers, such as Google Trust
-/// Services. It is used once, to register the cluster's account.
+/// Services. It is used once, to register the account.
 #[derive(Debug, Clone, PartialEq, Deserialize, Serialize)]
 pub struct ExternalAccount {
     /// The key ID from the CA.
@@ -87,6 +87,18 @@ impl Acme {
         found: &mut Vec<Violation>,
     ) {
         let at = root.key("acme");
+        self.check_ca(&at, found);
+        path(&at.key("encryption_key_file"), &self.encryption_key_file, found);
+        if consistency.config != Engine::Cp {
+            let rule = "must be \"cp\" with [acme]: replicas without consensus would each order \
+                        certificates, and exhaust the rate limits of the CA";
+            let violation = root.key("consistency").key("config");
+            found.push(violation.breaks(&consistency.config, rule).with(&at));
+        }
+    }
+
+    /// Checks the keys that an edge's `[acme]` has too.
+    pub(crate) fn check_ca(&self, at: &KeyPath<'_>, found: &mut Vec<Violation>) {
         let key = |name: &str| at.key(name);
         let is_visible = |text: &str| text.bytes().all(|byte| byte.is_ascii_graphic());
         let host = self.directory.strip_prefix("https://").and_then(|rest| rest.split('/').next());
@@ -112,7 +124,6 @@ impl Acme {
             let rule = "must be the name of a profile of the CA, such as \"shortlived\", or empty";
             found.push(key("profile").breaks(&self.profile, rule));
         }
-        path(&key("encryption_key_file"), &self.encryption_key_file, found);
         if let Some(roots) = &self.roots {
             path(&key("roots"), roots, found);
         }
@@ -123,12 +134,6 @@ impl Acme {
                 found.push(at.key("key_id").breaks(key_id, rule));
             }
             path(&at.key("hmac_key_file"), hmac_key_file, found);
-        }
-        if consistency.config != Engine::Cp {
-            let rule = "must be \"cp\" with [acme]: replicas without consensus would each order \
-                        certificates, and exhaust the rate limits of the CA";
-            let violation = root.key("consistency").key("config");
-            found.push(violation.breaks(&consistency.config, rule).with(&at));
         }
     }
 

@@ -12,13 +12,17 @@ use instant_acme::{
     Account, AuthorizationStatus, CertificateIdentifier, ChallengeStatus, ChallengeType, Error,
     HttpClient, Identifier, Key, NewOrder, Order, OrderStatus, Problem,
 };
+use meridian_config::control::acme::{self, Acme};
+use meridian_control_front::error::NodeError;
 use meridian_control_tls::authority::signing_request;
 use tokio_rustls::rustls::pki_types::pem::PemObject;
 use tokio_rustls::rustls::pki_types::{PrivateKeyDer, PrivatePkcs8KeyDer};
 
-use crate::certificates::binding::Binding;
+use crate::certificates::binding::{Binding, read_hmac_key};
 use crate::certificates::records::Seconds;
 use crate::certificates::throttle::{ThrottleAware, Throttled};
+use crate::certificates::transport::Transport;
+use crate::error::RunError;
 
 /// Makes connections to the CA.
 pub(crate) type Connect = Arc<dyn Fn() -> Box<dyn HttpClient> + Send + Sync>;
@@ -153,6 +157,32 @@ fn said(problem: &Problem) -> String {
 }
 
 impl Ca {
+    /// Reads the files that `acme` names. Blocks.
+    ///
+    /// # Errors
+    /// If there are no authorities for the connection to the CA, or the HMAC key cannot be read.
+    pub(crate) fn read(acme: &Acme) -> Result<Self, RunError> {
+        let transport = Transport::new(acme.roots.as_deref())
+            .map_err(|error| RunError::Authorities { why: error.to_string() })?;
+        let binding = acme.external_account.as_ref().map(|account| {
+            let (key, file) =
+                ("acme.external_account.hmac_key_file", account.hmac_key_file.clone());
+            let read = read_hmac_key(&file).map_err(|why| NodeError::Secret { key, file, why });
+            read.map(|key| Binding { key_id: account.key_id.clone(), key })
+        });
+        Ok(Self {
+            binding: binding.transpose()?,
+            directory: acme.directory.clone(),
+            contact: acme.contact_url(),
+            profile: acme.profile.clone(),
+            challenge: match acme.challenge {
+                acme::Challenge::Http01 => ChallengeType::Http01,
+                acme::Challenge::TlsAlpn01 => ChallengeType::TlsAlpn01,
+            },
+            connect: Arc::new(move || -> Box<dyn HttpClient> { Box::new(transport.clone()) }),
+        })
+    }
+
     /// The account with this key at the CA with this directory, which is made if the CA does not know it.
     pub(crate) async fn account(&self, directory: &str, key: &str) -> Result<Account, Trouble> {
         let doing = format!("the account at {directory}");

@@ -22,7 +22,7 @@ use meridian_control_tls::seal::Seals;
 use meridian_control_tls::site_tls::{CERTIFICATE, Private, SiteCertificate, is_for_edges};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
-use serde_json::Value;
+use serde_json::{Value, json};
 use sha2::{Digest, Sha256};
 
 use crate::replication::command::Revision;
@@ -245,6 +245,16 @@ fn names_of(site: &Value, profile: &str) -> (Vec<String>, Vec<String>) {
     hosts.sort();
     hosts.dedup();
     hosts.into_iter().partition(|host| is_provable(host, profile))
+}
+
+/// The register of a site that wants a certificate for `hosts`.
+pub(crate) fn describe_site(hosts: &[String]) -> Value {
+    json!({"certificate": "acme", "hosts": hosts})
+}
+
+/// The hosts of a site that are never ordered.
+pub(crate) fn list_unprovable(site: &Value, profile: &str) -> Vec<String> {
+    names_of(site, profile).1
 }
 
 fn address(host: &str) -> Option<IpAddr> {

@@ -107,6 +107,11 @@ impl Halt {
 }
 
 impl<B: Board> Renewer<B> {
+    pub(crate) fn new(board: B, seals: Arc<Seals>, ca: Ca, name: String) -> Arc<Self> {
+        let directory = ArcSwap::from_pointee(ca.directory.clone());
+        Arc::new(Self { board, seals, ca, directory, name, client: Mutex::default() })
+    }
+
     /// Tends while this replica leads, forever.
     ///
     /// Cancel safe: registers say how far each order is.

@@ -83,7 +83,7 @@ impl KeptSecrets {
     fn save(&self) -> Result<(), TlsError> {
         let Some(path) = &self.path else { return Ok(()) };
         let failed = |source| TlsError::Write { path: path.clone(), source };
-        write(path, &self.text()).map_err(failed)
+        write_secret(path, &self.text()).map_err(failed)
     }
 
     fn text(&self) -> String {
@@ -93,8 +93,11 @@ impl KeptSecrets {
     }
 }
 
-/// Replaces the file as a whole.
-fn write(path: &Path, text: &str) -> io::Result<()> {
+/// Replaces the file as a whole, readable only by its owner. Blocks.
+///
+/// # Errors
+/// If it cannot be written. The previous content then stays.
+pub fn write_secret(path: &Path, text: &str) -> io::Result<()> {
     if let Some(folder) = path.parent() {
         fs::create_dir_all(folder)?;
     }

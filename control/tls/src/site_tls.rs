@@ -4,9 +4,11 @@
 //! - They are JSON that is sealed under the key of the register. Only nodes with the seal read them.
 //! - Private keys and secrets are never in debug output.
 
+use std::collections::BTreeMap;
 use std::fmt;
 
 use serde::{Deserialize, Serialize};
+use serde_json::Value;
 
 /// Where the control plane keeps its secrets. Operators may have values of their own there, which are not sealed.
 pub const PREFIX: &str = "tls/";
@@ -20,6 +22,16 @@ pub const TICKETS: &str = "tls/tickets";
 /// Whether edges and front doors get the register `key`.
 pub fn is_for_edges(key: &str) -> bool {
     key.starts_with(CERTIFICATE) || key.starts_with(PROOF) || key == TICKETS
+}
+
+/// An edge without a control plane, as the task that orders its certificates sees it.
+pub trait SingleEdge: Send + Sync {
+    /// The hosts of its sites with `certificate = "acme"`, by site. `None`: it has stopped.
+    fn list_hosts(&self) -> Option<BTreeMap<String, Vec<String>>>;
+    /// Applies the values of all registers that are [for edges](is_for_edges). Blocks.
+    fn replace_secrets(&self, sealed: &BTreeMap<&str, &Value>);
+    /// Replaces the problems with this code in its status: messages by subject.
+    fn replace_problems(&self, code: &'static str, messages: BTreeMap<String, String>);
 }
 
 /// A text that is never shown: a private key in PEM.

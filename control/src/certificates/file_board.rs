@@ -1,0 +1,183 @@
+//! The registers of a single edge: those below `tls/` in a file, those below `site/` in memory.
+//!
+//! # Invariants
+//! - Only the process that holds the lock writes. It holds it until its last write has ended.
+//! - A change takes effect only after it is on disk.
+//! - A file that cannot be read is an error, never an empty one: that would order every certificate again.
+
+use std::collections::BTreeMap;
+use std::fs::{self, File};
+use std::io;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::time::Duration;
+
+use meridian_control_node::sys;
+use meridian_control_tls::kept_secrets::write_secret;
+use meridian_control_tls::site_tls::{SingleEdge, is_for_edges};
+use parking_lot::Mutex;
+use serde::{Deserialize, Serialize};
+use tokio::sync::watch;
+
+use crate::certificates::board::{Answer, Board, Pause};
+use crate::certificates::records::{Registers, Seconds, describe_site};
+use crate::replication::command::{Change, Condition, Refused, Revision};
+use crate::replication::store::{Denied, Promise};
+
+/// The file in `acme.state`.
+pub(super) const FILE: &str = "certificates.json";
+const VERSION: u64 = 1;
+
+/// How often an edge looks at its sites, and at the file while another process writes it.
+pub(super) const POLL: Duration = Duration::from_millis(250);
+
+/// The content of the file.
+#[derive(Clone, Serialize, Deserialize)]
+pub(super) struct Stored {
+    version: u64,
+    /// Encrypted values by key.
+    #[serde(default)]
+    registers: BTreeMap<String, Arc<Revision>>,
+}
+
+impl Stored {
+    /// Reads the file in the directory `state`. Blocks.
+    pub(super) fn read(state: &Path) -> io::Result<Self> {
+        let failed = |why| io::Error::other(format!("cannot read {FILE}: {why}"));
+        let stored: Self = match fs::read(state.join(FILE)) {
+            Ok(text) => serde_json::from_slice(&text).map_err(|error| failed(error.to_string()))?,
+            Err(error) if error.kind() == io::ErrorKind::NotFound => {
+                Self { version: VERSION, registers: BTreeMap::new() }
+            }
+            Err(error) => return Err(failed(error.to_string())),
+        };
+        if stored.version != VERSION {
+            return Err(failed(format!("a newer Meridian wrote it in format {}", stored.version)));
+        }
+        Ok(stored)
+    }
+
+    /// Gives `edge` the certificates, challenge responses and ticket secrets. Blocks.
+    pub(super) fn publish(&self, edge: &dyn SingleEdge) {
+        let registers = self.registers.iter().filter(|(key, _)| is_for_edges(key));
+        let values = registers.filter_map(|(key, held)| Some((key.as_str(), held.value.as_ref()?)));
+        edge.replace_secrets(&values.collect());
+    }
+}
+
+/// See the module.
+pub(super) struct FileBoard {
+    file: PathBuf,
+    edge: Arc<dyn SingleEdge>,
+    /// Replaced after each write, so that readers do not wait for the disk.
+    stored: Mutex<Stored>,
+    sites: Mutex<Registers>,
+    /// Held during a change.
+    writing: Mutex<()>,
+    /// Why the last write failed.
+    pub(super) write_error: Mutex<Option<String>>,
+    /// The newest revision.
+    last: watch::Sender<u64>,
+    _lock: File,
+}
+
+impl FileBoard {
+    /// `stored` must have been read after `lock` was taken.
+    pub(super) fn new(state: &Path, lock: File, stored: Stored, edge: Arc<dyn SingleEdge>) -> Self {
+        let last = stored.registers.values().map(|held| held.seq).max().unwrap_or_default();
+        Self {
+            file: state.join(FILE),
+            edge,
+            stored: Mutex::new(stored),
+            sites: Mutex::default(),
+            writing: Mutex::default(),
+            write_error: Mutex::default(),
+            last: watch::Sender::new(last),
+            _lock: lock,
+        }
+    }
+
+    /// Replaces the sites that want a certificate. Blocks.
+    pub(super) fn set_sites(&self, hosts: &BTreeMap<String, Vec<String>>) {
+        let _one_at_a_time = self.writing.lock();
+        let seq = *self.last.borrow() + 1;
+        let sites = hosts.iter().map(|(name, hosts)| {
+            (format!("site/{name}"), Arc::new(Revision { value: Some(describe_site(hosts)), seq }))
+        });
+        *self.sites.lock() = sites.collect();
+        self.last.send_replace(seq);
+    }
+
+    /// Blocks.
+    fn write_change(&self, change: Change) -> Result<Arc<Revision>, Denied> {
+        let _one_at_a_time = self.writing.lock();
+        let mut next = self.stored.lock().clone();
+        let found = next.registers.remove(&change.key).map(|held| held.seq);
+        let is_met = match &change.condition {
+            Condition::Any => true,
+            Condition::Exists => found.is_some(),
+            Condition::Absent => found.is_none(),
+            Condition::Revisions(seen) => found.is_some_and(|found| seen.contains(&found)),
+        };
+        if !is_met {
+            return Err(Refused::Conflict { found }.into());
+        }
+        let revision = Arc::new(Revision { value: change.value, seq: *self.last.borrow() + 1 });
+        if revision.value.is_some() {
+            next.registers.insert(change.key, Arc::clone(&revision));
+        }
+        let text = serde_json::to_string(&next).map_err(io::Error::from);
+        let error = text.and_then(|text| write_secret(&self.file, &text)).err();
+        let error = error.map(|error| format!("cannot write {}: {error}", self.file.display()));
+        self.write_error.lock().clone_from(&error);
+        if let Some(error) = error {
+            tracing::error!(error, "cannot store the state of certificate orders");
+            self.last.send_modify(|_same| ()); // the status has changed
+            return Err(Denied::NotOffered("acme.state cannot be written"));
+        }
+        next.publish(&*self.edge);
+        *self.stored.lock() = next;
+        self.last.send_replace(revision.seq);
+        Ok(revision)
+    }
+}
+
+impl Board for Arc<FileBoard> {
+    fn leads(&self) -> bool {
+        true // it has the lock
+    }
+
+    fn registers(&self, prefix: &str) -> Registers {
+        let (sites, stored) = (self.sites.lock(), self.stored.lock());
+        let all = sites.iter().map(|(key, held)| (key, held)).chain(&stored.registers);
+        let found = all.filter(|(key, _)| key.starts_with(prefix));
+        found.map(|(key, held)| (key.clone(), Arc::clone(held))).collect()
+    }
+
+    fn change(&self, change: Change) -> Promise<'_, Arc<Revision>> {
+        let board = Arc::clone(self);
+        let written = sys::blocking(move || board.write_change(change));
+        Box::pin(async { written.await.unwrap_or(Err(Denied::Unknown)) })
+    }
+
+    fn last(&self) -> watch::Receiver<u64> {
+        self.last.subscribe()
+    }
+
+    fn agrees_on<'b>(&'b self, _directory: &'b str) -> Answer<'b> {
+        Box::pin(async { true })
+    }
+
+    /// This process has applied it. With `--take-over`, the CA may reach another one, which polls the file.
+    fn applied(&self, _seq: u64, patience: Duration) -> Pause<'_> {
+        self.pause(patience.min(2 * POLL))
+    }
+
+    fn now(&self) -> Seconds {
+        sys::wall().as_secs()
+    }
+
+    fn pause(&self, span: Duration) -> Pause<'_> {
+        Box::pin(tokio::time::sleep(span))
+    }
+}

@@ -1,0 +1,113 @@
+//! Runs an edge, and with `[acme]` the task that orders its certificates. Neither crate knows the other.
+
+use std::error::Error;
+use std::sync::Arc;
+
+use meridian_config::edge::{Edge, Site};
+use meridian_config::tls::CertificateSource;
+use meridian_config::violation::{KeyPath, Violation};
+use meridian_control::EdgeOrders;
+use meridian_control_node::reload::Reloads;
+use tokio_util::sync::CancellationToken;
+
+/// Why an edge could not start, or stopped.
+#[derive(Debug, thiserror::Error)]
+#[error(transparent)]
+pub(crate) struct EdgeError(Box<dyn Error + Send + Sync>);
+
+fn wrap_error(error: impl Error + Send + Sync + 'static) -> EdgeError {
+    EdgeError(Box::new(error))
+}
+
+/// Runs the edge with the configuration of `reloads` until `stop`.
+pub(crate) async fn run_edge(
+    reloads: Arc<Reloads<Edge>>,
+    stop: CancellationToken,
+) -> Result<(), EdgeError> {
+    let Some(acme) = reloads.running().acme else {
+        return meridian_edge::run_reloading(reloads, stop).await.map_err(wrap_error);
+    };
+    let orders = EdgeOrders::open(&acme).map_err(wrap_error)?;
+    let bound = meridian_edge::bind(&reloads.running()).map_err(wrap_error)?.reloaded_by(reloads);
+    let ordering = orders.start(bound.as_single_edge(), stop.clone());
+    let ordering = async {
+        ordering.await;
+        Ok(())
+    };
+    tokio::try_join!(bound.serve(stop), ordering).map(drop).map_err(wrap_error)
+}
+
+/// Where `[acme]` or `certificate = "acme"` has no effect. Warnings, because such files have always loaded.
+pub(crate) fn list_acme_warnings(edge: &Edge, root: &KeyPath<'_>) -> Vec<Violation> {
+    let is_wanted = |site: &Site| site.certificate == CertificateSource::Acme;
+    let sites = edge.site.iter().enumerate().filter(|(_, site)| is_wanted(site));
+    let warnings = sites.filter_map(|(index, site)| {
+        let at = root.key("site").index(index).key("certificate");
+        Some(at.breaks(&site.certificate, explain_missing_certificate(edge, site)?))
+    });
+    let is_unused = edge.acme.is_some() && !edge.site.iter().any(is_wanted);
+    let unused = "orders nothing: no site has certificate = \"acme\"";
+    warnings.chain(is_unused.then(|| root.key("acme").lacks(unused))).collect()
+}
+
+fn explain_missing_certificate(edge: &Edge, site: &Site) -> Option<String> {
+    let Some(acme) = &edge.acme else {
+        let missing = match &edge.control {
+            None => "[acme] with a contact, or a control plane",
+            Some(control) if control.encryption_key_file.is_none() => "control.encryption_key_file",
+            Some(_) => return None,
+        };
+        return Some(format!("has no effect without {missing}"));
+    };
+    if site.hosts.is_empty() {
+        return Some("has no effect without hosts".to_owned());
+    }
+    let hosts: Vec<String> = site.hosts.iter().map(ToString::to_string).collect();
+    let left_out = EdgeOrders::list_unprovable(acme, &hosts);
+    (!left_out.is_empty()).then(|| format!("a CA cannot validate {}", left_out.join(", ")))
+}
+
+#[cfg(test)]
+mod tests {
+    use std::path::Path;
+
+    use meridian_config::load::parse;
+
+    use super::*;
+
+    const EDGE: &str = "name = 'e'\nregion = 'fra'\nlisten = '127.0.0.1:1'\nadmin = '127.0.0.1:2'\n\
+                        peers = { o = 'o:1' }\norigin = [{ name = 'o' }]\n";
+    const TLS: &str = "tls = { listen = '127.0.0.1:3' }\n";
+    const ACME: &str = "acme = { contact = 'a@b.example' }\n";
+    const CONTROL: &str = "control = { replicas = ['o'], token_file = 't' }\n";
+
+    #[test]
+    fn reports_acme_settings_without_effect() {
+        let site = |more: &str| {
+            format!("site = [{{ name = 's', origins = ['o'], certificate = 'acme', {more} }}]")
+        };
+        let (good, local) = (site("hosts = ['a.example']"), site("hosts = ['localhost']"));
+        let rows = [
+            (format!("{TLS}{ACME}{good}"), ""),
+            (good.clone(), "has no effect without [acme]"),
+            (format!("{CONTROL}{good}"), "has no effect without control.encryption_key_file"),
+            (format!("{TLS}{ACME}{}", site("default = true")), "has no effect without hosts"),
+            (format!("{TLS}{ACME}{local}"), "cannot validate localhost"),
+            (format!("{TLS}{ACME}"), "orders nothing"),
+            (format!("{ACME}{good}"), "refused: f: acme: needs a [tls]"),
+            (format!("{TLS}{ACME}{CONTROL}"), "refused: f: acme: use only one of"),
+            (format!("{TLS}acme = {{ contact = 'a' }}"), "must be one e-mail address"),
+            (format!("{TLS}{ACME}disk = {{ folder = 'acme-state' }}"), "not be in disk.folder"),
+        ];
+        for (text, want) in rows {
+            let found = match parse::<Edge>(&format!("{EDGE}{text}"), Path::new("f")) {
+                Ok(edge) => {
+                    let warnings = list_acme_warnings(&edge, &KeyPath::root("f"));
+                    warnings.iter().map(ToString::to_string).collect()
+                }
+                Err(violations) => format!("refused: {violations}"),
+            };
+            assert!(found.contains(want) && found.is_empty() == want.is_empty(), "{text}: {found}");
+        }
+    }
+}

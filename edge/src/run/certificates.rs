@@ -1,0 +1,59 @@
+//! Where an edge gets ordered certificates: from the control plane, or from a task of its own process (`[acme]`).
+
+use std::collections::BTreeMap;
+use std::sync::{Arc, Weak};
+
+use meridian_config::edge::Edge as EdgeConfig;
+use meridian_config::edge::acme::EdgeAcme;
+use meridian_config::tls::CertificateSource;
+use meridian_control_tls::error::SealError;
+use meridian_control_tls::shared_secrets::SharedSecrets;
+use meridian_control_tls::site_tls::SingleEdge;
+use serde_json::Value;
+
+use crate::run::Bound;
+use crate::state::Edge;
+
+/// What the control plane sent before a restart. With `[acme]` it starts empty: the task that orders has the only
+/// copy on disk. Blocks.
+pub(super) fn open_secrets(config: &EdgeConfig) -> Result<SharedSecrets, SealError> {
+    if let Some(follow) = &config.control {
+        return SharedSecrets::open(follow.encryption_key_file.as_deref(), follow.state.as_deref());
+    }
+    SharedSecrets::open(config.acme.as_ref().map(EdgeAcme::encryption_key_file).as_deref(), None)
+}
+
+impl Bound {
+    /// This edge, for the task that orders its certificates.
+    pub fn as_single_edge(&self) -> Arc<dyn SingleEdge> {
+        Arc::new(Handle(Arc::downgrade(&self.edge)))
+    }
+}
+
+/// Weak, so that a write that hangs does not keep a stopped edge alive.
+struct Handle(Weak<Edge>);
+
+impl SingleEdge for Handle {
+    fn list_hosts(&self) -> Option<BTreeMap<String, Vec<String>>> {
+        let sites = self.0.upgrade()?.sites.load_full();
+        let wanted =
+            sites.all().iter().filter(|site| site.config.certificate == CertificateSource::Acme);
+        Some(wanted.map(|site| (site.name.clone(), site.hosts.clone())).collect())
+    }
+
+    fn replace_secrets(&self, sealed: &BTreeMap<&str, &Value>) {
+        let Some(edge) = self.0.upgrade() else { return };
+        sealed.iter().for_each(|(key, value)| edge.secrets.apply(key, Some(value)));
+        edge.secrets.keep_only(&sealed.keys().map(|&key| key.to_owned()).collect());
+        edge.take_certificates();
+    }
+
+    fn replace_problems(&self, code: &'static str, messages: BTreeMap<String, String>) {
+        let Some(edge) = self.0.upgrade() else { return };
+        let problems = &edge.counters.problems;
+        problems.retain(code, |subject| messages.contains_key(subject));
+        for (subject, message) in messages {
+            problems.set(code, &subject, Some(message));
+        }
+    }
+}
