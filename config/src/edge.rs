@@ -7,6 +7,7 @@ use std::path::PathBuf;
 use serde::{Deserialize, Serialize};
 
 use crate::edge::access_log::AccessLog;
+use crate::edge::acme::EdgeAcme;
 use crate::edge::compression::Compressor;
 use crate::edge::disk::Disk;
 use crate::edge::functions::Functions;
@@ -26,6 +27,7 @@ use crate::units::{ByteSize, Host, HumanDuration, NodeName, Region, listen_addre
 
 mod accept;
 pub mod access_log;
+pub mod acme;
 mod check;
 mod check_shield;
 pub mod compression;
@@ -127,6 +129,9 @@ pub struct Edge {
     /// See [`CertificateFiles`].
     #[serde(default)]
     pub certificate: Vec<CertificateFiles>,
+    /// See [`EdgeAcme`].
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub acme: Option<EdgeAcme>,
     /// See [`Accept`].
     #[serde(default)]
     pub accept: Accept,

@@ -28,6 +28,14 @@ pub enum RunError {
         /// The cause.
         why: String,
     },
+    /// The state of an edge's own certificate orders cannot be used.
+    #[error("acme.state = {folder}: {why}")]
+    AcmeState {
+        /// The directory.
+        folder: PathBuf,
+        /// The cause.
+        why: String,
+    },
     /// The password for etcd cannot be used.
     #[error("etcd.password: {file}: {why}")]
     Password {

@@ -19,6 +19,7 @@ use crate::cli::CheckArgs;
 use crate::client::Client;
 use crate::error::CommandError;
 use crate::output::{Format, write_result};
+use crate::run::edge::list_acme_warnings;
 use crate::run::runtime;
 use crate::service_manager::local;
 
@@ -117,6 +118,7 @@ fn collect_warnings(file: &str, role: &AnyRole, sources: &Sources) -> Vec<Violat
     let at = KeyPath::root(file).key("site");
     let sites = edge.site.iter().enumerate();
     let warnings = sites.flat_map(|(index, site)| site.warnings(&at.index(index)));
+    let warnings = warnings.chain(list_acme_warnings(edge, &KeyPath::root(file)));
     warnings.map(|warning| sources.relocate(warning)).collect()
 }
 

@@ -109,9 +109,7 @@ fn main() -> ExitCode {
 fn dispatch(command: Command) -> Result<(), CommandError> {
     match command {
         Command::Up(args) => up::up(&args),
-        Command::Edge(args) => {
-            run::node(edge_config(&args)?, &args.process, meridian_edge::run_reloading)
-        }
+        Command::Edge(args) => run::node(edge_config(&args)?, &args.process, run::edge::run_edge),
         Command::Origin(args) => {
             run::node(from_file(&args.config)?, &args.process, meridian_origin::run_reloading)
         }

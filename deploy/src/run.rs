@@ -4,6 +4,7 @@
 //! - The process always ends: a limited time after the first stop signal, or at once after the
 //!   second.
 
+pub(crate) mod edge;
 pub(crate) mod reload;
 mod upgrade;
 

@@ -3,7 +3,6 @@
 use std::io;
 use std::net::{SocketAddr, UdpSocket};
 use std::num::{NonZeroU32, NonZeroUsize};
-use std::path::PathBuf;
 use std::pin::Pin;
 use std::sync::Arc;
 use std::thread;
@@ -20,9 +19,7 @@ use meridian_control_node::identity::Identity;
 use meridian_control_node::open_files::fit;
 use meridian_control_node::reload::Reloads;
 use meridian_control_node::sys::{self, Reserved, handover};
-use meridian_control_tls::error::SealError;
 use meridian_control_tls::node_role::NodeRole;
-use meridian_control_tls::shared_secrets::SharedSecrets;
 use meridian_control_wire::Registration;
 use meridian_control_wire::base_url::BaseUrl;
 use parking_lot::Mutex;
@@ -82,6 +79,7 @@ use crate::upkeep::sweep::Sweeper;
 use crate::upkeep::upkeep;
 use crate::upstream::peer_edges::Nodes;
 
+mod certificates;
 mod last_lines;
 mod names;
 pub(crate) mod preflight;
@@ -257,7 +255,7 @@ pub(crate) fn build(
         pulls: Pulls::default(),
         collapse: Collapse::new(Arc::clone(&epochs), config.cache.uncacheable_for.get()),
         purges: Purges::new(Arc::clone(&epochs), at_most(config.purge.max_operations)),
-        secrets: shared_secrets(config.control.as_ref())?,
+        secrets: certificates::open_secrets(config)?,
         password_checks: PasswordChecks::new(&config.password_checks),
         epochs,
         functions: EdgeFunctions::new(cores, &config.functions, &book.shelf),
@@ -290,15 +288,6 @@ pub(crate) fn build(
 fn via(name: &str) -> Result<Via, RunError> {
     let (key, value, rule) = ("name".to_owned(), name.to_owned(), "must be a valid header value");
     Via::new(name).map_err(|_invalid| RunError::Config { key, value, rule })
-}
-
-/// What the control plane told before a restart. Blocks.
-fn shared_secrets(follow: Option<&Follow>) -> Result<SharedSecrets, SealError> {
-    let file = |path: fn(&Follow) -> Option<&PathBuf>| follow.and_then(path).map(PathBuf::as_path);
-    SharedSecrets::open(
-        file(|follow| follow.encryption_key_file.as_ref()),
-        file(|follow| follow.state.as_ref()),
-    )
 }
 
 /// What the store has room for.

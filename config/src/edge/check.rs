@@ -77,9 +77,10 @@ impl Role for Edge {
             &self.certificate,
             &taken,
             encryption_key_file,
-            has_encryption_key,
+            has_encryption_key || self.acme.is_some(),
             found,
         );
+        self.acme.iter().for_each(|acme| acme.check(self, at, found));
         self.accept.check(&at.key("accept"), found);
         let is_behind_proxy = !self.accept.trusted_proxies.is_empty() || self.shield.is_some();
         self.geoip.check(is_behind_proxy, &at.key("geoip"), found);
@@ -116,6 +117,7 @@ impl Role for Edge {
 
     fn resolve(&mut self, folder: &Path) {
         tls::resolve_files(self.tls.as_mut(), &mut [], folder);
+        self.acme.iter_mut().for_each(|acme| acme.resolve(folder));
         self.geoip.resolve(folder);
         if let Some(follow) = &mut self.control {
             resolve(&mut follow.token_file, folder);

@@ -56,6 +56,9 @@ impl StartCheck<'_> {
                 Seals::read,
             );
         }
+        if let Some(acme) = &edge.acme {
+            self.report("acme", meridian_control::EdgeOrders::check_files(acme));
+        }
         let secret = edge.shield.as_ref().map(|shield| &shield.secret_file);
         self.read("shield.secret_file", secret, secret_in);
         if let Some(Destination::File(file)) = edge.access_log.as_ref().map(|log| &log.to) {

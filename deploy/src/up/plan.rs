@@ -381,6 +381,7 @@ impl Planner<'_> {
         let config = Edge {
             name: edge.name.clone(),
             region: region(edge.place),
+            acme: None,
             watch: false,
             include: Vec::new(),
             metrics: None,

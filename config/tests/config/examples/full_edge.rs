@@ -80,6 +80,10 @@ pub(crate) fn full_edge() -> Edge {
         cores: NonZeroU16::new(2),
         tls: Some(full_tls()),
         certificate: vec![CertificateFiles { chain: "c".into(), key: "k".into() }],
+        acme: toml::from_str(
+            "contact = 'a@b'\nroots = 'r'\nexternal_account = { key_id = 'k', hmac_key_file = 'h' }",
+        )
+        .ok(),
         accept: Accept { proxy_protocol: ProxyProtocol::Off, ..Accept::default() },
         geoip: GeoIp { header: Some("a".to_owned()), file: Some("f".into()) },
         cache: Cache::default(),
