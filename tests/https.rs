@@ -4,6 +4,7 @@
 //! - [`names`] protocols, certificates by name, renewed files, sessions that resume
 //! - [`certificates`] several key types for one name, PEM files as people save them
 //! - [`sites`] what sites demand: redirects, `Strict-Transport-Security`, schemes in keys and purges
+//! - [`client_certificates`] sites that require mTLS
 //! - [`limits`] handshakes that are slow, many or none, and the limits of connections
 //! - [`streams`] large bodies, tunnels and proxies over TLS
 //! - [`origins`] which origins an edge trusts, and how their connections end · [`http2_origins`] those with HTTP/2
@@ -15,6 +16,7 @@
 
 mod between_nodes;
 mod certificates;
+mod client_certificates;
 mod clients;
 mod functions;
 mod http2_origins;

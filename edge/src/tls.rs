@@ -7,10 +7,11 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, SystemTime};
 
-use meridian_config::edge::Edge as EdgeConfig;
+use meridian_config::edge::{Edge as EdgeConfig, Site as SiteConfig};
 use meridian_config::tls::Tls as TlsConfig;
 use meridian_control_node::http3::offer::Http3;
 use meridian_control_node::sys;
+use meridian_control_tls::client_roots::ClientRoots;
 use meridian_control_tls::client_tls::ClientTls;
 use meridian_control_tls::names::Names;
 use rustls::ServerConfig;
@@ -71,6 +72,20 @@ impl Tls {
         self.connections.fetch_add(1, Ordering::Relaxed);
         Open(Arc::clone(self))
     }
+}
+
+/// The CAs of a site that requires client certificates.
+///
+/// # Errors
+/// If it has none that can be used: the site must not be served without the check.
+pub(crate) fn read_client_roots(site: &SiteConfig) -> Result<Option<Arc<ClientRoots>>, RunError> {
+    let Some(table) = &site.client_certificates else { return Ok(None) };
+    let roots = ClientRoots::from_pem(table.roots_pem.as_deref().unwrap_or_default());
+    roots.map(|roots| Some(Arc::new(roots))).map_err(|error| RunError::Config {
+        key: format!("site {}: client_certificates", site.name),
+        value: error.to_string(),
+        rule: "needs the certificate of a CA in PEM format",
+    })
 }
 
 /// An open connection.

@@ -15,7 +15,8 @@ use rustls::ServerConfig;
 use tracing::{error, info, warn};
 
 use crate::certificate::Certificate;
-use crate::config::{Least, for_clients};
+use crate::client_roots::ClientRoots;
+use crate::config::{Least, for_clients, for_clients_of};
 use crate::error::TlsError;
 use crate::files::{Files, News};
 use crate::kept_secrets::KeptSecrets;
@@ -40,6 +41,7 @@ pub struct ClientTls {
     pub tickets: Arc<Tickets>,
     /// For each handshake.
     pub config: Arc<ServerConfig>,
+    least: Least,
     /// Locked while files are read, which may take long: the stream of purges must not wait for that.
     files: Mutex<Files>,
     /// A copy of their errors, so that the status does not wait for that lock either.
@@ -86,7 +88,15 @@ impl ClientTls {
         let config = for_clients(Arc::clone(&names), Arc::clone(&tickets), least)?;
         let (files, kept) = (Mutex::new(files), Kept { secrets, shares_tickets: false });
         let (config, kept) = (Arc::new(config), Mutex::new(kept));
-        Ok(Self { names, tickets, config, files, file_errors: Mutex::default(), kept })
+        Ok(Self { names, tickets, config, least, files, file_errors: Mutex::default(), kept })
+    }
+
+    /// Replaces [`Self::config`] in a handshake that requests a certificate from `roots`.
+    ///
+    /// # Errors
+    /// If rustls does not support the TLS versions.
+    pub fn request_certificate(&self, roots: &ClientRoots) -> Result<Arc<ServerConfig>, TlsError> {
+        for_clients_of(roots, &self.config, self.least).map(Arc::new)
     }
 
     /// Reads the certificates in these files.

@@ -9,6 +9,7 @@ use rustls::{ClientConfig, RootCertStore, ServerConfig, SupportedProtocolVersion
 
 use crate::certificate::Certificate;
 use crate::challenges::ACME_TLS;
+use crate::client_roots::ClientRoots;
 use crate::crypto::provider;
 use crate::error::TlsError;
 use crate::names::Names;
@@ -61,6 +62,22 @@ pub fn for_clients(
     config.ticketer = tickets;
     // Tickets resume sessions everywhere. A table of them would be a lock that all cores share.
     config.session_storage = Arc::new(NoServerSessionStorage {});
+    Ok(config)
+}
+
+/// For the clients of a site that requires a certificate from `roots`. Sessions do not resume.
+pub(crate) fn for_clients_of(
+    roots: &ClientRoots,
+    usual: &ServerConfig,
+    least: Least,
+) -> Result<ServerConfig, TlsError> {
+    let builder = ServerConfig::builder_with_provider(Arc::clone(usual.crypto_provider()));
+    let builder = builder.with_protocol_versions(least.versions())?;
+    let builder = builder.with_client_cert_verifier(roots.request_certificate());
+    let mut config = builder.with_cert_resolver(Arc::clone(&usual.cert_resolver));
+    config.alpn_protocols.clone_from(&usual.alpn_protocols);
+    config.session_storage = Arc::new(NoServerSessionStorage {});
+    config.send_tls13_tickets = 0;
     Ok(config)
 }
 

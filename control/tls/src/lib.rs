@@ -7,6 +7,7 @@
 //! - [`local`] certificates for `localhost`, and for sites that want them from there
 //! - [`client_tls`] what clients of edges and front doors get, from all of these · [`shared_secrets`] what the control
 //!   plane tells these nodes under seal, in the form of [`site_tls`]
+//! - [`client_roots`] the certificates that a site requires of its clients
 //! - [`challenges`] proofs that a CA sees within the handshake
 //! - [`node_role`] what a node may be to the others
 //! - [`config`] what rustls needs for each kind of connection · `verify` which certificates origins may show
@@ -20,6 +21,7 @@
 pub mod authority;
 pub mod certificate;
 pub mod challenges;
+pub mod client_roots;
 pub mod client_tls;
 pub mod config;
 pub mod connect;

@@ -21,6 +21,7 @@ use meridian_control_node::http1_framing::Follows;
 use meridian_control_node::http2_frames::Motion;
 use meridian_control_node::interim::Http1Interims;
 use meridian_control_node::stream::Handshake;
+use meridian_control_tls::client_roots::ClientChain;
 use meridian_edge_access::limit::in_flight::Places;
 use parking_lot::Mutex;
 use rustls::ProtocolVersion;
@@ -99,6 +100,8 @@ pub(crate) struct Connection {
     opened_for: OnceLock<Option<Box<str>>>,
     /// The minor version of TLS 1; 0: clear text.
     tls: AtomicU8,
+    /// Set if the handshake has requested a client certificate for a site.
+    pub(crate) client_chain: OnceLock<Box<ClientChain>>,
     /// Set over TLS with another node.
     node: OnceLock<Box<Handshake>>,
     /// Interim responses to send before the current response.
@@ -141,6 +144,7 @@ impl Connection {
             awaits: AtomicBool::new(false),
             opened_for: OnceLock::new(),
             tls: AtomicU8::new(0),
+            client_chain: OnceLock::new(),
             node: OnceLock::new(),
             interims: Http1Interims::default(),
             logins: Logins::default(),

@@ -9,8 +9,10 @@ use std::io;
 use std::sync::Arc;
 use std::time::Duration;
 
+use arc_swap::Guard;
 use bytes::BytesMut;
 use meridian_control_node::sys::TcpStream;
+use meridian_control_tls::client_roots::ClientChain;
 use rustls::ServerConfig;
 use rustls::server::Acceptor;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
@@ -22,6 +24,7 @@ use tracing::debug;
 
 use crate::downstream::connection::Connection;
 use crate::downstream::secured::{Secured, Wire};
+use crate::site::Sites;
 use crate::tls::{Ending, Tls};
 
 /// How long a client may keep its place while the edge waits for it: longer than a round trip takes.
@@ -41,15 +44,21 @@ const CLEAR_TEXT: &[u8] = b"HTTP/1.1 400 Bad Request\r\nContent-Type: text/plain
 /// The handshakes of one core.
 pub(crate) struct Handshakes {
     tls: Arc<Tls>,
+    /// The current sites, which decide whether a client is asked for a certificate.
+    load_sites: Box<dyn Fn() -> Guard<Arc<Sites>> + Send + Sync>,
     places: Semaphore,
     limit: Duration,
 }
 
 impl Handshakes {
-    pub(crate) fn new(tls: &Arc<Tls>) -> Self {
+    pub(crate) fn new(
+        tls: &Arc<Tls>,
+        load_sites: impl Fn() -> Guard<Arc<Sites>> + Send + Sync + 'static,
+    ) -> Self {
         let places = usize::try_from(tls.limits.max_handshakes.get()).unwrap_or(usize::MAX);
         Self {
             tls: Arc::clone(tls),
+            load_sites: Box::new(load_sites),
             places: Semaphore::new(places.min(Semaphore::MAX_PERMITS)),
             limit: tls.limits.handshake_timeout.get(),
         }
@@ -95,9 +104,31 @@ impl Handshakes {
         let wire = Wire::new(stream, early.freeze(), connection);
         let greeting = LazyConfigAcceptor::new(Acceptor::default(), wire).await.map_err(failed)?;
         let has_certificate = self.tls.names.shows(greeting.client_hello().server_name());
-        complete(greeting, self.tls.config(), &self.places)
+        let (config, site) = self.select_config(greeting.client_hello().server_name())?;
+        let stream = complete(greeting, config, &self.places)
             .await
-            .map_err(|error| if has_certificate { failed(error) } else { Ending::NoCertificate })
+            .map_err(|error| if has_certificate { failed(error) } else { Ending::NoCertificate })?;
+        if let Some(site) = site {
+            let chain = stream.get_ref().1.peer_certificates().unwrap_or_default().to_vec();
+            connection.client_chain.get_or_init(|| Box::new(ClientChain::new(site, chain)));
+        }
+        Ok(stream)
+    }
+
+    /// The settings for the SNI `name`, and the name of its site if they request a client certificate. Other sites
+    /// must not, since browsers prompt their users.
+    fn select_config(
+        &self,
+        name: Option<&str>,
+    ) -> Result<(Arc<ServerConfig>, Option<String>), Ending> {
+        let sites = (self.load_sites)();
+        let site = sites.route(|| name);
+        let Some((site, roots)) = site.zip(site.and_then(|site| site.client_roots.as_ref())) else {
+            return Ok((self.tls.config(), None));
+        };
+        let config =
+            self.tls.shown.request_certificate(roots).map_err(|_versions| Ending::Failed)?;
+        Ok((config, Some(site.name.clone())))
     }
 }
 

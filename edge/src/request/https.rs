@@ -1,12 +1,16 @@
-//! What a site demands of clients: HTTPS instead of clear text, and a connection for each certificate.
+//! What a site demands of clients: HTTPS instead of clear text, a connection for each certificate, and a client
+//! certificate.
 //!
 //! What counts is how the client reached this CDN: trusted proxies, front doors and other edges say it. A proof
 //! for a certificate authority has to be answered before this step, since it is asked for in clear text.
+
+use std::sync::Arc;
 
 use http::{HeaderMap, HeaderValue, Method, Request, Response, StatusCode, Uri, header};
 use meridian_config::loopback::is_address;
 use meridian_config::tls::ClearText;
 use meridian_control_node::client_body::ClientBody;
+use meridian_control_tls::client_roots::ClientRoots;
 
 use crate::downstream::body::Body;
 use crate::downstream::client_request::Peer;
@@ -16,6 +20,7 @@ use crate::request::purge_method;
 use crate::respond;
 use crate::site::Site;
 use crate::state::Edge;
+use crate::tls::since_1970;
 
 /// The end of names below `localhost`.
 const LOCALHOST: &str = ".localhost";
@@ -28,8 +33,50 @@ pub(crate) fn refusal(
     peer: Peer<'_>,
 ) -> Option<Response<Body>> {
     if peer.child.is_some() {
-        return None;
+        return None; // that edge has checked its client
     }
+    check_connection(edge, site, request, peer).or_else(|| {
+        check_client_certificate(edge, site, site.client_roots.as_ref()?, request.method(), peer)
+    })
+}
+
+/// The refusal of a site that requires a client certificate from `roots`, unless the connection has shown one to it.
+fn check_client_certificate(
+    edge: &Edge,
+    site: &Site,
+    roots: &Arc<ClientRoots>,
+    method: &Method,
+    peer: Peer<'_>,
+) -> Option<Response<Body>> {
+    const CODE: &str = "client_certificate_required";
+    let chain = peer.connection.client_chain.get().filter(|chain| chain.site == site.name);
+    let unchecked = |how: &str| format!("this site requires a client certificate: {how}");
+    let detail = if peer.inner.is_some() {
+        unchecked("the function of another site cannot request it")
+    } else if peer.trusted {
+        // A certificate on this connection would be the proxy's.
+        unchecked("connect to an edge directly, not through a front door or a proxy")
+    } else if peer.connection.opened_for().is_none() {
+        unchecked("use HTTPS")
+    } else if let Some(chain) = chain {
+        chain.check(roots, since_1970(edge.clock.now().wall)).err()?.to_string()
+    } else {
+        let detail = unchecked("open a connection with its name as SNI, over HTTP/1.1 or HTTP/2");
+        let (error, status) = ("http_request_error", StatusCode::MISDIRECTED_REQUEST);
+        return Some(respond::own_error(&edge.name, error, method, status, CODE, &detail));
+    };
+    edge.log_limit("site.client_certificates", Some(site), &detail);
+    let (error, status) = ("http_request_denied", StatusCode::FORBIDDEN);
+    Some(respond::own_error(&edge.name, error, method, status, CODE, &detail))
+}
+
+/// The refusal of a connection for another certificate, or in clear text.
+fn check_connection(
+    edge: &Edge,
+    site: &Site,
+    request: &Request<ClientBody>,
+    peer: Peer<'_>,
+) -> Option<Response<Body>> {
     let (method, fields) = (request.method(), request.headers());
     if peer.inner.is_none() && is_for_another_connection(edge, request, peer) {
         let status = StatusCode::MISDIRECTED_REQUEST;
@@ -114,5 +161,6 @@ fn is_below_localhost(host: &str) -> bool {
 pub(crate) fn alternative<'e>(edge: &'e Edge, peer: Peer<'_>) -> Option<&'e HeaderValue> {
     let http3 = edge.tls.as_ref()?.http3.as_ref()?;
     let is_client = peer.child.is_none() && !peer.trusted && peer.connection.opened_for().is_some();
-    is_client.then_some(&http3.announcement)
+    // QUIC handshakes request no client certificate.
+    (is_client && peer.connection.client_chain.get().is_none()).then_some(&http3.announcement)
 }

@@ -8,13 +8,15 @@ use meridian_control_node::identity::Identity;
 use crate::error::RunError;
 use crate::site::settings::Settings;
 use crate::sys::clock::{SharedClock, SystemClock};
+use crate::tls::read_client_roots;
 
-/// Reads the tokens, the table of countries and the TLS files of origins, as a start does. Opens no socket and writes
-/// nothing. Blocks.
+/// Reads the tokens, the table of countries, the TLS files of origins and the CAs for clients, as a start does. Opens no
+/// socket and writes nothing. Blocks.
 ///
 /// # Errors
 /// The first file that the edge would refuse.
 pub fn check_files(config: &EdgeConfig, identity: &Identity) -> Result<(), RunError> {
     let clock: SharedClock = Arc::new(SystemClock);
+    config.site.iter().try_for_each(|site| read_client_roots(site).map(drop))?;
     Settings::read(config, identity, 1, &clock).map(drop)
 }
