@@ -30,6 +30,7 @@ pub mod access_log;
 pub mod acme;
 mod check;
 mod check_shield;
+pub mod client_certificates;
 pub mod compression;
 pub mod disk;
 pub mod functions;

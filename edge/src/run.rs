@@ -568,7 +568,8 @@ fn start(
             }
         };
         let secured = tls.zip(core.edge.tls.as_ref()).map(|(socket, tls)| {
-            let handshakes = Some(Arc::new(Handshakes::new(tls)));
+            let edge = Arc::clone(&core.edge);
+            let handshakes = Some(Arc::new(Handshakes::new(tls, move || edge.sites.load())));
             (socket, Listener { handshakes, ..listener.clone() })
         });
         let over_tls = async {

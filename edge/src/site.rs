@@ -26,6 +26,7 @@ use meridian_config::edge::{Profile, RangeFill, Site as SiteConfig};
 use meridian_config::query::Query;
 use meridian_config::site_rule::SiteRule;
 use meridian_config::tls::ClearText;
+use meridian_control_tls::client_roots::ClientRoots;
 use meridian_edge_access::layers::Layers;
 use meridian_edge_access::limit::decide::{self, Limits};
 use meridian_edge_access::rewrite::Rewrite;
@@ -53,6 +54,8 @@ pub(crate) struct Site {
     pub(crate) https: ClearText,
     /// `Strict-Transport-Security` for clients that use HTTPS.
     pub(crate) hsts: Option<FieldChange>,
+    /// Set if it requires client certificates.
+    pub(crate) client_roots: Option<Arc<ClientRoots>>,
     pub(crate) preserve_host: bool,
     /// The host for origins in shared requests, and for URLs that name none.
     pub(crate) default_host: Option<String>,

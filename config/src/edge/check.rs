@@ -535,6 +535,7 @@ impl Site {
         self.query.check(&at.key("query"), found);
         self.compression.check(&at.key("compression"), found);
         self.check_cookies(at, found);
+        self.client_certificates.iter().for_each(|table| table.check(at, found));
         check_rules(&self.rule, &self.ordered_origins(), &at.key("rule"), MAX_TTL, found);
         if let Some(function) = &self.function {
             function.check(&at.key("function"), found);

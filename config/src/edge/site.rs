@@ -7,6 +7,7 @@ use std::collections::BTreeMap;
 use serde::{Deserialize, Serialize};
 
 use crate::control_loss::{ControlLoss, default_max_lag};
+use crate::edge::client_certificates::ClientCertificates;
 use crate::edge::compression::{Coding, Compression};
 use crate::edge::statuses::Statuses;
 use crate::query::Query;
@@ -252,6 +253,9 @@ pub struct Site {
     #[serde(default)]
     #[serde(alias = "expose_surrogate_fields", rename(serialize = "expose_surrogate_fields"))]
     pub expose_surrogate_headers: bool,
+    /// See [`ClientCertificates`].
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub client_certificates: Option<ClientCertificates>,
     /// See [`Query`].
     #[serde(default)]
     pub query: Query,

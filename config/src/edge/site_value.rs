@@ -114,6 +114,9 @@ fn judged(key: &str, document: &Document<'_>, found: &mut Vec<Violation>) -> Opt
     let mut broken = Vec::new();
     if let Some(site) = &decoded.value {
         site.check_alone(&KeyPath::root(key), &mut broken);
+        if let Some(table) = &site.client_certificates {
+            table.check_without_files(&KeyPath::root(key), &mut broken);
+        }
     }
     decoded.add_checked(document, broken);
     found.extend(decoded.found);

@@ -18,6 +18,7 @@ use crate::site::rules::SiteRules;
 use crate::site::{self, RangeRules, Site, SiteControl, Sites};
 use crate::store::encoder::Plan;
 use crate::store::key::spelled;
+use crate::tls::read_client_roots;
 use crate::upstream::Upstream;
 
 /// Builds the sites `wanted` for an edge with `config`. Existing sites keep their counters, and
@@ -62,6 +63,7 @@ pub(super) fn sites<'c>(
             policy: site::policy(site),
             https: site.https,
             hsts: site::hsts(site),
+            client_roots: read_client_roots(site)?,
             preserve_host: site.preserve_host,
             default_host: site.default_host.as_ref().map(ToString::to_string),
             hosts: site.hosts.iter().map(ToString::to_string).collect(),

@@ -213,6 +213,7 @@ mod tests {
             policy: policy(&config),
             https: config.https,
             hsts: None,
+            client_roots: None,
             preserve_host: config.preserve_host,
             default_host: None,
             hosts: config.hosts.iter().map(ToString::to_string).collect(),

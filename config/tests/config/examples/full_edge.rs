@@ -191,6 +191,7 @@ pub(crate) fn full_site() -> Site {
         profile: Profile::Rfc,
         https: ClearText::Only,
         hsts: HumanDuration::secs(1),
+        client_certificates: toml::from_str("roots = 'r'\nroots_pem = 'p'").ok(),
         certificate: CertificateSource::Files,
         origins: vec!["o".parse().unwrap()],
         backup_origins: vec![],
