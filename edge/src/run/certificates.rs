@@ -1,7 +1,7 @@
 //! Where an edge gets ordered certificates: from the control plane, or from a task of its own process (`[acme]`).
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Weak};
+use std::sync::Weak;
 
 use meridian_config::edge::Edge as EdgeConfig;
 use meridian_config::edge::acme::EdgeAcme;
@@ -11,7 +11,6 @@ use meridian_control_tls::shared_secrets::SharedSecrets;
 use meridian_control_tls::site_tls::SingleEdge;
 use serde_json::Value;
 
-use crate::run::Bound;
 use crate::state::Edge;
 
 /// What the control plane sent before a restart. With `[acme]` it starts empty: the task that orders has the only
@@ -23,15 +22,8 @@ pub(super) fn open_secrets(config: &EdgeConfig) -> Result<SharedSecrets, SealErr
     SharedSecrets::open(config.acme.as_ref().map(EdgeAcme::encryption_key_file).as_deref(), None)
 }
 
-impl Bound {
-    /// This edge, for the task that orders its certificates.
-    pub fn as_single_edge(&self) -> Arc<dyn SingleEdge> {
-        Arc::new(Handle(Arc::downgrade(&self.edge)))
-    }
-}
-
 /// Weak, so that a write that hangs does not keep a stopped edge alive.
-struct Handle(Weak<Edge>);
+pub(super) struct Handle(pub(super) Weak<Edge>);
 
 impl SingleEdge for Handle {
     fn list_hosts(&self) -> Option<BTreeMap<String, Vec<String>>> {

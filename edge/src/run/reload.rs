@@ -4,10 +4,12 @@ use std::sync::Arc;
 
 use meridian_config::edge::Edge as EdgeConfig;
 use meridian_control_node::reload::Reloads;
+use meridian_control_tls::site_tls::SingleEdge;
 use tokio_util::sync::CancellationToken;
 
 use crate::control_plane::token_file::Token;
 use crate::error::RunError;
+use crate::run::certificates::Handle;
 use crate::run::{Bound, bind};
 
 /// Like [`crate::run()`], with the configuration of `reloads` and all that it takes over later.
@@ -22,6 +24,11 @@ pub async fn run_reloading(
 }
 
 impl Bound {
+    /// This edge with its current sites, for the task that orders its certificates.
+    pub fn as_single_edge(&self) -> Arc<dyn SingleEdge> {
+        Arc::new(Handle(Arc::downgrade(&self.edge)))
+    }
+
     /// `reloads` changes the configuration from now on.
     #[must_use]
     pub fn reloaded_by(self, reloads: Arc<Reloads<EdgeConfig>>) -> Self {

@@ -11,6 +11,7 @@ use meridian_control_node::sys;
 use meridian_control_tls::authority::{Authority, Scope};
 use meridian_control_tls::seal::Seals;
 use meridian_control_tls::site_tls::{SingleEdge, SiteCertificate};
+use parking_lot::Mutex;
 use serde::de::DeserializeOwned;
 use serde_json::{Value, json};
 use tempfile::TempDir;
@@ -73,8 +74,8 @@ fn open_value<T: DeserializeOwned>(acme: &EdgeAcme, seen: &Seen, key: &str) -> O
 struct World {
     acme: EdgeAcme,
     ca: Arc<MockCa>,
-    /// The process that the CA reaches.
-    edge: Arc<MockEdge>,
+    /// The processes that the CA reaches.
+    edges: Arc<Mutex<Vec<Arc<MockEdge>>>>,
     tasks: JoinSet<()>,
     _folder: TempDir,
 }
@@ -87,24 +88,27 @@ impl World {
         fs::write(&roots, authority.certificate).unwrap();
         let acme = json!({"contact": "a@b.example", "directory": DIRECTORY, "state": state, "roots": roots});
         let acme: EdgeAcme = serde_json::from_value(acme).unwrap();
-        let edge = Arc::new(MockEdge::default());
-        edge.set_hosts(&["a.example"]);
-        let (reached, settings) = (Arc::clone(&edge), acme.clone());
+        let edges: Arc<Mutex<Vec<Arc<MockEdge>>>> = Arc::default();
+        let (reached, settings) = (Arc::clone(&edges), acme.clone());
         let fetch = move |token: &str| {
-            open_value(&settings, &reached.0.borrow(), &format!("tls/proof/{token}"))
+            let key = format!("tls/proof/{token}");
+            reached.lock().iter().find_map(|edge| open_value(&settings, &edge.0.borrow(), &key))
         };
         let ca = Arc::new(MockCa::new(Arc::default(), || sys::wall().as_secs(), fetch));
-        Self { acme, ca, edge, tasks: JoinSet::new(), _folder: folder }
+        Self { acme, ca, edges, tasks: JoinSet::new(), _folder: folder }
     }
 
-    /// Starts a process, and returns what stops it.
-    fn start(&mut self, edge: &Arc<MockEdge>) -> CancellationToken {
+    /// Starts a process, and returns it with what stops it.
+    fn start(&mut self) -> (Arc<MockEdge>, CancellationToken) {
+        let edge = Arc::new(MockEdge::default());
+        edge.set_hosts(&["a.example"]);
+        self.edges.lock().push(Arc::clone(&edge));
         let (mut orders, ca) = (EdgeOrders::open(&self.acme).unwrap(), Arc::clone(&self.ca));
         orders.ca.connect =
             Arc::new(move || -> Box<dyn HttpClient> { Box::new(Line(Arc::clone(&ca))) });
         let stop = CancellationToken::new();
-        self.tasks.spawn(orders.start(Arc::<MockEdge>::clone(edge), stop.clone()));
-        stop
+        self.tasks.spawn(orders.start(Arc::<MockEdge>::clone(&edge), stop.clone()));
+        (edge, stop)
     }
 
     fn list_certified(&self, seen: &Seen) -> Vec<String> {
@@ -116,12 +120,9 @@ impl World {
 #[tokio::test]
 async fn a_second_process_serves_at_once_and_orders_only_what_is_new() {
     let mut world = World::new();
-    let (old, edge) = (Arc::new(MockEdge::default()), Arc::clone(&world.edge));
-    old.set_hosts(&["a.example"]);
-    let stop_old = world.start(&old);
+    let (old, stop_old) = world.start();
     old.wait_for(|seen| seen.problems.contains_key(INCOMPLETE)).await; // it has the lock
-    // The CA reaches only the process without the lock.
-    world.start(&edge);
+    let (edge, _stop) = world.start();
     assert!(edge.wait_for_problem(FAILED, STATE).await.contains("another process"));
     edge.wait_for(|seen| world.list_certified(seen) == ["a.example"]).await;
     stop_old.cancel();
@@ -132,8 +133,7 @@ async fn a_second_process_serves_at_once_and_orders_only_what_is_new() {
     assert_eq!(world.ca.orders().len(), 2);
     assert_eq!(edge.wait_for_problem(INCOMPLETE, "shop").await, "the CA cannot validate localhost");
 
-    let restarted = Arc::new(MockEdge::default());
-    world.start(&restarted);
+    let (restarted, _stop) = world.start();
     assert_eq!(world.list_certified(&restarted.0.borrow()), ["a.example", "b.example"]);
     for name in [FILE, "encryption-key", "lock"] {
         let file = world.acme.state.join(name);
@@ -146,8 +146,7 @@ async fn a_second_process_serves_at_once_and_orders_only_what_is_new() {
 async fn a_failed_order_is_a_problem() {
     let mut world = World::new();
     *world.ca.refuses.lock() = Some("dns");
-    let edge = Arc::clone(&world.edge);
-    world.start(&edge);
+    let (edge, _stop) = world.start();
     let problem = edge.wait_for_problem(FAILED, "shop").await;
     assert!(problem.contains("a.example"), "{problem}");
 }
@@ -156,8 +155,7 @@ async fn a_failed_order_is_a_problem() {
 async fn nothing_is_ordered_that_cannot_be_stored() {
     let mut world = World::new();
     fs::create_dir_all(world.acme.state.join("certificates.new")).unwrap();
-    let edge = Arc::clone(&world.edge);
-    world.start(&edge);
+    let (edge, _stop) = world.start();
     assert!(edge.wait_for_problem(FAILED, STATE).await.contains("cannot write"));
     assert!(world.ca.orders().is_empty());
 }
