@@ -29,6 +29,7 @@ mod accept;
 pub mod access_log;
 pub mod acme;
 mod check;
+mod check_acme;
 mod check_shield;
 pub mod client_certificates;
 pub mod compression;
