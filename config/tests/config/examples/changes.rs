@@ -45,6 +45,7 @@ const TEXTS: &[&str] = &[
     "min",
     "max",
     "http-01",
+    "tls-alpn-01",
     "fail",
     "both",
     "fetched",

@@ -13,6 +13,8 @@ use crate::examples::full_edge::full_site;
 ///
 /// Conditions are public, too: `explain` has to tell which of them match. BasicAuth and keys have their own settings.
 const PUBLIC: &[&str] = &[
+    "client_certificates.roots",
+    "client_certificates.roots_pem",
     "function.env.A",
     "function.file",
     "function.when.header.equals",
