@@ -12,6 +12,7 @@ use meridian_config::together::check_together;
 use meridian_config::violation::{KeyPath, Violation, Violations};
 use meridian_control_node::sys;
 use meridian_control_tls::certificate::Certificate;
+use meridian_control_tls::client_roots::ClientRoots;
 use meridian_control_tls::error::TlsError;
 use meridian_control_tls::roots;
 use serde::Serialize;
@@ -21,6 +22,7 @@ use crate::cli::CheckArgs;
 use crate::client::Client;
 use crate::error::CommandError;
 use crate::output::{Format, write_result};
+use crate::run::edge::list_acme_warnings;
 use crate::run::runtime;
 use crate::service_manager::local;
 
@@ -145,6 +147,7 @@ fn collect_warnings(file: &str, role: &AnyRole, sources: &Sources) -> Vec<Violat
     let at = KeyPath::root(file).key("site");
     let sites = edge.site.iter().enumerate();
     let warnings = sites.flat_map(|(index, site)| site.warnings(&at.index(index)));
+    let warnings = warnings.chain(list_acme_warnings(edge, &KeyPath::root(file)));
     warnings.map(|warning| sources.relocate(warning)).collect()
 }
 
@@ -154,7 +157,11 @@ fn check_roots(site: &Site, at: &KeyPath<'_>) -> Vec<Violation> {
         let error = roots::only(upstream.tls.as_ref()?.roots_pem.as_ref()?.as_bytes()).err()?;
         Some(at.key("upstream").index(index).key("tls").lacks(format!("roots: {error}")))
     });
-    broken.collect()
+    let of_clients = site.client_certificates.as_ref().and_then(|table| {
+        let error = ClientRoots::from_pem(table.roots_pem.as_ref()?).err()?;
+        Some(at.key("client_certificates").lacks(format!("roots: {error}")))
+    });
+    broken.chain(of_clients).collect()
 }
 
 /// Checks the files of certificates as the node will read them.

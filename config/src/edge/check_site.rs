@@ -93,6 +93,7 @@ impl Site {
             found.push(here.breaks(&true, "needs gzip in compression.codings"));
         }
         self.check_cookies(at, found);
+        self.client_certificates.iter().for_each(|table| table.check(at, found));
         check_rules(&self.rule, &at.key("rule"), MAX_TTL, found);
         if let Some(function) = &self.function {
             function.check(&at.key("function"), found);

@@ -112,13 +112,19 @@ impl Role for Site {
             rule.redirects_file.iter_mut().chain(users)
         });
         let function = self.function.as_mut().and_then(|function| function.file.as_mut());
-        of_rules.chain(function).for_each(|path| resolve(path, folder));
+        let roots = self.client_certificates.as_mut().and_then(|table| table.roots.as_mut());
+        of_rules.chain(function).chain(roots).for_each(|path| resolve(path, folder));
         for tls in self.upstream.iter_mut().flat_map(|upstream| &mut upstream.tls) {
             tls.resolve(folder);
         }
     }
 
     fn read_files(&mut self, at: &KeyPath<'_>, found: &mut Vec<Violation>) {
+        if let Some(Err(why)) =
+            self.client_certificates.as_mut().map(|table| table.read_roots(read_file))
+        {
+            found.push(at.key("client_certificates").key("roots").lacks(why));
+        }
         for (index, rule) in self.rule.iter_mut().enumerate() {
             if let Some(path) = rule.redirects_file.take() {
                 match read_file(&path).and_then(|text| text.parse()) {
@@ -158,6 +164,9 @@ impl Site {
     /// Reports the paths in a site for the control plane.
     pub(super) fn refuse_files(&self, at: &KeyPath<'_>, found: &mut Vec<Violation>) {
         let rule = "names a file, which edges do not have: `meridian site put` sends its content";
+        if self.client_certificates.as_ref().is_some_and(|table| table.roots.is_some()) {
+            found.push(at.key("client_certificates").key("roots").lacks(rule));
+        }
         for (index, one) in self.rule.iter().enumerate() {
             if one.redirects_file.is_some() {
                 found.push(at.key("rule").index(index).key("redirects_file").lacks(rule));

@@ -20,6 +20,7 @@ use crate::site::{self, RangeRules, Site, SiteControl, Sites};
 use crate::store::encoder::Plan;
 use crate::store::key::spelled;
 use crate::sys::clock::SharedClock;
+use crate::tls::read_client_roots;
 use crate::upstream::Upstream;
 use crate::upstream::networks::AllowedNetworks;
 
@@ -122,6 +123,7 @@ impl Builder<'_> {
             policy: site::policy(site),
             https: site.https,
             hsts: site::hsts(site),
+            client_roots: read_client_roots(site)?,
             preserve_host: site.preserves_host(),
             default_host: site.default_host.as_ref().map(ToString::to_string),
             interim: site.interim_responses.unwrap_or(site.profile == Profile::Rfc),

@@ -83,6 +83,10 @@ pub(crate) fn full_edge() -> Edge {
         cores: NonZeroU16::new(2),
         tls: Some(full_tls()),
         certificate: vec![CertificateFiles { chain: "c".into(), key: "k".into() }],
+        acme: toml::from_str(
+            "contact = 'a@b'\nroots = 'r'\nexternal_account = { key_id = 'k', hmac_key_file = 'h' }",
+        )
+        .ok(),
         accept: Accept { proxy_protocol: ProxyProtocol::Off, ..Accept::default() },
         geoip: GeoIp { header: Some("a".to_owned()), file: Some("f".into()) },
         cache: Cache::default(),
@@ -195,6 +199,7 @@ pub(crate) fn full_site() -> Site {
         profile: Profile::Rfc,
         https: ClearText::Only,
         hsts: HumanDuration::secs(1),
+        client_certificates: toml::from_str("roots = 'r'\nroots_pem = 'p'").ok(),
         certificate: CertificateSource::Files,
         origin: Some("unix:/o".parse().unwrap()),
         origins: vec!["o".parse().unwrap()],

@@ -61,6 +61,7 @@ impl Planner<'_> {
             cores: None,
             tls: self.ground.https.as_ref().zip(edge.https).map(|(https, at)| https.tls(at)),
             certificate: Vec::new(),
+            acme: None,
             accept: Accept {
                 drain_timeout: EDGE_DRAIN,
                 trusted_proxies: self.options.trusted_proxies.clone().into(),

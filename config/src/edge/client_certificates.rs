@@ -1,0 +1,110 @@
+//! `client_certificates` of a site: mTLS for its clients.
+
+use std::path::{Path, PathBuf};
+
+use serde::{Deserialize, Serialize};
+
+use crate::limits::path;
+use crate::violation::{KeyPath, Violation};
+
+/// Client certificates (mTLS), like `ssl_verify_client on` in nginx: every request needs a valid
+/// certificate from one of these CAs. Clients must connect to the `[tls]` listener of an edge, not
+/// through a front door or a TLS proxy. Set exactly one of the keys.
+#[derive(Debug, Clone, PartialEq, Eq, Deserialize, Serialize)]
+pub struct ClientCertificates {
+    /// A PEM file with the certificates of the CAs. It is read together with the site.
+    /// Example: `"clients-ca.pem"`
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub roots: Option<PathBuf>,
+    /// The certificates of the CAs as PEM text.
+    /// Example: `"-----BEGIN CERTIFICATE-----..."`
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub roots_pem: Option<String>,
+}
+
+const ONE_KEY: &str = "needs exactly one of roots and roots_pem";
+
+impl ClientCertificates {
+    /// Replaces `roots` with its content in `roots_pem`.
+    pub(super) fn read_roots(
+        &mut self,
+        read: fn(&Path) -> Result<String, String>,
+    ) -> Result<(), String> {
+        let (Some(file), None) = (&self.roots, &self.roots_pem) else { return Ok(()) };
+        let text = read(file)?;
+        check_pem(&text).map_err(|why| format!("{} {why}", file.display()))?;
+        *self = Self { roots: None, roots_pem: Some(text) };
+        Ok(())
+    }
+
+    /// `at` is the site.
+    pub(super) fn check(&self, at: &KeyPath<'_>, found: &mut Vec<Violation>) {
+        let at = at.key("client_certificates");
+        match (&self.roots, &self.roots_pem) {
+            (Some(file), None) => path(&at.key("roots"), file, found),
+            (None, Some(text)) => {
+                found.extend(check_pem(text).err().map(|rule| at.key("roots_pem").lacks(rule)));
+            }
+            (Some(_), Some(_)) | (None, None) => found.push(at.lacks(ONE_KEY)),
+        }
+    }
+}
+
+/// The edge parses the certificates. A key is refused because a site's text is stored and shown unencrypted.
+fn check_pem(text: &str) -> Result<(), &'static str> {
+    if text.contains("PRIVATE KEY-----") {
+        Err("contains a private key: only the certificate of the CA is needed")
+    } else if text.contains("CERTIFICATE-----") {
+        Ok(())
+    } else {
+        Err("must contain a certificate in PEM format")
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::fs;
+
+    use serde_json::json;
+
+    use crate::edge::site_value::site_from_json;
+    use crate::load::load_site;
+
+    const PEM: &str = "-----BEGIN CERTIFICATE-----\nAA==\n-----END CERTIFICATE-----\n";
+
+    #[test]
+    fn replaces_the_path_with_the_text() {
+        let folder = tempfile::tempdir().unwrap();
+        let read = |more: &str| {
+            let path = folder.path().join("site.toml");
+            let text =
+                format!("origin = 'http://o'\n[client_certificates]\nroots = 'ca.pem'\n{more}");
+            fs::write(&path, text).unwrap();
+            let site = load_site(&path).map_err(|found| found.to_string())?;
+            Ok::<_, String>(
+                site.site.client_certificates.map(|table| (table.roots, table.roots_pem)),
+            )
+        };
+        assert!(read("").unwrap_err().contains("ca.pem: "));
+        fs::write(folder.path().join("ca.pem"), PEM).unwrap();
+        assert_eq!(read(""), Ok(Some((None, Some(PEM.to_owned())))));
+        assert!(read("roots_pem = 'a'").unwrap_err().contains("exactly one"));
+    }
+
+    #[test]
+    fn the_control_plane_takes_only_certificates_as_text() {
+        let rows = [
+            (json!({"roots_pem": PEM}), ""),
+            (json!({"roots": "ca.pem"}), "which edges do not have"),
+            (json!({}), "exactly one of"),
+            (json!({"roots_pem": "ca.pem"}), "must contain a certificate"),
+            (json!({"roots_pem": format!("{PEM}-----BEGIN PRIVATE KEY-----")}), "a private key"),
+        ];
+        for (table, want) in rows {
+            let site = json!({"hosts": ["a"], "origins": ["o"], "client_certificates": table});
+            let found = site_from_json("s", &site).err().map(|found| found.to_string());
+            let found = found.unwrap_or_default();
+            assert!(found.contains(want) && found.is_empty() == want.is_empty(), "{found}");
+        }
+    }
+}
