@@ -11,7 +11,7 @@
 //! | `/a.php` | `/a.php/b` | `PATH_INFO` |
 //! | `/a` | `/index.php/a` | front controllers |
 //!
-//! Paths are [readings](crate::readings): decoded and in lower case. Nothing here allocates for a request.
+//! Paths are [readings](crate::readings): decoded and in lower case. Only regular expressions make this allocate.
 
 use std::iter;
 
@@ -50,6 +50,30 @@ pub fn short_forms(pattern: &str) -> impl Iterator<Item = &str> {
     // Without its file name, `*.php` would match every path.
     let files = index.map(|(directory, _)| directory).into_iter().chain(implied);
     without_slash.into_iter().chain(files.filter(|form| !form.ends_with('*')))
+}
+
+/// Whether `path` is a short form of one that a regular expression matches. As in [`short_forms`], an expression that
+/// takes any file name, such as `\.php$`, has none.
+pub fn is_short_form(path: &[u8], matches: impl Fn(&[u8]) -> bool) -> bool {
+    let any_name = || [split_name(path).0, b"/any-other-name"].concat();
+    let fits = |start: &str, extension: &str| {
+        let complete = |stem: &[u8]| [stem, start.as_bytes(), extension.as_bytes()].concat();
+        matches(&complete(path)) && !matches(&complete(&any_name()))
+    };
+    matches(&[path, b"/"].concat())
+        || IMPLIED.iter().any(|end| fits("", end) || fits("/index", end))
+}
+
+/// What all short forms start with, if the paths start with `prefix`.
+pub fn shorten_prefix(prefix: &str) -> &str {
+    let (directory, name) = prefix.rsplit_once('/').unwrap_or_default();
+    let stem = name.split('.').next().unwrap_or_default();
+    let is_index = INDEX.get(..stem.len()).is_some_and(|start| start.eq_ignore_ascii_case(stem));
+    if is_index {
+        directory
+    } else {
+        prefix.get(..=directory.len() + stem.len()).unwrap_or_default()
+    }
 }
 
 /// `/a` for the pattern `/a/*`.
@@ -104,6 +128,19 @@ mod tests {
             found.dedup();
             assert_eq!(found, want, "{path}");
         }
+    }
+
+    #[test]
+    fn regular_expressions_have_short_forms() {
+        let is_short = |path: &str, end: &str| {
+            is_short_form(path.as_bytes(), |path| path.ends_with(end.as_bytes()))
+        };
+        assert!(
+            is_short("/a", "/a/") && is_short("/a", "/a.php") && is_short("/a", "/a/index.html")
+        );
+        assert!(!is_short("/a", ".php") && !is_short("/a", "/index.php"));
+        let prefixes = ["/a/", "/a/b", "/a/b.php", "/a/Index.html", "/a/in", ""];
+        assert_eq!(prefixes.map(shorten_prefix), ["/a", "/a/b", "/a/b", "/a", "/a", ""]);
     }
 
     #[test]

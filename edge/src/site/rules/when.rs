@@ -253,13 +253,12 @@ impl When {
             return false;
         };
         let is_handler = |path| {
-            // A regular expression has no short forms, so the path gets its slash back.
             let has_regex = !matcher.regexes.is_empty();
             any_matches(readings, path)
                 || any_matches(short_forms, path)
                 || has_regex
                     && (matcher.matches_regex(path)
-                        || matcher.matches_regex(&[path, b"/"].concat()))
+                        || aliases::is_short_form(path, |long| matcher.matches_regex(long)))
         };
         aliases::handler_paths(reading).any(is_handler)
             || aliases::routes(reading).any(|route| any_matches(directories, route))
@@ -302,8 +301,7 @@ impl PathMatcher {
         let compile = |regex: &RegexPattern| PathRegex {
             spelled: regex.compile(ignore_case),
             any_case: regex.compile(true),
-            // Aliases have no slash at their end.
-            prefix: regex.literal_prefix().trim_end_matches('/').as_bytes().into(),
+            prefix: aliases::shorten_prefix(regex.literal_prefix()).as_bytes().into(),
         };
         Self { regexes: regexes.iter().map(compile).collect(), ..Self::default() }
     }
