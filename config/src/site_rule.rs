@@ -13,6 +13,7 @@ use crate::control_loss::ControlLoss;
 use crate::origin_url::OriginRef;
 use crate::query::Query;
 use crate::site_rule::basic_auth::BasicAuth;
+use crate::site_rule::condition::Condition;
 use crate::site_rule::cookies::Cookies;
 use crate::site_rule::cors::Cors;
 use crate::site_rule::networks::Networks;
@@ -31,6 +32,7 @@ pub mod condition;
 pub mod cookies;
 pub mod cors;
 pub mod error_pages;
+mod field_test;
 pub(crate) mod habits;
 pub mod header_template;
 pub mod networks;
@@ -44,7 +46,8 @@ pub mod signed;
 pub mod template;
 pub(crate) mod when;
 
-pub use crate::site_rule::when::{FieldTest, When};
+pub use crate::site_rule::field_test::FieldTest;
+pub use crate::site_rule::when::{When, status_range};
 
 /// Max rules of a site: edges keep those that match a request in a bit set of this size.
 pub const MAX_RULES: usize = 512;
@@ -276,6 +279,16 @@ pub(crate) fn read_rules<'de, D: Deserializer<'de>>(from: D) -> Result<Vec<SiteR
 }
 
 impl SiteRule {
+    /// The conditions of `when` and `unless`.
+    pub fn conditions(&self) -> impl Iterator<Item = Condition<'_>> {
+        self.when.conditions().chain(self.unless.iter().flat_map(When::conditions))
+    }
+
+    /// Whether any condition [affects the cache key](Condition::affects_key).
+    pub fn affects_key(&self) -> bool {
+        self.conditions().any(Condition::affects_key)
+    }
+
     /// Whether its `rewrite` applies only on the way to its `origin`.
     pub fn is_route(&self) -> bool {
         self.origin.is_some()
@@ -326,36 +339,18 @@ impl fmt::Debug for SiteRule {
             redirects,
         } = self;
         let mut fields = f.debug_struct("SiteRule");
-        fields
-            .field("name", name)
-            .field("when", when)
-            .field("bypass", bypass)
-            .field("origin", origin)
-            .field("query", query)
-            .field("key_headers", key_headers)
-            .field("key_cookies", key_cookies)
-            .field("edge_lifetime", ttl)
-            .field("override_no_store", override_no_store)
-            .field("browser_lifetime", browser_ttl)
-            .field("stale_while_revalidate", stale_while_revalidate)
-            .field("stale_if_error", stale_if_error)
-            .field("control_loss", control_loss)
-            .field("max_control_lag", max_control_lag)
-            .field("disk", disk)
-            .field("set_cookie", set_cookie)
-            .field("request_set", request_set)
-            .field("request_remove", request_remove)
-            .field("response_set", response_set)
-            .field("response_remove", response_remove)
-            .field("redirect", redirect)
-            .field("rewrite", rewrite)
-            .field("networks", networks)
-            .field("cors", cors)
-            .field("security_fields", security_headers)
-            .field("error_pages", error_pages)
-            .field("passwords", basic_auth)
-            .field("signed", signed)
-            .field("limits", rate_limits);
+        macro_rules! add {
+            ($($key:ident $(as $old:literal)?),*) => {
+                $(fields.field([$($old,)? stringify!($key)][0], $key);)*
+            };
+        }
+        add! {
+            name, when, bypass, origin, query, key_headers, key_cookies, ttl as "edge_lifetime", override_no_store,
+            browser_ttl as "browser_lifetime", stale_while_revalidate, stale_if_error, control_loss, max_control_lag,
+            disk, set_cookie, request_set, request_remove, response_set, response_remove, redirect, rewrite, networks,
+            cors, security_headers as "security_fields", error_pages, basic_auth as "passwords", signed,
+            rate_limits as "limits"
+        }
         let newer = (unless, variables, cookies, body_size, respond, redirects);
         if newer != (&None, &None, &None, &None, &None, &None) {
             fields.field("newer", &newer);
@@ -382,16 +377,4 @@ pub fn field_line(line: &str) -> (&str, &str) {
         Some((name, value)) => (name, value.trim()),
         None => ("", ""),
     }
-}
-
-/// The statuses matched by `404` or `5xx`, both ends included.
-pub fn status_range(text: &str) -> Option<(u16, u16)> {
-    let range = match text.strip_suffix("xx") {
-        Some(class) => class.parse().ok().and_then(|class: u16| {
-            class.checked_mul(100).map(|first| (first, first.saturating_add(99)))
-        }),
-        None => text.parse().ok().map(|status| (status, status)),
-    };
-    // Only final responses are checked.
-    range.filter(|(first, last)| *first >= 200 && *last <= 599)
 }

@@ -41,7 +41,6 @@ mod local_authority;
 mod logs;
 mod manual;
 mod net;
-mod origins;
 mod output;
 mod pacelc;
 mod publish;

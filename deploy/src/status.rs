@@ -5,6 +5,7 @@
 
 mod memory;
 mod nodes;
+pub(crate) mod origins;
 mod problems;
 mod watch;
 
@@ -25,7 +26,6 @@ use crate::cli::StatusArgs;
 use crate::client::error::ClientError;
 use crate::cluster::Cluster;
 use crate::error::{CommandError, chain};
-use crate::origins::OriginView;
 use crate::output::{Format, write_result};
 use crate::pacelc;
 use crate::replicas::{self, Replica};
@@ -34,6 +34,7 @@ use crate::serves::serves;
 use crate::service_manager::local;
 use crate::status::memory::{format_memory, format_size};
 use crate::status::nodes::{NODE_TIMEOUT, NodeStatus, Probe, Traffic, node, query_node};
+use crate::status::origins::OriginView;
 use crate::status::problems::{Problem, collect, format_problems};
 use crate::status::watch::watch;
 use crate::table::Table;

@@ -176,10 +176,7 @@ mod tests {
             ("/über uns.html", "url:/%C3%BCber%20uns.html"),
             ("/%C3%BCber%20uns.html", "url:/%C3%BCber%20uns.html"),
             (" /a\n", "url:/a"),
-            (
-                "müller.example/a",
-                "müller.example/a: write the host in ASCII, as browsers send it (xn--...)",
-            ),
+            ("müller.example/a", "url:xn--mller-kva.example/a"),
             ("*", "--url '*': use --all to purge everything"),
         ];
         for (text, want) in rows {

@@ -4,7 +4,8 @@
 //! [`ports`] reserved ports · [`addresses`] listeners and their clients · [`plan`] nodes and their
 //! configuration · [`links`] between nodes · [`child`] one process · [`log`] its output ·
 //! [`register`] edges of earlier runs · [`report`] messages for the operator · [`orders`] changes at
-//! run time, applied by [`growing`] · [`site_file`] applies a saved site · [`function`] the module of `--function` · [`scrape_targets`] for
+//! run time, applied by [`growing`] · [`watched_site`] the site file, and [`site_file`] applies its saves ·
+//! [`function`] the module of `--function` · [`scrape_targets`] for
 //! Prometheus. This file starts, monitors and stops the nodes.
 //!
 //! # Invariants
@@ -32,6 +33,7 @@ mod scrape_targets;
 mod site_file;
 #[cfg(test)]
 mod tests;
+mod watched_site;
 pub(crate) mod web_server;
 mod yard;
 
@@ -303,7 +305,7 @@ impl Running {
             warn_of_silence(&options.site).await;
             function::warn_if_replaced(options.function.as_deref(), &self.cluster, dir).await;
             if let Some(file) = &options.site_file {
-                site_file::warn_if_replaced(&file.path, &file.loaded, &self.cluster, dir).await;
+                site_file::print_warnings(&file.path, &file.loaded, &self.cluster, dir).await;
             }
             self.watch(listener, &mut yard, &mut signals).await?
         };

@@ -238,17 +238,14 @@ pub(crate) fn build(
     let (epochs, disk_validity) = (Arc::clone(&journal.epochs), Arc::clone(&journal.validity));
     let max_cursors = shield.map_or_else(default_max_cursors, |shield| shield.max_cursors);
     let memory = Memory::new(config.cache.in_flight.get());
+    let site_host = config.site_url.as_deref().and_then(|url| url.split('/').nth(2));
     Ok(Arc::new(Edge {
         via: via(&name)?,
         own_loop: OwnLoop::new(&name, rand::random()),
         name,
         certificate,
         authorities: authorities(config),
-        site_host: config
-            .site_url
-            .as_deref()
-            .and_then(|url| url.split('/').nth(2))
-            .map(str::to_owned),
+        site_host: site_host.map(str::to_owned),
         is_https: config.public_url.as_deref().is_some_and(|url| url.starts_with("https://")),
         tls: Tls::new(config, clock.now().wall)?,
         https_port: https_port(config),

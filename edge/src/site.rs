@@ -42,7 +42,7 @@ use crate::site::counters::SiteCounters;
 use crate::site::function::SiteFunction;
 use crate::site::languages::SiteLanguages;
 use crate::site::resilience::Resilience;
-use crate::site::routes::Route;
+use crate::site::routes::{Route, spell_paths};
 use crate::site::rules::{Matched, SiteRules};
 use crate::store::encoder::Plan as Coding;
 use crate::store::key::spelled;
@@ -148,6 +148,18 @@ impl RangeRules {
 }
 
 impl Site {
+    /// The route for requests that match these rules: that of the last one with an origin, unless it is cancelled.
+    pub(crate) fn find_route(&self, matched: Matched) -> Option<&Route> {
+        if self.routes.is_empty() {
+            return None;
+        }
+        let decides =
+            |rule: &SiteRule| rule.origin.is_some() || rule.rewrite.as_deref() == Some("");
+        let last =
+            matched.places().rfind(|place| self.config.rule.get(*place).is_some_and(decides));
+        self.routes.get(last?)?.as_ref()
+    }
+
     /// The origins for requests that match these rules, in order of preference.
     pub(crate) fn origins_for(&self, matched: Matched) -> &[Arc<Upstream>] {
         let only = self.rules.origin(matched).and_then(|at| self.origins.get(at..=at));
@@ -245,16 +257,6 @@ pub(crate) fn hsts(site: &SiteConfig) -> Option<FieldChange> {
     let seconds = site.hsts.get().as_secs();
     let value = HeaderValue::from_str(&format!("max-age={seconds}")).ok().filter(|_| seconds > 0);
     value.map(|value| (STRICT_TRANSPORT_SECURITY, Change::Offer(value)))
-}
-
-/// `rule` with its path patterns normalized as in cache keys.
-fn spell_paths(rule: &SiteRule) -> SiteRule {
-    let mut rule = rule.clone();
-    for path in &mut rule.when.path {
-        let known = spelled(path.as_str()).parse();
-        *path = known.unwrap_or_else(|_unlike| path.clone());
-    }
-    rule
 }
 
 /// What the rules of a site decide before its cache is asked. Limits go on counting as `before` a change.

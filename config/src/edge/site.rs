@@ -28,7 +28,7 @@ pub struct Site {
     /// Example: `"shop"`
     pub name: SiteName,
     /// Its host names, without port. Each host belongs to one site. Required unless `default` is
-    /// set. `*.shop.example` stands for all names below that one that no other site has, and implies
+    /// set. `*.shop.example` matches all names below that one that no other site has, and implies
     /// `preserve_host`.
     /// Example: `["shop.example", "www.shop.example"]`
     #[serde(default)]

@@ -137,7 +137,9 @@ impl Site {
         }
         let Some(to) = rule.rewrite.as_ref().filter(|_| rule.is_route()) else { return };
         let has_host = pieces(to).is_ok_and(|pieces| pieces.contains(&Piece::Host));
-        let may_guard = self.function.as_ref().is_some_and(|function| function.when.has_path());
+        let may_guard = self.function.as_ref().is_some_and(|function| {
+            function.when.has_path() && function.when.path.iter().all(|path| path.as_str() != "/*")
+        });
         if has_host && !self.preserves_host() {
             let text = "has $host, which must then be in the cache key: set preserve_host = true";
             found.push(at.key("rewrite").breaks(to, text));

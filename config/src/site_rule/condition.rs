@@ -5,7 +5,7 @@ use crate::host_pattern::HostPattern;
 use crate::network_set::NetworkSet;
 use crate::pattern::PathPattern;
 use crate::regex_pattern::RegexPattern;
-use crate::site_rule::{FieldTest, SiteRule, When};
+use crate::site_rule::field_test::FieldTest;
 
 /// One key of `when`, with its entries.
 #[derive(Debug, Clone, Copy)]
@@ -94,56 +94,5 @@ impl Condition<'_> {
             | Self::Network(_)
             | Self::Country(_) => false,
         }
-    }
-}
-
-impl When {
-    /// The conditions that are set.
-    pub fn conditions(&self) -> impl Iterator<Item = Condition<'_>> {
-        let Self {
-            path,
-            path_regex,
-            ignore_case: _,
-            host,
-            method,
-            cookie,
-            network,
-            country,
-            header,
-            query,
-            status,
-            response_header,
-        } = self;
-        let all = [
-            Condition::Path(path),
-            Condition::PathRegex(path_regex),
-            Condition::Host(host),
-            Condition::Method(method),
-            Condition::Cookie(cookie),
-            Condition::Network(network),
-            Condition::Country(country),
-            Condition::Header(header),
-            Condition::Query(query),
-            Condition::Status(status),
-            Condition::ResponseHeader(response_header),
-        ];
-        all.into_iter().filter(|condition| condition.entry_count() > 0)
-    }
-
-    /// Whether it has a condition on the path.
-    pub fn has_path(&self) -> bool {
-        !self.path.is_empty() || !self.path_regex.is_empty()
-    }
-}
-
-impl SiteRule {
-    /// The conditions of `when` and `unless`.
-    pub fn conditions(&self) -> impl Iterator<Item = Condition<'_>> {
-        self.when.conditions().chain(self.unless.iter().flat_map(When::conditions))
-    }
-
-    /// Whether any condition [affects the cache key](Condition::affects_key).
-    pub fn affects_key(&self) -> bool {
-        self.conditions().any(Condition::affects_key)
     }
 }

@@ -4,7 +4,7 @@
 
 use serde_json::Value;
 
-/// What a variable stands for.
+/// A variable in a header value.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Variable {
     /// The client's address.

@@ -2,8 +2,8 @@
 
 use serde::{Deserialize, Serialize};
 
-use crate::site_rule::When;
 use crate::site_rule::template::{Piece, missing_star, pieces};
+use crate::site_rule::when::When;
 use crate::violation::{KeyPath, Violation};
 
 pub(super) const STATUSES: [u16; 5] = [301, 302, 303, 307, 308];

@@ -1,8 +1,8 @@
 //! `rewrite` of a rule: the path by which the cache key and the origin know a request.
 
 use crate::pattern::PathPattern;
-use crate::site_rule::When;
 use crate::site_rule::template::{Piece, missing_star, pieces};
+use crate::site_rule::when::When;
 use crate::violation::{KeyPath, Violation};
 
 /// Checks `to` for a rule with these conditions. An empty text cancels that of an earlier rule.

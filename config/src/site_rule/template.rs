@@ -1,6 +1,6 @@
 //! Texts of rules with references to the request: `https://store.example/$1`.
 
-use crate::site_rule::When;
+use crate::site_rule::when::When;
 
 /// A part of such a text.
 #[derive(Debug, Clone, PartialEq, Eq)]

@@ -11,7 +11,8 @@ use crate::network_set::NetworkSet;
 use crate::pattern::PathPattern;
 use crate::regex_pattern::RegexPattern;
 use crate::site_rule::condition::Condition;
-use crate::site_rule::{habits, status_range};
+use crate::site_rule::field_test::FieldTest;
+use crate::site_rule::habits;
 use crate::violation::{KeyPath, Violation};
 
 /// Max entries of a list in a rule: a request may be compared with all of them.
@@ -69,36 +70,55 @@ fn is_empty(networks: &NetworkSet) -> bool {
     networks.is_empty()
 }
 
-/// A condition on a header or query parameter.
-#[derive(Clone, PartialEq, Eq, Deserialize, Serialize)]
-pub struct FieldTest {
-    /// The name of the header (in any case) or parameter. Set at most one of `present`, `equals`,
-    /// `one_of`, `matches` and `regex`; with none, it only has to be present.
-    /// Example: `"x-beta"`
-    pub name: String,
-    /// With `false`, it must be absent.
-    /// Example: `false`
-    #[serde(default)]
-    pub present: Option<bool>,
-    /// The complete value. For a repeated header, one of its lines must have it.
-    /// Example: `"1"`
-    #[serde(default)]
-    pub equals: Option<String>,
-    /// Like `equals`, for any of these values.
-    /// Example: `["1", "yes"]`
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub one_of: Option<Vec<String>>,
-    /// A pattern for the value. `*` matches any characters.
-    /// Example: `"1*"`
-    #[serde(default)]
-    pub matches: Option<String>,
-    /// A regular expression that matches somewhere in the value.
-    /// Example: `"bot|spider"`
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub regex: Option<RegexPattern>,
-    /// Ignores letter case in the value.
-    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
-    pub ignore_case: bool,
+impl When {
+    /// The conditions that are set.
+    pub fn conditions(&self) -> impl Iterator<Item = Condition<'_>> {
+        let Self {
+            path,
+            path_regex,
+            ignore_case: _,
+            host,
+            method,
+            cookie,
+            network,
+            country,
+            header,
+            query,
+            status,
+            response_header,
+        } = self;
+        let all = [
+            Condition::Path(path),
+            Condition::PathRegex(path_regex),
+            Condition::Host(host),
+            Condition::Method(method),
+            Condition::Cookie(cookie),
+            Condition::Network(network),
+            Condition::Country(country),
+            Condition::Header(header),
+            Condition::Query(query),
+            Condition::Status(status),
+            Condition::ResponseHeader(response_header),
+        ];
+        all.into_iter().filter(|condition| condition.entry_count() > 0)
+    }
+
+    /// Whether it has a condition on the path.
+    pub fn has_path(&self) -> bool {
+        !self.path.is_empty() || !self.path_regex.is_empty()
+    }
+}
+
+/// The statuses matched by `404` or `5xx`, both ends included.
+pub fn status_range(text: &str) -> Option<(u16, u16)> {
+    let range = match text.strip_suffix("xx") {
+        Some(class) => class.parse().ok().and_then(|class: u16| {
+            class.checked_mul(100).map(|first| (first, first.saturating_add(99)))
+        }),
+        None => text.parse().ok().map(|status| (status, status)),
+    };
+    // Only final responses are checked.
+    range.filter(|(first, last)| *first >= 200 && *last <= 599)
 }
 
 /// Has newer keys only if they are set, because edges keep a hash of this text: see [`super::SiteRule`].
@@ -119,20 +139,6 @@ impl fmt::Debug for When {
         }
         if self.ignore_case {
             fields.field("ignore_case", &true);
-        }
-        fields.finish()
-    }
-}
-
-/// As for [`When`].
-impl fmt::Debug for FieldTest {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let Self { name, present, equals, one_of, matches, regex, ignore_case } = self;
-        let mut fields = f.debug_struct("FieldTest");
-        fields.field("name", name).field("present", present);
-        fields.field("equals", equals).field("matches", matches);
-        if one_of.is_some() || regex.is_some() || *ignore_case {
-            fields.field("newer", &(one_of, regex, ignore_case));
         }
         fields.finish()
     }

@@ -304,15 +304,12 @@ pub async fn connect_within(address: &str, limit: Duration) -> io::Result<TcpStr
     connect_checked(address, limit, &|_| Ok(())).await
 }
 
-/// Decides whether a resolved address may be used.
-pub type AddressCheck<'c> = &'c (dyn Fn(SocketAddr) -> io::Result<()> + Sync);
-
 /// [`connect_within`], to those addresses only that pass `check`.
 #[cfg(not(feature = "simulation"))]
 pub async fn connect_checked(
     address: &str,
     limit: Duration,
-    check: AddressCheck<'_>,
+    check: &(dyn Fn(SocketAddr) -> io::Result<()> + Sync),
 ) -> io::Result<TcpStream> {
     use std::sync::{Arc, LazyLock};
 
@@ -336,7 +333,7 @@ pub async fn connect_checked(
 pub async fn connect_checked(
     address: &str,
     _limit: Duration,
-    check: AddressCheck<'_>,
+    check: &(dyn Fn(SocketAddr) -> io::Result<()> + Sync),
 ) -> io::Result<TcpStream> {
     let stream = TcpStream::connect(address).await?;
     check(stream.peer_addr()?)?;

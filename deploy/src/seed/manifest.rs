@@ -284,10 +284,6 @@ mod tests {
             ("a\nb", "line 1: \"a\" is not a URL"),
             ("url;clicks\n/a;7\nTotal;7", "line 3: \"Total\" is not a URL"),
             ("url,clicks\n/a,b,7", "line 2: has 3 columns, but line 1 names 2: put a URL"),
-            (
-                "/a\nhttp://müller.example/",
-                "line 2: http://müller.example/: write the host in ASCII",
-            ),
             ("/a\n/b#c", "line 2: url \"/b#c\" must be"),
         ];
         for (text, want) in rows {

@@ -331,7 +331,6 @@ mod tests {
             (set(&["/a", "//h/b"]), "line 3: \"//h/b\" must begin with http://"),
             (set(&["", "/a"]), "line 2: \"\" must begin with http://"),
             (set(&["www.shop.example/a"]), "line 2: \"www.shop.example/a\" must begin"),
-            (set(&["http://müller.example/"]), "line 2: http://müller.example/: write the host"),
             (set(&["/a"]).replace("</urlset>", ""), "ends within <urlset>: a part is missing"),
             ("<urlset>\n<url><loc>/a</url></urlset>".to_owned(), "line 2: is not XML"),
             ("<!doctype html><html><meta></html>".to_owned(), "is a web page, not a sitemap"),

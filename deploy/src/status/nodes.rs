@@ -12,7 +12,7 @@ use serde::Serialize;
 use crate::client::Client;
 use crate::client::error::ClientError;
 use crate::error::chain;
-use crate::origins::{OriginView, origins};
+use crate::status::origins::{OriginView, origins};
 
 /// Time limit for a node. One that does not answer by then counts as unhealthy.
 pub(super) const NODE_TIMEOUT: Duration = Duration::from_secs(2);

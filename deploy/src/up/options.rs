@@ -25,7 +25,7 @@ use crate::output::Format;
 use crate::up::error::UpError;
 use crate::up::options::settings::{ControlSettings, read_origin_settings};
 use crate::up::remembered::Remembered;
-use crate::up::site_file::WatchedSite;
+use crate::up::watched_site::WatchedSite;
 use crate::up::web_server::WebServer;
 
 /// More control replicas would only make commits slower.
@@ -217,11 +217,22 @@ fn read_site(args: &UpArgs) -> Result<(Site, Option<WatchedSite>), CommandError>
                 Path::new(text),
                 args.preserve_host.map(|flag| flag == YesNo::Yes),
             )?;
-            (file.find_origin(), Some(file))
+            (find_first_origin(&file), Some(file))
         }
         (None, Some(text)) => (site(text)?, None),
         (None, None) => (Site::Sample, None),
     })
+}
+
+/// What `origin-1` is: the first origin if that has an address, so that it gets a link. Otherwise the sample site.
+fn find_first_origin(file: &WatchedSite) -> Site {
+    let site = &file.loaded.site;
+    let url = site.primary_origins().next().and_then(|origin| site.find_url(origin));
+    let server = url.and_then(|url| {
+        let scheme = url.as_str().split(':').next()?;
+        WebServer::parse(&format!("{scheme}://{}", url.address)).ok()
+    });
+    server.map_or(Site::Sample, Site::Server)
 }
 
 /// Moves what the options say of TLS to the site that is reached over it.

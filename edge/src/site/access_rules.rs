@@ -3,7 +3,8 @@
 use http::{HeaderMap, Method, Uri};
 use meridian_edge_access::layers::Layers;
 
-use crate::site::rules::{Guards, Matched};
+use crate::site::rules::Matched;
+use crate::site::rules::guards::Guards;
 use crate::site::visitor::Visitor;
 use crate::site::{Site, evaluate};
 use crate::store::key::spelled;

@@ -21,7 +21,8 @@ use crate::http::signed::keeps_codings;
 use crate::http::unkeyed_input::Replaced;
 use crate::purge::seen_as::SeenAs;
 use crate::site::Site;
-use crate::site::rules::{Guards, Matched, OfResponse, Seen};
+use crate::site::rules::guards::Guards;
+use crate::site::rules::{Matched, OfResponse, Seen};
 use crate::site::visitor::Visitor;
 use crate::store::Stored;
 use crate::store::header_lines::{Fields as _, HeaderLines};
@@ -155,7 +156,7 @@ pub(crate) fn place(site: &Site, scheme: &str, target: &Uri, fields: &HeaderMap)
     resource(&key).target.to_owned()
 }
 
-/// The host that seeds mean with a URL at `authority`. An address or a path names no host, and stands for the one that
+/// The host that seeds mean with a URL at `authority`. An address or a path names no host, and means the one that
 /// most visitors use. `site_host` is that of the edge's `site_url`.
 pub(crate) fn meant_host<'h>(
     site: &'h Site,

@@ -6,8 +6,7 @@ use meridian_config::edge::Site as SiteConfig;
 use meridian_config::site_rule::SiteRule;
 use meridian_edge_access::rewrite::Rewrite;
 
-use crate::site::rules::Matched;
-use crate::site::{Site, spell_paths};
+use crate::store::key::spelled;
 use crate::upstream::Upstream;
 
 /// The route of one rule.
@@ -42,16 +41,12 @@ pub(crate) fn build_routes(site: &SiteConfig, origins: &[Arc<Upstream>]) -> Box<
     routes.collect()
 }
 
-impl Site {
-    /// The route for requests that match these rules: that of the last one with an origin, unless it is cancelled.
-    pub(crate) fn find_route(&self, matched: Matched) -> Option<&Route> {
-        if self.routes.is_empty() {
-            return None;
-        }
-        let decides =
-            |rule: &SiteRule| rule.origin.is_some() || rule.rewrite.as_deref() == Some("");
-        let last =
-            matched.places().rfind(|place| self.config.rule.get(*place).is_some_and(decides));
-        self.routes.get(last?)?.as_ref()
+/// `rule` with its path patterns normalized as in cache keys.
+pub(super) fn spell_paths(rule: &SiteRule) -> SiteRule {
+    let mut rule = rule.clone();
+    for path in &mut rule.when.path {
+        let known = spelled(path.as_str()).parse();
+        *path = known.unwrap_or_else(|_unlike| path.clone());
     }
+    rule
 }

@@ -12,9 +12,10 @@
 //!   is added to the key. So one client's fields never determine what others get.
 
 mod glob;
-mod guards;
+pub(crate) mod guards;
 mod index;
 mod matched;
+mod of_response;
 mod request_headers;
 mod rule;
 #[cfg(test)]
@@ -22,17 +23,15 @@ mod tests;
 mod variables;
 mod when;
 
-use std::borrow::Cow;
 use std::collections::hash_map::DefaultHasher;
 use std::hash::{Hash, Hasher};
 
-use http::header::{HeaderName, SET_COOKIE};
+use http::header::HeaderName;
 use http::{HeaderMap, StatusCode};
 use meridian_config::origin_url::OriginRef;
 use meridian_config::query::Query;
 use meridian_config::site_rule::SiteRule;
 use meridian_config::site_rule::condition::Condition;
-use meridian_edge_rules::amend::Amendment;
 use meridian_edge_rules::policy::Policy;
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, percent_encode};
 
@@ -42,8 +41,8 @@ use crate::purge::control_lag::Plan;
 use crate::site::rules::index::RuleIndex;
 use crate::site::rules::rule::Rule;
 
-pub(crate) use self::guards::Guards;
 pub(crate) use self::matched::Matched;
+pub(crate) use self::of_response::OfResponse;
 pub(crate) use self::variables::Values;
 pub(crate) use self::when::{Seen, When};
 
@@ -66,41 +65,6 @@ pub(crate) struct SiteRules {
     /// Whether any rule sets the behaviour without the control plane.
     has_control: bool,
     rewrites_by_header: bool,
-}
-
-/// The effects of the rules on one response.
-#[derive(Debug, Clone)]
-pub(crate) struct OfResponse {
-    /// The site's policy with the changes by rules.
-    pub(crate) policy: Policy,
-    /// Changes for clients only.
-    pub(crate) amendment: Amendment,
-    /// Whether `Set-Cookie` is removed.
-    pub(crate) strips_cookie: bool,
-}
-
-impl OfResponse {
-    /// Without a matching rule.
-    fn none(policy: &Policy) -> Self {
-        let (policy, amendment) = (policy.clone(), Amendment::default());
-        Self { policy, amendment, strips_cookie: false }
-    }
-
-    /// `fields` without those that no client may get.
-    pub(crate) fn kept<'f>(&self, fields: &'f HeaderMap) -> Cow<'f, HeaderMap> {
-        let mut kept = Cow::Borrowed(fields);
-        if self.strips_cookie && fields.contains_key(SET_COOKIE) {
-            self.strip(kept.to_mut());
-        }
-        kept
-    }
-
-    /// Removes the fields that no client may get.
-    pub(crate) fn strip(&self, fields: &mut HeaderMap) {
-        if self.strips_cookie {
-            fields.remove(SET_COOKIE);
-        }
-    }
 }
 
 impl SiteRules {

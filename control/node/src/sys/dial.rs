@@ -12,8 +12,10 @@ use tokio::net::TcpStream;
 use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout};
 
-use crate::sys::AddressCheck;
 use crate::sys::resolver::{MIN_INTERVAL, Resolver};
+
+/// Decides whether a resolved address may be used.
+type AddressCheck<'c> = &'c (dyn Fn(SocketAddr) -> io::Result<()> + Sync);
 
 /// Max addresses of one lookup that are tried.
 const MAX_ADDRESSES: usize = 16;

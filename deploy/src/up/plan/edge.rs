@@ -41,6 +41,7 @@ impl Planner<'_> {
         let Pair { listen, admin } = edge.pair;
         let shields = self.ground.addresses.shields_of(self.options, edge);
         let shields: Vec<NodeName> = shields.map(|shield| shield.name.clone()).collect();
+        let trusted_proxies = self.options.trusted_proxies.clone().into();
         let config = Edge {
             name: edge.name.clone(),
             region: region(edge.place),
@@ -62,11 +63,7 @@ impl Planner<'_> {
             tls: self.ground.https.as_ref().zip(edge.https).map(|(https, at)| https.tls(at)),
             certificate: Vec::new(),
             acme: None,
-            accept: Accept {
-                drain_timeout: EDGE_DRAIN,
-                trusted_proxies: self.options.trusted_proxies.clone().into(),
-                ..Accept::default()
-            },
+            accept: Accept { drain_timeout: EDGE_DRAIN, trusted_proxies, ..Accept::default() },
             geoip: GeoIp::default(),
             cache: self.cache(),
             disk: self.disk(&edge.name),

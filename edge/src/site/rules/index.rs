@@ -3,7 +3,7 @@
 //! Each rule is filed under the fixed start or end of its path patterns, or else under its hosts. Letter case is
 //! ignored. The result is a superset: the caller still matches each candidate.
 
-use crate::site::rules::Matched;
+use crate::site::rules::matched::Matched;
 
 /// Up to this many rules, matching all of them is cheaper than a lookup.
 const FEW_RULES: usize = 4;

@@ -1,17 +1,14 @@
 //! What rules do to the headers of a request: `request_set`, `request_remove` and `cookies`.
 
-use http::header::{COOKIE, HeaderName};
+use http::header::COOKIE;
 use http::{HeaderMap, HeaderValue};
 use meridian_config::pattern::stars_match;
 
 use crate::http::cookies::list_cookies;
 use crate::http::withheld::Withheld;
-use crate::site::rules::variables::Values;
+use crate::site::rules::variables::{KEYED_VALUES, Values};
 use crate::site::rules::{Matched, SiteRules};
 use crate::upstream::request::{FieldLines, remove, set};
-
-/// Carries the values of variables into the cache key. No origin gets a header with this prefix.
-pub(super) const KEYED_VALUES: HeaderName = HeaderName::from_static("meridian-values");
 
 impl SiteRules {
     /// Makes `headers` those of the effective request, and returns what it took out.

@@ -15,9 +15,9 @@ use meridian_config::site_rule::{SetCookie, SiteRule, field_line};
 use meridian_edge_rules::policy::Ruled;
 
 use crate::purge::control_lag::Limit;
-use crate::site::rules::request_headers::KEYED_VALUES;
-use crate::site::rules::variables::Template;
-use crate::site::rules::{OfResponse, Seen, When};
+use crate::site::rules::of_response::OfResponse;
+use crate::site::rules::variables::{KEYED_VALUES, Template};
+use crate::site::rules::when::{Seen, When};
 
 #[derive(Debug)]
 pub(super) struct Rule {

@@ -2,13 +2,16 @@
 
 use std::borrow::Cow;
 
-use http::HeaderValue;
+use http::{HeaderName, HeaderValue};
 use meridian_config::site_rule::header_template::{Part, Variable, split_value};
 
 use crate::http::extra_fields::{CACHE_STATUS_MARK, UPSTREAM_CACHE_STATUS_MARK};
 use crate::site::visitor::Visitor;
 
-/// What the variables stand for.
+/// Carries the values of variables into the cache key. No origin gets a header with this prefix.
+pub(super) const KEYED_VALUES: HeaderName = HeaderName::from_static("meridian-values");
+
+/// The values of the variables.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Values<'a> {
     pub(crate) visitor: &'a Visitor,
