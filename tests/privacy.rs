@@ -181,6 +181,7 @@ async fn the_oracle_catches_edges_that_ignore_rules() {
                     | Action::Open(_)
                     | Action::KeyHeader(_)
                     | Action::Origin
+                    | Action::RemoveCookie(_)
                     | Action::Ttl { .. }
             )
         });

@@ -36,7 +36,7 @@ breaker = { enabled = false }
 const SITE: &str = "
 name = 'default'
 default = true
-origins = ['origin-1']
+origins = ['origin-1', 'routed']
 preserve_host = true
 interim_responses = true
 query = { drop = ['utm_*'] }
@@ -45,6 +45,29 @@ query = { drop = ['utm_*'] }
 name = 'rewrite'
 when = { path = ['/a/*'] }
 rewrite = '/b/$1'
+
+[[rule]]
+when = { path_regex = ['^/route/(.*)$'] }
+unless = { cookie = ['direct'] }
+origin = 'routed'
+rewrite = '/routed/$1'
+
+[[rule]]
+when = { path = ['/client/*'], network = ['127.0.0.0/8'] }
+cookies = { remove = ['_ga*'] }
+request_set = ['x-client: $client_ip']
+response_set = ['x-client: $client_ip']
+
+[[rule]]
+when = { path = ['/small/*'] }
+body_size = '1KiB'
+
+[[rule]]
+when = { path = ['/fixed/*'] }
+respond = { status = 410, body = 'gone' }
+
+[[rule]]
+redirects = '/moved,/new,308'
 
 [[rule]]
 name = 'private'
@@ -137,8 +160,10 @@ impl Nodes {
 fn configure_edge(edge: &mut Edge, origin: OriginProtocol, function: &Path, extra_rules: &str) {
     let h2c = if origin == OriginProtocol::H2c { "h2c = true" } else { "" };
     // With `tls` set, the harness never puts a relay in front of the origin.
-    let table = format!("name = 'origin-1'{UPSTREAM}tls.enabled = false\n{h2c}");
-    edge.origin = vec![toml::from_str(&table).unwrap()];
+    let table = |name| format!("name = '{name}'{UPSTREAM}tls.enabled = false\n{h2c}");
+    edge.origin = ["origin-1", "routed"].map(|name| toml::from_str(&table(name)).unwrap()).into();
+    let address = edge.peers.values().next().unwrap().clone();
+    edge.peers.insert("routed".parse().unwrap(), address);
     edge.site = vec![toml::from_str(&format!("{SITE}{extra_rules}")).unwrap()];
     let function = format!("file = {function:?}\nwhen = {{ path = ['/f/*'] }}");
     edge.site[0].function = Some(toml::from_str(&function).unwrap());

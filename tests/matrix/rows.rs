@@ -11,6 +11,7 @@ use crate::matrix::exchange::{Exchange, Message, Row, Timing, make_body};
 pub(super) fn list_rows() -> Vec<Row> {
     let groups = [
         list_targets(),
+        list_rule_actions(),
         list_headers(),
         list_bodies(),
         list_streams(),
@@ -68,6 +69,36 @@ fn list_targets() -> Vec<Row> {
         ),
         Row::new("rewrite with redirect", [rewritten]),
         Row::new("dropped parameter with redirect", [dropped]),
+    ]
+}
+
+fn list_rule_actions() -> Vec<Row> {
+    let page = || cached("200").sized("page");
+    let route = || Message::new("GET /route/$ID/x");
+    let routed = [
+        Exchange::forward(route(), page()).origin_gets(Message::new("GET /routed/$ID/x")),
+        Exchange::hit(route(), page()),
+        Exchange::forward(route().header("cookie", "a=1; direct=1"), ok()),
+    ];
+    let visit = |cookies: &str| Message::new("GET /client/$ID/x").header("cookie", cookies);
+    let add_client = |message: Message| message.header("x-client", "127.0.0.1");
+    let with_variables = [
+        Exchange::forward(visit("_ga=1; a=1; _ga_b=2").header("x-client", "forged"), page())
+            .origin_gets(add_client(visit("a=1")))
+            .client_gets(add_client(page())),
+        Exchange::hit(visit("a=1"), add_client(page())),
+    ];
+    let upload = |size| Message::new("POST /small/$ID/x").sized(make_body(size));
+    let fixed = Message::new("POST /fixed/$ID/x").sized(make_body(100_000));
+    vec![
+        Row::new("route", routed),
+        Row::new("cookies and variables", with_variables),
+        Row::new(
+            "upload limit of a rule",
+            [Exchange::forward(upload(1024), ok()), Exchange::refuse(upload(1025), "413")],
+        ),
+        Row::new("fixed response to an upload", [Exchange::refuse(fixed, "410")]),
+        Row::new("redirect table", [Exchange::refuse(Message::new("GET /moved?$ID"), "308")]),
     ]
 }
 

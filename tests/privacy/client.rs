@@ -119,6 +119,7 @@ fn decode_response<'a>(
             "cache-status" => response.cache_status += value,
             "content-encoding" => response.is_compressed = !body.is_empty(),
             "x-echo" if request.method == "HEAD" => response.body += value,
+            "x-client" => response.client = Some(value.trim().to_owned()),
             "x-function" => response.function = Some(value.trim().to_owned()),
             _ => {}
         }

@@ -36,6 +36,25 @@ const BY_URL_OR_METHOD: &[Condition] = &[
     Condition::WwwHost,
     Condition::Method("GET"),
     Condition::Query("view", "full"),
+    Condition::Regex,
+    Condition::AnyCase,
+    Condition::Subdomain,
+];
+const BY_CLIENT: &[Condition] = &[
+    Condition::Cookie("session", "anna"),
+    Condition::HeaderIn("x-device", &["PHONE", "watch"]),
+    Condition::HeaderStarts("x-tenant", "ot"),
+    Condition::Office,
+    Condition::Country("DE"),
+    Condition::Unless(&Condition::Cookie("theme", "dark")),
+    Condition::Unless(&Condition::Office),
+];
+const WITH_EXCEPTION: &[Condition] = &[
+    Condition::Unless(&Condition::Office),
+    Condition::Unless(&Condition::Country("DE")),
+    Condition::Unless(&Condition::Path("/staff/open/*")),
+    Condition::Unless(&Condition::Method("GET")),
+    Condition::Unless(&Condition::WwwHost),
 ];
 const ANY: &[Condition] = &[
     Condition::Always,
@@ -75,11 +94,26 @@ pub(super) const RULES: &[Feature] = {
         feature("other-key", 0.15, PROTECTED, BY_URL_OR_METHOD, &[Require(Signature(1))]),
         feature("network", 0.4, PROTECTED, BY_URL_OR_METHOD, &[Require(Network)]),
         feature(
+            "password-unless",
+            0.25,
+            &["/staff/*", "/members/*"],
+            WITH_EXCEPTION,
+            &[Require(Password(0))],
+        ),
+        feature("deny", 0.1, PROTECTED, BY_URL_OR_METHOD, &[Require(Unobtainable)]),
+        feature(
+            "deny-unless",
+            0.15,
+            &["/staff/*", "/app/*"],
+            WITH_EXCEPTION,
+            &[Require(Unobtainable)],
+        ),
+        feature(
             "open",
             0.3,
             &["/staff/open/*"],
             ALWAYS,
-            &[Open(Password(0)), Open(Signature(0)), Open(Network)],
+            &[Open(Password(0)), Open(Signature(0)), Open(Network), Open(Unobtainable)],
         ),
         feature(
             "set-header",
@@ -108,6 +142,32 @@ pub(super) const RULES: &[Feature] = {
         feature("ttl", 0.2, AREAS_OR_ALL, ANY, &[Ttl { override_no_store: false }]),
         feature("strip-cookie", 0.15, AREAS_OR_ALL, ANY, &[StripSetCookie]),
         feature("origin", 0.35, AREAS, ANY, &[Origin]),
+        feature("route", 0.25, &["/members/*", "/app/*"], BY_URL_OR_METHOD, &[Route("/staff/$1")]),
+        feature("respond", 0.1, AREAS, BY_CLIENT, &[Respond]),
+        feature("redirect-table", 0.1, &["/app/*"], ALWAYS, &[RedirectTable]),
+        feature(
+            "cookies",
+            0.25,
+            AREAS_OR_ALL,
+            ANY,
+            &[KeepCookie("theme"), RemoveCookie("session")],
+        ),
+        feature("send-country", 0.2, AREAS_OR_ALL, ANY, &[SendCountry("accept-language")]),
+        feature("show-client", 0.25, AREAS_OR_ALL, ANY, &[ShowClient]),
+        feature("upload-limit", 0.1, AREAS_OR_ALL, ANY, &[LimitUploads]),
+        feature(
+            "by-client",
+            0.6,
+            AREAS_OR_ALL,
+            BY_CLIENT,
+            &[
+                SetHeader("x-tenant", "own"),
+                RemoveCookie("session"),
+                Bypass,
+                Origin,
+                KeyHeader("x-user"),
+            ],
+        ),
         feature(
             "error-page",
             0.25,
@@ -124,7 +184,7 @@ pub(super) const RULES: &[Feature] = {
 
 const SETTINGS: [&str; 5] = [
     "default_ttl = \"1h\"",
-    "compression = { codings = [\"gzip\"], min_size = \"64B\" }",
+    "compression = { codings = [\"gzip\"], min_size = \"64B\", uncacheable = true }",
     "range_fill = \"slices\"",
     "spread = true",
     "honour_client_directives = true",
@@ -159,8 +219,7 @@ impl Dice {
     }
 }
 
-pub(super) fn generate_site(seed: u64, number: u64) -> Site {
-    let dice = &mut Dice::new(seed, 0, number);
+fn generate_rules(dice: &mut Dice) -> Vec<Rule> {
     let mut rules = Vec::new();
     for Feature { name, share, paths, conditions, actions } in RULES {
         if dice.chance(*share) {
@@ -171,6 +230,9 @@ pub(super) fn generate_site(seed: u64, number: u64) -> Site {
                 (Action::Require(one), Action::Require(other)) => {
                     one.key() == other.key() && (rule.path, rule.condition) == (path, condition)
                 }
+                (Action::Rewrite(_), Action::Route(_)) | (Action::Origin, Action::Route(_)) => {
+                    (rule.path, rule.condition) == (path, condition)
+                }
                 _ => false,
             };
             if !rules.iter().any(repeats) {
@@ -178,6 +240,12 @@ pub(super) fn generate_site(seed: u64, number: u64) -> Site {
             }
         }
     }
+    rules
+}
+
+pub(super) fn generate_site(seed: u64, number: u64) -> Site {
+    let dice = &mut Dice::new(seed, 0, number);
+    let mut rules = generate_rules(dice);
     // A shield must apply the same rules as its edge, also those on a parameter that is not in the key.
     let splits_tiers = dice.chance(0.1);
     if splits_tiers {
@@ -203,9 +271,16 @@ pub(super) fn generate_site(seed: u64, number: u64) -> Site {
             key_url,
         }
     });
-    let has_api = rules.iter().any(|rule| rule.action == Action::Origin);
+    let has_api = rules.iter().any(|rule| rule.action.uses_api());
     let backup = dice.maybe(0.2, &["backup", "backup", "api"]);
+    // The edge refuses a route that could lead around a function at the same server.
+    let shares_api =
+        backup == Some("api") || rules.iter().any(|rule| rule.action == Action::Origin);
+    if shares_api && function.as_ref().is_some_and(|function| function.guards) {
+        rules.retain(|rule| rule.feature != "route");
+    }
     let fails = if has_api || backup.is_some() { 0.35 } else { 0.0 };
+    let preserve_host = dice.chance(0.3);
     Site {
         number,
         origin: dice.maybe(fails, &["down", "failing"]).unwrap_or("main"),
@@ -213,7 +288,8 @@ pub(super) fn generate_site(seed: u64, number: u64) -> Site {
         harmless_cookie: dice.maybe(0.3, &["theme"]),
         shielded: splits_tiers || dice.chance(0.3),
         disk: dice.chance(0.15),
-        preserve_host: dice.chance(0.3),
+        preserve_host,
+        has_wildcard: preserve_host && dice.chance(0.5),
         settings: SETTINGS.into_iter().filter(|_| dice.chance(0.4)).collect(),
         rules,
         function,
@@ -255,6 +331,9 @@ fn generate_path(dice: &mut Dice, site: &Site, name: &str) -> String {
             _ => usize::from(AREAS.contains(&rule.path) || rule.path == "/staff/open/*"),
         };
         patterns.extend([rule.path].repeat(weight));
+        if let Condition::Unless(Condition::Path(exception)) = rule.condition {
+            patterns.push(exception);
+        }
     }
     if let Some(function) = site.function.as_ref().filter(|function| function.guards) {
         patterns.extend(function.paths.repeat(4));
@@ -326,7 +405,13 @@ fn add_parameter(target: &mut String, parameter: &str) {
 /// A request for `target` by a client with its own credentials, cookies and headers.
 fn generate_client(dice: &mut Dice, site: &Site, target: &str) -> Request {
     let (mut target, mut headers) = (target.to_owned(), Headers::default());
-    let is_used = |condition| site.rules.iter().any(|rule| rule.condition == condition);
+    let is_used = |condition| {
+        site.rules.iter().any(|rule| match rule.condition {
+            Condition::Unless(inner) => *inner == condition,
+            Condition::Subdomain => condition == Condition::WwwHost,
+            own => own == condition,
+        })
+    };
     let share = |condition| if is_used(condition) { 0.4 } else { 0.05 };
     if dice.chance(share(Condition::Query("view", "full"))) {
         add_parameter(&mut target, "view=full");
@@ -353,6 +438,7 @@ fn generate_client(dice: &mut Dice, site: &Site, target: &str) -> Request {
         ("cache-control", dice.maybe(0.04, &["no-cache", "max-stale", "only-if-cached"])),
         ("connection", dice.maybe(0.02, &["cookie", "x-user", "x-tenant", "x-device"])),
         ("x-original-url", dice.maybe(0.02, &["/staff/original", "/members/original"])),
+        ("x-country", dice.maybe(0.7, &["DE", "DE", "FR"])),
         ("x-fail", dice.maybe(0.05, &["1"])),
         dice.pick(&[("accept-encoding", Some("gzip")), ("range", Some("bytes=4-")), ("te", None)]),
     ];

@@ -23,6 +23,7 @@ const SETTINGS: &str = r#"
 region = "fra"
 cores = 1
 accept = { trusted_proxies = ["127.0.0.1"], drain_timeout = "1s" }
+geoip = { header = "x-country" }
 password_checks = { attempts = 1000000 }
 functions = { turn = "1s", cpu = "10s", start = "20s", share = 1.0 }
 "#;

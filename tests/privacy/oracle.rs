@@ -71,35 +71,77 @@ impl Effective<'_> {
         self.hops.last().unwrap()
     }
 
+    fn origin_path(&self) -> String {
+        route_path(&self.rules, self.last_hop()).unwrap_or_else(|| self.last_hop().path.clone())
+    }
+
     fn has(&self, action: Action) -> bool {
         self.rules.iter().any(|rule| rule.action == action)
     }
 }
 
-fn meets_condition(rule: &Rule, hop: &Hop, method: &str, headers: &Headers) -> bool {
-    match rule.condition {
-        Condition::Always => true,
-        Condition::WwwHost => hop.host.starts_with("www."),
+/// `hop` has the path that the rule is compared with.
+fn meets_condition(condition: Condition, hop: &Hop, method: &str, headers: &Headers) -> bool {
+    match condition {
+        Condition::Always | Condition::Regex | Condition::AnyCase => true,
+        Condition::WwwHost | Condition::Subdomain => hop.host.starts_with("www."),
         Condition::Method(wanted) => method == wanted,
         Condition::Header(name, value) => headers.get(name) == Some(value),
+        Condition::HeaderIn(name, values) => headers
+            .get(name)
+            .is_some_and(|own| values.iter().any(|value| value.eq_ignore_ascii_case(own))),
+        Condition::HeaderStarts(name, start) => {
+            headers.get(name).is_some_and(|own| own.starts_with(start))
+        }
         Condition::Query(name, value) => {
             hop.query.split('&').any(|pair| pair.split_once('=') == Some((name, value)))
         }
+        Condition::Cookie(name, value) => headers.cookie(name) == Some(value),
+        Condition::Office => headers.get("x-forwarded-for") == Some(OFFICE_ADDRESS),
+        Condition::Country(code) => headers.get("x-country") == Some(code),
+        Condition::Path(pattern) => match_pattern(pattern, &hop.path).is_some(),
+        Condition::Unless(inner) => !meets_condition(*inner, hop, method, headers),
     }
 }
 
+/// What the `*` of the rule's path matches.
+fn match_path<'p>(rule: &Rule, path: &'p str) -> Option<&'p str> {
+    if rule.condition != Condition::AnyCase {
+        return match_pattern(rule.path, path);
+    }
+    let length = match_pattern(rule.path, &path.to_ascii_lowercase())?.len();
+    path.get(rule.path.find('*').unwrap_or(0)..)?.get(..length)
+}
+
 fn match_rules<'s>(site: &'s Site, hop: &Hop, method: &str, headers: &Headers) -> Vec<&'s Rule> {
-    let rules = site.rules.iter().filter(|rule| match_pattern(rule.path, &hop.path).is_some());
-    rules.filter(|rule| meets_condition(rule, hop, method, headers)).collect()
+    let rules = site.rules.iter().filter(|rule| match_path(rule, &hop.path).is_some());
+    rules.filter(|rule| meets_condition(rule.condition, hop, method, headers)).collect()
+}
+
+/// The path that the origin gets for `hop`, if the last of its `rules` with an origin is a route.
+fn route_path(rules: &[&Rule], hop: &Hop) -> Option<String> {
+    let rule = rules.iter().rfind(|rule| rule.action.uses_api())?;
+    let Action::Route(to) = rule.action else { return None };
+    Some(to.replace("$1", match_path(rule, &hop.path)?))
+}
+
+fn filter_cookies(headers: &mut Headers, is_kept: impl Fn(&str) -> bool) {
+    let pairs = headers.get("cookie").unwrap_or_default().split("; ");
+    let kept: Vec<_> =
+        pairs.filter(|pair| pair.split_once('=').is_some_and(|(name, _)| is_kept(name))).collect();
+    let line = kept.join("; ");
+    headers.set("cookie", Some(line.as_str()).filter(|line| !line.is_empty()));
 }
 
 /// Applies the last matching rule that has a rewrite.
 fn rewrite_url(site: &Site, hop: &Hop, method: &str, headers: &Headers) -> Option<Hop> {
-    match_rules(site, hop, method, headers).iter().rev().find_map(|rule| {
+    let rules = match_rules(site, hop, method, headers);
+    let last =
+        rules.iter().rfind(|rule| matches!(rule.action, Action::Rewrite(_) | Action::Route(_)));
+    last.and_then(|rule| {
         let Action::Rewrite(to) = rule.action else { return None };
         let to = if to.contains('?') { to.to_owned() } else { format!("{to}?$query") };
-        let to =
-            to.replace("$1", match_pattern(rule.path, &hop.path)?).replace("$query", &hop.query);
+        let to = to.replace("$1", match_path(rule, &hop.path)?).replace("$query", &hop.query);
         Some(Hop::new("rewrite", &hop.host, &format!("/{}", to.trim_start_matches(['/', '\\']))))
     })
 }
@@ -139,31 +181,48 @@ fn compute_effective<'s>(
     }
     let rules = match_rules(site, hops.last().unwrap(), method, &headers);
     for rule in &rules {
-        match rule.action {
-            Action::SetHeader(name, value) => {
-                headers.set(name, Some(value));
-                keyed.push((name, "set by a rule"));
-            }
-            Action::RemoveHeader(name) => {
-                headers.set(name, None);
-                keyed.push((name, "removed by a rule"));
-            }
-            Action::KeyHeader(name) => keyed.push((name, "in the key")),
-            // These change no header. The checks below look for them.
-            Action::Rewrite(_)
-            | Action::Redirect(_)
-            | Action::Require(_)
-            | Action::Open(_)
-            | Action::KeyCookie(_)
-            | Action::DropParameter(_)
-            | Action::Bypass
-            | Action::Ttl { .. }
-            | Action::StripSetCookie
-            | Action::Origin
-            | Action::ErrorPage(_) => {}
-        }
+        keyed.extend(change_headers(rule.action, &mut headers));
     }
     Effective { hops, headers, skips_after, rules, keyed }
+}
+
+/// Returns the header that the action puts into the key, with how it does.
+fn change_headers(action: Action, headers: &mut Headers) -> Option<(&'static str, &'static str)> {
+    match action {
+        Action::SetHeader(name, value) => {
+            headers.set(name, Some(value));
+            return Some((name, "set by a rule"));
+        }
+        Action::RemoveHeader(name) => {
+            headers.set(name, None);
+            return Some((name, "removed by a rule"));
+        }
+        Action::KeyHeader(name) => return Some((name, "in the key")),
+        Action::KeepCookie(kept) => filter_cookies(headers, |name| name == kept),
+        Action::RemoveCookie(removed) => filter_cookies(headers, |name| name != removed),
+        Action::SendCountry(name) => {
+            let country = headers.get("x-country").map(str::to_owned);
+            headers.set(name, country.as_deref());
+        }
+        // These change no header. The checks below look for them.
+        Action::Rewrite(_)
+        | Action::Redirect(_)
+        | Action::RedirectTable
+        | Action::Respond
+        | Action::Require(_)
+        | Action::Open(_)
+        | Action::KeyCookie(_)
+        | Action::DropParameter(_)
+        | Action::Bypass
+        | Action::Ttl { .. }
+        | Action::StripSetCookie
+        | Action::Origin
+        | Action::Route(_)
+        | Action::ShowClient
+        | Action::LimitUploads
+        | Action::ErrorPage(_) => {}
+    }
+    None
 }
 
 /// Judges the response to the request `index` of `case`.
@@ -177,7 +236,14 @@ pub(super) fn judge(site: &Site, case: &Case, responses: &[Response], index: usi
         // With a header rule for HEAD alone, the edge selects the variant of a GET without that header.
         let is_for_head = |rule: &Rule| {
             rule.condition == Condition::Method("HEAD")
-                && matches!(rule.action, Action::SetHeader(..) | Action::RemoveHeader(_))
+                && matches!(
+                    rule.action,
+                    Action::SetHeader(..)
+                        | Action::RemoveHeader(_)
+                        | Action::KeepCookie(_)
+                        | Action::RemoveCookie(_)
+                        | Action::SendCountry(_)
+                )
         };
         if site.rules.iter().any(is_for_head) {
             verdict.leaks.retain(|(_, way)| !way.ends_with("in Vary"));
@@ -203,16 +269,22 @@ fn judge_as(
         let rules = first.iter().chain(&own.rules);
         verdict.seen.extend(rules.map(|rule| format!("rule {}", rule.feature)));
     }
+    check_client_address(request, response, &mut verdict);
     let Some(echo) = Echo::parse(&response.body) else { return verdict };
     // Conditions also see the parameters that a rule keeps from the origin.
     let path = Hop::new("origin", "", &echo.target).path;
     let received = Hop { cause: "origin", path, ..own.last_hop().clone() };
-    let Some(id) = echo.headers.get("x-request") else {
+    if echo.headers.get("x-request").is_none() {
         check_error_page(site, request, response, &echo, &mut verdict);
         return verdict;
-    };
+    }
     let mut hops = own.hops.clone();
-    hops.push(received);
+    let is_routed = route_path(&own.rules, own.last_hop()).is_some();
+    verdict.seen.extend(is_routed.then(|| "routed".to_owned()));
+    // The paths of a server that is reached only by routes are not those of the site.
+    let shares_api =
+        site.backup == Some("api") || site.rules.iter().any(|rule| rule.action == Action::Origin);
+    hops.extend((!is_routed || shares_api).then_some(received));
     let replaced = echo.headers.get("x-original-url");
     hops.extend(replaced.map(|url| Hop::new("x-original-url", &own.last_hop().host, url)));
     let (checked, skipped) = hops.split_at(own.skips_after.unwrap_or(hops.len()));
@@ -225,11 +297,26 @@ fn judge_as(
     check_origin(site, &own.rules, &echo, &mut verdict);
     check_url(site, request, &own, &echo, &mut verdict);
 
-    let is_producer = |other: &Request| other.headers.get("x-request") == Some(id);
+    check_producer(site, case, responses, index, &own, &echo, &mut verdict);
+    verdict
+}
+
+/// Property (a) for the request that the origin made the body for.
+fn check_producer(
+    site: &Site,
+    case: &Case,
+    responses: &[Response],
+    index: usize,
+    own: &Effective<'_>,
+    echo: &Echo,
+    verdict: &mut Verdict,
+) {
+    let is_producer =
+        |other: &Request| other.headers.get("x-request") == echo.headers.get("x-request");
     match case.requests.iter().position(is_producer) {
         None => verdict.leaks.push((Leak::Url, "of another case".to_owned())),
-        Some(producer) if producer == index && !response.cache_status.contains("hit") => {
-            compare_headers(&own, &echo, &INPUTS, "in its own fetch", &mut verdict);
+        Some(producer) if producer == index && !responses[index].cache_status.contains("hit") => {
+            compare_headers(own, echo, &INPUTS, "in its own fetch", verdict);
             // CGI, PHP and WSGI read `x_user` as `x-user`.
             for (name, how) in own.keyed.iter().filter(|(name, _)| name.contains('-')) {
                 if echo.headers.get(&name.replace('-', "_")).is_some() {
@@ -243,11 +330,20 @@ fn judge_as(
             let fetched = responses[producer].function.as_deref();
             let other = compute_effective(site, &case.requests[producer], &echo.method, fetched);
             let is_known = (fetched.is_some() || site.function.is_none())
-                && other.last_hop().path == normalize_path(split_target(&echo.target).0);
-            check_sharing(site, &own, Some(&other).filter(|_| is_known), &echo, &mut verdict);
+                && other.origin_path() == normalize_path(split_target(&echo.target).0);
+            check_sharing(site, own, Some(&other).filter(|_| is_known), echo, verdict);
         }
     }
-    verdict
+}
+
+/// Property (a) for a response header with a variable.
+fn check_client_address(request: &Request, response: &Response, verdict: &mut Verdict) {
+    let Some(shown) = &response.client else { return };
+    let own = request.headers.get("x-forwarded-for").and_then(|line| line.rsplit(", ").next());
+    match own == Some(shown) {
+        true => verdict.seen.push("address of the client".to_owned()),
+        false => verdict.leaks.push((Leak::Header, "address of another client".to_owned())),
+    }
 }
 
 /// The edge fetches error pages for no client, and may show them only in place of an error.
@@ -266,8 +362,11 @@ fn check_error_page(
     });
     let mut hops: Vec<Hop> = named.into_iter().collect();
     hops.extend(hops.first().and_then(|hop| rewrite_url(site, hop, "GET", &headers)));
-    let Some(page) = hops.last().filter(|hop| response.status >= 400 && hop.path == echo.target)
-    else {
+    let is_page = |hop: &&Hop| {
+        let routed = route_path(&match_rules(site, hop, "GET", &headers), hop);
+        response.status >= 400 && *routed.as_ref().unwrap_or(&hop.path) == echo.target
+    };
+    let Some(page) = hops.last().filter(is_page) else {
         return verdict.leaks.push((Leak::Url, "of an error page".to_owned()));
     };
     check_origin(site, &match_rules(site, page, "GET", &headers), echo, verdict);
@@ -286,8 +385,8 @@ fn list_required(
     let mut required: Vec<Credential> = Vec::new();
     // HEAD reveals the headers of a GET.
     let method = if method == "HEAD" { "GET" } else { method };
-    let rules = site.rules.iter().filter(|rule| match_pattern(rule.path, route).is_some());
-    for rule in rules.filter(|rule| meets_condition(rule, hop, method, &request.headers)) {
+    let hop = Hop { path: route.to_owned(), ..hop.clone() };
+    for rule in match_rules(site, &hop, method, &request.headers) {
         if let Action::Require(credential) | Action::Open(credential) = rule.action {
             required.retain(|earlier| earlier.key() != credential.key());
             required.extend((rule.action == Action::Require(credential)).then_some(credential));
@@ -301,6 +400,7 @@ fn has_credential(request: &Request, credential: Credential) -> bool {
     match credential {
         Credential::Password(user) => header("authorization") == Some(USERS[user].authorization),
         Credential::Network => header("x-forwarded-for") == Some(OFFICE_ADDRESS),
+        Credential::Unobtainable => false,
         Credential::Signature(key) => request.signature.as_ref().is_some_and(|signature| {
             let path = split_target(&request.target).0;
             let covers = signature.path.as_ref().is_none_or(|signed| signed == path);
@@ -341,7 +441,7 @@ fn check_access(site: &Site, request: &Request, method: &str, hops: &[Hop], verd
 
 /// Property (a) for the origin. `rules` are those that match the request.
 fn check_origin(site: &Site, rules: &[&Rule], echo: &Echo, verdict: &mut Verdict) {
-    let is_right = match rules.iter().any(|rule| rule.action == Action::Origin) {
+    let is_right = match rules.iter().any(|rule| rule.action.uses_api()) {
         true => echo.origin == "api",
         false => echo.origin == site.origin || site.backup == Some(&echo.origin),
     };
@@ -372,7 +472,7 @@ fn check_url(
     let differences = [
         ("method", (echo.method == "POST") != (request.method == "POST")),
         ("host", site.preserve_host && echo.headers.get("host") != Some(&hop.host)),
-        ("path", normalize_path(path) != hop.path),
+        ("path", normalize_path(path) != own.origin_path()),
         ("query", queries[0] != queries[1]),
     ];
     let differences = differences.into_iter().filter(|(_, differs)| *differs);

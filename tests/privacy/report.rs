@@ -34,6 +34,8 @@ pub(super) const OUTCOMES: &[&str] = &[
     "origin api",
     "origin backup",
     "error page",
+    "routed",
+    "address of the client",
     "hit at the edge",
     "hit at the shield",
     "hit through the function",

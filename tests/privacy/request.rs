@@ -74,6 +74,8 @@ pub(super) struct Response {
     pub(super) body: String,
     pub(super) is_compressed: bool,
     pub(super) cache_status: String,
+    /// The header `x-client`.
+    pub(super) client: Option<String>,
     /// The report of the function, if it ran: `refused`, or the URL that it got, the last one that it
     /// fetched, and whether that was with `skipAccessRules`.
     pub(super) function: Option<String>,

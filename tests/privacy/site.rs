@@ -14,6 +14,8 @@ pub(super) struct Site {
     pub(super) shielded: bool,
     pub(super) disk: bool,
     pub(super) preserve_host: bool,
+    /// Its second host is written as a wildcard, which implies `preserve_host`.
+    pub(super) has_wildcard: bool,
     /// Lines of settings that must not change who gets which page.
     pub(super) settings: Vec<&'static str>,
     pub(super) rules: Vec<Rule>,
@@ -39,6 +41,23 @@ pub(super) enum Condition {
     Method(&'static str),
     Header(&'static str, &'static str),
     Query(&'static str, &'static str),
+    /// The path is written as a regular expression.
+    Regex,
+    /// The path matches in any letter case.
+    AnyCase,
+    /// All hosts below the first one.
+    Subdomain,
+    Cookie(&'static str, &'static str),
+    /// A header with one of these values, in any letter case.
+    HeaderIn(&'static str, &'static [&'static str]),
+    /// A header that starts with this text, written as a regular expression.
+    HeaderStarts(&'static str, &'static str),
+    /// A client in [`OFFICE`].
+    Office,
+    Country(&'static str),
+    /// A further pattern for the path, for use in [`Self::Unless`].
+    Path(&'static str),
+    Unless(&'static Condition),
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -61,6 +80,19 @@ pub(super) enum Action {
     /// Uses the origin `api`.
     Origin,
     ErrorPage(&'static str),
+    /// Uses the origin `api`, which gets this path.
+    Route(&'static str),
+    /// A fixed response with status 200.
+    Respond,
+    /// Redirects every second page of `/app` to `/staff`.
+    RedirectTable,
+    KeepCookie(&'static str),
+    RemoveCookie(&'static str),
+    /// Sets this request header to the client's country.
+    SendCountry(&'static str),
+    /// Sets the response header `x-client` to the client's address.
+    ShowClient,
+    LimitUploads,
 }
 
 /// What an access rule asks for.
@@ -72,6 +104,8 @@ pub(super) enum Credential {
     Signature(usize),
     /// An address in [`OFFICE`].
     Network,
+    /// No client has it: `respond` with status 403.
+    Unobtainable,
 }
 
 /// Settings of `function.js`.
@@ -92,6 +126,7 @@ impl Credential {
             Self::Password(_) => "passwords",
             Self::Signature(_) => "signed",
             Self::Network => "networks",
+            Self::Unobtainable => "respond",
         }
     }
 
@@ -104,11 +139,16 @@ impl Credential {
                 format!("keys = [{:?}], cookie = \"ticket\"", SIGNING_KEYS[key])
             }
             Self::Network => format!("allow = [{OFFICE:?}]"),
+            Self::Unobtainable => "status = 403".to_owned(),
         }
     }
 }
 
 impl Action {
+    pub(super) fn uses_api(self) -> bool {
+        matches!(self, Self::Origin | Self::Route(_))
+    }
+
     fn to_toml(self) -> String {
         match self {
             Self::Rewrite(to) => format!("rewrite = {to:?}"),
@@ -127,6 +167,17 @@ impl Action {
             Self::StripSetCookie => "set_cookie = \"strip\"".to_owned(),
             Self::Origin => "origin = \"api\"".to_owned(),
             Self::ErrorPage(path) => format!("error_pages = {{ 4xx = {path:?}, 5xx = {path:?} }}"),
+            Self::Route(to) => format!("origin = \"api\"\nrewrite = {to:?}"),
+            Self::Respond => "respond = { body = \"fixed\" }".to_owned(),
+            Self::RedirectTable => {
+                let rows = (0..100).step_by(2).map(|page| format!("/app/p{page},/staff/p{page}"));
+                format!("redirects = {:?}", rows.collect::<Vec<_>>().join("\n"))
+            }
+            Self::KeepCookie(name) => format!("cookies = {{ keep = [{name:?}] }}"),
+            Self::RemoveCookie(name) => format!("cookies = {{ remove = [{name:?}] }}"),
+            Self::SendCountry(name) => format!("request_set = [\"{name}: $country\"]"),
+            Self::ShowClient => "response_set = [\"x-client: $client_ip\"]".to_owned(),
+            Self::LimitUploads => "body_size = \"1KiB\"".to_owned(),
         }
     }
 }
@@ -140,8 +191,10 @@ impl Site {
     /// The site as a part of an edge's file.
     pub(super) fn to_toml(&self) -> String {
         let Self { number, origin, shielded, disk, preserve_host, .. } = self;
-        let hosts = [self.host(false), self.host(true)];
-        let has_api = self.rules.iter().any(|rule| rule.action == Action::Origin);
+        let second =
+            if self.has_wildcard { format!("*.{}", self.host(false)) } else { self.host(true) };
+        let hosts = [self.host(false), second];
+        let has_api = self.rules.iter().any(|rule| rule.action.uses_api());
         let is_listed = has_api && self.backup != Some("api");
         let origins = if is_listed { vec![*origin, "api"] } else { vec![*origin] };
         let mut lines = vec![format!(
@@ -158,20 +211,55 @@ impl Site {
             ));
         }
         for (index, Rule { feature, path, condition, action }) in self.rules.iter().enumerate() {
-            let test = |name, value| format!("[{{ name = {name:?}, equals = {value:?} }}]");
-            let condition = match condition {
-                Condition::Always => String::new(),
-                Condition::WwwHost => format!(", host = [{:?}]", self.host(true)),
-                Condition::Method(method) => format!(", method = [{method:?}]"),
-                Condition::Header(name, value) => format!(", header = {}", test(name, value)),
-                Condition::Query(name, value) => format!(", query = {}", test(name, value)),
+            let when = match condition {
+                Condition::Regex => {
+                    let regex = path.replace('.', r"\.").replace('*', "(.*)");
+                    format!("when = {{ path_regex = ['^{regex}$'] }}")
+                }
+                Condition::Always => format!("when = {{ path = [{path:?}] }}"),
+                Condition::Unless(inner) => {
+                    format!(
+                        "when = {{ path = [{path:?}] }}\nunless = {{ {} }}",
+                        self.write_condition(**inner)
+                    )
+                }
+                _ => {
+                    format!("when = {{ path = [{path:?}], {} }}", self.write_condition(*condition))
+                }
             };
-            lines.push(format!(
-                "[[site.rule]]\nname = \"{feature}-{index}\"\n\
-                 when = {{ path = [{path:?}]{condition} }}\n{}",
-                action.to_toml()
-            ));
+            let action = action.to_toml();
+            lines.push(format!("[[site.rule]]\nname = \"{feature}-{index}\"\n{when}\n{action}"));
         }
         lines.join("\n") + "\n"
+    }
+
+    fn write_condition(&self, condition: Condition) -> String {
+        let test = |name, test| format!("[{{ name = {name:?}, {test} }}]");
+        match condition {
+            Condition::Always | Condition::Regex | Condition::Unless(_) => String::new(),
+            Condition::WwwHost => format!("host = [{:?}]", self.host(true)),
+            Condition::Subdomain => format!("host = [\"*.{}\"]", self.host(false)),
+            Condition::Method(method) => format!("method = [{method:?}]"),
+            Condition::Header(name, value) => {
+                format!("header = {}", test(name, format!("equals = {value:?}")))
+            }
+            Condition::HeaderIn(name, values) => {
+                format!(
+                    "header = {}",
+                    test(name, format!("one_of = {values:?}, ignore_case = true"))
+                )
+            }
+            Condition::HeaderStarts(name, start) => {
+                format!("header = {}", test(name, format!("regex = '^{start}'")))
+            }
+            Condition::Query(name, value) => {
+                format!("query = {}", test(name, format!("equals = {value:?}")))
+            }
+            Condition::AnyCase => "ignore_case = true".to_owned(),
+            Condition::Cookie(name, value) => format!("cookie = [\"{name}={value}\"]"),
+            Condition::Office => format!("network = [{OFFICE:?}]"),
+            Condition::Country(code) => format!("country = [{code:?}]"),
+            Condition::Path(pattern) => format!("path = [{pattern:?}]"),
+        }
     }
 }
