@@ -7,15 +7,19 @@
 //! - [`rewrites`], [`subrequests`], [`spellings`] access rules on each URL that a request takes
 //! - [`effective_request`] key, `Vary` and origin see one request · [`cookies`] and `default_ttl`
 //! - [`rule_origins`] the origin of a rule is no failover · [`failing_closed`] settings that protect nothing
+//! - [`conditions`] and [`actions`] of rules · [`origin_urls`] origins as URLs, routes, pools
 //! - [`run_time`] rules that change while edges run; front doors, seeds
 
 #![expect(clippy::unwrap_used, clippy::indexing_slicing, reason = "a panic is a test's verdict")]
 
+mod actions;
 mod around;
+mod conditions;
 mod cookies;
 mod effective_request;
 mod failing_closed;
 mod fixtures;
+mod origin_urls;
 mod passwords;
 mod rewrites;
 mod rule_origins;

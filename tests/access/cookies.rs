@@ -1,5 +1,8 @@
 //! `default_ttl` caches no response to a request with an unknown cookie.
 
+use std::path::Path;
+
+use meridian_config::load::parse_site;
 use meridian_tests::client::Client;
 use meridian_tests::edge::EdgeProcess;
 use meridian_tests::origin::{ScriptedOrigin, Seen, ok, status};
@@ -88,7 +91,8 @@ async fn the_wordpress_recipe_keeps_personal_pages_apart() {
     let recipe = page.split("```toml").nth(1).unwrap().split("```").next().unwrap();
     let origin = ScriptedOrigin::start().await;
     let edge = EdgeProcess::start(&origin, |edge| {
-        edge.site[0] = toml::from_str(&format!("name = 'default'{recipe}")).unwrap();
+        let recipe = recipe.replace("http://127.0.0.1:8000", &origin.url());
+        edge.site[0] = parse_site(&recipe, Path::new("site.toml")).unwrap().site;
     })
     .await;
     for name in

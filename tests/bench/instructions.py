@@ -26,6 +26,8 @@ ROWS = {
     "uncacheable": ("/private", 1, 61_000),
     "bypass": ("/bypass", 1, 56_000),
     "redirect": ("/old", 0, 20_500),
+    "one-rule": ("/hit", 0, 99_000),
+    "many-rules": ("/hit", 0, 99_000),
 }
 CONFIG = """
 name = "bench-1"
@@ -47,7 +49,31 @@ rule = [
     {{ name = "bypass", when.path = ["/bypass"], bypass = true }},
     {{ name = "redirect", when.path = ["/old"], redirect.to = "/new" }},
 ]
+[[site]]
+name = "one-rule"
+hosts = ["one-rule.test"]
+origins = ["origin-1"]
+rule = [{{ when.path = ["/hit"], ttl = "1h" }}]
+[[site]]
+name = "many-rules"
+hosts = ["many-rules.test"]
+origins = ["origin-1"]
+rule = [{{ redirects_file = "redirects.csv" }}, {rules}, {{ when.path = ["/hit"], ttl = "1h" }}]
 """
+# 500 rules in all. They and 100,000 redirects may cost a hit this much more than one rule.
+MAX_RULES_COST = 1.10
+RULES = [
+    rule.replace("N", str(number))
+    for number in range(83)
+    for rule in [
+        '{ when.path = ["/shop/N/*"], ttl = "1h" }',
+        '{ when.path = ["*.xN"], browser_ttl = "1h" }',
+        '{ when.path = ["/oldN/*"], redirect.to = "/new/$1" }',
+        '{ when.path_regex = ["^/blogN/([0-9]+)$"], rewrite = "/posts/$1" }',
+        '{ when = { path = ["/cartN/*"], cookie = ["session*"] }, bypass = true }',
+        '{ when.path = ["/staffN/*"], networks.allow = ["10.0.0.0/8"] }',
+    ]
+]
 
 
 class Origin(http.server.BaseHTTPRequestHandler):
@@ -93,18 +119,21 @@ def check_budgets(program: str, folder: pathlib.Path) -> bool:
     threading.Thread(target=origin.serve_forever, daemon=True).start()
     listen = f"127.0.0.1:{free_port()}"
     config = folder / "edge.toml"
-    config.write_text(CONFIG.format(listen=listen, origin=origin.server_port))
+    config.write_text(CONFIG.format(listen=listen, origin=origin.server_port, rules=", ".join(RULES)))
+    (folder / "redirects.csv").write_text("".join(f"/old/{number},/new/{number}\n" for number in range(100_000)))
     callgrind = ["valgrind", "--tool=callgrind", f"--callgrind-out-file={folder}/profile"]
     edge = Server("Meridian", [*callgrind, program, "edge", "--config", config], listen)
-    is_within = True
+    is_within, counts = True, {}
     try:
         for number, (row, (_, _, budget)) in enumerate(ROWS.items(), 1):
-            count = count_instructions(edge, row, folder / f"profile.{number}")
+            count = counts[row] = count_instructions(edge, row, folder / f"profile.{number}")
             print(f"{row}: {count} instructions, budget {budget}")
             is_within &= count <= budget
     finally:
         edge.end()
-    return is_within
+    ratio = counts["many-rules"] / counts["one-rule"]
+    print(f"many rules cost {ratio:.3f} times as much as one, budget {MAX_RULES_COST}")
+    return is_within and ratio <= MAX_RULES_COST
 
 
 if __name__ == "__main__":

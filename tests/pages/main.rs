@@ -32,7 +32,7 @@ mod tests {
     /// What people look for first: where it is answered, and a word of the answer.
     const ANSWERS: [(&str, &str, &str); 18] = [
         ("install it on a server", "start/install.md#debian-package", "apt install"),
-        ("put it in front of a server", "start/single-edge.md#set-up", "[[origin]]"),
+        ("put it in front of a server", "start/single-edge.md#a-full-configuration", "[[origin]]"),
         ("add a rate limit", "guides/rate-limits.md#rate-limits", "rate_limits"),
         ("basic auth for a path", "guides/authentication.md#basic-auth", "basic_auth"),
         ("ignore utm_*", "guides/caching.md#ignore-utm_-parameters", "drop"),

@@ -45,7 +45,6 @@ mod serving;
 mod shield;
 mod shutdown;
 mod site;
-mod site_secrets;
 mod slow_origin;
 mod slowloris;
 mod stalls;

@@ -1,4 +1,7 @@
-//! One address that browsers stay on, while the edges behind it come and go.
+//! One address that browsers stay on, while the edges behind it come and go; site files and their secrets.
+
+mod files;
+mod secrets;
 
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex};

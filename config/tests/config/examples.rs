@@ -113,6 +113,11 @@ fn disabled_lines_have_valid_values() {
     let conflicts = [
         "exactly one of",
         "use only one",
+        "cannot be combined with",
+        "so redirect has no effect",
+        "cannot combine conditions",
+        "needs spread = true",
+        "must be https:// exactly if",
         "applies before there is a response",
         "may depend on the path only",
         "needs a proxy in accept.trusted_proxies",
@@ -123,9 +128,9 @@ fn disabled_lines_have_valid_values() {
     for file in FILES.iter() {
         // The directory of an `include` must exist.
         let text = enable_all(&format!("{}.toml", file.role)).replace("\"sites/*", "\"src/*");
-        for violation in (file.load)(&text).err().into_iter().flatten() {
-            assert!(conflicts.iter().any(|part| violation.rule.contains(part)), "{violation}");
-        }
+        let found = (file.load)(&text).err().into_iter().flatten();
+        let others = found.filter(|one| !conflicts.iter().any(|part| one.rule.contains(part)));
+        assert_eq!(others.map(|one| one.to_string()).collect::<Vec<_>>(), [""; 0]);
     }
 }
 

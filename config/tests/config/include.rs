@@ -125,7 +125,10 @@ fn errors_name_the_included_file_and_line() {
             "site[1].hsts = '999d': must be at most 730d (line 9)",
         ),
         (format!("{b}hots = []"), "site[0].hots = []: unknown key; did you mean `hosts`? (line 5)"),
-        ("\n[[site]]\nname = 'b'\nhosts = ['b']".into(), "site[0].origins: is required (line 2)"),
+        (
+            "\n[[site]]\nname = 'b'\nhosts = ['b']".into(),
+            "site[0].origins = [] (default): must name at least one origin",
+        ),
         (
             b.replace("'b'", "'a'"),
             "site[0].name = 'a': duplicates the entry at line 1 of a.toml (line 2)",

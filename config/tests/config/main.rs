@@ -5,4 +5,5 @@ mod generated;
 mod include;
 mod laws;
 mod renamed;
+mod site_files;
 mod violations;

@@ -199,7 +199,10 @@ fn read_sites() -> [Value; 2] {
     let old: Value = toml::from_str(OLD_SITE).unwrap();
     let mut file = json!({ "site": old });
     use_new_names(&mut file);
-    for key in RENAMED.iter().filter(|key| key.table.starts_with("site")) {
+    // No release had `site.upstream`.
+    for key in
+        RENAMED.iter().filter(|key| key.table.starts_with("site") && key.table != "site.upstream")
+    {
         let has = |site: &Value, name: &str| site.to_string().contains(&format!("\"{name}\":"));
         assert!(
             has(&old, key.old) && has(&file["site"], key.new) && !has(&file["site"], key.old),

@@ -13,21 +13,16 @@ use crate::examples::full_edge::full_site;
 ///
 /// Conditions are public, too: `explain` has to tell which of them match. BasicAuth and keys have their own settings.
 const PUBLIC: &[&str] = &[
+    "affinity_cookie",
     "client_certificates.roots",
     "client_certificates.roots_pem",
     "function.env.A",
     "function.file",
-    "function.when.header.equals",
-    "function.when.header.matches",
-    "function.when.header.name",
-    "function.when.method",
-    "function.when.path",
-    "function.when.query.equals",
-    "function.when.query.matches",
-    "function.when.query.name",
     "harmless_cookies",
     "query.drop",
     "query.keep",
+    "rule.cookies.keep",
+    "rule.cookies.remove",
     "rule.cors.expose",
     "rule.cors.headers",
     "rule.cors.methods",
@@ -37,28 +32,36 @@ const PUBLIC: &[&str] = &[
     "rule.key_headers",
     "rule.networks.allow_countries",
     "rule.networks.deny_countries",
+    "rule.passwords.htpasswd_file",
     "rule.passwords.realm",
     "rule.query.drop",
     "rule.query.keep",
     "rule.redirect.to",
+    "rule.redirects_file",
     "rule.request_remove",
+    "rule.respond.body",
+    "rule.respond.content_type",
     "rule.response_remove",
     "rule.response_set",
     "rule.rewrite",
     "rule.signed.cookie",
     "rule.signed.parameter",
-    "rule.when.header.equals",
-    "rule.when.header.matches",
-    "rule.when.header.name",
-    "rule.when.method",
-    "rule.when.path",
-    "rule.when.query.equals",
-    "rule.when.query.matches",
-    "rule.when.query.name",
-    "rule.when.response_header.equals",
-    "rule.when.response_header.matches",
-    "rule.when.response_header.name",
-    "rule.when.status",
+    "upstream.deadline_header",
+    "upstream.health.path",
+    "upstream.tls.identity",
+    "upstream.tls.roots",
+    "upstream.tls.roots_pem",
+    "when.cookie",
+    "when.country",
+    "when.method",
+    "when.path",
+    "when.path_regex",
+    "when.status",
+    "when.test.equals",
+    "when.test.matches",
+    "when.test.name",
+    "when.test.one_of",
+    "when.test.regex",
 ];
 
 /// What no name, number, time or word of the configuration can be.
@@ -73,7 +76,15 @@ fn each_text_is_secret_or_public() {
         *changed.pointer_mut(&pointer).unwrap() = ANY_TEXT.into();
         if serde_json::from_value::<Site>(changed).is_ok() {
             let names = pointer.split('/').skip(1).filter(|name| name.parse::<usize>().is_err());
-            found.insert(names.collect::<Vec<_>>().join("."));
+            let mut path = names.collect::<Vec<_>>().join(".");
+            // These tables have the same keys.
+            for table in ["rule.when.", "rule.unless.", "function.when."] {
+                path = path.replace(table, "when.");
+            }
+            for tests in ["when.header.", "when.query.", "when.response_header."] {
+                path = path.replace(tests, "when.test.");
+            }
+            found.insert(path);
         }
     }
     let is_secret = |text: &&String| {

@@ -12,6 +12,7 @@ const ENABLED: &[(&str, &str)] = &[
     ("edge", "peers"),
     ("edge", "site"),
     ("edge", "site.hosts"),
+    ("edge", "site.origins"),
     ("front", "peers"),
     ("origin", "content.sample"),
 ];

@@ -186,6 +186,7 @@ impl File {
         for key in table.keys_mut() {
             let read = (self.deserialize)(self.build(&key.path, None));
             key.default = match (look_up(&read, &key.path), &key.kind) {
+                _ if key.path == "site.rule.name" => None, // it depends on the position
                 _ if key.is_required => None,
                 (Some(value), _) => Some(value.clone()).filter(|value| !value.is_null()),
                 (None, _) => key.default.take(), // serde omits it

@@ -359,7 +359,11 @@ fn hosts_belong_to_one_site() {
                 "site[0].hosts = ['a/b']",
                 "site[0].hosts[0] = 'a/b': must be a host name without scheme, port and path",
             ),
-            ("site[0].origins = []", "must name at least one origin"),
+            (
+                "site[0].origins = []",
+                "site[0].origins = []: must name at least one origin, \
+                 or the site must have origin = 'http://...'",
+            ),
             (
                 "site[0].origins = ['origin-2']",
                 "site[0].origins[0] = 'origin-2': names no [[origin]]: add one with \

@@ -83,7 +83,7 @@ fn checks_actions() {
         ),
         ("override_no_store = true & ttl = '1s'", ""),
         ("origin = 'origin-1'", ""),
-        ("origin = 'origin-2'", "origin = 'origin-2': must be one of the site's origins"),
+        ("origin = 'origin-2'", "origin = 'origin-2': must be one of the site's origins, or a URL"),
         ("set_cookie = 'strip'", ""),
         ("set_cookie = 'eat'", "set_cookie = 'eat': must be one of 'pass', 'store', 'strip'"),
         (
@@ -184,7 +184,10 @@ fn checks_names_and_values_of_fields() {
         ),
         ("response_set = ['Connection: close']", &own("response_set[0] = 'Connection: close'")),
         ("response_remove = ['Age']", &own("response_remove[0] = 'Age'")),
-        ("request_set = ['Host: a']", &own("request_set[0] = 'Host: …'")),
+        (
+            "request_set = ['Host: a']",
+            "request_set[0] = 'Host: …': is a reserved header: use preserve_host or default_host of the site",
+        ),
         ("request_remove = ['Meridian-X']", &own("request_remove[0] = 'Meridian-X'")),
         ("key_headers = ['TE']", &own("key_headers[0] = 'TE'")),
         (
@@ -241,9 +244,9 @@ fn limits_the_number_of_rules() {
         let one = |n| format!("{{ name = 'r{n}', response_set = ['a: b'] }}");
         format!("site[0].rule = [{}]", (0..count).map(one).collect::<Vec<_>>().join(", "))
     };
-    check::<Edge>(EDGE, &[(&rules(64), "")]);
-    let found = violations::<Edge>(EDGE, &rules(65));
-    assert!(found[0].ends_with("must have at most 64 rules"), "{found:?}");
+    check::<Edge>(EDGE, &[(&rules(512), "")]);
+    let found = violations::<Edge>(EDGE, &rules(513));
+    assert!(found[0].ends_with("must have at most 512 rules"), "{found:?}");
     let paths = |count| {
         let one = |n| format!("'/{n}'");
         let all = (0..count).map(one).collect::<Vec<_>>().join(", ");
@@ -262,8 +265,6 @@ fn passwords_are_hashes_that_take_time() {
     let bcrypt = |cost: &str| users(&format!("$2y${cost}${salt}VWu8RjbNovPZWAMRdd7iqaaG0mI53Uu"));
     let argon2 =
         |costs: &str| users(&format!("$argon2id$v=19${costs}$c2FsdHNhbHQ$BhXHDX1ilayV1Kf7"));
-    let md5 = "is MD5, which is easy to crack: create a new hash with `htpasswd -B` or `meridian \
-               password`";
     let plain = "must be the hash of a password, not the password: `meridian password` creates \
                  one, and so does `htpasswd -B`";
     let memory = "must have at most m=131072, t=10 and p=16: every password check costs that much";
@@ -282,7 +283,7 @@ fn passwords_are_hashes_that_take_time() {
             &users(&format!("$6$rounds=500001$saltsalt${long}")),
             &anna("must have 1000 to 500000 rounds"),
         ),
-        (&users("$apr1$abcdefgh$bw9gEObk10asetVLiysIZ0"), &anna(md5)),
+        (&users("$apr1$abcdefgh$bw9gEObk10asetVLiysIZ0"), ""),
         (&users("geheim"), &anna(plain)),
         (&users(""), &anna(plain)),
         (

@@ -1,0 +1,130 @@
+//! Origins that a site names by URL: base paths, routes, Unix sockets, weights and affinity.
+
+use http::Method;
+use meridian_tests::client::Client;
+use meridian_tests::edge::EdgeProcess;
+use meridian_tests::origin::{ScriptedOrigin, ok, status};
+use tokio::io::copy_bidirectional;
+use tokio::net::{TcpStream, UnixListener};
+
+use crate::access::fixtures::{ANNA, PASSWORDS, cacheable, get, rule, site};
+
+fn route(to: &ScriptedOrigin, rewrite: &str) -> String {
+    rule("/api/*", &format!("origin = '{}'\nrewrite = '{rewrite}'", to.url()))
+}
+
+#[tokio::test]
+async fn a_route_and_the_site_use_one_path_at_two_servers() {
+    let (web, api) = (ScriptedOrigin::start().await, ScriptedOrigin::start().await);
+    web.script("/users", cacheable("web"));
+    api.script("/users", cacheable("api"));
+    api.script("/new", status(201).header("location", "/users"));
+    let edge = EdgeProcess::start(&web, site(&route(&api, "/$1"))).await;
+    for (path, want) in [("/api/users", "api"), ("/users", "web")].repeat(2) {
+        assert_eq!(get(&edge, path, &[]).await.text(), want);
+    }
+    // The link is mapped back, and invalidates the response of the route only.
+    let created =
+        Client::request(Method::POST, &format!("{}/api/new", edge.url()), &[], "a".into()).await;
+    assert_eq!(created.header("location"), Some("/api/users"));
+    for path in ["/api/users", "/users"] {
+        get(&edge, path, &[]).await;
+    }
+    assert_eq!((api.count("/users"), web.count("/users")), (2, 1));
+}
+
+#[tokio::test]
+async fn a_route_is_no_way_around_an_access_rule() {
+    let (web, api) = (ScriptedOrigin::start().await, ScriptedOrigin::start().await);
+    web.otherwise(cacheable("web"));
+    api.otherwise(cacheable("api"));
+    // The rule is about a path of `web`, however the route names that server.
+    for (server, want) in [(&web, 401), (&api, 200)] {
+        let text = route(server, "/$1") + &rule("/staff/*", PASSWORDS);
+        let edge = EdgeProcess::start(&web, site(&text)).await;
+        assert_eq!(get(&edge, "/api/staff/pay", &[ANNA]).await.status, 200);
+        assert_eq!(get(&edge, "/api/staff/pay", &[]).await.status, want);
+    }
+}
+
+#[tokio::test]
+async fn no_request_leaves_the_base_path() {
+    let origin = ScriptedOrigin::start().await;
+    origin.otherwise(cacheable("page"));
+    origin.script(
+        "/blog/old",
+        status(301).header("location", &format!("{}/blog/new?a", origin.url())),
+    );
+    let text = format!("origins = ['{}/blog/']", origin.url());
+    let edge = EdgeProcess::start(&origin, site(&text)).await;
+    let moved = get(&edge, "/old", &[]).await;
+    assert!(moved.header("location").unwrap().ends_with("/new?a"), "{moved:?}");
+    assert!(!moved.header("location").unwrap().contains("blog"), "{moved:?}");
+    for path in ["/../admin", "/%2e%2e/admin"] {
+        assert_eq!(get(&edge, path, &[]).await.status, 200, "{path}");
+    }
+    for path in ["/..%2Fadmin", "/..;/admin", "/..%5Cadmin"] {
+        assert_eq!(get(&edge, path, &[]).await.status, 400, "{path}");
+    }
+    assert_eq!((origin.count("/blog/admin"), origin.all().len()), (1, 2));
+}
+
+#[tokio::test]
+async fn reaches_an_origin_on_a_unix_socket() {
+    let (origin, folder) = (ScriptedOrigin::start().await, tempfile::tempdir().unwrap());
+    origin.script("/app/a", ok("through the socket"));
+    let path = folder.path().join("app.sock");
+    let (listener, address) = (UnixListener::bind(&path).unwrap(), origin.address());
+    #[expect(clippy::disallowed_methods, reason = "ends with the test")]
+    let relay = tokio::spawn(async move {
+        let mut from_edge = listener.accept().await.unwrap().0;
+        copy_bidirectional(&mut from_edge, &mut TcpStream::connect(address).await.unwrap()).await
+    });
+    let text = format!("origins = ['unix:{}:/app']", path.display());
+    let edge = EdgeProcess::start(&origin, site(&text)).await;
+    assert_eq!(get(&edge, "/a", &[]).await.text(), "through the socket");
+    assert!(!relay.is_finished(), "the connection stays open");
+}
+
+/// A pool of `a` and `b`, with these weights and further keys.
+async fn start_pool(weights: [u16; 2], more: &str) -> (EdgeProcess, [ScriptedOrigin; 2]) {
+    let origins = [ScriptedOrigin::start().await, ScriptedOrigin::start().await];
+    let mut text = format!("origins = ['a', 'b']\nspread = true\n{more}\n");
+    for ((name, origin), weight) in ["a", "b"].into_iter().zip(&origins).zip(weights) {
+        origin.otherwise(ok(name).header("cache-control", "no-store"));
+        origin.script("/logo", cacheable(name));
+        text += &format!(
+            "[[upstream]]\nname = '{name}'\nurl = '{}'\nweight = {weight}\n",
+            origin.url()
+        );
+    }
+    (EdgeProcess::start(&origins[0], site(&text)).await, origins)
+}
+
+#[tokio::test]
+async fn weights_divide_the_requests() {
+    let (edge, [light, _heavy]) = start_pool([1, 4], "").await;
+    let mut client = Client::http1(edge.url()).await.unwrap();
+    for _ in 0..500 {
+        client.path("/").await;
+    }
+    // 100 are expected, with a standard deviation of 9.
+    assert!((40..=170).contains(&light.count("/")), "{}", light.count("/"));
+}
+
+#[tokio::test]
+async fn a_cookie_keeps_a_client_at_its_origin_until_that_fails() {
+    let (edge, [a, b]) = start_pool([1, 1], "affinity_cookie = 'server'").await;
+    assert_eq!(get(&edge, "/logo", &[]).await.header("set-cookie"), None, "it would be cached");
+    let first = get(&edge, "/", &[]).await;
+    let cookie = [("cookie", first.header("set-cookie").unwrap().split(';').next().unwrap())];
+    for _ in 0..30 {
+        let next = get(&edge, "/", &cookie).await;
+        assert_eq!((next.text(), next.header("set-cookie")), (first.text(), None));
+    }
+    let (chosen, other) = if first.text() == "a" { (a, "b") } else { (b, "a") };
+    chosen.otherwise(status(503));
+    let moved = get(&edge, "/", &cookie).await;
+    assert_eq!(moved.text(), other);
+    assert!(!moved.header("set-cookie").unwrap().starts_with(cookie[0].1));
+}

@@ -1,0 +1,180 @@
+//! One site file with `up`, `edge`, `check` and `site put`, and the other `site` commands.
+
+use std::fs;
+use std::path::Path;
+
+use meridian_tests::client::Client;
+use meridian_tests::cluster::Cluster;
+use meridian_tests::edge::{bound, port};
+use meridian_tests::origin::{ScriptedOrigin, ok};
+use meridian_tests::process::{Ended, Process};
+use meridian_tests::wait::{PATIENCE, eventually};
+
+const SMALL: [&str; 4] = ["--regions", "fra", "--replicas", "1"];
+
+async fn run(cluster: &Cluster, words: &[&str]) -> Ended {
+    Process::run(&[words, &["--dir", cluster.dir().to_str().unwrap()]].concat()).await
+}
+
+async fn run_ok(cluster: &Cluster, words: &[&str]) -> String {
+    let ended = run(cluster, words).await;
+    assert!(ended.status.success(), "{words:?}: {ended:?}");
+    ended.stdout
+}
+
+async fn start_origin(text: &'static str) -> ScriptedOrigin {
+    let origin = ScriptedOrigin::start().await;
+    origin.otherwise(ok(text).header("cache-control", "max-age=3600"));
+    origin
+}
+
+/// As editors save: the file is complete when it appears.
+fn save(path: &Path, text: &str) {
+    fs::write(path.with_extension("new"), text).unwrap();
+    fs::rename(path.with_extension("new"), path).unwrap();
+}
+
+async fn wait_for_output(process: &Process, text: &str, count: usize) {
+    let is_printed = async || (process.stderr().matches(text).count() >= count).then_some(());
+    eventually(text, PATIENCE, is_printed).await;
+}
+
+#[tokio::test]
+async fn up_applies_each_valid_save() {
+    let (web, api) = (start_origin("web").await, start_origin("api").await);
+    let folder = tempfile::tempdir().unwrap();
+    let (file, table) = (folder.path().join("site.toml"), folder.path().join("moved.csv"));
+    let head = format!("origin = '{}'\n", web.url());
+    save(&file, &head);
+    let cluster = Cluster::start(&[&[file.to_str().unwrap()], &SMALL[..]].concat()).await;
+    let site = cluster.file().site;
+    let visit = async |path: &str| Client::get(&format!("{site}{path}")).await;
+    assert_eq!(visit("/api/a").await.text(), "web");
+    assert_eq!(web.all()[0].header("host"), site.strip_prefix("http://"));
+
+    save(&table, "/old,/new\n");
+    let route = format!(
+        "{head}[[rule]]\nredirects_file = 'moved.csv'\n\
+         [[rule]]\nwhen.path = ['/api/*']\norigin = '{}'\nrewrite = '/$1'\n",
+        api.url()
+    );
+    save(&file, &route);
+    wait_for_output(cluster.up(), "is applied, and its cache purged", 1).await;
+    assert_eq!((visit("/api/a").await.text(), api.count("/a")), ("api", 1));
+
+    save(&table, "/old,/newer\n");
+    wait_for_output(cluster.up(), "is applied, and its cache purged", 2).await;
+    assert_eq!(visit("/old").await.header("location"), Some("/newer"));
+
+    save(&file, &route.replace("'/api/*'", "'/{api,v1}/*'"));
+    wait_for_output(cluster.up(), "the last good version stays in use", 1).await;
+    assert!(cluster.up().stderr().contains(r#"write ["/api/*", "/v1/*"]"#));
+    assert_eq!(visit("/api/b").await.text(), "api");
+}
+
+#[tokio::test]
+async fn explain_seed_and_purge_mean_the_urls_of_visitors() {
+    let (web, folder) = (start_origin("web").await, tempfile::tempdir().unwrap());
+    let file = folder.path().join("site.toml");
+    save(&file, &format!("origin = '{}'\npreserve_host = true", web.url()));
+    let cluster = Cluster::start(&[&[file.to_str().unwrap()], &SMALL[..]].concat()).await;
+    let site = cluster.file().site;
+    let visit = async |path: &str| Client::get(&format!("{site}{path}")).await;
+    let explained = run_ok(&cluster, &["explain", "/a"]).await;
+    assert!(explained.contains("cached  nothing"), "{explained}");
+    visit("/a").await;
+    let explained = run_ok(&cluster, &["explain", "/a"]).await;
+    assert!(explained.contains("next    hit"), "{explained}");
+    run_ok(&cluster, &["seed", "/b"]).await;
+    assert!(visit("/b").await.cache_status().contains("hit"));
+    run_ok(&cluster, &["purge", "/b"]).await;
+    visit("/b").await;
+    assert_eq!(web.count("/b"), 2);
+}
+
+#[tokio::test]
+async fn sites_come_and_go_without_a_change_to_any_edge() {
+    let (blog, api) = (start_origin("blog").await, start_origin("api").await);
+    let (cluster, folder) = (Cluster::start(&SMALL).await, tempfile::tempdir().unwrap());
+    let edge = cluster.edge("fra").url;
+    let visit = async |path: &str| {
+        Client::get_with(&format!("{edge}{path}"), &[("host", "blog.example")]).await
+    };
+    let add = ["site", "add", "blog", "blog.example", "--origin", &blog.url()];
+    run_ok(&cluster, &add).await;
+    assert_eq!(visit("/").await.text(), "blog");
+    assert!(run(&cluster, &add).await.stderr.contains("site blog exists"));
+    let listed = run_ok(&cluster, &["site", "list"]).await;
+    assert!(listed.contains(&blog.url()) && listed.contains("default"), "{listed}");
+
+    let file = folder.path().join("blog.toml");
+    let rules = format!(
+        "[[rule]]\nwhen.path = ['/api/*']\norigin = '{}'\nresponse_set = ['X-You: $client_ip']\n\
+         [[rule]]\nredirects_file = 'moved.csv'\n",
+        api.url()
+    );
+    save(&file, &(run_ok(&cluster, &["site", "get", "blog"]).await + &rules));
+    save(&folder.path().join("moved.csv"), "/old,/new\n");
+    assert!(Process::run(&["check", file.to_str().unwrap()]).await.status.success());
+    run_ok(&cluster, &["site", "put", "blog", file.to_str().unwrap()]).await;
+    let routed = visit("/api/a").await;
+    assert_eq!((routed.text(), routed.header("x-you")), ("api", Some("127.0.0.1")));
+    assert_eq!(visit("/old").await.header("location"), Some("/new"));
+
+    run_ok(&cluster, &["site", "remove", "blog"]).await;
+    let is_gone = async || (visit("/").await.text() != "blog").then_some(());
+    eventually("the edge has removed the site", PATIENCE, is_gone).await;
+    assert!(run(&cluster, &["site", "get", "blog"]).await.stderr.contains("there is no site blog"));
+}
+
+#[tokio::test]
+async fn edges_refuse_origins_outside_their_networks() {
+    let origin = start_origin("inside").await;
+    let cluster = Cluster::start(&[&SMALL[..], &["--origin-networks", "public"]].concat()).await;
+    let refused =
+        run(&cluster, &["site", "add", "a", "a.example", "--origin", &origin.url()]).await;
+    assert!(!refused.status.success() && refused.stderr.contains("origin_networks"), "{refused:?}");
+    // A name is checked when it is resolved.
+    let by_name = origin.url().replace("127.0.0.1", "localhost");
+    run_ok(&cluster, &["site", "add", "b", "b.example", "--origin", &by_name]).await;
+    let reply = Client::get_with(&cluster.edge("fra").url, &[("host", "b.example")]).await;
+    assert_eq!(reply.status, 502, "{reply:?}");
+    assert!(origin.all().is_empty());
+}
+
+#[tokio::test]
+async fn a_single_edge_serves_and_watches_site_files() {
+    let (shop, blog) = (start_origin("shop").await, start_origin("blog").await);
+    let (folder, listen, admin) = (tempfile::tempdir().unwrap(), port(), port());
+    let files = ["shop.toml", "blog.toml"].map(|name| folder.path().join(name));
+    let text = |name: &str, origin: &ScriptedOrigin| {
+        format!("name = '{name}'\nhosts = ['{name}.example']\norigin = '{}'\n", origin.url())
+    };
+    save(&files[0], &text("shop", &shop));
+    save(&files[1], &text("blog", &blog));
+    let [listen, admin] = [&listen, &admin].map(|socket| bound(socket).to_string());
+    let [first, second] = files.each_ref().map(|file| file.to_str().unwrap());
+    let edge = Process::start(
+        folder.path(),
+        &["edge", first, second, "--listen", &listen, "--admin", &admin],
+    );
+    let wait_for = async |host: &str, want: &str| {
+        let is_served = async || {
+            let url = format!("http://{listen}/");
+            let reply =
+                Client::try_request(http::Method::GET, &url, &[("host", host)], "".into()).await;
+            reply.ok().filter(|reply| reply.text() == want)
+        };
+        eventually(want, PATIENCE, is_served).await;
+    };
+    wait_for("shop.example", "shop").await;
+    wait_for("blog.example", "blog").await;
+    save(
+        &files[1],
+        &(text("blog", &blog) + "[[rule]]\nrespond = { status = 503, body = 'closed' }"),
+    );
+    wait_for("blog.example", "closed").await;
+    save(&files[1], &(text("blog", &blog) + "default_tll = '1s'"));
+    wait_for_output(&edge, "default_tll", 1).await;
+    wait_for("blog.example", "closed").await;
+}
