@@ -9,6 +9,7 @@
 #   MERIDIAN_HOST    the name by which clients reach this machine. Default: localhost.
 #   MERIDIAN_IMAGE   the image. Default: localhost/meridian.
 #   MERIDIAN_ORIGIN_TLS   true: edges ask the origin over TLS. Default: false.
+#   MERIDIAN_ORIGIN_NETWORK   the network that origins of `meridian site put` may be in. Default: public.
 # deploy/config shows the environment variables of each node.
 
 x-node: &node
@@ -97,6 +98,7 @@ services:
       URL: http://${MERIDIAN_HOST:-localhost}:${MERIDIAN_PORTS:-80}87
       ADMIN_URL: http://${MERIDIAN_HOST:-localhost}:${MERIDIAN_PORTS:-80}88
       ORIGIN_TLS: "${MERIDIAN_ORIGIN_TLS:-false}"
+      ORIGIN_NETWORK: "${MERIDIAN_ORIGIN_NETWORK:-public}"
     networks: [clients, iad]
     ports:
       - "${MERIDIAN_BIND:-127.0.0.1}:${MERIDIAN_PORTS:-80}87:8080"
@@ -111,6 +113,7 @@ services:
       URL: http://${MERIDIAN_HOST:-localhost}:${MERIDIAN_PORTS:-80}89
       ADMIN_URL: http://${MERIDIAN_HOST:-localhost}:${MERIDIAN_PORTS:-80}90
       ORIGIN_TLS: "${MERIDIAN_ORIGIN_TLS:-false}"
+      ORIGIN_NETWORK: "${MERIDIAN_ORIGIN_NETWORK:-public}"
     networks: [clients, fra]
     ports:
       - "${MERIDIAN_BIND:-127.0.0.1}:${MERIDIAN_PORTS:-80}89:8080"
@@ -125,6 +128,7 @@ services:
       URL: http://${MERIDIAN_HOST:-localhost}:${MERIDIAN_PORTS:-80}91
       ADMIN_URL: http://${MERIDIAN_HOST:-localhost}:${MERIDIAN_PORTS:-80}92
       ORIGIN_TLS: "${MERIDIAN_ORIGIN_TLS:-false}"
+      ORIGIN_NETWORK: "${MERIDIAN_ORIGIN_NETWORK:-public}"
     networks: [clients, nrt]
     ports:
       - "${MERIDIAN_BIND:-127.0.0.1}:${MERIDIAN_PORTS:-80}91:8080"

@@ -8,6 +8,7 @@
 #   HOST                   its own one of these
 #   URL                    how clients reach its port 8080: http://fra.cdn.example:8080
 #   ORIGIN_TLS             true: the edge asks the origin over TLS. Default: false
+#   ORIGIN_NETWORK         the network that origins of `meridian site put` may be in. Default: public
 
 x-node: &node
   image: ${MERIDIAN_IMAGE:-localhost/meridian}
@@ -73,6 +74,7 @@ services:
       ADMIN_URL: http://${HOST:?}:9080
       ORIGIN: ${HOST_1:?}:8085
       ORIGIN_TLS: "${ORIGIN_TLS:-false}"
+      ORIGIN_NETWORK: "${ORIGIN_NETWORK:-public}"
     secrets: [edge-token, admin-token, read-token, ca.pem, edge.pem, edge.key]
     volumes: ["./config:/etc/meridian:ro", "edge:/data"]
 
