@@ -91,7 +91,7 @@ fn on_disk(disk: &OnDisk) -> String {
     format!("{place}; variants: {variants}, age {age_seconds} s, segment {segment}, stamp {stamp}")
 }
 
-fn in_words(explanation: &Explanation) -> String {
+pub(crate) fn in_words(explanation: &Explanation) -> String {
     let mut lines = vec![
         format!("{}  {}", explanation.edge, explanation.url),
         format!("  next    {}", next(&explanation.next)),

@@ -19,7 +19,7 @@ use meridian_config::units::NodeName;
 use meridian_control_wire::purge::{
     Delivery, DeliveryState, EdgeDelivery, PurgeOrder, PurgeReceipt, PurgeView,
 };
-use meridian_control_wire::selector::{Selector, check_batch};
+use meridian_control_wire::selector::Selector;
 use meridian_control_wire::wait::Wait;
 use serde::Serialize;
 use tokio::time::{Instant, sleep};
@@ -32,7 +32,7 @@ use crate::output::{Format, notice, write_result};
 use crate::purge::at_edge::purge_at_edge;
 use crate::purge::count::Count;
 use crate::purge::history::history;
-use crate::purge::words::listed;
+use crate::purge::words::list_within;
 use crate::run::runtime;
 use crate::target::Target;
 use crate::target::single_edge::SingleEdge;
@@ -70,7 +70,8 @@ fn order(args: &PurgeOrderArgs) -> Result<(), CommandError> {
     {
         return runtime.block_on(purge_at_edge(&edge, args, &arguments));
     }
-    let order = PurgeOrder { selectors: arguments.concat(), soft: args.soft };
+    let order =
+        PurgeOrder { site: args.site.clone(), ..PurgeOrder::new(arguments.concat(), args.soft) };
     let target = Target::find(&args.target)?;
     let key = args.idempotency_key.clone().unwrap_or_else(random_key);
     // Only what every edge has applied can be counted.
@@ -119,8 +120,11 @@ fn selectors(args: &PurgeOrderArgs) -> Result<Vec<Vec<Selector>>, CommandError> 
         all.into_iter().chain(urls).chain(prefixes).chain(tags).chain(hosts).collect();
     let arguments = selectors.map_err(CommandError::Usage)?;
     let selectors = arguments.concat();
-    check_batch(&selectors).map_err(CommandError::Usage)?;
-    selectors.iter().filter_map(typed::doubt).for_each(|doubt| notice(&doubt));
+    let order = PurgeOrder { selectors, soft: args.soft, site: args.site.clone() };
+    order.check().map_err(CommandError::Usage)?;
+    let patterns = args.paths.iter().chain(&args.urls).chain(&args.prefixes);
+    let widened = patterns.filter_map(|pattern| typed::describe_widening(pattern));
+    widened.chain(order.selectors.iter().filter_map(typed::doubt)).for_each(|text| notice(&text));
     Ok(arguments)
 }
 
@@ -273,7 +277,7 @@ fn text(order: &PurgeOrder, outcome: &Outcome) -> String {
     let edges = &receipt.edges;
     let mut lines = vec![format!(
         "{verb} {}{replayed}, at {} of {} edges{}",
-        listed(&order.selectors),
+        list_within(&order.selectors, order.site.as_deref()),
         edges.acked,
         edges.total,
         slowest(&outcome.delivery)
@@ -383,7 +387,7 @@ mod tests {
     }
 
     fn tag() -> PurgeOrder {
-        PurgeOrder { selectors: vec![Selector::Tag("a".to_owned())], soft: false }
+        PurgeOrder::new(vec![Selector::Tag("a".to_owned())], false)
     }
 
     async fn send(

@@ -6,6 +6,7 @@
 use std::net::Ipv4Addr;
 
 use meridian_config::units::Host;
+use meridian_control_wire::pattern::{Prefix, read_wildcard};
 use meridian_control_wire::selector::Selector;
 
 /// Endings that make `index.html` a file and not a host. None of them is a top-level domain.
@@ -43,21 +44,42 @@ pub(crate) fn is_prefix(text: &str) -> bool {
     text.trim().strip_suffix('*').is_some_and(|start| !start.contains('?'))
 }
 
-/// The selectors for `--url`. A `*` at the end of a path makes it a prefix.
+/// The selectors for `--url`. A `*` or `.*` makes it a prefix.
 pub(crate) fn urls(text: &str) -> Result<Vec<Selector>, String> {
     match text.trim() {
         "*" => Err(everything("--url")),
-        text if is_prefix(text) => prefixes(text),
+        text if text.contains('*') => prefixes(text),
         text => readings(text)?.into_iter().map(Selector::url).collect(),
     }
 }
 
-/// The selectors for `--prefix`, with or without a `*` at its end.
+/// The selectors for `--prefix`, with or without a wildcard.
 pub(crate) fn prefixes(text: &str) -> Result<Vec<Selector>, String> {
-    match text.trim().trim_end_matches('*') {
+    let prefix = find_prefix(text);
+    match prefix.as_ref().map_or(text.trim(), |prefix| &prefix.text) {
         "" if text.contains('*') => Err(everything("--prefix")),
         start => readings(start)?.iter().map(|start| Selector::prefix(start)).collect(),
     }
+}
+
+/// The prefix of a URL with a wildcard. Its scheme and host are no part of the pattern.
+fn find_prefix(text: &str) -> Option<Prefix> {
+    let text = text.trim().trim_start_matches('^');
+    let after_scheme = text.find("://").map_or(0, |at| at + 3);
+    let path = text.get(after_scheme..)?.find('/').map(|at| after_scheme + at);
+    let (host, pattern) = text.split_at(path.filter(|at| text.find('*') > Some(*at)).unwrap_or(0));
+    let prefix = read_wildcard(pattern)?;
+    let slash = if prefix.text.is_empty() && pattern.starts_with('/') { "/" } else { "" };
+    Some(Prefix { text: format!("{host}{slash}{}", prefix.text), ..prefix })
+}
+
+/// A notice if the pattern `text` purges more than it matches.
+pub(crate) fn describe_widening(text: &str) -> Option<String> {
+    let prefix = find_prefix(text).filter(|prefix| !prefix.is_exact)?;
+    Some(format!(
+        "{text}: edges purge by prefix, so all that starts with {} is purged",
+        prefix.text
+    ))
 }
 
 /// The selector for `--tag`.
@@ -71,13 +93,8 @@ fn everything(option: &str) -> String {
 
 /// Why `selector` may match less than its author expects.
 pub(crate) fn doubt(selector: &Selector) -> Option<String> {
-    let (Selector::Url(text) | Selector::Tag(text) | Selector::Prefix { path: text, .. }) =
-        selector
-    else {
-        return None;
-    };
-    let rule = "is an ordinary character here; it is a wildcard only at the end of a path, as in \
-                '/img/*'";
+    let Selector::Tag(text) = selector else { return None };
+    let rule = "is an ordinary character in a tag";
     text.contains('*').then(|| format!("{text}: the * {rule}"))
 }
 
@@ -171,7 +188,11 @@ mod tests {
             ("blog/*", "prefix:/blog/"),
             ("/*", "prefix:/"),
             ("http://shop.example/blog/*", "prefix:shop.example/blog/"),
-            ("/search?q=*", "url:/search?q=*"),
+            ("/search?q=*", "prefix:/search"),
+            ("/blog/.*", "prefix:/blog/"),
+            ("https://shop.example/blog/.*", "prefix:shop.example/blog/"),
+            ("^/a/.*|/b/.*", "prefix:/"),
+            ("/*.css", "prefix:/"),
             ("/%2A", "url:/%2A"),
             ("/über uns.html", "url:/%C3%BCber%20uns.html"),
             ("/%C3%BCber%20uns.html", "url:/%C3%BCber%20uns.html"),
@@ -205,10 +226,9 @@ mod tests {
     }
 
     #[test]
-    fn doubts_wildcards_that_match_nothing() {
+    fn reports_wildcards_that_match_more_or_nothing() {
         for (text, doubted) in [("/*.css", true), ("/a", false), ("/a/*", false)] {
-            let selectors = urls(text).unwrap();
-            assert_eq!(selectors.iter().any(|one| doubt(one).is_some()), doubted, "{text}");
+            assert_eq!(super::describe_widening(text).is_some(), doubted, "{text}");
         }
         assert!(doubt(&tag("sale-*").unwrap()).is_some());
         assert!(doubt(&Selector::All).is_none());

@@ -300,6 +300,7 @@ fn purge_of(entry: Entry) -> Option<PurgeEntry> {
         position: Position::of(entry.seq),
         selectors: operation.selectors,
         soft: operation.soft,
+        site: operation.site,
         at,
         by: entry.row.by,
     })

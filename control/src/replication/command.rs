@@ -79,7 +79,9 @@ impl Command {
     /// The version that reads it.
     pub(crate) fn needs(&self) -> u64 {
         match self {
-            Self::Purge { request, .. } => version::of_purge(&request.order.selectors),
+            Self::Purge { request, .. } => {
+                version::of_purge(&request.order.selectors, request.order.site.as_deref())
+            }
             Self::Change(change) => version::of_value(&change.key, change.value.as_ref()),
             Self::Edge(_) | Self::Begin { .. } => version::FIRST,
         }

@@ -85,7 +85,7 @@ impl Folded {
         let mut edits = Vec::new();
         for (_, target) in &other.by_seq {
             let (selectors, soft) = (vec![target.selector.clone()], target.soft);
-            let operation = Operation { id: String::new(), selectors, soft, at_ms: 0 };
+            let operation = Operation { id: String::new(), selectors, soft, site: None, at_ms: 0 };
             edits.extend(self.fold(&operation, seq, most));
         }
         edits
@@ -134,7 +134,7 @@ mod tests {
     fn operation(tag: u8, soft: bool) -> Operation {
         let selector =
             if tag == 0 { Selector::All } else { Selector::Tag(format!("t{}", tag % 8)) };
-        Operation { id: "i".into(), selectors: vec![selector], soft, at_ms: 0 }
+        Operation { id: "i".into(), selectors: vec![selector], soft, site: None, at_ms: 0 }
     }
 
     /// Whether applying `items` has at least the effect of `operation`.

@@ -27,7 +27,8 @@ use serde_json::Value;
 ///
 /// - 2: tags with characters other than visible ASCII; registers that edges need for their TLS
 /// - 3: the code of functions, which edges get; sites with sealed secrets
-pub(crate) const VERSION: u64 = 3;
+/// - 4: purges of tags that are limited to one site
+pub(crate) const VERSION: u64 = 4;
 
 /// The version of replicas that state none.
 pub(crate) const FIRST: u64 = 1;
@@ -45,7 +46,10 @@ pub(crate) fn stated(fields: &HeaderMap, name: &HeaderName) -> u64 {
 }
 
 /// The version that reads a purge of `selectors`.
-pub(crate) fn of_purge(selectors: &[Selector]) -> u64 {
+pub(crate) fn of_purge(selectors: &[Selector], site: Option<&str>) -> u64 {
+    if site.is_some() {
+        return 4;
+    }
     let is_early = |selector: &Selector| match selector {
         Selector::Tag(tag) => tag.bytes().all(|byte| byte.is_ascii_graphic()),
         _ => true,
@@ -178,7 +182,8 @@ mod tests {
             (vec![tag("été")], 2),
         ];
         for (selectors, version) in rows {
-            assert_eq!(of_purge(&selectors), version, "{selectors:?}");
+            assert_eq!(of_purge(&selectors, None), version, "{selectors:?}");
+            assert_eq!(of_purge(&selectors, Some("shop")), 4);
         }
     }
 

@@ -3,6 +3,7 @@
 //! - this file: registration and pings of edges; views of edges and regions
 //! - [`selector`], [`operation`], [`purge`]: purges as ordered, logged and delivered;
 //!   [`wait`]: which edges a purge waits for; [`tag`]: the syntax of tags
+//! - [`dialect`]: purges as plugins send them; [`pattern`]: their URL patterns
 //! - [`frame`]: the stream to an edge. [`cursor`]: an edge's position in it
 //! - [`observation`]: the state of an edge as seen by single replicas
 //! - [`front_tls`]: certificates of sites for front doors
@@ -28,6 +29,7 @@
 
 pub mod base_url;
 pub mod cursor;
+pub mod dialect;
 pub mod drift;
 pub mod edge_admin;
 pub mod edge_status;
@@ -43,6 +45,7 @@ pub mod observation;
 pub mod openapi;
 pub mod operation;
 pub mod pacelc;
+pub mod pattern;
 pub mod problem;
 pub mod purge;
 pub mod register;

@@ -21,6 +21,9 @@ pub struct Operation {
     /// A soft purge: stored responses become stale instead of being dropped.
     #[serde(default)]
     pub soft: bool,
+    /// The name of the site that its tags are limited to. Older edges and snapshots ignore it, and purge more.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub site: Option<String>,
     /// Milliseconds since 1970, only for display.
     pub at_ms: u64,
 }

@@ -3,7 +3,7 @@
 use std::borrow::Cow;
 use std::fmt;
 
-use meridian_config::units::NodeName;
+use meridian_config::units::{NodeName, SiteName};
 use schemars::{JsonSchema, Schema, SchemaGenerator, json_schema};
 use serde::de::{self, MapAccess, Visitor};
 use serde::{Deserialize, Deserializer, Serialize};
@@ -12,7 +12,7 @@ use crate::cursor::Position;
 use crate::selector::{KINDS, Selector, check_batch, field};
 
 /// The fields of an order.
-const FIELDS: [&str; 7] = ["all", "host", "url", "prefix", "tag", "selectors", "soft"];
+const FIELDS: [&str; 8] = ["all", "host", "url", "prefix", "tag", "selectors", "soft", "site"];
 
 /// `POST /v1/purges`: one selector, `{"tag":"a"}`, or several, `{"selectors":[...]}`; and `soft`.
 ///
@@ -23,6 +23,31 @@ pub struct PurgeOrder {
     pub selectors: Vec<Selector>,
     /// Only ask for revalidation.
     pub soft: bool,
+    /// The name of the site that its tags are limited to.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub site: Option<String>,
+}
+
+impl PurgeOrder {
+    /// An order for all sites.
+    pub const fn new(selectors: Vec<Selector>, soft: bool) -> Self {
+        Self { selectors, soft, site: None }
+    }
+
+    /// Checks the limits of an order.
+    ///
+    /// # Errors
+    /// The rule that it breaks.
+    pub fn check(&self) -> Result<(), String> {
+        check_batch(&self.selectors)?;
+        let Some(site) = &self.site else { return Ok(()) };
+        site.parse::<SiteName>()
+            .map_err(|rule| format!("site is the name of a site, which {rule}"))?;
+        match self.selectors.iter().find(|selector| !matches!(selector, Selector::Tag(_))) {
+            Some(other) => Err(format!("site limits only tags, not {}", other.kind())),
+            None => Ok(()),
+        }
+    }
 }
 
 impl<'de> Deserialize<'de> for PurgeOrder {
@@ -49,6 +74,7 @@ impl JsonSchema for PurgeOrder {
                 "prefix": {"type": "string"},
                 "tag": {"type": "string"},
                 "selectors": selectors,
+                "site": {"description": "Limits tags to the site with this name", "type": "string"},
                 "soft": {"description": "Only mark the responses as stale", "type": "boolean"},
             },
             "additionalProperties": false,
@@ -66,11 +92,14 @@ impl<'de> Visitor<'de> for Order {
     }
 
     fn visit_map<A: MapAccess<'de>>(self, mut map: A) -> Result<PurgeOrder, A::Error> {
-        let mut order = PurgeOrder { selectors: Vec::new(), soft: false };
+        let mut order = PurgeOrder::new(Vec::new(), false);
         let mut first: Option<String> = None;
         while let Some(name) = map.next_key::<String>()? {
             if name == "soft" {
                 order.soft = map.next_value()?;
+                continue;
+            } else if name == "site" {
+                order.site = map.next_value()?;
                 continue;
             }
             if let Some(first) = &first {
@@ -86,7 +115,7 @@ impl<'de> Visitor<'de> for Order {
             }
             first = Some(name);
         }
-        check_batch(&order.selectors).map_err(de::Error::custom)?;
+        order.check().map_err(de::Error::custom)?;
         Ok(order)
     }
 }
@@ -170,6 +199,9 @@ pub struct PurgeEntry {
     pub selectors: Vec<Selector>,
     /// Whether it only marked responses as stale.
     pub soft: bool,
+    /// The name of the site that its tags are limited to.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub site: Option<String>,
     /// When it was accepted: RFC 3339, UTC. For display.
     pub at: String,
     /// Name of the token.

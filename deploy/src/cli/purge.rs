@@ -34,7 +34,7 @@ A URL matches its exact query string, all variants and both schemes. A path with
 the default site. A prefix matches the start of the path: /img/ on every site, shop.example/img/ on
 one. A host matches its whole site. Paths need no percent-encoding: '/über uns.html' works.
 
-Tags come from the origin's Surrogate-Key (space-separated) or Cache-Tag (comma-separated) header.
+Tags come from the origin's Surrogate-Key, Cache-Tag, xkey and X-Cache-Tags headers.
 They are case-sensitive, trimmed, at most 1024 bytes long, and read as UTF-8 or, failing that, as
 ISO-8859-1. `meridian explain` lists a response's tags, including invalid ones.
 
@@ -65,7 +65,7 @@ pub(crate) struct PurgeOrderArgs {
     /// The same as --url
     #[arg(value_name = "URL", value_parser = path)]
     pub(crate) paths: Vec<String>,
-    /// Purge a URL, or a path on the default site; a trailing `*` makes it a prefix
+    /// Purge a URL, or a path on the default site; with `*` or `.*`, the prefix before it
     #[arg(long = "url", value_name = "URL")]
     pub(crate) urls: Vec<String>,
     /// Purge every URL whose path starts with this prefix
@@ -74,6 +74,9 @@ pub(crate) struct PurgeOrderArgs {
     /// Purge every response with this cache tag (surrogate key)
     #[arg(long = "tag", value_name = "TAG")]
     pub(crate) tags: Vec<String>,
+    /// Limit the tags to the site with this name [default: all sites]
+    #[arg(long, value_name = "NAME", requires = "tags")]
+    pub(crate) site: Option<String>,
     /// Purge the whole site that has this host
     #[arg(long = "host", value_name = "HOST")]
     pub(crate) hosts: Vec<String>,

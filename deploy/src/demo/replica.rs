@@ -105,7 +105,7 @@ pub(crate) async fn purge(replica: &Replica, key: &str) -> Answer<PurgeReceipt> 
 
 /// The request body for a purge of a tag.
 pub(crate) fn order(tag: &str) -> Vec<u8> {
-    let order = PurgeOrder { selectors: vec![Selector::Tag(tag.to_owned())], soft: false };
+    let order = PurgeOrder::new(vec![Selector::Tag(tag.to_owned())], false);
     serde_json::to_vec(&order).unwrap_or_default()
 }
 

@@ -173,7 +173,7 @@ fn has_disk(status: &EdgeStatus, in_state: impl Fn(&DiskStatus) -> bool) -> bool
 /// Purges these paths.
 async fn purge(stage: &Stage, paths: &[PathAndQuery]) -> Result<(), CommandError> {
     let selectors = paths.iter().map(|path| Selector::Url(path.to_string())).collect();
-    let order = PurgeOrder { selectors, soft: false };
+    let order = PurgeOrder::new(selectors, false);
     // Not "effective": the killed edge could not acknowledge it.
     stage.purge(&order, "none", |_| true).await.map(drop)
 }

@@ -279,7 +279,7 @@ impl Stage {
 
     /// Marks all stored responses as stale on every edge.
     pub(crate) async fn expire_all(&self) -> Result<(), CommandError> {
-        let order = PurgeOrder { selectors: vec![Selector::All], soft: true };
+        let order = PurgeOrder::new(vec![Selector::All], true);
         self.purge_everywhere(&order).await.map(drop)
     }
 

@@ -194,5 +194,5 @@ fn edges(stage: &Stage, path: &str) -> Result<Vec<Edge>, CommandError> {
 }
 
 fn order(path: &str) -> PurgeOrder {
-    PurgeOrder { selectors: vec![Selector::Url(path.to_owned())], soft: false }
+    PurgeOrder::new(vec![Selector::Url(path.to_owned())], false)
 }

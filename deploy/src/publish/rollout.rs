@@ -121,7 +121,7 @@ impl<'a> Rollout<'a> {
         }
         digest.update(format!("{selectors:?}"));
         let key: String = digest.finalize().iter().take(16).map(|b| format!("{b:02x}")).collect();
-        let order = PurgeOrder { selectors, soft: false };
+        let order = PurgeOrder::new(selectors, false);
         let timeout = self.args.timeout.get();
         let key = format!("release-{key}");
         send(&self.target, &order, key, &self.args.wait, timeout).await.map(Some)

@@ -42,7 +42,8 @@ pub(super) async fn purge_at_edge(
     }
     let client = edge.connect(Scope::Purge).await?.within(args.timeout.get());
     let before = if args.count { Some(sweep(edge).await?) } else { None };
-    let order = PurgeOrder { selectors: arguments.concat(), soft: args.soft };
+    let order =
+        PurgeOrder { site: args.site.clone(), ..PurgeOrder::new(arguments.concat(), args.soft) };
     let result: EdgePurgeResult =
         client.post("/v1/purges", &order).await.map_err(|error| explain_error(edge, error))?;
     edge.check_name(&result.receipt.edge)?;

@@ -11,7 +11,7 @@ use crate::client::error::ClientError;
 use crate::client::{Client, query_value};
 use crate::error::{CommandError, chain};
 use crate::output::{Format, notice, write_result};
-use crate::purge::words::listed;
+use crate::purge::words::list_within;
 use crate::run::runtime;
 use crate::table::Table;
 use crate::target::Target;
@@ -125,7 +125,7 @@ fn text(past: &[Past]) -> String {
             purge.by.clone(),
             if purge.soft { "soft" } else { "hard" }.to_owned(),
             edges.as_ref().map_or("unknown".to_owned(), reached),
-            listed(&purge.selectors),
+            list_within(&purge.selectors, purge.site.as_deref()),
         ]);
     }
     table.to_string()

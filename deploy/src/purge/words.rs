@@ -15,6 +15,11 @@ pub(crate) fn listed(selectors: &[Selector]) -> String {
     words.join(", ")
 }
 
+/// The same, with the site that tags are limited to.
+pub(crate) fn list_within(selectors: &[Selector], site: Option<&str>) -> String {
+    listed(selectors) + &site.map(|site| format!(" of site {site}")).unwrap_or_default()
+}
+
 fn word(selector: &Selector) -> String {
     match selector {
         Selector::All => "all".to_owned(),

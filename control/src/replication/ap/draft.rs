@@ -98,7 +98,9 @@ impl LocalChange {
     /// The version that reads its operation: see `version`.
     pub(crate) fn needs(&self) -> u64 {
         match self {
-            Self::Purge(request) => version::of_purge(&request.order.selectors),
+            Self::Purge(request) => {
+                version::of_purge(&request.order.selectors, request.order.site.as_deref())
+            }
             Self::Write { key, value, .. } => version::of_value(key, value.as_ref()),
             Self::Enrol(..) | Self::Remove(_) | Self::Drain { .. } => version::FIRST,
         }
@@ -237,7 +239,7 @@ impl Draft {
             return Ok(Applied::Refused(Rejected::Mismatch));
         }
         let (selectors, soft, at_ms) = (order.selectors, order.soft, terms.date_ms);
-        let operation = Operation { id: id.clone(), selectors, soft, at_ms };
+        let operation = Operation { id: id.clone(), selectors, soft, site: order.site, at_ms };
         let seq = self.log_own(disk, terms, by, Done::Purge(operation))?;
         Ok(Applied::Purged(Accepted { id, seq, replayed: false }))
     }

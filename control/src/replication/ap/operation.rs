@@ -78,7 +78,9 @@ impl Done {
     /// The version that reads it: see `version`.
     pub(crate) fn needs(&self) -> u64 {
         match self {
-            Self::Purge(operation) => version::of_purge(&operation.selectors),
+            Self::Purge(operation) => {
+                version::of_purge(&operation.selectors, operation.site.as_deref())
+            }
             Self::Write { key, value, .. } => version::of_value(key, value.as_ref()),
             Self::Enrol { .. } | Self::Remove { .. } | Self::Drain { .. } | Self::Other => {
                 version::FIRST
@@ -162,8 +164,13 @@ mod tests {
 
     #[test]
     fn operations_round_trip() {
-        let purge =
-            Operation { id: "a".to_owned(), selectors: vec![Selector::All], soft: false, at_ms: 1 };
+        let purge = Operation {
+            id: "a".to_owned(),
+            selectors: vec![Selector::All],
+            soft: false,
+            site: None,
+            at_ms: 1,
+        };
         let write = |value| Done::Write {
             key: "a".to_owned(),
             value,

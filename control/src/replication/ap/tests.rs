@@ -70,7 +70,7 @@ impl Replica {
     }
 
     fn purge(&self, tag: &str, key: Option<(u8, u8)>) -> Option<Accepted> {
-        let order = PurgeOrder { selectors: vec![Selector::Tag(tag.to_owned())], soft: false };
+        let order = PurgeOrder::new(vec![Selector::Tag(tag.to_owned())], false);
         let key = key.map(|(key, order)| RepeatKey { key: [key; 32], fingerprint: [order; 32] });
         match self.submit(LocalChange::Purge(PurgeRequest { order, by: "t".to_owned(), key })) {
             Applied::Purged(accepted) => Some(accepted),
@@ -382,7 +382,7 @@ proptest! {
             let tag = |n| format!("{number}-{n}-{}", "x".repeat(900));
             let tags: Vec<String> = (0..purges).map(tag).collect();
             let purge = |tag: &String| {
-                let order = PurgeOrder { selectors: vec![Selector::Tag(tag.clone())], soft: false };
+                let order = PurgeOrder::new(vec![Selector::Tag(tag.clone())], false);
                 let request = PurgeRequest { order, by: "t".to_owned(), key: None };
                 Work::LocalChange(Box::new(LocalChange::Purge(request)))
             };

@@ -139,7 +139,7 @@ impl Draft {
         let seq = self.marks.last.saturating_add(1);
         let id = id_of(seq, nonce);
         let (selectors, soft, at_ms) = (order.selectors, order.soft, terms.date_ms);
-        let operation = Operation { id: id.clone(), selectors, soft, at_ms };
+        let operation = Operation { id: id.clone(), selectors, soft, site: order.site, at_ms };
         self.append(disk, by, What::Purge(operation))?;
         if let Some(key) = key {
             let (fingerprint, at_ms) = (key.fingerprint.to_vec(), terms.now_ms);

@@ -36,7 +36,7 @@ fn request(tag: &str, key: Option<u8>) -> PurgeRequest {
     let mut fingerprint = [0; 32];
     fingerprint[..tag.len()].copy_from_slice(tag.as_bytes());
     let key = key.map(|key| RepeatKey { key: [key; 32], fingerprint });
-    PurgeRequest { order: PurgeOrder { selectors, soft: false }, by: "ci".to_owned(), key }
+    PurgeRequest { order: PurgeOrder::new(selectors, false), by: "ci".to_owned(), key }
 }
 
 /// Runs `work` with a running store, and then stops it.

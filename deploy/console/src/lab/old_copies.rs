@@ -170,7 +170,7 @@ impl OldCopies {
 
     /// Returns how long it took until it was effective at all edges.
     async fn purge(&self, stage: &Stage, soft: bool) -> Result<Duration, Problem> {
-        let order = PurgeOrder { selectors: vec![Selector::Url(format!("/{}", self.name))], soft };
+        let order = PurgeOrder::new(vec![Selector::Url(format!("/{}", self.name))], soft);
         let order = serde_json::to_value(order).unwrap_or_default();
         let control = stage.first(Role::Control)?;
         let (key, began) = (format!("lab-{:016x}", sys::random_u64()), sys::now());

@@ -1,0 +1,121 @@
+//! Translates the URL patterns of purges into prefixes.
+//!
+//! # Invariants
+//! - Every URL that a pattern matches from its start has the prefix. Edges run no regular expressions for purges.
+
+/// What all URLs that match a pattern start with.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Prefix {
+    /// Has no query. It may be empty.
+    pub text: String,
+    /// Whether the pattern also matches every URL with this prefix.
+    pub is_exact: bool,
+}
+
+/// The prefix of a URL with `*`, as a glob, or as a regular expression if it has `.*`. `None`: it has no star.
+pub fn read_wildcard(url: &str) -> Option<Prefix> {
+    if url.contains(".*") {
+        return Some(read_regex(url));
+    }
+    let (start, rest) = url.split_once('*')?;
+    Some(cut_query(start, rest.bytes().all(|byte| byte == b'*')))
+}
+
+/// The prefix of a regular expression that matches from the start of a URL.
+pub fn read_regex(regex: &str) -> Prefix {
+    if regex.contains('|') {
+        return Prefix { text: String::new(), is_exact: false };
+    }
+    let (mut text, rest) = split_literal(regex.strip_prefix('^').unwrap_or(regex));
+    if rest.starts_with(['?', '*', '{']) {
+        text.pop(); // it may be absent
+    }
+    cut_query(&text, ["", ".*", ".*$", "(.*)", "(.*)$"].contains(&rest))
+}
+
+/// The literal text at the start of `regex` without its escapes, and the rest.
+pub(crate) fn split_literal(regex: &str) -> (String, &str) {
+    let (mut text, mut rest) = (String::new(), regex.chars());
+    loop {
+        let before = rest.as_str();
+        let next = match rest.next() {
+            Some('\\') => rest.next().filter(|next| next.is_ascii_punctuation() || *next == ' '),
+            next => next.filter(|next| !r".*+?()[]{}|^$".contains(*next)),
+        };
+        match next {
+            Some(next) => text.push(next),
+            None => return (text, before),
+        }
+    }
+}
+
+fn cut_query(start: &str, is_exact: bool) -> Prefix {
+    let path = start.split(['?', '#']).next().unwrap_or_default();
+    Prefix { text: path.to_owned(), is_exact: is_exact && path.len() == start.len() }
+}
+
+#[cfg(test)]
+mod tests {
+    use proptest::prelude::*;
+    use proptest::test_runner::TestRunner;
+    use regex::Regex;
+
+    use super::{Prefix, read_regex, read_wildcard, split_literal};
+
+    #[test]
+    fn finds_the_prefix() {
+        let rows = [
+            ("/.*", "/", true),
+            ("/blog/*", "/blog/", true),
+            ("/blog/*.html", "/blog/", false),
+            (r"/a\.b\-c/.*$", "/a.b-c/", true),
+            ("/a.b/.*", "/a", false),
+            ("/posts?/.*", "/post", false),
+            (r"/a\?page=.*", "/a", false),
+            ("/a?page=*", "/a", false),
+            ("/a/.*|/b/.*", "", false),
+        ];
+        for (url, text, is_exact) in rows {
+            assert_eq!(
+                read_wildcard(url),
+                Some(Prefix { text: text.to_owned(), is_exact }),
+                "{url}"
+            );
+        }
+        assert_eq!(read_wildcard("/a.b?c"), None);
+    }
+
+    /// Whether `read` covers every URL that generated expressions match, and no other where it claims to be exact.
+    fn covers_all_matches(read: fn(&str) -> Prefix) -> bool {
+        let parts = [
+            "a", "b", "/", ".", "*", "?", "+", "|", "(a|b)", "(", ")", "[ab]", "{0,2}", "$", r"\.",
+            r"\?", r"\w", ".*", "(?i)",
+        ];
+        let regexes = prop::collection::vec(prop::sample::select(parts.to_vec()), 0..6);
+        let cases = (regexes, prop::collection::vec("/[abA/.?]{0,4}", 32));
+        let outcome = TestRunner::deterministic().run(&cases, |(parts, urls)| {
+            let text = format!("/{}", parts.concat());
+            let Ok(regex) = Regex::new(&text) else { return Ok(()) };
+            let prefix = read(&text);
+            for url in urls {
+                let matches = regex.find(&url).is_some_and(|found| found.start() == 0);
+                let is_purged = url.starts_with(&prefix.text);
+                prop_assert!(is_purged || !matches, "{text} leaves {url}");
+                prop_assert!(
+                    !prefix.is_exact || is_purged == matches,
+                    "{text} is not exact for {url}"
+                );
+            }
+            Ok(())
+        });
+        outcome.inspect_err(|error| eprintln!("{error}")).is_ok()
+    }
+
+    #[test]
+    fn everything_that_a_pattern_matches_is_purged() {
+        assert!(covers_all_matches(read_regex));
+        let ignores_quantifiers =
+            |regex: &str| Prefix { text: split_literal(regex).0, is_exact: false };
+        assert!(!covers_all_matches(ignores_quantifiers));
+    }
+}
