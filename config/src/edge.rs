@@ -51,6 +51,7 @@ mod site;
 mod site_cookies;
 pub mod site_file;
 mod site_origins;
+mod site_preset;
 pub mod site_value;
 mod site_warnings;
 pub mod statuses;

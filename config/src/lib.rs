@@ -59,6 +59,7 @@ pub mod network_set;
 pub mod origin_url;
 pub mod pattern;
 pub mod places;
+pub mod preset;
 pub mod query;
 pub mod regex_pattern;
 pub mod rows;

@@ -16,6 +16,7 @@ use crate::site_rule::basic_auth::BasicAuth;
 use crate::site_rule::condition::Condition;
 use crate::site_rule::cookies::Cookies;
 use crate::site_rule::cors::Cors;
+use crate::site_rule::forward_auth::ForwardAuth;
 use crate::site_rule::networks::Networks;
 use crate::site_rule::rate_limits::RateLimit;
 use crate::site_rule::redirect::Redirect;
@@ -33,6 +34,7 @@ pub mod cookies;
 pub mod cors;
 pub mod error_pages;
 mod field_test;
+pub mod forward_auth;
 pub(crate) mod habits;
 pub mod header_template;
 pub mod networks;
@@ -249,6 +251,9 @@ pub struct SiteRule {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[serde(alias = "passwords", rename(serialize = "passwords"))]
     pub basic_auth: Option<BasicAuth>,
+    /// See [`ForwardAuth`].
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub forward_auth: Option<ForwardAuth>,
     /// See [`Signed`].
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub signed: Option<Signed>,
@@ -337,6 +342,7 @@ impl fmt::Debug for SiteRule {
             respond,
             redirects_file: _, // read into `redirects` before an edge gets the rule
             redirects,
+            forward_auth: _, // it decides before the cache, and has no effect on stored responses
         } = self;
         let mut fields = f.debug_struct("SiteRule");
         macro_rules! add {

@@ -5,8 +5,8 @@ use std::collections::BTreeSet;
 use crate::control_loss::{MAX_LAG, MIN_LAG};
 use crate::edge::Site;
 use crate::edge::compression::Coding;
-use crate::limits::{time_limit, unique, within};
-use crate::site_rule::check::check_rules;
+use crate::limits::{is_token, time_limit, unique, within};
+use crate::site_rule::check::{check_rules, is_reserved};
 use crate::site_rule::habits;
 use crate::units::{ByteSize, HumanDuration, Language, Protocol};
 use crate::violation::{KeyPath, Violation};
@@ -20,6 +20,8 @@ const MAX_HSTS: HumanDuration = HumanDuration::secs(2 * 365 * 86_400);
 
 /// Each is compared with the client's field.
 const MAX_LANGUAGES: usize = 64;
+/// Each is looked up in every response.
+const MAX_TAG_HEADERS: usize = 8;
 
 impl Site {
     /// Checks a site of an edge that has these `origins`.
@@ -35,6 +37,34 @@ impl Site {
             if self.find_upstream(name).is_none() && !origins.contains(name.as_str()) {
                 let rule = format!("names no [[origin]]: add one with name = \"{name}\"");
                 found.push(here.breaks(name, rule).with(&root.key("origin")));
+            }
+        }
+    }
+
+    fn check_tag_headers(&self, at: &KeyPath<'_>, found: &mut Vec<Violation>) {
+        let lower: Vec<_> = self.tag_headers.iter().map(|name| name.to_ascii_lowercase()).collect();
+        unique(at, None, lower.iter().map(String::as_str), found);
+        if lower.len() > MAX_TAG_HEADERS {
+            found.push(at.lacks(format!("must have at most {MAX_TAG_HEADERS} entries")));
+        }
+        for (index, (name, written)) in lower.iter().zip(&self.tag_headers).enumerate() {
+            // These headers are removed from responses.
+            let is_standard = name.starts_with("content-")
+                || [
+                    "cache-control",
+                    "etag",
+                    "expires",
+                    "location",
+                    "set-cookie",
+                    "surrogate-control",
+                    "vary",
+                ]
+                .contains(&&**name);
+            if !is_token(name) || name.contains('*') || is_reserved(name) || is_standard {
+                found.push(
+                    at.index(index)
+                        .breaks(written, "must be the name of a header that has only tags"),
+                );
             }
         }
     }
@@ -93,6 +123,7 @@ impl Site {
             found.push(here.breaks(&true, "needs gzip in compression.codings"));
         }
         self.check_cookies(at, found);
+        self.check_tag_headers(&at.key("tag_headers"), found);
         self.client_certificates.iter().for_each(|table| table.check(at, found));
         check_rules(&self.rule, &at.key("rule"), MAX_TTL, found);
         if let Some(function) = &self.function {

@@ -12,7 +12,10 @@ use crate::edge::compression::{Coding, Compression};
 use crate::edge::statuses::Statuses;
 use crate::edge::upstream::Upstream;
 use crate::host_pattern::HostPattern;
+use crate::network::Network;
+use crate::network_set::NetworkSet;
 use crate::origin_url::OriginRef;
+use crate::preset::Preset;
 use crate::query::Query;
 use crate::site_function::Function;
 use crate::site_rule::{SiteRule, read_rules};
@@ -39,6 +42,11 @@ pub struct Site {
     /// The set of defaults for caching and resilience. Each of them can be overridden by its key.
     #[serde(default)]
     pub profile: Profile,
+    /// Settings and rules for an application. The site's own settings take precedence, its lists are
+    /// added, and its rules come last. A rule replaces the preset's rule of the same name.
+    /// Example: `"wordpress"`
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub preset: Option<Preset>,
     /// What to do with cleartext HTTP requests.
     #[serde(default)]
     pub https: ClearText,
@@ -136,6 +144,11 @@ pub struct Site {
     /// Example: `["_ga*", "theme"]`
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub harmless_cookies: Vec<String>,
+    /// With `false`, no response to a request with any other cookie is cached, whatever its headers
+    /// say. Such requests still get cached responses.
+    /// Default: `true`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub store_with_cookies: Option<bool>,
     /// The maximum heuristic TTL (RFC 9111 §4.2.2).
     /// Range: 0s to 365d.
     /// Default: `"2m"` with profile `cdn`, `"1d"` with `rfc`.
@@ -268,7 +281,18 @@ pub struct Site {
     /// Default: `true`.
     #[serde(default)]
     pub disk: Option<bool>,
-    /// Sends `Surrogate-Key`, `Cache-Tag` and `Surrogate-Control` on to clients.
+    /// Further response headers with cache tags, separated by commas or spaces. `Surrogate-Key`,
+    /// `Cache-Tag`, `xkey` and `X-Cache-Tags` are always read. A change purges the site.
+    /// Example: `["Cache-Tags"]`
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub tag_headers: Vec<String>,
+    /// The networks that may purge this site with `PURGE` and `BAN` requests, without a token. Other
+    /// senders then get a 403. With a control plane, the token in `control.token_file` needs the
+    /// scope `purge`.
+    /// Example: `["10.0.0.7/32"]`
+    #[serde(default, skip_serializing_if = "<[Network]>::is_empty")]
+    pub purge_allow: NetworkSet,
+    /// Sends the headers with cache tags and `Surrogate-Control` on to clients.
     #[serde(default)]
     #[serde(alias = "expose_surrogate_fields", rename(serialize = "expose_surrogate_fields"))]
     pub expose_surrogate_headers: bool,

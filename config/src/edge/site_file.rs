@@ -34,7 +34,7 @@ pub struct SiteFile {
 /// Whether `root` is that of a site file rather than of a node's file.
 pub(crate) fn is_site_file(root: &DeTable<'_>) -> bool {
     let is_of_node = ["listen", "admin", "region", "site", "peers"];
-    let is_of_site = ["hosts", "origins", "upstream", "rule"];
+    let is_of_site = ["hosts", "origins", "upstream", "rule", "preset"];
     !is_of_node.iter().any(|key| root.contains_key(*key))
         && (is_of_site.iter().any(|key| root.contains_key(*key))
             || root.get("origin").is_some_and(|origin| origin.get_ref().is_str()))
@@ -156,6 +156,9 @@ impl Role for Site {
                 }
                 None => {}
             }
+        }
+        if found.is_empty() {
+            self.expand_preset(at, found);
         }
     }
 }

@@ -12,16 +12,26 @@ use crate::site_rule::SiteRule;
 use crate::site_rule::template::{Piece, pieces};
 use crate::violation::{KeyPath, Violation};
 
+fn find_auth_service(rule: &SiteRule) -> Option<&OriginRef> {
+    Some(&rule.forward_auth.as_ref()?.url.as_ref()?.server)
+}
+
 impl Site {
     /// The entries of `origin` and `origins` that serve requests without an `origin` rule.
     pub fn primary_origins(&self) -> impl Iterator<Item = &OriginRef> {
         self.origin.iter().chain(self.origins.iter().filter(|name| !self.is_rule_only(name)))
     }
 
-    /// All origins: the primary ones, the backups, and then those that only serve rules.
+    /// All origins: the primary ones, the backups, those that only serve rules, and auth services.
     pub fn ordered_origins(&self) -> Vec<&OriginRef> {
         let mut all: Vec<_> = self.primary_origins().chain(&self.backup_origins).collect();
-        for origin in self.origins.iter().chain(self.rule.iter().flat_map(|rule| &rule.origin)) {
+        let of_rules = self.rule.iter().flat_map(|rule| &rule.origin);
+        for origin in self
+            .origins
+            .iter()
+            .chain(of_rules)
+            .chain(self.rule.iter().filter_map(find_auth_service))
+        {
             if !all.contains(&origin) {
                 all.push(origin);
             }
@@ -129,6 +139,13 @@ impl Site {
         at: &KeyPath<'_>,
         found: &mut Vec<Violation>,
     ) {
+        if let Some(service) = find_auth_service(rule).filter(|name| self.find_url(name).is_none())
+        {
+            let text = "must be a URL, or the name of an [[upstream]]";
+            found.push(
+                at.key("forward_auth").key("url").breaks(service, text).with(&site.key("upstream")),
+            );
+        }
         let Some(origin) = &rule.origin else { return };
         let mut listed = self.origin.iter().chain(&self.origins).chain(&self.backup_origins);
         if !listed.any(|known| known == origin) && self.find_url(origin).is_none() {

@@ -164,9 +164,12 @@ fn inside_without_nulls(value: &mut Value) {
 fn judged(key: &str, document: &Document<'_>, found: &mut Vec<Violation>) -> Option<Site> {
     let mut decoded = decode::<Site>(key, document, MAX_VIOLATIONS);
     let mut broken = Vec::new();
-    if let Some(site) = &decoded.value {
+    if let Some(site) = &mut decoded.value {
         site.check_alone(&KeyPath::root(key), &mut broken);
         site.refuse_files(&KeyPath::root(key), &mut broken);
+        if broken.is_empty() {
+            site.expand_preset(&KeyPath::root(key), &mut broken);
+        }
     }
     decoded.add_checked(document, broken);
     found.extend(decoded.found);

@@ -3,6 +3,7 @@
 use crate::control_loss::{MAX_LAG, MIN_LAG};
 use crate::limits::{is_token, is_value, unique, within};
 use crate::site_rule::condition::Condition;
+use crate::site_rule::forward_auth::AuthScope;
 use crate::site_rule::header_template::{Variable, advise_on_foreign, list_variables};
 use crate::site_rule::rate_limits::check_rate_limits;
 use crate::site_rule::when::{MAX_ENTRIES, check_unless, check_when};
@@ -83,7 +84,16 @@ pub(crate) fn check_rules(
         if let Some(signed) = &rule.signed {
             signed.check(&at.key("signed"), found);
         }
-        check_overridden(rules, index, here, found);
+        if let Some(auth) = &rule.forward_auth {
+            auth.check(&at.key("forward_auth"), is_reserved, found);
+        }
+        if let Some(later) = find_overriding(rule, rules.get(index + 1..).unwrap_or_default()) {
+            let text = format!(
+                "never has an effect: rule {} comes later, matches the same requests, and sets the same keys",
+                later.name
+            );
+            found.push(at.key("name").breaks(&rule.name, text));
+        }
     }
 }
 
@@ -142,8 +152,11 @@ fn does_something(rule: &SiteRule) -> bool {
 }
 
 /// What is decided before the cache is asked.
-fn layers(rule: &SiteRule) -> [(&'static str, bool); 11] {
+fn layers(rule: &SiteRule) -> [(&'static str, bool); 13] {
+    let has_auth = |scope| rule.forward_auth.as_ref().is_some_and(|auth| auth.replaces(scope));
     [
+        ("forward_auth", has_auth(AuthScope::All)),
+        ("forward_auth", has_auth(AuthScope::Misses)),
         ("respond", rule.respond.is_some()),
         ("redirects", rule.redirects.is_some() || rule.redirects_file.is_some()),
         ("redirect", rule.redirect.is_some()),
@@ -360,22 +373,21 @@ fn check_variables(rule: &SiteRule, at: &KeyPath<'_>, found: &mut Vec<Violation>
     }
 }
 
-/// Reports rules whose settings are always overridden by a later rule.
-fn check_overridden(
-    rules: &[SiteRule],
-    index: usize,
-    at: &KeyPath<'_>,
-    found: &mut Vec<Violation>,
-) {
-    let Some((rule, later)) = rules.get(index..).and_then(<[SiteRule]>::split_first) else {
-        return;
-    };
+/// Whether the edge itself manages the header `name`, which is in lower case.
+pub(crate) fn is_reserved(name: &str) -> bool {
+    RESERVED_HEADERS.contains(&name)
+        || CONDITIONAL_HEADERS.contains(&name)
+        || name.starts_with("meridian-")
+}
+
+/// The first of the `later` rules that always overrides all settings of `rule`.
+pub(crate) fn find_overriding<'r>(rule: &SiteRule, later: &'r [SiteRule]) -> Option<&'r SiteRule> {
     let adds_up = field_lists(rule).iter().any(|(_, list)| !list.is_empty())
         || rule.cookies.is_some()
         || rule.redirects.is_some()
         || rule.redirects_file.is_some();
     if adds_up || !does_something(rule) {
-        return;
+        return None;
     }
     let covers = |later: &&SiteRule| {
         let keys = |rule| of_store(rule).into_iter().chain(layers(rule));
@@ -383,11 +395,5 @@ fn check_overridden(
             || (&later.when, &later.unless) == (&rule.when, &rule.unless))
             && keys(rule).zip(keys(later)).all(|(own, other)| !own.1 || other.1)
     };
-    if let Some(later) = later.iter().find(covers) {
-        let rule_text = format!(
-            "never has an effect: rule {} comes later, matches the same requests, and sets the same keys",
-            later.name
-        );
-        found.push(at.index(index).key("name").breaks(&rule.name, rule_text));
-    }
+    later.iter().find(covers)
 }

@@ -70,7 +70,13 @@ fn read_entry(row: &Row, [from, to, status]: [usize; 3]) -> Result<Entry, String
     }
     let status = match row.cell(status) {
         "" => Some(302),
-        status => status.parse().ok().filter(|status| STATUSES.contains(status)),
+        // Spreadsheets write 301.0 if a cell of the column is empty.
+        status => status
+            .strip_suffix(".0")
+            .unwrap_or(status)
+            .parse()
+            .ok()
+            .filter(|status| STATUSES.contains(status)),
     };
     let status = status.ok_or("must have the status 301, 302, 303, 307 or 308")?;
     let wrong = |what| format!("must have a path or an http(s) URL as its {what}");
@@ -179,6 +185,7 @@ mod tests {
                 "HTTP://Bücher.example:80,https://b.example:8443",
                 "xn--bcher-kva.example/ https://b.example:8443/ 302",
             ),
+            ("/a,/b,301.0", "/a /b 301"),
             ("", ""),
         ];
         for (text, want) in rows {

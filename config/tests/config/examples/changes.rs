@@ -14,6 +14,8 @@ const TEXTS: &[&str] = &[
     "7s",
     "7MiB",
     "q",
+    "misses",
+    "drupal",
     "/q",
     "127.0.0.1:7",
     "q.example:7",

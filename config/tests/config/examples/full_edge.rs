@@ -28,7 +28,6 @@ use meridian_config::site_rule::cors::Cors;
 use meridian_config::site_rule::networks::Networks;
 use meridian_config::site_rule::rate_limits::{By, RateLimit};
 use meridian_config::site_rule::redirect::Redirect;
-use meridian_config::site_rule::respond::Respond;
 use meridian_config::site_rule::security_headers::SecurityHeaders;
 use meridian_config::site_rule::signed::Signed;
 use meridian_config::site_rule::{FieldTest, SetCookie, SiteRule, When};
@@ -243,6 +242,10 @@ pub(crate) fn full_site() -> Site {
         control_loss: ControlLoss::Revalidate,
         max_control_lag: HumanDuration::millis(260),
         disk: Some(false),
+        preset: Some("spa".parse().unwrap()),
+        store_with_cookies: Some(false),
+        tag_headers: vec!["Cache-Tags".to_owned()],
+        purge_allow: vec!["10.0.0.7".parse().unwrap()].into(),
         expose_surrogate_headers: true,
         compression: Compression {
             codings: Some(vec![Coding::Zstd]),
@@ -317,11 +320,8 @@ pub(crate) fn full_rule() -> SiteRule {
         variables: Some(false),
         cookies: Some(Cookies { keep: one("a"), remove: one("b") }),
         body_size: Some(ByteSize::mib(1)),
-        respond: Some(Respond {
-            status: Some(200),
-            body: Some("b".to_owned()),
-            content_type: Some("a/b".to_owned()),
-        }),
+        forward_auth: toml::from_str(FORWARD_AUTH).ok(),
+        respond: toml::from_str("status = 200\nbody = 'ok'\ncontent_type = 'text/plain'").ok(),
         redirects_file: Some("r".into()),
         redirects: Some("/a,/b".parse().unwrap()),
         response_set: one("a: b"),
@@ -378,3 +378,5 @@ pub(crate) fn full_limit() -> RateLimit {
         max_counters: some(1),
     }
 }
+
+const FORWARD_AUTH: &str = "url = 'http://a'\ncopy_headers = ['A']\non_401 = '/'";

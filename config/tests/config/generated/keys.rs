@@ -125,7 +125,7 @@ static SCALARS: &[Scalar] = &[
     string(&["NodeName", "SiteName", "Region"], "name"),
     string(&["Host", "HostPattern"], "host"),
     string(&["OriginNetwork", "RedirectTable"], "string"),
-    string(&["OriginUrl"], "URL"),
+    string(&["OriginUrl", "AuthUrl"], "URL"),
     string(&["OriginRef"], "URL or name"),
     string(&["RegexPattern"], "regular expression"),
     string(&["PathBuf"], "path"),

@@ -1,0 +1,75 @@
+//! Replaces `preset` of a site by its settings and rules.
+//!
+//! This happens after the site's own keys were checked, so that errors have the right lines. Edges and the control
+//! plane get only the result.
+
+use std::mem;
+
+use serde::Deserialize;
+
+use crate::edge::Site;
+use crate::preset::COMMON;
+use crate::query::Query;
+use crate::site_rule::SiteRule;
+use crate::site_rule::check::find_overriding;
+use crate::units::HumanDuration;
+use crate::violation::{KeyPath, Violation};
+
+/// The keys of a site that a preset may have.
+#[derive(Default, Deserialize)]
+#[serde(default, deny_unknown_fields)]
+struct PresetFile {
+    default_ttl: Option<HumanDuration>,
+    store_with_cookies: Option<bool>,
+    harmless_cookies: Vec<String>,
+    tag_headers: Vec<String>,
+    query: Query,
+    rule: Vec<SiteRule>,
+}
+
+fn add_missing(list: &mut Vec<String>, more: Vec<String>) {
+    for entry in more {
+        if !list.contains(&entry) {
+            list.push(entry);
+        }
+    }
+}
+
+impl Site {
+    /// Expands `preset`, and reports the limits that the result exceeds.
+    pub fn expand_preset(&mut self, at: &KeyPath<'_>, found: &mut Vec<Violation>) {
+        let Some(preset) = self.preset.take() else { return };
+        for text in [preset.site_file(), COMMON] {
+            self.add_preset(toml::from_str(text).expect("a test reads every preset"));
+        }
+        let mut broken = Vec::new();
+        self.check_alone(at, &mut broken);
+        let describe =
+            |one: &Violation| format!("does not fit this site: with it, {} {}", one.key, one.rule);
+        found.extend(broken.iter().map(|one| at.key("preset").breaks(&preset, describe(one))));
+    }
+
+    fn add_preset(&mut self, file: PresetFile) {
+        let PresetFile {
+            default_ttl,
+            store_with_cookies,
+            harmless_cookies,
+            tag_headers,
+            query,
+            mut rule,
+        } = file;
+        self.default_ttl = self.default_ttl.or(default_ttl);
+        self.store_with_cookies = self.store_with_cookies.or(store_with_cookies);
+        add_missing(&mut self.harmless_cookies, harmless_cookies);
+        add_missing(&mut self.tag_headers, tag_headers);
+        if self.query.keep.is_none() {
+            add_missing(&mut self.query.drop, query.drop);
+        }
+        let own = mem::take(&mut self.rule);
+        rule.retain(|rule| {
+            own.iter().all(|other| other.name != rule.name) && find_overriding(rule, &own).is_none()
+        });
+        rule.extend(own);
+        self.rule = rule;
+    }
+}

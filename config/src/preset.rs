@@ -1,0 +1,73 @@
+//! The presets for applications: site files, and site tests for them, that ship in the program.
+
+use std::str::FromStr;
+
+use serde::de::value::{Error, StrDeserializer};
+use serde::{Deserialize, Serialize};
+
+/// A site file for an application.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Deserialize, Serialize)]
+#[serde(rename_all = "snake_case")]
+pub enum Preset {
+    /// `WordPress`, also with `WooCommerce`.
+    Wordpress,
+    /// Drupal.
+    Drupal,
+    /// Django, also with Wagtail.
+    Django,
+    /// Next.js.
+    Nextjs,
+    /// A single-page app, built by Vite or webpack.
+    Spa,
+}
+
+/// What all presets have.
+pub(crate) const COMMON: &str = include_str!("../presets/common.toml");
+
+macro_rules! files {
+    ($name:literal) => {
+        [
+            $name,
+            include_str!(concat!("../presets/", $name, ".toml")),
+            include_str!(concat!("../presets/", $name, ".test.toml")),
+        ]
+    };
+}
+
+impl Preset {
+    /// All of them.
+    pub const ALL: [Self; 5] =
+        [Self::Wordpress, Self::Drupal, Self::Django, Self::Nextjs, Self::Spa];
+
+    const fn list_texts(self) -> [&'static str; 3] {
+        match self {
+            Self::Wordpress => files!("wordpress"),
+            Self::Drupal => files!("drupal"),
+            Self::Django => files!("django"),
+            Self::Nextjs => files!("nextjs"),
+            Self::Spa => files!("spa"),
+        }
+    }
+
+    /// Its name in files and options.
+    pub const fn name(self) -> &'static str {
+        self.list_texts()[0]
+    }
+
+    pub(crate) const fn site_file(self) -> &'static str {
+        self.list_texts()[1]
+    }
+
+    /// Its file for `meridian site test`.
+    pub const fn test_file(self) -> &'static str {
+        self.list_texts()[2]
+    }
+}
+
+impl FromStr for Preset {
+    type Err = Error;
+
+    fn from_str(text: &str) -> Result<Self, Error> {
+        Self::deserialize(StrDeserializer::new(&text.to_ascii_lowercase().replace('.', "")))
+    }
+}

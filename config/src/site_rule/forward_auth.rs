@@ -1,0 +1,176 @@
+//! `forward_auth` of a rule: an auth service decides who may pass.
+
+use std::fmt;
+use std::str::FromStr;
+
+use serde::{Deserialize, Serialize};
+
+use crate::limits::{is_token, is_value, time_limit};
+use crate::origin_url::{OriginRef, OriginUrl};
+use crate::units::{HumanDuration, serde_as_text};
+use crate::violation::{KeyPath, Violation};
+
+const MAX_HEADERS: usize = 16;
+
+/// An auth service, such as Authelia, oauth2-proxy or Anubis. It gets a GET with the client's
+/// cookies and `Authorization`, and the request in `X-Forwarded-*`. A 2xx lets the request pass, and
+/// a 3xx or 4xx goes to the client. `{}` cancels earlier rules.
+#[derive(Debug, Clone, PartialEq, Deserialize, Serialize)]
+#[serde(default)]
+pub struct ForwardAuth {
+    /// The URL of the service, or the name of an `[[upstream]]` with that URL. It may end in a
+    /// query.
+    /// Example: `"http://127.0.0.1:9091/api/authz/forward-auth"`
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub url: Option<AuthUrl>,
+    /// Identity headers, which are copied from the service's response to the request. Those of
+    /// clients are removed on all paths. Their values are part of the cache key, and such responses
+    /// stay off the disk. Without any, all users who may pass share one cached response.
+    /// Example: `["Remote-User"]`
+    pub copy_headers: Vec<String>,
+    /// Which requests the service checks.
+    pub on: AuthScope,
+    /// Where to redirect the client after a 401. `$url` is its URL, percent-encoded.
+    /// Example: `"/oauth2/start?rd=$url"`
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub on_401: Option<String>,
+    /// What happens if the service fails or sends a 5xx.
+    pub on_error: OnAuthError,
+    /// Timeout for its whole response.
+    /// Range: 10ms to 1m.
+    pub timeout: HumanDuration,
+}
+
+impl Default for ForwardAuth {
+    fn default() -> Self {
+        Self {
+            url: None,
+            copy_headers: Vec::new(),
+            on: AuthScope::All,
+            on_401: None,
+            on_error: OnAuthError::Fail,
+            timeout: HumanDuration::secs(2),
+        }
+    }
+}
+
+/// Which requests an auth service checks.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Deserialize, Serialize)]
+#[serde(rename_all = "snake_case")]
+pub enum AuthScope {
+    /// Every request, before the cache.
+    All,
+    /// Only requests that would go to the origin. Cached responses are open to all.
+    Misses,
+}
+
+/// What happens if an auth service fails.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Deserialize, Serialize)]
+#[serde(rename_all = "snake_case")]
+pub enum OnAuthError {
+    /// The client gets a 503.
+    Fail,
+    /// The request passes. Only with `on = "misses"`.
+    Pass,
+}
+
+/// The URL of an auth service.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct AuthUrl {
+    /// Without the query.
+    pub server: OriginRef,
+    /// With its `?`, or empty.
+    query: String,
+}
+
+impl AuthUrl {
+    /// The path and query of requests. `url` is that of [`Self::server`].
+    pub fn format_target(&self, url: &OriginUrl) -> String {
+        let slash = if url.base_path.is_empty() || url.as_str().ends_with('/') { "/" } else { "" };
+        format!("{}{slash}{}", url.base_path, self.query)
+    }
+}
+
+impl FromStr for AuthUrl {
+    type Err = String;
+
+    fn from_str(text: &str) -> Result<Self, String> {
+        let (server, query) = text.split_at(text.find('?').unwrap_or(text.len()));
+        if !query.bytes().all(|byte| byte.is_ascii_graphic() && !b"#$\"<>".contains(&byte)) {
+            return Err("must have a URL-encoded query without variables".to_owned());
+        }
+        Ok(Self { server: server.parse()?, query: query.to_owned() })
+    }
+}
+
+impl fmt::Display for AuthUrl {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{}{}", self.server, self.query)
+    }
+}
+
+serde_as_text! {
+    AuthUrl: "a URL such as \"http://127.0.0.1:9091/auth\"",
+}
+
+impl ForwardAuth {
+    /// Whether it replaces or cancels the service that an earlier rule has for `scope`.
+    pub fn replaces(&self, scope: AuthScope) -> bool {
+        self.url.is_none() || self.on == scope
+    }
+
+    /// `is_reserved`: whether rules cannot set a request header, by its name in lower case.
+    pub(super) fn check(
+        &self,
+        at: &KeyPath<'_>,
+        is_reserved: fn(&str) -> bool,
+        found: &mut Vec<Violation>,
+    ) {
+        if self.url.is_none() && *self != Self::default() {
+            found.push(at.key("url").lacks("is required"));
+        }
+        time_limit(&at.key("timeout"), self.timeout, HumanDuration::secs(60), found);
+        let here = at.key("copy_headers");
+        if self.copy_headers.len() > MAX_HEADERS {
+            found.push(here.lacks(format!("must have at most {MAX_HEADERS} entries")));
+        }
+        for (index, name) in self.copy_headers.iter().enumerate() {
+            let lower = name.to_ascii_lowercase();
+            let is_identity = ["x-forwarded-user", "x-forwarded-email", "x-forwarded-groups"]
+                .contains(&&*lower)
+                || ![
+                    "x-forwarded",
+                    "x-real-ip",
+                    "forwarded",
+                    "cookie",
+                    "authorization",
+                    "cache-control",
+                    "pragma",
+                ]
+                .iter()
+                .any(|start| lower.starts_with(start));
+            if !is_token(name) || name.contains('*') || is_reserved(&lower) || !is_identity {
+                let rule = "must be the name of an identity header, such as \"Remote-User\"";
+                found.push(here.index(index).breaks(name, rule));
+            }
+        }
+        if self.on == AuthScope::Misses && !self.copy_headers.is_empty() {
+            found.push(
+                here.lacks("needs on = \"all\": hits would have no identity").with(&at.key("on")),
+            );
+        }
+        if self.on == AuthScope::All && self.on_error == OnAuthError::Pass {
+            let rule = "needs on = \"misses\": a failure would open the protected pages";
+            found.push(at.key("on_error").breaks(&self.on_error, rule).with(&at.key("on")));
+        }
+        if let Some(to) = &self.on_401 {
+            let is_url = ["/", "http://", "https://"].iter().any(|start| to.starts_with(start));
+            if !is_url || !is_value(to) || to.replace("$url", "").contains(['$', ' ']) {
+                found.push(
+                    at.key("on_401")
+                        .breaks(to, "must be a path or a URL, whose only variable is $url"),
+                );
+            }
+        }
+    }
+}
