@@ -16,6 +16,7 @@
 mod cors;
 mod credentials;
 pub(crate) mod error_pages;
+pub(crate) mod forward_auth;
 pub(crate) mod function;
 pub(crate) mod in_words;
 pub(crate) mod limits;
@@ -45,6 +46,7 @@ use crate::site::Site;
 use crate::site::access_rules::AccessRules;
 use crate::site::rules::Matched;
 use crate::state::Core;
+use crate::store::key::spelled;
 
 /// The reason why a request has not passed all layers.
 #[expect(clippy::large_enum_variant, reason = "a box would cost each response an allocation")]
@@ -62,6 +64,7 @@ enum Step<'s> {
     Limits,
     Signed(usize, &'s meridian_edge_access::signature::Signed),
     Passwords(usize, &'s meridian_edge_access::passwords::Passwords),
+    ForwardAuth(usize),
     Respond(usize, &'s Respond),
     Redirect,
 }
@@ -74,7 +77,7 @@ impl Step<'_> {
             Self::Limits => passed.limits = passed.limits.and(required.limits),
             Self::Signed(place, _) => passed.signed.insert(*place),
             Self::Passwords(place, _) => passed.passwords.insert(*place),
-            Self::Cors(_) | Self::Respond(..) | Self::Redirect => {}
+            Self::Cors(_) | Self::ForwardAuth(_) | Self::Respond(..) | Self::Redirect => {}
         }
     }
 }
@@ -121,9 +124,26 @@ fn find_step<'s>(
         .or_else(|| take((!required.limits.is_empty()).then_some(Step::Limits)))
         .or_else(|| required.signed.places().find_map(|place| take(signed(place))))
         .or_else(|| required.passwords.places().find_map(|place| take(passwords(place))))
+        .or_else(|| required.auth.places().find_map(|place| take(Some(Step::ForwardAuth(place)))))
         .or_else(|| required.blocks.places().rev().find_map(|place| take(block(place))))
         .or_else(|| take(redirect()))
         .or_else(|| take(respond()))
+}
+
+/// Whether [`pass`] would do nothing for a client's request that matches these rules. Most requests of a site with many
+/// rules meet none of its layers.
+pub(crate) fn is_unaffected(site: &Site, matched: &Matched, request: &Request<ClientBody>) -> bool {
+    if site.access_rules.is_empty() {
+        return true;
+    }
+    let path = spelled(request.uri().path());
+    let acts = |place: usize| {
+        let table = site.access_rules.get(place).and_then(|layers| layers.redirects.as_ref());
+        site.gated_rules.has(place) || table.is_some_and(|table| table.has_path(&path))
+    };
+    site.function.is_none()
+        && !matched.places().any(acts)
+        && !site.rules.may_guard(&path, request.headers())
 }
 
 /// Takes a request through the layers that it has not passed yet. `None`: it has passed all.
@@ -165,6 +185,9 @@ fn check_url(
         // A signature is for one path, so it is checked again.
         AccessRules { signed: all.signed, ..all.without(*passed) }
     });
+    if let Some(rule) = required.miss_auth.places().next_back() {
+        progress.clearance.miss_auth = rule.try_into().ok();
+    }
     while let Some(step) =
         find_step(&site.access_rules, &matched, is_of_client, &required, progress.done)
     {
@@ -191,6 +214,9 @@ fn check_url(
             Step::Passwords(_, rule) => {
                 passwords::passwords(core, site, rule, request, peer, credentials)
             }
+            Step::ForwardAuth(rule) => {
+                Some(forward_auth::check_request(core, site, rule, request, peer, credentials))
+            }
             Step::Redirect => redirect::redirect(core, site, matched, request, peer),
             Step::Respond(place, rule) => {
                 Some(respond::respond(core, site, rule, matched.with(place), request.method()))
@@ -199,6 +225,9 @@ fn check_url(
         match passage {
             None => progress.complete_step(Extra::default()),
             Some(Passage::Open(extra)) => progress.complete_step(extra),
+            Some(Passage::Granted(grant)) => {
+                progress.complete_step(grant.apply(request.headers_mut()))
+            }
             Some(Passage::Answer(response)) => return Some(Halt::Answer(response)),
             Some(Passage::Later(waiting)) => return Some(Halt::Later(waiting)),
         }

@@ -5,7 +5,7 @@
 //!   changes · [`site_building`] makes what requests use · [`stored_sites`] keeps them on disk
 //! - [`function_updates`] takes over the code of functions · [`stored_code`] keeps it on disk
 //! - [`sealed_values`] opens the secrets of sites · [`selector_hosts`] finds the host of a purge
-//! - [`resume`] goes on after a restart
+//! - [`resume`] goes on after a restart · [`purge_relay`] sends the purges of plugins
 //! - [`limit_exchange`] limits that the edges of a region count together
 //! - [`seed_orders`] fetches URLs before clients request them
 //! - [`replica_rotation`] chooses the replica · [`replica_connection`] connects to it
@@ -13,6 +13,7 @@
 mod function_updates;
 mod heartbeat;
 mod limit_exchange;
+mod purge_relay;
 pub(crate) mod purge_stream;
 pub(crate) mod registration;
 pub(crate) mod replica_connection;

@@ -55,11 +55,19 @@ use crate::upstream::peer_edges::Child;
 use crate::upstream::shield_response::Fill;
 
 /// Labels for purges, and instructions for surrogates: these are for the edge, not for clients.
-const SURROGATE: [HeaderName; 3] = [
+const SURROGATE: [HeaderName; 5] = [
     HeaderName::from_static("surrogate-key"),
     HeaderName::from_static("cache-tag"),
+    HeaderName::from_static("xkey"),
+    HeaderName::from_static("x-cache-tags"),
     SURROGATE_CONTROL,
 ];
+
+/// The headers for the edge that a response of `site` may have.
+fn list_surrogate_headers(site: &Site, kinds: HeaderKinds) -> impl Iterator<Item = HeaderName> {
+    let usual = kinds.has(HeaderKinds::SURROGATE).then(|| SURROGATE.into_iter());
+    usual.into_iter().flatten().chain(site.tag_headers.iter().cloned())
+}
 
 /// Fetches a whole response: asks upstream, lands the flight, receives the body and stores it.
 pub(crate) async fn run(task: Fetch) {
@@ -227,6 +235,9 @@ pub(crate) fn freshened(
         }
     }
     let mut head = evaluate::freshened(site, matched, before, request, response, times);
+    if site.auth.has_identity(request) {
+        head.memory_only = true;
+    }
     if let Some(fill) = fill {
         fill.limit(&mut head);
     }
@@ -244,10 +255,7 @@ pub(crate) fn freshened(
 pub(crate) fn prepare(site: &Site, head: &mut StoredHead, times: &Exchange) -> HeaderMap {
     let mut surrogate = HeaderMap::new();
     let kinds = HeaderKinds::classify(&head.headers);
-    for name in SURROGATE {
-        if !kinds.has(HeaderKinds::SURROGATE) || !head.headers.contains_key(&name) {
-            continue;
-        }
+    for name in list_surrogate_headers(site, kinds) {
         for value in head.headers.get_all(&name) {
             surrogate.append(name.clone(), value.clone());
         }
@@ -275,11 +283,8 @@ pub(crate) fn for_client(
     let status = response.status();
     let said = (!matched.is_empty())
         .then(|| site.rules.of_response(matched, &site.policy, status, response.headers()));
-    if !site.expose_surrogate_headers
-        && child.is_none()
-        && HeaderKinds::classify(response.headers()).has(HeaderKinds::SURROGATE)
-    {
-        for name in SURROGATE {
+    if !site.expose_surrogate_headers && child.is_none() {
+        for name in list_surrogate_headers(site, HeaderKinds::classify(response.headers())) {
             response.headers_mut().remove(name);
         }
     }

@@ -4,7 +4,7 @@ use std::io;
 use std::net::{SocketAddr, UdpSocket};
 use std::num::{NonZeroU32, NonZeroUsize};
 use std::pin::Pin;
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 use std::thread;
 use std::time::Duration;
 
@@ -59,6 +59,7 @@ use crate::purge::epochs::Limits;
 use crate::purge::staleness::Staleness;
 use crate::request::handler::Clients;
 use crate::run::names::{authorities, https_port};
+use crate::run::test_bench::TestBench;
 use crate::site::purge_selectors::Purges;
 use crate::site::settings::Settings;
 use crate::state::limit_log::LimitLog;
@@ -85,6 +86,7 @@ mod names;
 pub(crate) mod preflight;
 pub(crate) mod reload;
 mod succession;
+pub(crate) mod test_bench;
 
 /// Locks of the purge table: enough that purges and checks rarely need the same one.
 const EPOCH_SHARDS: usize = 256;
@@ -228,7 +230,7 @@ pub(crate) fn build(
     lag: Arc<ControlLag>,
 ) -> Result<Arc<Edge>, RunError> {
     let certificate = Identity::read(config.identity.as_ref(), NodeRole::Edge)?;
-    let shield = config.shield.as_ref();
+    let (shield, accept) = (config.shield.as_ref(), &config.accept);
     let settings = Settings::read(config, &certificate, cores, &clock)?;
     let sites = book.first(&settings.upstreams, &clock)?;
     let settings = settings.cover_origins(sites.own_upstreams()).unwrap_or(settings);
@@ -259,6 +261,7 @@ pub(crate) fn build(
         pulls: Pulls::default(),
         collapse: Collapse::new(Arc::clone(&epochs), config.cache.uncacheable_for.get()),
         purges: Purges::new(Arc::clone(&epochs), at_most(config.purge.max_operations)),
+        purge_relay: OnceLock::new(),
         secrets: certificates::open_secrets(config)?,
         password_checks: PasswordChecks::new(&config.password_checks),
         epochs,
@@ -269,10 +272,7 @@ pub(crate) fn build(
         memory_files: MemoryFiles::new(config.cache.memory_files),
         body_memory: BodyMemory::new(config.accept.body_memory.get()),
         background: Arc::new(Semaphore::new(at_most(config.cache.max_background))),
-        tunnels: Tunnels::new(
-            config.accept.max_tunnels.get(),
-            config.accept.tunnel_idle_timeout.get(),
-        ),
+        tunnels: Tunnels::new(accept.max_tunnels.get(), accept.tunnel_idle_timeout.get()),
         compressor: Compressor::new(&config.compression, Arc::clone(&memory)),
         memory,
         settings: Arc::new(ArcSwap::from_pointee(settings)),
@@ -349,6 +349,11 @@ impl Bound {
     /// The addresses of the open listeners.
     pub const fn addresses(&self) -> Addresses {
         self.addresses
+    }
+
+    /// The controls for site tests.
+    pub fn open_test_bench(&self) -> TestBench {
+        TestBench::new(&self.edge)
     }
 
     /// Serves until `stop`, then drains.

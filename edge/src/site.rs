@@ -3,6 +3,7 @@
 pub(crate) mod access_rules;
 pub(crate) mod counters;
 pub(crate) mod evaluate;
+pub(crate) mod forward_auth;
 pub(crate) mod function;
 pub(crate) mod languages;
 pub(crate) mod origin_links;
@@ -39,6 +40,7 @@ use meridian_edge_rules::policy::{Negative, Policy};
 use crate::http::extra_fields::{Change, FieldChange};
 use crate::purge::control_lag::{ControlLag, Limit, Plan};
 use crate::site::counters::SiteCounters;
+use crate::site::forward_auth::SiteAuth;
 use crate::site::function::SiteFunction;
 use crate::site::languages::SiteLanguages;
 use crate::site::resilience::Resilience;
@@ -64,6 +66,8 @@ pub(crate) struct Site {
     /// The host for origins in shared requests, and for URLs that name none.
     pub(crate) default_host: Option<String>,
     pub(crate) expose_surrogate_headers: bool,
+    /// `tag_headers`, without those that every site reads.
+    pub(crate) tag_headers: Box<[HeaderName]>,
     pub(crate) query: Query,
     pub(crate) languages: SiteLanguages,
     /// Protocols that clients may switch to.
@@ -77,6 +81,9 @@ pub(crate) struct Site {
     pub(crate) rules: SiteRules,
     /// What each of them decides before the cache is asked ([`crate::access_rules`]); empty if none does.
     pub(crate) access_rules: Box<[Layers]>,
+    /// The rules that [`crate::access_rules`] acts on whenever they match.
+    pub(crate) gated_rules: Matched,
+    pub(crate) auth: SiteAuth,
     /// The security headers of each rule; empty if no rule has any.
     pub(crate) security_headers: Box<[Option<Box<[FieldChange]>>]>,
     /// Code that handles its requests.
@@ -273,13 +280,23 @@ pub(crate) fn build_access_rules(site: &SiteConfig, before: Option<&Site>) -> Bo
         });
         same.into_iter().for_each(|same| layers.go_on_after(same));
     }
-    let is_open = layers.iter().all(Layers::is_empty)
-        && site.rule.iter().all(|rule| {
-            rule.security_headers.is_none()
-                && rule.error_pages.is_none()
-                && (rule.variables != Some(true) || rule.response_set.is_empty())
-        });
+    let is_open = layers.iter().all(Layers::is_empty) && !site.rule.iter().any(changes_responses);
     if is_open { Box::default() } else { layers.into() }
+}
+
+/// Whether a rule changes responses for each client anew.
+fn changes_responses(rule: &SiteRule) -> bool {
+    rule.security_headers.is_some()
+        || rule.error_pages.is_some()
+        || rule.variables == Some(true) && !rule.response_set.is_empty()
+}
+
+/// See [`Site::gated_rules`].
+pub(crate) fn list_gated_rules(site: &SiteConfig, access_rules: &[Layers]) -> Matched {
+    let rules = site.rule.iter().zip(access_rules).enumerate();
+    let gated =
+        rules.filter(|(_, (rule, layers))| !layers.is_at_most_table() || changes_responses(rule));
+    gated.map(|(place, _)| place).collect()
 }
 
 /// The security headers of each rule. Headers from the origin take precedence.

@@ -3,13 +3,14 @@
 pub(crate) mod limit_log;
 pub(crate) mod password_checks;
 pub(crate) mod problems;
+pub(crate) mod purge_relay;
 pub(crate) mod request_context;
 pub(crate) mod seed_queue;
 
 use std::collections::BTreeSet;
 use std::net::IpAddr;
-use std::sync::Arc;
 use std::sync::atomic::Ordering;
+use std::sync::{Arc, OnceLock};
 use std::time::{Duration, Instant};
 
 use arc_swap::{ArcSwap, Guard};
@@ -53,6 +54,7 @@ use crate::site::settings::{Settings, SharedSettings};
 use crate::site::{Site, Sites};
 use crate::state::limit_log::LimitLog;
 use crate::state::password_checks::PasswordChecks;
+use crate::state::purge_relay::PurgeRelay;
 use crate::state::seed_queue::Pulls;
 use crate::store::Store;
 use crate::store::compressor::Compressor;
@@ -102,6 +104,8 @@ pub(crate) struct Edge {
     /// Whether responses from before the start may be used.
     pub(crate) disk_validity: Arc<DiskValidity>,
     pub(crate) purges: Purges,
+    /// Set if there is a control plane.
+    pub(crate) purge_relay: OnceLock<PurgeRelay>,
     /// Certificates and proofs of the control plane.
     pub(crate) secrets: SharedSecrets,
     /// What it knows of the passwords of clients.

@@ -121,6 +121,14 @@ impl Stored {
         self
     }
 
+    /// The response as if it had arrived `by` earlier.
+    pub(crate) fn aged(&self, by: Duration) -> Self {
+        let mut head = self.head().clone();
+        head.initial_age = head.initial_age.get().saturating_add(by).into();
+        let mark = Mark::new(self.mark().stamp(), self.mark().tags().clone());
+        Self::of(head, self.body().clone(), mark).with_forms(self.forms().map(Forms::renewed))
+    }
+
     /// The response after a soft purge: its lifetime is over, but stale use is still allowed.
     pub(crate) fn outdated(&self, now: Now) -> Self {
         let mut head = self.head().clone();

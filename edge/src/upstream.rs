@@ -5,7 +5,7 @@
 //! - [`connect`] a connection for a request · [`origin_tls`] files for its TLS · [`networks`] where it may be
 //! - [`http1`] HTTP/1.1 · [`http2`](mod@http2) HTTP/2
 //! - [`pinned`] connections that belong to one client · [`pin_key`] their owners
-//! - [`repeat`] which requests may be sent more than once
+//! - [`repeat`] which requests may be sent more than once · [`subrequest`] those of the edge itself
 //! - [`resilience`] breaker, retries, limits, deadlines · [`checks`] active health checks
 //! - [`stale_patience`] how long a client with a stale alternative waits
 //! - [`shields`], [`shield_response`] other edges as upstreams · [`peer_edges`] the edges of this
@@ -28,6 +28,7 @@ pub(crate) mod resilience;
 pub(crate) mod shield_response;
 pub(crate) mod shields;
 pub(crate) mod stale_patience;
+pub(crate) mod subrequest;
 
 use std::collections::HashMap;
 use std::fmt;

@@ -15,19 +15,22 @@ import sys
 import tempfile
 import threading
 
+import servers
 from servers import Server, free_port
 
+servers.PATIENCE = 300  # callgrind takes long to load the redirects
 REQUESTS = 1000
 BODY = b"x" * 1024
 # Name: path, requests at the origin for each, and the budget for the `release` profile.
 ROWS = {
     "hit": ("/hit", 0, 12_300),
-    "miss": ("/miss/{}", 1, 69_000),
+    "miss": ("/miss/{0}", 1, 69_000),
     "uncacheable": ("/private", 1, 61_000),
     "bypass": ("/bypass", 1, 56_000),
     "redirect": ("/old", 0, 20_500),
-    "one-rule": ("/hit", 0, 99_000),
-    "many-rules": ("/hit", 0, 99_000),
+    # Many URLs, because the edge samples a few keys for its estimate of the hit ratio.
+    "rules-001": ("/hit/{1}", 0, 13_300),
+    "rules-500": ("/hit/{1}", 0, 14_600),
 }
 CONFIG = """
 name = "bench-1"
@@ -50,15 +53,15 @@ rule = [
     {{ name = "redirect", when.path = ["/old"], redirect.to = "/new" }},
 ]
 [[site]]
-name = "one-rule"
-hosts = ["one-rule.test"]
+name = "rules-001"
+hosts = ["rules-001.test"]
 origins = ["origin-1"]
-rule = [{{ when.path = ["/hit"], ttl = "1h" }}]
+rule = [{{ when.path = ["/hit/*"], ttl = "1h" }}]
 [[site]]
-name = "many-rules"
-hosts = ["many-rules.test"]
+name = "rules-500"
+hosts = ["rules-500.test"]
 origins = ["origin-1"]
-rule = [{{ redirects_file = "redirects.csv" }}, {rules}, {{ when.path = ["/hit"], ttl = "1h" }}]
+rule = [{{ redirects_file = "redirects.csv" }}, {rules}, {{ when.path = ["/hit/*"], ttl = "1h" }}]
 """
 # 500 rules in all. They and 100,000 redirects may cost a hit this much more than one rule.
 MAX_RULES_COST = 1.10
@@ -90,7 +93,7 @@ class Origin(http.server.BaseHTTPRequestHandler):
 
 def send_requests(client: http.client.HTTPConnection, row: str, numbers: range) -> None:
     for number in numbers:
-        client.putrequest("GET", ROWS[row][0].format(number), skip_host=True, skip_accept_encoding=True)
+        client.putrequest("GET", ROWS[row][0].format(number, number % 100), skip_host=True, skip_accept_encoding=True)
         client.putheader("Host", f"{row}.test")
         client.endheaders()
         response = client.getresponse()
@@ -131,7 +134,7 @@ def check_budgets(program: str, folder: pathlib.Path) -> bool:
             is_within &= count <= budget
     finally:
         edge.end()
-    ratio = counts["many-rules"] / counts["one-rule"]
+    ratio = counts["rules-500"] / counts["rules-001"]
     print(f"many rules cost {ratio:.3f} times as much as one, budget {MAX_RULES_COST}")
     return is_within and ratio <= MAX_RULES_COST
 

@@ -136,7 +136,10 @@ class Server:
             if self.process.poll() is not None:
                 raise self.ended()
             try:
-                socket.create_connection((host, int(port)), timeout=1).close()
+                with socket.create_connection((host, int(port)), timeout=1) as probe:
+                    if probe.getsockname() == probe.getpeername():
+                        probe.setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, b"\1" + bytes(7))  # frees the port
+                        raise ConnectionRefusedError  # it has connected to itself
                 return
             except OSError:
                 if time.monotonic() > deadline:

@@ -37,9 +37,14 @@ pub fn handler_paths(path: &[u8]) -> impl Iterator<Item = &[u8]> {
     stems.chain(find_script(path))
 }
 
+/// The paths of which all [`handler_paths`] are prefixes.
+pub fn list_roots(path: &[u8]) -> impl Iterator<Item = &[u8]> {
+    iter::once(path).chain(path.strip_prefix(FRONT_CONTROLLER))
+}
+
 /// What a router sees of `path`, without trailing slashes. Match it against the [`directory`] of a pattern.
 pub fn routes(path: &[u8]) -> impl Iterator<Item = &[u8]> {
-    iter::once(path).chain(path.strip_prefix(FRONT_CONTROLLER)).map(trim_end)
+    list_roots(path).map(trim_end)
 }
 
 /// The shorter spellings of a path pattern in lower case.

@@ -3,6 +3,7 @@
 //! All rules that match a request count, in their order; of several that set the same layer, the last one.
 
 use meridian_config::site_rule::SiteRule;
+use meridian_config::site_rule::forward_auth::AuthScope;
 
 use crate::cors::Cors;
 use crate::limit::decide::Limits;
@@ -27,6 +28,10 @@ pub struct Layers {
     pub signed: Option<Option<Signed>>,
     /// Basic authentication.
     pub passwords: Option<Option<Passwords>>,
+    /// Forward auth for all requests. The edge has its settings.
+    pub auth: Option<Option<()>>,
+    /// The same for misses. It is a layer of its own, so that it never replaces the other.
+    pub miss_auth: Option<Option<()>>,
     /// A fixed response that refuses clients.
     pub block: Option<Option<Respond>>,
     /// Another URL for the client.
@@ -43,7 +48,13 @@ impl Layers {
     /// The layers of a checked rule, whose paths are normalised as in cache keys. `spelled` does that.
     pub fn of(rule: &SiteRule, spelled: impl Fn(&str) -> String) -> Self {
         let respond = rule.respond.as_ref().map(Respond::new);
+        let auth = |on| {
+            let auth = rule.forward_auth.as_ref().filter(|auth| auth.replaces(on))?;
+            Some(auth.url.as_ref().map(drop))
+        };
         Self {
+            auth: auth(AuthScope::All),
+            miss_auth: auth(AuthScope::Misses),
             networks: rule.networks.as_ref().map(Networks::new),
             cors: rule.cors.as_ref().map(Cors::new),
             limits: rule
@@ -73,15 +84,22 @@ impl Layers {
 
     /// Whether the rule has no layer.
     pub fn is_empty(&self) -> bool {
+        self.redirects.is_none() && self.is_at_most_table()
+    }
+
+    /// Whether it has no layer other than a table of redirects.
+    pub fn is_at_most_table(&self) -> bool {
         let Self {
             networks,
             cors,
             limits,
             signed,
             passwords,
+            auth,
+            miss_auth,
             block,
             redirect,
-            redirects,
+            redirects: _,
             respond,
             rewrite,
         } = self;
@@ -90,9 +108,10 @@ impl Layers {
             && limits.is_none()
             && signed.is_none()
             && passwords.is_none()
+            && auth.is_none()
+            && miss_auth.is_none()
             && block.is_none()
             && redirect.is_none()
-            && redirects.is_none()
             && respond.is_none()
             && rewrite.is_none()
     }

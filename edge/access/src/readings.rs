@@ -32,6 +32,19 @@ pub struct Readings<'p> {
 impl<'p> Readings<'p> {
     /// The readings of `path`, which is normalised as in cache keys. A usual path is only scanned.
     pub fn of(path: &'p str) -> Self {
+        let is_special = |at: usize, byte: u8| match byte {
+            b'a'.. => false,
+            b'/' => path.as_bytes().get(at + 1) == Some(&b'/'),
+            _ => matches!(byte, b'%' | b';' | b'\\' | b'A'..=b'Z'),
+        };
+        if path.bytes().enumerate().any(|(at, byte)| is_special(at, byte)) {
+            Self::of_special(path)
+        } else {
+            Self { first: Cow::Borrowed(path.as_bytes()), others: Vec::new(), is_unclear: false }
+        }
+    }
+
+    fn of_special(path: &'p str) -> Self {
         let first = plain(path);
         let is_usual = |pair: &[u8]| !matches!(pair, [b'/', b'/'] | [b'\\' | b';' | b'%', _]);
         let is_tricky = first.last().is_some_and(|last| matches!(last, b'\\' | b';'))

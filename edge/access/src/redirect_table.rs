@@ -37,6 +37,11 @@ impl RedirectTable {
         table
     }
 
+    /// Whether any row has this path.
+    pub fn has_path(&self, path: &str) -> bool {
+        self.0.contains_key(path)
+    }
+
     /// The status and `Location` for a request, from the most specific row. Its query is appended, unless the row has one.
     pub fn find_redirect(&self, asked: &Asked<'_>) -> Option<(StatusCode, HeaderValue)> {
         let sources = self.0.get(asked.path)?;

@@ -127,6 +127,11 @@ impl Amended {
         }
     }
 
+    /// Whether the headers for clients change with the age of the response.
+    pub const fn depends_on_age(&self) -> bool {
+        self.browser.is_some()
+    }
+
     /// `Cache-Control` for clients, if a rule sets their lifetime.
     pub fn cache_control(&self, age: Duration) -> Option<HeaderValue> {
         self.browser.as_ref()?.field(age)

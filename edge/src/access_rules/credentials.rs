@@ -1,6 +1,7 @@
 //! What a client has presented. Each URL that its request takes is checked against this, whatever a rewrite, a
 //! function or an earlier check has removed from the request.
 
+use std::borrow::Cow;
 use std::net::IpAddr;
 
 use http::header::{AUTHORIZATION, COOKIE};
@@ -54,6 +55,18 @@ impl Credentials {
             headers.remove(AUTHORIZATION);
         }
         self.authorization.as_ref()
+    }
+
+    /// `headers` with the client's own cookies and `Authorization`, if they are those of a function.
+    pub(super) fn restore<'h>(&self, headers: &'h HeaderMap) -> Cow<'h, HeaderMap> {
+        let mut restored = Cow::Borrowed(headers);
+        if self.is_subrequest {
+            for (name, value) in [(COOKIE, &self.cookies), (AUTHORIZATION, &self.authorization)] {
+                restored.to_mut().remove(&name);
+                restored.to_mut().extend(value.clone().map(|value| (name, value)));
+            }
+        }
+        restored
     }
 
     /// The client's country, if it is known. `is_trusted`: whether the headers are those of a trusted proxy.

@@ -119,7 +119,9 @@ impl ErrorPages {
         let matched = evaluate::matched(site, &Method::GET, target, headers, &self.visitor);
         let required =
             AccessRules::select(site, matched, &Method::GET, target, headers, &self.visitor);
-        let missing = AccessRules { limits: Matched::NONE, ..required.without(self.passed) };
+        // An auth service decides for each URL.
+        let (limits, miss_auth, auth) = (Matched::NONE, Matched::NONE, required.auth);
+        let missing = AccessRules { limits, miss_auth, auth, ..required.without(self.passed) };
         let is_guarded =
             site.function.as_ref().is_some_and(|function| function.may_guard(target, headers));
         missing == AccessRules::default() && !is_guarded

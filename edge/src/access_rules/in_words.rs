@@ -2,6 +2,7 @@
 
 use meridian_config::network::Network;
 use meridian_config::site_rule::SiteRule;
+use meridian_config::site_rule::forward_auth::AuthScope;
 
 use crate::access_rules::{passwords, signed};
 
@@ -53,7 +54,13 @@ pub(crate) fn in_words(rule: &SiteRule) -> Vec<String> {
         )
     });
     let table = rule.redirects.as_ref().map(|_| "a table of redirects".to_owned());
-    let all = [networks, cors, signed, passwords, respond, table, redirect, rewrite, fields, pages];
+    let auth = rule.forward_auth.as_ref().map(|auth| match (&auth.url, auth.on) {
+        (None, _) => "no forward auth".to_owned(),
+        (Some(url), AuthScope::All) => format!("forward auth by {url}"),
+        (Some(url), AuthScope::Misses) => format!("forward auth for misses by {url}"),
+    });
+    let all =
+        [networks, cors, signed, passwords, auth, respond, table, redirect, rewrite, fields, pages];
     all.into_iter().flatten().collect()
 }
 

@@ -3,7 +3,7 @@
 use std::net::IpAddr;
 use std::pin::Pin;
 
-use http::{HeaderMap, Response};
+use http::{HeaderMap, HeaderName, HeaderValue, Response};
 use meridian_control_node::forwarded::client_before;
 
 use crate::downstream::body::Body;
@@ -23,10 +23,31 @@ thread_local! {
 pub(crate) enum Passage {
     /// It goes on; its response gets these fields.
     Open(Extra),
+    /// The same, from an auth service.
+    Granted(Grant),
     /// This is the answer, which the layer has counted ([`Core::counted`]).
     Answer(Response<Body>),
     /// It needs time, or another thread.
     Later(Waiting),
+}
+
+/// What an auth service adds to a request that it lets pass.
+#[derive(Default)]
+pub(crate) struct Grant {
+    /// Each of its identity headers, with the lines that it has sent.
+    pub(super) identity: Vec<(HeaderName, Vec<HeaderValue>)>,
+    pub(crate) extra: Extra,
+}
+
+impl Grant {
+    /// Replaces the identity in the `headers` of the request, and returns the changes of the response.
+    pub(crate) fn apply(self, headers: &mut HeaderMap) -> Extra {
+        for (name, lines) in self.identity {
+            headers.remove(&name);
+            lines.into_iter().for_each(|line| drop(headers.try_append(&name, line)));
+        }
+        self.extra
+    }
 }
 
 pub(crate) type Waiting = Pin<Box<dyn Future<Output = Passage> + Send>>;

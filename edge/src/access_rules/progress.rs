@@ -38,6 +38,8 @@ pub(crate) enum AccessCheck {
 pub(crate) struct Clearance {
     pub(super) credentials: Credentials,
     pub(crate) passed: AccessRules,
+    /// The rule whose auth service decides on a miss.
+    pub(crate) miss_auth: Option<u16>,
     /// The function runs for the client's URL only, so the rewrite applies to its subrequests.
     pub(super) is_rewrite_deferred: bool,
     pub(super) check: AccessCheck,

@@ -504,7 +504,9 @@ fn selectors(edge: &Edge, resource: &Resource<'_>, stored: &Stored) -> Vec<Match
     );
     let surrogate = stored.surrogate();
     let tags: Vec<_> = tags(&surrogate).collect();
-    let tags = tags.iter().map(|tag| Selector::Tag(tag));
+    let of_site = tags.iter().map(|tag| Selector::SiteTag { site: resource.site, tag });
+    let of_site = of_site.filter(|selector| edge.epochs.of(*selector).either() > 0);
+    let tags = tags.iter().map(|tag| Selector::Tag(tag)).chain(of_site);
     all.extend(tags.map(|selector| (selector, edge.epochs.of(selector))));
     let groups = groups(&stored.head().headers.to_map(), &CACHE_GROUPS);
     let Resource { site, host, .. } = *resource;
@@ -536,6 +538,7 @@ fn written(selector: Selector<'_>) -> serde_json::Value {
             json!({"prefix": format!("{}{path}", site.unwrap_or_default())})
         }
         Selector::Tag(tag) => json!({"tag": tag}),
+        Selector::SiteTag { site, tag } => json!({"tag": tag, "site": site}),
         // Only the origin can purge a group (RFC 9875 §3).
         Selector::Group(Group { name, .. }) => json!({"group": name}),
     }

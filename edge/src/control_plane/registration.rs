@@ -32,6 +32,7 @@ use tracing::{debug, error, info, warn};
 
 use crate::control_plane::heartbeat::{Heartbeats, is_catching_up, load};
 use crate::control_plane::limit_exchange::LimitExchange;
+use crate::control_plane::purge_relay::build_relay;
 use crate::control_plane::purge_stream::{Access, Stream};
 use crate::control_plane::replica_connection::{
     CallError, Identity, Replica, ReplicaConnection, bearer, lossy,
@@ -90,11 +91,14 @@ impl Registrar {
         token_file: &Path,
         beat: Duration,
     ) -> Result<Self, RunError> {
+        let (replicas, token) =
+            (Arc::from(replicas), Arc::new(TokenFile::new(Token::read(token_file)?)));
+        edge.purge_relay.get_or_init(|| build_relay(Arc::clone(&replicas), Arc::clone(&token)));
         Ok(Self {
             edge,
             registration,
-            replicas: replicas.into(),
-            token: Arc::new(TokenFile::new(Token::read(token_file)?)),
+            replicas,
+            token,
             beat,
             stream,
             seeder,

@@ -3,14 +3,17 @@
 use std::collections::HashMap;
 use std::sync::Arc;
 
+use http::HeaderName;
 use meridian_config::edge::{Edge as EdgeConfig, Profile, Site as SiteConfig};
 use meridian_config::violation::KeyPath;
+use meridian_control_wire::dialect::TAG_HEADERS;
 use tracing::warn;
 
 use crate::error::RunError;
 use crate::functions::shelf::Shelf;
 use crate::purge::control_lag::ControlLag;
 use crate::site::counters::SiteCounters;
+use crate::site::forward_auth::SiteAuth;
 use crate::site::function::SiteFunction;
 use crate::site::languages::SiteLanguages;
 use crate::site::resilience::Resilience;
@@ -117,6 +120,8 @@ impl Builder<'_> {
         if same.is_none_or(|known| *known.config != *site) {
             log_warnings(site);
         }
+        let names = site.tag_headers.iter().filter_map(|name| name.parse::<HeaderName>().ok());
+        let access_rules = site::build_access_rules(site, same.map(|known| &**known));
         Ok(Site {
             name: site.name.to_string(),
             config: Box::new(site.clone()),
@@ -129,12 +134,14 @@ impl Builder<'_> {
             interim: site.interim_responses.unwrap_or(site.profile == Profile::Rfc),
             upgrade: site.upgrade.iter().map(ToString::to_string).collect(),
             expose_surrogate_headers: site.expose_surrogate_headers,
+            tag_headers: names.filter(|name| !TAG_HEADERS.contains(&name.as_str())).collect(),
             query: site.query.clone(),
             languages: SiteLanguages::new(&site.languages),
             ranges: RangeRules::of(site, config.cache.max_body.get()),
             compression: Plan::of(site),
             rules: SiteRules::new(&site.rule, &site.ordered_origins(), spelled),
-            access_rules: site::build_access_rules(site, same.map(|known| &**known)),
+            gated_rules: site::list_gated_rules(site, &access_rules),
+            access_rules,
             security_headers: site::build_security_headers(site),
             function: site.function.as_ref().map(|function| {
                 let (name, region) = (site.name.as_str(), &config.region);
@@ -144,6 +151,7 @@ impl Builder<'_> {
             shows_cache_status: site.cache_status,
             shows_key: site.cache_status_key,
             shielded: site.shielded,
+            auth: SiteAuth::new(site, &origins),
             routes: build_routes(site, &origins),
             origins,
             resilience: Resilience::of(site),

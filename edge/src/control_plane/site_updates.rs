@@ -465,6 +465,8 @@ fn rules_of_keys<'s>(sites: impl IntoIterator<Item = &'s SiteConfig>) -> BTreeMa
         let text = serde_json::to_vec(&(&site.query, site.preserves_host(), host, rules));
         let mut text = text.unwrap_or_default();
         text.extend(site.harmless_cookies.join(" ").bytes());
+        text.extend(site.tag_headers.iter().flat_map(|name| format!("\n{name}").into_bytes()));
+        text.extend(site.store_with_cookies.filter(|stores| !stores).map(|_| 0));
         entries.insert(name.to_string(), xxh3_64(&text));
         let hosts = site.hosts.iter().map(|host| host.as_str()).chain(site.default.then_some("*"));
         entries.extend(hosts.map(|host| (format!("{name}{HOST}{host}"), 0)));
@@ -521,6 +523,7 @@ fn in_keys(rules: &[SiteRule]) -> impl Iterator<Item = &SiteRule> {
             [&rule.key_headers, &rule.key_cookies, &rule.request_set, &rule.request_remove];
         rule.affects_key()
             || rule.cookies.is_some()
+            || rule.forward_auth.as_ref().is_some_and(|auth| !auth.copy_headers.is_empty())
             || rule.query.is_some()
             || rule.origin.is_some()
             || lists.iter().any(|list| !list.is_empty())

@@ -42,6 +42,8 @@ pub(crate) struct Peer<'c> {
     pub(crate) matched: &'c Matched,
     /// Those whose limits count it. Some do so only when it goes upstream.
     pub(crate) limited_by: &'c Matched,
+    /// The rule whose auth service decides whether it may go upstream.
+    pub(crate) miss_auth: Option<u16>,
     /// Known only if the rules of the site use it.
     pub(crate) visitor: &'c Visitor,
     /// Set if the client is another edge of this CDN.
@@ -68,6 +70,7 @@ impl<'c> Peer<'c> {
             connection,
             matched,
             limited_by: &Matched::NONE,
+            miss_auth: None,
             visitor: &Visitor::UNKNOWN,
             child: None,
             is_plain,
@@ -89,6 +92,7 @@ impl<'c> Peer<'c> {
             connection,
             matched: *matched,
             limited_by: *self.limited_by,
+            miss_auth: self.miss_auth,
             visitor: *self.visitor,
             child,
             is_plain,
@@ -165,6 +169,7 @@ pub(crate) struct KeptPeer {
     connection: Arc<Connection>,
     matched: Matched,
     limited_by: Matched,
+    miss_auth: Option<u16>,
     visitor: Visitor,
     child: Option<Arc<Child>>,
     is_plain: bool,
@@ -194,6 +199,7 @@ impl KeptPeer {
             connection,
             matched,
             limited_by,
+            miss_auth: self.miss_auth,
             visitor,
             child,
             is_plain,
@@ -298,7 +304,7 @@ impl ClientRequest {
     pub(crate) fn forward_interim(&self, status: StatusCode, headers: &HeaderMap) {
         let Some(interims) = &self.interims else { return };
         let is_ours = |name: &HeaderName| {
-            ["meridian-", "surrogate-", "cache-tag"]
+            ["meridian-", "surrogate-", "cache-tag", "xkey", "x-cache-tags"]
                 .iter()
                 .any(|start| name.as_str().starts_with(start))
         };

@@ -29,7 +29,9 @@ impl HeaderKinds {
             "range" => Self::RANGE,
             "via" | "age" => Self::PROXIED,
             "access-control-allow-origin" => Self::CORS,
-            "surrogate-key" | "cache-tag" | "surrogate-control" => Self::SURROGATE,
+            "surrogate-key" | "cache-tag" | "xkey" | "x-cache-tags" | "surrogate-control" => {
+                Self::SURROGATE
+            }
             "date" => Self::DATE,
             _ if is_hop_by_hop(name) => Self::HOP_BY_HOP,
             _ => Self(0),

@@ -11,15 +11,21 @@ use meridian_edge_rules::authority::is_authority;
 pub(crate) fn host<'a>(target: &'a Uri, headers: &'a HeaderMap) -> Option<&'a str> {
     match target.authority() {
         Some(authority) => Some(authority.host()),
-        None => without_port(headers.get(header::HOST)?.to_str().ok()?),
+        None => without_port(read_header(headers)?),
     }
+}
+
+/// Most clients send `Host` first, where it is found without hashing.
+fn read_header(headers: &HeaderMap) -> Option<&str> {
+    let first = headers.iter().next().filter(|(name, _)| **name == header::HOST);
+    first.map(|(_, value)| value).or_else(|| headers.get(header::HOST))?.to_str().ok()
 }
 
 /// The host with its port, as the client wrote it.
 pub(crate) fn authority<'a>(target: &'a Uri, headers: &'a HeaderMap) -> Option<&'a str> {
     match target.authority() {
         Some(authority) => Some(authority.as_str()),
-        None => headers.get(header::HOST)?.to_str().ok(),
+        None => read_header(headers),
     }
 }
 

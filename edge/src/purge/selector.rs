@@ -25,6 +25,13 @@ pub enum Selector<'a> {
     },
     /// Every response with the tag.
     Tag(&'a str),
+    /// Every response of one site with the tag.
+    SiteTag {
+        /// The name of the site.
+        site: &'a str,
+        /// The tag.
+        tag: &'a str,
+    },
     /// Every response of a group. A group belongs to one origin (RFC 9875 §2.1).
     Group(Group<'a>),
 }

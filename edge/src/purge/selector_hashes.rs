@@ -54,6 +54,11 @@ impl SelectorHashes {
         self.of(TAG, tag)
     }
 
+    /// From the hash of the tag, which is all that a stored response keeps.
+    pub(crate) fn site_tag(site: &str, tag: u64) -> u64 {
+        then(tag, site)
+    }
+
     pub(crate) fn group(&self, group: &Group<'_>) -> u64 {
         then(then(self.of(GROUP, group.site), group.host), group.name)
     }

@@ -145,6 +145,7 @@ impl SelectorTable {
         }
         for tag in tags {
             newest.raise(self.find(*tag));
+            newest.raise(self.find(SelectorHashes::site_tag(resource.site, *tag)));
         }
         newest
     }
@@ -193,6 +194,10 @@ impl SelectorTable {
                 (hash, Entry { newest, home, length })
             }
             Selector::Tag(tag) => (hashes.tag(tag), Entry { newest, home: None, length: None }),
+            Selector::SiteTag { site, tag } => {
+                let hash = SelectorHashes::site_tag(site, hashes.tag(tag));
+                (hash, Entry { newest, home: Some(site_of(site)), length: None })
+            }
             Selector::Group(group) => {
                 let home = Some(site_of(group.site));
                 (hashes.group(&group), Entry { newest, home, length: None })

@@ -1,7 +1,7 @@
 //! The tags of a response, by which purges name it, and its groups, by which answers of its origin
 //! invalidate it.
 //!
-//! A value of `Surrogate-Key` or `Cache-Tag` is UTF-8 text, or ISO-8859-1 if its bytes are not
+//! A value of a tag header is UTF-8 text, or ISO-8859-1 if its bytes are not
 //! UTF-8 (RFC 9110 §5.5 leaves it open). [`canonical`] decides which text is a valid tag.
 
 use std::borrow::Cow;
@@ -14,8 +14,9 @@ use meridian_edge_rules::groups::{CACHE_GROUPS, groups};
 use crate::purge::epochs::{Epochs, Tags};
 use crate::purge::selector::Resource;
 
-const SURROGATE_KEY: HeaderName = HeaderName::from_static("surrogate-key");
 const CACHE_TAG: HeaderName = HeaderName::from_static("cache-tag");
+/// Earlier releases left these among the headers for clients, where responses on disk still have them.
+const ONCE_PASSED_ON: [&str; 2] = ["xkey", "x-cache-tags"];
 
 /// Limit of tag fields in a combined response: half of the fields that another edge accepts.
 const MAX_HEADERS: usize = 128;
@@ -30,7 +31,11 @@ pub(crate) fn labels(
     fields: &HeaderMap,
 ) -> Tags {
     let groups = groups(fields, &CACHE_GROUPS);
-    epochs.labels(tags(surrogate), resource, groups.iter().map(String::as_str))
+    let passed_on = fields.iter().filter(|(name, _)| {
+        ONCE_PASSED_ON.contains(&name.as_str()) && !surrogate.contains_key(*name)
+    });
+    let all = tags(surrogate).chain(passed_on.flat_map(|(name, line)| split_line(name, line)));
+    epochs.labels(all, resource, groups.iter().map(String::as_str))
 }
 
 /// Its tags.
@@ -49,16 +54,30 @@ pub(crate) fn refused(surrogate: &HeaderMap) -> impl Iterator<Item = (Cow<'_, st
     })
 }
 
-/// `Surrogate-Key` is separated by white space, `Cache-Tag` by commas.
 fn values(surrogate: &HeaderMap) -> impl Iterator<Item = Cow<'_, str>> {
-    let of = |name: HeaderName, separators: &'static [u8]| {
-        let lines = surrogate.get_all(name).iter();
-        lines.flat_map(|line| line.as_bytes().split(|byte| separators.contains(byte)))
-    };
-    of(SURROGATE_KEY, b" \t").chain(of(CACHE_TAG, b",")).map(|value| text(value.trim_ascii()))
+    list_tag_lines(surrogate).flat_map(|(name, line)| split_line(name, line))
 }
 
-fn text(value: &[u8]) -> Cow<'_, str> {
+fn list_tag_lines(surrogate: &HeaderMap) -> impl Iterator<Item = (&HeaderName, &HeaderValue)> {
+    surrogate.iter().filter(|(name, _)| *name != "surrogate-control")
+}
+
+/// `Surrogate-Key` is separated by white space, `Cache-Tag` by commas, and other headers by both.
+fn split_line<'h>(
+    name: &HeaderName,
+    line: &'h HeaderValue,
+) -> impl Iterator<Item = Cow<'h, str>> + use<'h> {
+    let separators: &[u8] = match name {
+        name if name == "surrogate-key" => b" \t",
+        name if name == CACHE_TAG => b",",
+        _ => b" \t,",
+    };
+    line.as_bytes()
+        .split(move |byte| separators.contains(byte))
+        .map(|value| decode_text(value.trim_ascii()))
+}
+
+pub(crate) fn decode_text(value: &[u8]) -> Cow<'_, str> {
     match from_utf8(value) {
         Ok(text) => Cow::Borrowed(text),
         Err(_) => Cow::Owned(value.iter().copied().map(char::from).collect()),
@@ -70,11 +89,9 @@ fn text(value: &[u8]) -> Cow<'_, str> {
 /// `None` if the combined tags are too many to send to another edge.
 pub(crate) fn combined(new: &HeaderMap, old: &HeaderMap) -> Option<HeaderMap> {
     let mut both = new.clone();
-    for name in [SURROGATE_KEY, CACHE_TAG] {
-        for line in old.get_all(&name) {
-            if !new.get_all(&name).iter().any(|known| known == line) {
-                both.append(name.clone(), line.clone());
-            }
+    for (name, line) in list_tag_lines(old) {
+        if !new.get_all(name).iter().any(|known| known == line) {
+            both.append(name.clone(), line.clone());
         }
     }
     let bytes: usize = both.values().map(HeaderValue::len).sum();
@@ -95,14 +112,16 @@ mod tests {
     }
 
     #[test]
-    fn reads_both_tag_fields() {
+    fn each_tag_header_has_its_separators() {
         let fields = fields(&[
             ("surrogate-key", b"a  b"),
             ("surrogate-key", b"c,d\te"),
             ("cache-tag", b"f, g h,,"),
-            ("x-tag", b"i"),
+            ("xkey", b"i j,k"),
+            ("surrogate-control", b"max-age=60"),
         ]);
-        assert_eq!(tags(&fields).collect::<Vec<_>>(), ["a", "b", "c,d", "e", "f", "g h"]);
+        let want = ["a", "b", "c,d", "e", "f", "g h", "i", "j", "k"];
+        assert_eq!(tags(&fields).collect::<Vec<_>>(), want);
         assert_eq!(refused(&fields).count(), 0);
     }
 
@@ -113,7 +132,7 @@ mod tests {
             ("cache-tag", b"\xe9t\xe9 \xe0 Paris,new"),
             ("surrogate-key", "日本 Ünicode".as_bytes()),
         ]);
-        let want = ["日本", "Ünicode", "sale", "été", "été à Paris", "new"];
+        let want = ["sale", "été", "été à Paris", "new", "日本", "Ünicode"];
         assert_eq!(tags(&fields).collect::<Vec<_>>(), want);
     }
 

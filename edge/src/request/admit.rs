@@ -137,6 +137,9 @@ fn at_site<R: Answered>(
     of_site: &[FieldChange],
     answer: impl FnOnce(Admitted<'_>) -> R,
 ) -> R {
+    if peer.child.is_none() {
+        site.auth.remove_identity(request.headers_mut());
+    }
     if !peer.is_plain {
         let is_country = |name: &HeaderName| core.edge.settings().countries.is_header(name);
         remove_connection_options(request.headers_mut(), is_country);
@@ -149,8 +152,8 @@ fn at_site<R: Answered>(
     let matched =
         evaluate::matched(site, request.method(), request.uri(), request.headers(), visitor);
     let peer = Peer { matched: &matched, limited_by: &Matched::NONE, visitor, ..peer };
-    let is_checked = site.access_rules.is_empty() || peer.child.is_some();
-    if is_checked || purge_method::is_order(&core.edge, request) {
+    let is_checked = peer.child.is_some() || access_rules::is_unaffected(site, &matched, request);
+    if is_checked || purge_method::is_order(&core.edge, site, request) {
         let extra = ExtraFields { of_site, ..ExtraFields::default() };
         return behind_gate(core, site, request, peer, extra, None, answer).with(extra);
     }
@@ -183,7 +186,8 @@ fn at_gate<R: Answered>(
             let is_plain = peer.is_plain && !extra.replaces();
             let Progress { matched, clearance, seen_as, .. } = &progress;
             let (limited_by, seen_as) = (&clearance.passed.limits, seen_as.as_ref());
-            let peer = Peer { is_plain, matched, limited_by, seen_as, ..peer };
+            let miss_auth = clearance.miss_auth;
+            let peer = Peer { is_plain, matched, limited_by, miss_auth, seen_as, ..peer };
             let links = LinkMap::of(site, request, peer, &progress);
             behind_gate(core, site, request, peer, extra, Some(clearance), answer)
                 .map_links(site, links)
@@ -217,6 +221,10 @@ fn waited(
             match waiting.await {
                 Passage::Later(longer) => waiting = longer,
                 Passage::Answer(response) => break Some(response),
+                Passage::Granted(grant) => {
+                    progress.complete_step(grant.apply(request.headers_mut()));
+                    break None;
+                }
                 Passage::Open(extra) => {
                     progress.complete_step(extra);
                     break None;
@@ -248,7 +256,7 @@ fn behind_gate<R: Answered>(
     clearance: Option<&Clearance>,
     answer: impl FnOnce(Admitted<'_>) -> R,
 ) -> R {
-    if purge_method::is_order(&core.edge, request) {
+    if !peer.is_plain && purge_method::is_order(&core.edge, site, request) {
         return serve::pass(core, site, mem::take(request), Fwd::Method, peer).into();
     }
     if site.function.is_some() {
@@ -327,7 +335,9 @@ fn at_cache<R: Answered>(
 
 /// Applies the rules to the headers of `request`.
 fn withhold_headers(site: &Site, request: &mut Request<ClientBody>, peer: Peer<'_>) -> Withheld {
-    if !site.rules.uses_visitor() {
+    if peer.matched.is_empty() {
+        return Withheld::default();
+    } else if !site.rules.uses_visitor() {
         return site.rules.withhold_headers(*peer.matched, request.headers_mut(), None);
     }
     let Values { scheme, host, .. } = peer.values(request.uri(), request.headers());
@@ -349,6 +359,7 @@ fn handle_subrequest(
         if let Some(refusal) = https::refusal(&core.edge, site, &request, peer) {
             return Box::pin(Answer::ready(core.counted(site, Outcome::Refused, refusal)));
         }
+        site.auth.remove_identity(request.headers_mut());
         site.languages.negotiate(request.headers_mut());
     }
     let matched =

@@ -95,7 +95,7 @@ fn check_connection(
     if site.https == ClearText::Allow || peer.scheme(fields) == "https" {
         return None;
     }
-    if purge_method::is_order(edge, request) {
+    if purge_method::is_order(edge, site, request) {
         return None; // operators purge a URL of either scheme
     }
     if site.https == ClearText::Redirect

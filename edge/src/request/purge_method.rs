@@ -1,73 +1,113 @@
-//! `PURGE`: an operator purges the URL of the request, as with Varnish and nginx.
+//! `PURGE`, `BAN` and their relatives: purges that operators and plugins send to the site's own address.
 //!
-//! Without a token of this edge it is a method like any other, which the origin answers. As at the admin listener,
-//! `identity.strict` refuses tokens in clear text.
+//! A sender needs a token of this edge, or an address in `purge_allow` of the site. Without that key, requests of
+//! other senders go to the origin like any unknown method. `identity.strict` refuses tokens in clear text.
+
+use std::sync::Arc;
 
 use http::{HeaderValue, Request, Response, StatusCode, header};
 use meridian_config::shared::Scope;
 use meridian_control_node::client_body::ClientBody;
 use meridian_control_node::tokens::Denied;
-use meridian_control_wire::purge::PurgeOrder;
-use meridian_control_wire::selector::Selector;
+use meridian_control_wire::dialect::{METHODS, PluginRequest, Translation};
 use serde_json::json;
 
+use crate::access_rules::passage::client;
 use crate::downstream::body::Body;
 use crate::downstream::client_request::Peer;
 use crate::http::host;
+use crate::purge::tags::decode_text;
 use crate::respond::problem;
-use crate::state::Edge;
+use crate::site::Site;
+use crate::site::outcome::Outcome;
+use crate::state::purge_relay::RelayError;
+use crate::state::{Core, Edge};
 
 /// Why a strict edge refuses a token.
 const IN_CLEAR_TEXT: &str =
     "tokens from other machines are refused over plain HTTP (identity.strict = true): use https";
 
-/// Whether the request is a purge by an operator of this edge.
-pub(crate) fn is_order(edge: &Edge, request: &Request<ClientBody>) -> bool {
-    let is_known = || {
+/// A status, an error code and its details.
+type Refusal = (StatusCode, &'static str, String);
+
+/// Whether the edge answers the request as a purge, instead of applying the rules of the site.
+pub(crate) fn is_order(edge: &Edge, site: &Site, request: &Request<ClientBody>) -> bool {
+    let has_token = || {
         let settings = edge.settings();
         let by = settings.tokens.authorize(request.headers(), Scope::Purge);
         !matches!(by, Err(Denied::NoToken | Denied::UnknownToken))
     };
-    request.method().as_str() == "PURGE" && is_known()
+    METHODS.contains(&request.method().as_str())
+        && (!site.config.purge_allow.is_empty() || has_token())
 }
 
-/// `None`: the request is for the origin.
+/// Answers a purge. `None`: the request is for the origin.
 pub(crate) fn answer(
-    edge: &Edge,
+    core: &Arc<Core>,
+    site: &Arc<Site>,
     request: &Request<ClientBody>,
     peer: Peer<'_>,
-) -> Option<Response<Body>> {
-    let method = request.method();
-    if method.as_str() != "PURGE" {
+) -> Option<impl Future<Output = Response<Body>> + Send + use<>> {
+    if !is_order(&core.edge, site, request) {
+        if METHODS.contains(&request.method().as_str()) {
+            let detail =
+                "a purge request went to the origin, and purged no other edge: allow its sender";
+            core.edge.log_limit("site.purge_allow", Some(site), detail);
+        }
         return None;
     }
-    let refused = |status, code, rule: &str| Some(problem(method, status, code, rule));
-    let settings = edge.settings();
-    let by = match settings.tokens.authorize(request.headers(), Scope::Purge) {
-        Err(Denied::NoToken | Denied::UnknownToken) => return None,
-        _ if !takes_tokens(edge, peer) => {
-            return refused(StatusCode::FORBIDDEN, "forbidden", IN_CLEAR_TEXT);
+    let read = authorize(core, site, request, peer).and_then(|token| {
+        let purge = translate(&core.edge, site, request);
+        Ok((purge.map_err(|rule| (StatusCode::BAD_REQUEST, "bad_request", rule))?, token))
+    });
+    let (core, site, method) = (Arc::clone(core), Arc::clone(site), request.method().clone());
+    Some(async move {
+        let applied = match read {
+            Ok((purge, token)) => apply(&core.edge, &site, purge, token).await,
+            Err(refusal) => Err(refusal),
+        };
+        match applied {
+            Ok(response) => core.counted(&site, Outcome::Purged, response),
+            Err((status, code, detail)) => {
+                // Plugins seldom show the response.
+                core.edge.log_limit(
+                    "site.purge_allow",
+                    Some(&site),
+                    &format!("purge refused: {detail}"),
+                );
+                core.counted(&site, Outcome::Refused, problem(&method, status, code, &detail))
+            }
         }
-        Ok(by) => by,
-        Err(denied @ Denied::MissingScope { .. }) => {
-            return refused(StatusCode::FORBIDDEN, "forbidden", &denied.to_string());
-        }
-    };
-    let selector = match Selector::url(url(request)) {
-        Ok(selector) => selector,
-        Err(rule) => return refused(StatusCode::BAD_REQUEST, "bad_request", &rule),
-    };
-    match edge.purge_alone(&PurgeOrder { selectors: vec![selector], soft: false }) {
-        Ok(receipt) => {
-            tracing::info!(by, epoch = receipt.epoch, "URL purged at this edge only");
-            let mut response = Response::new(Body::whole(json!(receipt).to_string().into()));
-            let fields = response.headers_mut();
-            let json = HeaderValue::from_static("application/json");
-            fields.insert(header::CONTENT_TYPE, json);
-            fields.insert(header::CACHE_CONTROL, HeaderValue::from_static("no-store"));
-            Some(response)
-        }
-        Err(rule) => refused(StatusCode::CONFLICT, "has_control_plane", rule),
+    })
+}
+
+/// Returns the sender's token, unless it is allowed by its address.
+fn authorize(
+    core: &Core,
+    site: &Site,
+    request: &Request<ClientBody>,
+    peer: Peer<'_>,
+) -> Result<Option<HeaderValue>, Refusal> {
+    let (headers, settings) = (request.headers(), core.edge.settings());
+    let forbid = |detail: String| Err((StatusCode::FORBIDDEN, "forbidden", detail));
+    match settings.tokens.authorize(headers, Scope::Purge) {
+        Err(Denied::NoToken | Denied::UnknownToken) => {}
+        _ if !takes_tokens(&core.edge, peer) => return forbid(IN_CLEAR_TEXT.to_owned()),
+        Ok(_) => return Ok(headers.get(header::AUTHORIZATION).cloned()),
+        Err(denied @ Denied::MissingScope { .. }) => return forbid(denied.to_string()),
+    }
+    let address = client(core, headers, peer);
+    // The address of an unknown proxy, such as one on the same machine, says nothing about the sender.
+    let is_proxied = !peer.trusted
+        && ["x-forwarded-for", "forwarded"].iter().any(|name| headers.contains_key(*name));
+    if is_proxied {
+        forbid(format!("{address} is a proxy that is not in accept.trusted_proxies"))
+    } else if peer.inner.is_some() {
+        forbid("a function needs a token to purge".to_owned())
+    } else if site.config.purge_allow.contains(address) {
+        Ok(None)
+    } else {
+        forbid(format!("{address} is not in purge_allow of the site"))
     }
 }
 
@@ -77,11 +117,64 @@ fn takes_tokens(edge: &Edge, peer: Peer<'_>) -> bool {
     is_https || edge.certificate.takes_tokens(peer.connection.node(), peer.address.ip())
 }
 
-/// The URL that a GET with the same target and host would have.
-fn url(request: &Request<ClientBody>) -> String {
-    let target = request.uri().path_and_query().map_or("/", |target| target.as_str());
-    match host::authority(request.uri(), request.headers()) {
-        Some(host) if !host.is_empty() => format!("http://{host}{target}"),
-        Some(_) | None => target.to_owned(),
+fn translate(
+    edge: &Edge,
+    site: &Site,
+    request: &Request<ClientBody>,
+) -> Result<Translation, String> {
+    let header = &|name: &str| {
+        let lines = request.headers().get_all(name).iter();
+        lines.map(|line| decode_text(line.as_bytes()).into_owned()).collect()
+    };
+    let host = host::authority(request.uri(), request.headers()).filter(|host| !host.is_empty());
+    let plugin = PluginRequest {
+        method: request.method().as_str(),
+        host: host.unwrap_or("127.0.0.1"), // an address means every host of the default site
+        target: request.uri().path_and_query().map_or("/", |target| target.as_str()),
+        header,
+        site: &site.name,
+        tag_headers: &site.tag_headers.iter().map(|name| name.as_str()).collect::<Vec<_>>(),
+    };
+    let sites = edge.sites.load();
+    let is_foreign = |name: &String| {
+        sites.route(|| host::without_port(name)).is_some_and(|other| other.name != site.name)
+    };
+    match plugin.list_named_hosts().into_iter().find(is_foreign) {
+        Some(name) => Err(format!("X-Host has {name}, which is another site than that of Host")),
+        None => plugin.translate(),
     }
+}
+
+async fn apply(
+    edge: &Edge,
+    site: &Site,
+    Translation { order, widened }: Translation,
+    token: Option<HeaderValue>,
+) -> Result<Response<Body>, Refusal> {
+    let unavailable = |detail| (StatusCode::SERVICE_UNAVAILABLE, "purge_failed", detail);
+    let receipt = if let Some(relay) = edge.purge_relay.get() {
+        relay(&order, token).await.map_err(|error| match error {
+            RelayError::Denied(detail) => (StatusCode::FORBIDDEN, "forbidden", detail),
+            RelayError::Unavailable(detail) => unavailable(detail),
+        })?
+    } else {
+        let receipt = edge.purge_alone(&order).map_err(|rule| unavailable(rule.to_owned()))?;
+        edge.journal.keep_own().await;
+        json!(receipt)
+    };
+    tracing::info!(
+        site = site.name,
+        selectors = order.selectors.len(),
+        widened,
+        "purge request accepted"
+    );
+    let mut body = json!({"selectors": order.selectors, "soft": order.soft, "site": site.name, "widened": widened});
+    body.as_object_mut()
+        .into_iter()
+        .for_each(|body| body.extend(receipt.as_object().cloned().unwrap_or_default()));
+    let mut response = Response::new(Body::whole(body.to_string().into()));
+    let headers = response.headers_mut();
+    headers.insert(header::CONTENT_TYPE, HeaderValue::from_static("application/json"));
+    headers.insert(header::CACHE_CONTROL, HeaderValue::from_static("no-store"));
+    Ok(response)
 }

@@ -18,8 +18,8 @@ use meridian_edge_rules::exchange::RequestView;
 use meridian_edge_rules::time::Now;
 
 use crate::access_rules::error_pages::ErrorPages;
-use crate::access_rules::limits;
 use crate::access_rules::link_map::LinkMap;
+use crate::access_rules::{forward_auth, limits};
 use crate::downstream::body::Body;
 use crate::downstream::client_request::{ClientRequest, Peer};
 use crate::fetch::priority::is_covered;
@@ -306,6 +306,28 @@ fn decided(core: &Arc<Core>, admitted: Admitted<'_>) -> Answer {
     }
 }
 
+/// Lets the auth service of [`Peer::miss_auth`] decide before a request leads or joins a fetch, so that a refusal is
+/// never shared.
+pub(super) fn authorize_miss(
+    core: &Arc<Core>,
+    site: &Arc<Site>,
+    request: Request<ClientBody>,
+    peer: Peer<'_>,
+    forward: impl FnOnce(&Arc<Core>, &Arc<Site>, Request<ClientBody>, Peer<'_>) -> Answer
+    + Send
+    + 'static,
+) -> Answer {
+    let verdict = forward_auth::check_miss(core, site, &request, peer);
+    let (core, site, peer) =
+        (Arc::clone(core), Arc::clone(site), Peer { miss_auth: None, ..peer }.kept());
+    Answer::later(async move {
+        match verdict.await {
+            Ok(grant) => forward(&core, &site, request, peer.peer()).within(grant.extra).await,
+            Err(refusal) => *refusal,
+        }
+    })
+}
+
 /// Lets a request leave for upstream, with what the limits add that count only such requests.
 ///
 /// # Errors
@@ -362,18 +384,13 @@ pub(crate) fn pass(
     peer: Peer<'_>,
 ) -> Answer {
     if peer.child.is_none()
-        && let Some(purged) = purge_method::answer(&core.edge, &request, peer)
+        && let Some(purging) = purge_method::answer(core, site, &request, peer)
     {
-        let is_done = purged.status().is_success();
-        let outcome = if is_done { Outcome::Purged } else { Outcome::Refused };
-        let purged = core.counted(site, outcome, purged);
-        if !is_done || !core.edge.journal.is_kept() {
-            return Answer::ready(purged);
-        }
-        let core = Arc::clone(core);
-        return Answer::later(async move {
-            core.edge.journal.keep_own().await;
-            purged
+        return Answer::later(purging);
+    }
+    if peer.miss_auth.is_some() {
+        return authorize_miss(core, site, request, peer, move |core, site, request, peer| {
+            pass(core, site, request, why, peer)
         });
     }
     let extra = match leave(core, site, &request, peer) {
@@ -401,6 +418,11 @@ fn pass_or_stale(
     forward: Forward<Stored>,
     peer: Peer<'_>,
 ) -> Answer {
+    if peer.miss_auth.is_some() {
+        return authorize_miss(core, site, request, peer, move |core, site, request, peer| {
+            pass_or_stale(core, site, key, request, forward, peer)
+        });
+    }
     let extra = match leave(core, site, &request, peer) {
         Ok(extra) => extra,
         Err(refused) => return *refused,
@@ -419,6 +441,11 @@ fn share(
     forward: Forward<Stored>,
     peer: Peer<'_>,
 ) -> Answer {
+    if peer.miss_auth.is_some() {
+        return authorize_miss(core, site, request, peer, move |core, site, request, peer| {
+            share(core, site, key, request, forward, peer)
+        });
+    }
     let extra = match leave(core, site, &request, peer) {
         Ok(extra) => extra,
         Err(refused) => return *refused,

@@ -14,7 +14,7 @@ use crate::http::extra_fields::{Change, Extra};
 use crate::http::request_body::RequestBody;
 use crate::http::withheld::Withheld;
 use crate::request::forward::forward_to;
-use crate::request::serve::{Answer, leave};
+use crate::request::serve::{Answer, authorize_miss, leave};
 use crate::respond;
 use crate::site::Site;
 use crate::site::outcome::Outcome;
@@ -67,6 +67,11 @@ pub(crate) fn upgrade(
     protocol: String,
     peer: Peer<'_>,
 ) -> Answer {
+    if peer.miss_auth.is_some() {
+        return authorize_miss(core, site, request, peer, move |core, site, request, peer| {
+            upgrade(core, site, request, protocol, peer)
+        });
+    }
     let extra = match leave(core, site, &request, peer) {
         Ok(extra) => extra,
         Err(refused) => return *refused,

@@ -1,4 +1,5 @@
-//! Which access rules apply to a URL: `networks`, `limits`, `signed`, `passwords`, and `respond` with an error.
+//! Which access rules apply to a URL: `networks`, `limits`, `signed`, `passwords`, `forward_auth`, and
+//! `respond` with an error.
 
 use http::{HeaderMap, Method, Uri};
 use meridian_edge_access::layers::Layers;
@@ -16,6 +17,8 @@ pub(crate) struct AccessRules {
     pub(crate) limits: Matched,
     pub(crate) signed: Matched,
     pub(crate) passwords: Matched,
+    pub(crate) auth: Matched,
+    pub(crate) miss_auth: Matched,
     pub(crate) blocks: Matched,
 }
 
@@ -67,6 +70,8 @@ impl AccessRules {
             limits: select_limits(access_rules, guards),
             signed: select_last(access_rules, guards, |layers| layers.signed.as_ref()),
             passwords: select_last(access_rules, guards, |layers| layers.passwords.as_ref()),
+            auth: select_last(access_rules, guards, |layers| layers.auth.as_ref()),
+            miss_auth: select_last(access_rules, guards, |layers| layers.miss_auth.as_ref()),
             blocks: select_last(access_rules, guards, |layers| layers.block.as_ref()),
         }
     }
@@ -78,6 +83,8 @@ impl AccessRules {
             limits: self.limits.without(other.limits),
             signed: self.signed.without(other.signed),
             passwords: self.passwords.without(other.passwords),
+            auth: self.auth.without(other.auth),
+            miss_auth: self.miss_auth.without(other.miss_auth),
             blocks: self.blocks.without(other.blocks),
         }
     }
@@ -89,6 +96,8 @@ impl AccessRules {
             limits: self.limits.and(other.limits),
             signed: self.signed.and(other.signed),
             passwords: self.passwords.and(other.passwords),
+            auth: self.auth.and(other.auth),
+            miss_auth: self.miss_auth.and(other.miss_auth),
             blocks: self.blocks.and(other.blocks),
         }
     }

@@ -117,6 +117,7 @@ pub(crate) fn write_key_at(
         if !matched.is_empty() {
             site.rules.write_key(into, matched, fields);
         }
+        site.auth.write_key(into, fields);
     });
 }
 
@@ -208,7 +209,7 @@ pub(crate) fn stored_head(
     if keeps_codings(request.headers) && !is_told_apart(request.headers, response.headers) {
         return Err(NotStorable::Coding);
     }
-    let head = if matched.is_empty() {
+    let mut head = if matched.is_empty() {
         StoredHead::of(request, response, &site.policy, times)?
     } else {
         let fields = response.headers;
@@ -220,8 +221,13 @@ pub(crate) fn stored_head(
         head
     };
     // Applications send personal pages, and personal error pages, without any caching header.
-    if is_shared_by_default(&head) && has_personal_cookie(site, matched, request.headers) {
+    let may_be_personal =
+        site.config.store_with_cookies == Some(false) || is_shared_by_default(&head);
+    if may_be_personal && has_personal_cookie(site, matched, request.headers) {
         return Err(NotStorable::Cookie);
+    }
+    if site.auth.has_identity(request.headers) {
+        head.memory_only = true;
     }
     Ok(head)
 }

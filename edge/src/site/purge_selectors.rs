@@ -65,6 +65,7 @@ enum Named {
     Url(String),
     Prefix(Option<String>, String),
     Tag(String),
+    SiteTag(String, String),
 }
 
 impl Named {
@@ -75,6 +76,7 @@ impl Named {
             Self::Url(key) => Selector::Url(key::resource(key)),
             Self::Prefix(site, path) => Selector::Prefix { site: site.as_deref(), path },
             Self::Tag(tag) => Selector::Tag(tag),
+            Self::SiteTag(site, tag) => Selector::SiteTag { site, tag },
         }
     }
 }
@@ -96,7 +98,8 @@ impl Purges {
             self.counters.repeated.fetch_add(1, Ordering::Relaxed);
             return;
         }
-        let epoch = self.purge(sites, &operation.selectors, operation.soft);
+        let Operation { selectors, soft, site, .. } = operation;
+        let epoch = self.purge_within(sites, site.as_deref(), selectors, *soft);
         self.counters.applied.fetch_add(1, Ordering::Relaxed);
         let id: Arc<str> = operation.id.as_str().into();
         known.ids.insert(Arc::clone(&id));
@@ -111,12 +114,29 @@ impl Purges {
     /// Applies a purge that only this edge receives, and returns its number.
     pub(crate) fn apply_alone(&self, sites: &Sites, order: &PurgeOrder) -> u64 {
         self.counters.applied.fetch_add(1, Ordering::Relaxed);
-        self.purge(sites, &order.selectors, order.soft)
+        self.purge_within(sites, order.site.as_deref(), &order.selectors, order.soft)
     }
 
     /// Applies the selectors of a snapshot, and returns the purge number.
     pub(crate) fn purge(&self, sites: &Sites, selectors: &[WireSelector], soft: bool) -> u64 {
-        let named = selectors.iter().filter_map(|selector| self.read(sites, selector));
+        self.purge_within(sites, None, selectors, soft)
+    }
+
+    /// Limits tags to `site`. An unknown name may be mistyped, so it limits nothing.
+    fn purge_within(
+        &self,
+        sites: &Sites,
+        site: Option<&str>,
+        selectors: &[WireSelector],
+        soft: bool,
+    ) -> u64 {
+        let site = site.filter(|name| sites.named(name).is_some());
+        let named = selectors.iter().filter_map(|selector| match (selector, site) {
+            (WireSelector::Tag(tag), Some(site)) => {
+                Some(Named::SiteTag(site.to_owned(), tag.clone()))
+            }
+            _ => self.read(sites, selector),
+        });
         let named: Vec<Named> = named.collect();
         let strength = if soft { Strength::Soft } else { Strength::Hard };
         self.epochs.apply(named.iter().map(Named::selector), strength)
@@ -219,6 +239,9 @@ mod tests {
             routes: Box::default(),
             upgrade: Vec::new(),
             interim: false,
+            auth: crate::site::forward_auth::SiteAuth::default(),
+            gated_rules: crate::site::rules::Matched::NONE,
+            tag_headers: Box::default(),
             expose_surrogate_headers: false,
             query: config.query.clone(),
             languages: SiteLanguages::default(),

@@ -154,7 +154,7 @@ impl HeaderLines {
     ) -> bool {
         let links = self.frame.links;
         head.status == StatusCode::OK
-            && head.amended.is_none()
+            && head.amended.as_ref().is_none_or(|amended| !amended.depends_on_age())
             && (links == LinkKind::None || links == LinkKind::Relative && !is_rewritten())
             && !(status.hidden && self.has(&CACHE_STATUS))
     }

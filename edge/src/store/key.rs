@@ -182,7 +182,10 @@ fn add_to_scheme(key: &mut String, label: &str, value: &str) {
 
 /// Normalises a path.
 pub(crate) fn spelled(path: &str) -> Cow<'_, str> {
-    if !path.contains('%') && !path.contains("/.") {
+    let mut before = 0;
+    if !path.bytes().any(|byte| {
+        matches!((std::mem::replace(&mut before, byte), byte), (_, b'%') | (b'/', b'.'))
+    }) {
         return Cow::Borrowed(path);
     }
     let mut into = String::with_capacity(path.len());

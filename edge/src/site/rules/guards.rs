@@ -6,6 +6,7 @@
 
 use std::iter;
 
+use http::HeaderMap;
 use meridian_edge_access::aliases;
 use meridian_edge_access::readings::Readings;
 
@@ -93,6 +94,23 @@ impl SiteRules {
             }
         }
         guards
+    }
+
+    /// A quick check before [`Self::guards`]. `false`: no access rule applies to a request for `path`.
+    pub(crate) fn may_guard(&self, path: &str, headers: &HeaderMap) -> bool {
+        if !self.has_access_rules() {
+            return false;
+        }
+        let (readings, index) = (Readings::of(path), &self.access_index);
+        if readings.is_unclear() || Replaced::by(headers).path {
+            true
+        } else if index.has_only_path_starts() {
+            readings
+                .iter()
+                .any(|path| aliases::list_roots(path).any(|root| index.has_candidate(root)))
+        } else {
+            !self.find_access_candidates(&readings).is_empty()
+        }
     }
 
     fn find_access_candidates(&self, readings: &Readings<'_>) -> Matched {

@@ -49,10 +49,22 @@ impl RuleIndex {
     /// The candidates for a request with this path and host.
     pub(super) fn find_candidates(&self, path: &[u8], host: &[u8]) -> Matched {
         let mut found = self.always;
-        self.path_starts.collect(path.iter(), &mut found);
-        self.path_ends.collect(path.iter().rev(), &mut found);
-        self.host_ends.collect(host.iter().rev(), &mut found);
+        self.path_starts.visit(path.iter(), |place| found.insert(place));
+        self.path_ends.visit(path.iter().rev(), |place| found.insert(place));
+        self.host_ends.visit(host.iter().rev(), |place| found.insert(place));
         found
+    }
+
+    /// Whether the candidates for a path include those for each of its prefixes.
+    pub(super) fn has_only_path_starts(&self) -> bool {
+        self.path_ends.0.is_empty() && self.host_ends.0.is_empty()
+    }
+
+    /// Whether there is a candidate for `path`, if the index [has only starts](Self::has_only_path_starts).
+    pub(super) fn has_candidate(&self, path: &[u8]) -> bool {
+        let mut has_one = !self.always.is_empty();
+        self.path_starts.visit(path.iter(), |_| has_one = true);
+        has_one
     }
 
     /// Whether every request has the same candidates.
@@ -92,11 +104,11 @@ impl Trie {
         self.0.get_mut(at).expect("the vector was just extended")
     }
 
-    /// Adds the rules of every prefix of `text`.
-    fn collect<'t>(&self, mut text: impl Iterator<Item = &'t u8>, found: &mut Matched) {
+    /// Visits the rules of every prefix of `text`.
+    fn visit<'t>(&self, mut text: impl Iterator<Item = &'t u8>, mut visit: impl FnMut(usize)) {
         let mut next = self.0.first();
         while let Some(node) = next {
-            node.rules.iter().for_each(|place| found.insert(*place));
+            node.rules.iter().copied().for_each(&mut visit);
             let Some(byte) = text.next().map(u8::to_ascii_lowercase) else { return };
             let child = node.children.iter().find(|(known, _)| *known == byte);
             next = child.and_then(|(_, at)| self.0.get(*at));

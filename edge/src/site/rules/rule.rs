@@ -25,7 +25,7 @@ pub(super) struct Rule {
     pub(super) when: When,
     pub(super) unless: Option<When>,
     pub(super) needs_response: bool,
-    /// Whether it sets `networks`, `limits`, `signed`, `passwords` or `respond`.
+    /// Whether it sets `networks`, `limits`, `signed`, `passwords`, `forward_auth` or `respond`.
     pub(super) is_access_rule: bool,
     pub(super) bypass: Option<bool>,
     /// Index in the site's origins.
@@ -118,6 +118,7 @@ impl Rule {
                 || config.rate_limits.is_some()
                 || config.signed.is_some()
                 || config.basic_auth.is_some()
+                || config.forward_auth.is_some()
                 || config.respond.is_some(),
             bypass: config.bypass,
             origin: origin.and_then(|name| origins.iter().position(|known| *known == name)),

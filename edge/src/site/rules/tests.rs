@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use http::Method;
 use meridian_edge_rules::policy::Policy;
+use proptest::prelude::*;
 
 use super::*;
 use crate::http::unkeyed_input::Replaced;
@@ -211,4 +212,31 @@ fn what_protects_holds_for_all_that_an_origin_may_read() {
     assert_eq!(by("x-http-method-override"), (vec![vec![0, 2]], vec![]));
     assert_eq!(by("x_host"), (vec![vec![0, 4]], vec![]));
     assert_eq!(by("x-original-url"), (vec![vec![], vec![0], vec![1], vec![3]], vec![]));
+}
+
+proptest! {
+    /// A single rule has no index, so it is the reference for the same rule among many.
+    #[test]
+    fn the_index_loses_no_rule(
+        conditions in prop::collection::vec(prop_oneof![
+            r"path = \['(/|\*)(a|B|/|\.php|index\.html){0,3}\*?'\]",
+            r"path_regex = \['\^?/(a|B|/|b\?|\\\.php|index\\\.html){0,3}\$?'\]",
+        ], 5..9),
+        path in r"/(a|b|B|/|\.php|index\.html){0,4}",
+    ) {
+        let texts = conditions.iter().map(|when| format!("[[rule]]\nwhen.{when}\nrespond.status = 403\n"));
+        let texts: Vec<String> = texts.collect();
+        let (method, headers, visitor) = (&Method::GET, &HeaderMap::new(), &Visitor::UNKNOWN);
+        let seen = Seen { method, host: Some("h"), path: &path, query: None, headers, visitor };
+        let find_effects = |rules: &SiteRules, place| {
+            let matched = rules.matched(&seen);
+            let guards = rules.guards(&seen, matched, Replaced::default());
+            let is_guarded = guards.aliases.has(place) || guards.readings().any(|set| set.has(place));
+            (matched.has(place), is_guarded && (matched.has(place) || rules.may_guard(&path, headers)))
+        };
+        let all = rules(&texts.concat());
+        for (place, text) in texts.iter().enumerate() {
+            prop_assert_eq!(find_effects(&all, place), find_effects(&rules(text), 0), "{}", text);
+        }
+    }
 }

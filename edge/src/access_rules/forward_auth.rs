@@ -1,0 +1,198 @@
+//! `forward_auth`: an auth service decides whether a request may pass.
+//!
+//! # Invariants
+//! - Only a 2xx lets a request pass, or a failure with `on_error = "pass"`, which is for misses only.
+//! - Verdicts are not cached, so a logout takes effect at once.
+
+use std::net::IpAddr;
+use std::sync::Arc;
+
+use bytes::Bytes;
+use http::header::{self, HeaderMap, HeaderName, HeaderValue};
+use http::{Method, Request, Response, StatusCode};
+use meridian_config::site_rule::forward_auth::OnAuthError;
+use meridian_control_node::client_body::ClientBody;
+use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
+
+use crate::access_rules::credentials::Credentials;
+use crate::access_rules::passage::{Grant, Passage, client};
+use crate::downstream::body::Body;
+use crate::downstream::client_request::Peer;
+use crate::http::extra_fields::Change;
+use crate::http::host;
+use crate::http::withheld::Withheld;
+use crate::respond;
+use crate::site::Site;
+use crate::site::forward_auth::AuthService;
+use crate::site::outcome::Outcome;
+use crate::state::Core;
+use crate::upstream::request::{FieldLines, OriginRequest};
+use crate::upstream::subrequest::send_subrequest;
+
+/// What the service gets of the client's headers, apart from its credentials.
+const SENT: [&str; 5] =
+    ["accept", "accept-language", "user-agent", "x-requested-with", "proxy-authorization"];
+
+type Verdict = Result<Grant, Box<Response<Body>>>;
+
+/// Checks a request before the cache, for the rule at index `rule`.
+pub(super) fn check_request(
+    core: &Arc<Core>,
+    site: &Arc<Site>,
+    rule: usize,
+    request: &Request<ClientBody>,
+    peer: Peer<'_>,
+    credentials: &Credentials,
+) -> Passage {
+    let headers = credentials.restore(request.headers());
+    let check = Check::new(core, site, Some(rule), request, &headers, peer);
+    Passage::Later(Box::pin(async move {
+        check.run().await.map_or_else(|refusal| Passage::Answer(*refusal), Passage::Granted)
+    }))
+}
+
+/// Checks a request that is about to go upstream.
+pub(crate) fn check_miss(
+    core: &Arc<Core>,
+    site: &Arc<Site>,
+    request: &Request<ClientBody>,
+    peer: Peer<'_>,
+) -> impl Future<Output = Verdict> + Send + use<> {
+    let headers = Withheld::of(request.extensions()).restore(request.headers());
+    Check::new(core, site, peer.miss_auth.map(usize::from), request, &headers, peer).run()
+}
+
+/// One request to an auth service.
+struct Check {
+    core: Arc<Core>,
+    site: Arc<Site>,
+    service: Option<Arc<AuthService>>,
+    client: IpAddr,
+    method: Method,
+    url: String,
+    headers: FieldLines,
+}
+
+impl Check {
+    fn new(
+        core: &Arc<Core>,
+        site: &Arc<Site>,
+        rule: Option<usize>,
+        request: &Request<ClientBody>,
+        of_client: &HeaderMap,
+        peer: Peer<'_>,
+    ) -> Self {
+        let (method, target) = (request.method(), request.uri());
+        let (scheme, client) =
+            (peer.scheme(request.headers()), client(core, request.headers(), peer));
+        let host = host::authority(target, request.headers()).unwrap_or_default();
+        let path = target.path_and_query().map_or("/", |path| path.as_str());
+        let (url, address) = (format!("{scheme}://{host}{path}"), client.to_string());
+        let described = [
+            ("x-forwarded-method", method.as_str()),
+            ("x-forwarded-proto", scheme),
+            ("x-forwarded-host", host),
+            ("x-forwarded-uri", path),
+            ("x-forwarded-for", &address),
+            ("x-real-ip", &address),
+            ("x-original-method", method.as_str()),
+            ("x-original-uri", path),
+            ("x-original-url", &url),
+        ];
+        let described = described
+            .map(|(name, value)| Some((HeaderName::from_static(name), value.parse().ok()?)));
+        let is_sent =
+            |name: &HeaderName| name == header::AUTHORIZATION || SENT.contains(&name.as_str());
+        let sent = of_client.iter().filter(|(name, _)| is_sent(name));
+        let mut headers: FieldLines =
+            sent.map(|(name, value)| (name.clone(), value.clone())).collect();
+        let cookies: Vec<_> =
+            of_client.get_all(header::COOKIE).iter().map(HeaderValue::as_bytes).collect();
+        let cookies =
+            HeaderValue::from_bytes(&cookies.join(&b"; "[..])).ok().filter(|line| !line.is_empty());
+        headers.extend(cookies.map(|line| (header::COOKIE, line)));
+        headers.extend(described.into_iter().flatten());
+        let service = rule.and_then(|rule| site.auth.find_service(rule)).cloned();
+        let (core, site, method) = (Arc::clone(core), Arc::clone(site), method.clone());
+        Self { core, site, service, client, method, url, headers }
+    }
+
+    async fn run(mut self) -> Verdict {
+        let Some(service) = self.service.take() else {
+            return Err(self.fail("it is not configured"));
+        };
+        let failure = match self.send(&service).await {
+            Ok(response) if response.status().is_success() => {
+                return Ok(grant(&service, response.headers()));
+            }
+            Ok(response) if (300..500).contains(&response.status().as_u16()) => {
+                return Err(Box::new(self.refuse(&service, response)));
+            }
+            Ok(response) => format!("status {}", response.status()),
+            Err(why) => why,
+        };
+        let refusal = self.fail(&failure);
+        match service.config.on_error {
+            OnAuthError::Pass => Ok(Grant::default()),
+            OnAuthError::Fail => Err(refusal),
+        }
+    }
+
+    async fn send(&mut self, service: &AuthService) -> Result<Response<Bytes>, String> {
+        let (core, AuthService { upstream, target, config, .. }) = (&self.core, service);
+        let asked = upstream.guard.asked(self.client, &self.url);
+        let call = upstream.guard.admit(asked, self.site.resilience.is_on, true, core.mono());
+        let call = call.map_err(|error| error.to_string())?;
+        let mut headers = vec![(header::HOST, upstream.authority.clone())];
+        headers.append(&mut self.headers);
+        let request = OriginRequest::get(target.clone(), headers);
+        send_subrequest(upstream, call, request, config.timeout.get(), core.index, &core.tasks)
+            .await
+    }
+
+    /// The service's response for the client, or the redirect of `on_401`.
+    fn refuse(&self, service: &AuthService, response: Response<Bytes>) -> Response<Body> {
+        let (mut head, mut body) = response.into_parts();
+        let login =
+            service.config.on_401.as_ref().filter(|_| head.status == StatusCode::UNAUTHORIZED);
+        let url = utf8_percent_encode(&self.url, NON_ALPHANUMERIC).to_string();
+        if let Some(login) = login.and_then(|login| login.replace("$url", &url).parse().ok()) {
+            (head.status, body) = (StatusCode::FOUND, Bytes::new());
+            head.headers.remove(header::WWW_AUTHENTICATE);
+            head.headers.insert(header::LOCATION, login);
+        }
+        head.headers.insert(header::CONTENT_LENGTH, body.len().into());
+        head.headers.insert(header::CACHE_CONTROL, HeaderValue::from_static("no-store"));
+        let mut refusal = Response::new(if self.method == Method::HEAD {
+            Body::empty()
+        } else {
+            Body::whole(body)
+        });
+        (*refusal.status_mut(), *refusal.headers_mut()) = (head.status, head.headers);
+        self.core.counted(&self.site, Outcome::Denied, refusal)
+    }
+
+    fn fail(&self, why: &str) -> Box<Response<Body>> {
+        let detail = "the auth service of this site has failed";
+        self.core.edge.log_limit(
+            "site.rule.forward_auth",
+            Some(&self.site),
+            &format!("{detail}: {why}"),
+        );
+        let response =
+            respond::problem(&self.method, StatusCode::SERVICE_UNAVAILABLE, "auth_failed", detail);
+        Box::new(self.core.counted(&self.site, Outcome::Refused, response))
+    }
+}
+
+fn grant(service: &AuthService, headers: &HeaderMap) -> Grant {
+    let mut grant = Grant::default();
+    for name in &service.copy_headers {
+        grant.identity.push((name.clone(), headers.get_all(name).iter().cloned().collect()));
+    }
+    // Services refresh sessions this way.
+    for cookie in headers.get_all(header::SET_COOKIE) {
+        grant.extra.push(header::SET_COOKIE, Change::Add(cookie.clone()));
+    }
+    grant
+}

@@ -1,0 +1,97 @@
+//! Controls an edge from the process that runs it, for `meridian site test`. No listener offers these calls.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use std::time::Duration;
+
+use meridian_control_wire::purge::PurgeOrder;
+
+use crate::site::outcome::Outcome;
+use crate::state::Edge;
+use crate::store::Fate;
+use crate::store::key::CacheKey;
+use crate::upstream::Upstream;
+use crate::upstream::resilience::breaker::Forced;
+
+/// See the module.
+pub struct TestBench {
+    edge: Arc<Edge>,
+    /// The permits for background fetches while there is none.
+    idle_permits: usize,
+}
+
+/// What an edge has done since its start.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct Totals {
+    /// Requests by the name of their outcome. Each name has an entry.
+    pub outcomes: BTreeMap<&'static str, u64>,
+    /// Stale responses in place of an error.
+    pub stale_for_errors: u64,
+    /// Requests to origins.
+    pub origin_requests: u64,
+}
+
+impl TestBench {
+    pub(super) fn new(edge: &Arc<Edge>) -> Self {
+        Self { edge: Arc::clone(edge), idle_permits: edge.background.available_permits() }
+    }
+
+    /// The names of all outcomes.
+    pub fn list_outcomes() -> [&'static str; Outcome::ALL.len()] {
+        Outcome::ALL.map(Outcome::token)
+    }
+
+    /// Applies a purge.
+    pub fn purge(&self, order: &PurgeOrder) {
+        self.edge.purges.apply_alone(&self.edge.sites.load(), order);
+    }
+
+    /// Makes all cached responses older.
+    pub fn add_age(&self, age: Duration) {
+        for stored in self.edge.store.some(usize::MAX) {
+            self.edge
+                .store
+                .update(&CacheKey::from(stored.key()), |variant| Fate::Replace(variant.aged(age)));
+        }
+    }
+
+    /// Holds the circuit breakers of all origins open, or closed. Auth services stay up.
+    pub fn set_origins_down(&self, is_down: bool) {
+        let forced = if is_down { Forced::Open } else { Forced::Closed };
+        for origin in self.list_origins() {
+            origin.guard.force(forced, self.edge.clock.mono());
+        }
+    }
+
+    fn list_origins(&self) -> Vec<Arc<Upstream>> {
+        let sites = self.edge.sites.load();
+        let all = sites
+            .all()
+            .iter()
+            .flat_map(|site| site.origins.iter().filter(|origin| !site.auth.uses(origin)));
+        all.cloned().collect()
+    }
+
+    /// Whether no fetch and no compression is running.
+    pub fn is_idle(&self) -> bool {
+        self.edge.collapse.flights() == 0
+            && self.edge.background.available_permits() >= self.idle_permits
+            && self.edge.compressor.length() == 0
+    }
+
+    /// Reads its counters.
+    pub fn read_totals(&self) -> Totals {
+        let mut totals = Totals::default();
+        for counters in self.edge.sites.load().all().iter().flat_map(|site| site.counters.iter()) {
+            for outcome in Outcome::ALL {
+                *totals.outcomes.entry(outcome.token()).or_default() += counters.outcome(outcome);
+            }
+            totals.stale_for_errors += counters.stale_for_errors.load(Ordering::Relaxed);
+        }
+        let origins = self.list_origins();
+        totals.origin_requests =
+            origins.iter().map(|origin| origin.counters.requests.load(Ordering::Relaxed)).sum();
+        totals
+    }
+}

@@ -1,0 +1,118 @@
+//! `forward_auth` of the rules of a site: their services, and the identity headers that these set.
+//!
+//! # Invariants
+//! - A request has an identity header only if an auth service or the site's function has set it.
+//! - Identity headers are in the cache key on every path, as a rewrite may lead away from their rule.
+
+use std::sync::Arc;
+
+use http::header::{CONNECTION, HeaderMap, HeaderName, HeaderValue};
+use meridian_config::edge::Site as SiteConfig;
+use meridian_config::site_rule::forward_auth::ForwardAuth;
+use percent_encoding::{NON_ALPHANUMERIC, percent_encode};
+
+use crate::upstream::Upstream;
+
+/// The auth service of one rule.
+pub(crate) struct AuthService {
+    pub(crate) config: ForwardAuth,
+    pub(crate) upstream: Arc<Upstream>,
+    /// The path and query of requests to it.
+    pub(crate) target: String,
+    pub(crate) copy_headers: Box<[HeaderName]>,
+}
+
+/// See the module.
+#[derive(Default)]
+pub(crate) struct SiteAuth {
+    /// That of each rule; empty if there is none.
+    services: Box<[Option<Arc<AuthService>>]>,
+    identity: Box<[HeaderName]>,
+}
+
+impl SiteAuth {
+    /// `origins` are those of [`SiteConfig::ordered_origins`].
+    pub(crate) fn new(site: &SiteConfig, origins: &[Arc<Upstream>]) -> Self {
+        if site.rule.iter().all(|rule| rule.forward_auth.is_none()) {
+            return Self::default();
+        }
+        let names = site.ordered_origins();
+        let build = |config: &ForwardAuth| {
+            let url = config.url.as_ref()?;
+            let upstream = origins.get(names.iter().position(|name| **name == url.server)?)?;
+            Some(Arc::new(AuthService {
+                config: config.clone(),
+                upstream: Arc::clone(upstream),
+                target: url.format_target(site.find_url(&url.server)?),
+                copy_headers: config
+                    .copy_headers
+                    .iter()
+                    .filter_map(|name| name.parse().ok())
+                    .collect(),
+            }))
+        };
+        let services: Box<[_]> =
+            site.rule.iter().map(|rule| build(rule.forward_auth.as_ref()?)).collect();
+        let mut identity: Vec<_> =
+            services.iter().flatten().flat_map(|service| service.copy_headers.clone()).collect();
+        identity.sort_by(|one, other| one.as_str().cmp(other.as_str()));
+        identity.dedup();
+        Self { services, identity: identity.into() }
+    }
+
+    pub(crate) fn find_service(&self, rule: usize) -> Option<&Arc<AuthService>> {
+        self.services.get(rule)?.as_ref()
+    }
+
+    pub(crate) fn uses(&self, upstream: &Arc<Upstream>) -> bool {
+        self.services.iter().flatten().any(|service| Arc::ptr_eq(&service.upstream, upstream))
+    }
+
+    /// Whether `name` is an identity header in a spelling that some gateway folds, such as `Remote.User`.
+    fn is_identity(&self, name: &[u8]) -> bool {
+        let fold =
+            |byte: &u8| if byte.is_ascii_alphanumeric() { byte.to_ascii_lowercase() } else { b'-' };
+        self.identity
+            .iter()
+            .any(|known| known.as_str().as_bytes().iter().map(fold).eq(name.iter().map(fold)))
+    }
+
+    /// Removes what a client claims about its identity.
+    pub(crate) fn remove_identity(&self, headers: &mut HeaderMap) {
+        if !self.identity.is_empty() {
+            self.remove_claims(headers);
+        }
+    }
+
+    #[inline(never)] // keeps the check above small enough for the path of a hit
+    fn remove_claims(&self, headers: &mut HeaderMap) {
+        let forged = headers.keys().filter(|name| self.is_identity(name.as_str().as_bytes()));
+        for name in forged.cloned().collect::<Vec<_>>() {
+            headers.remove(name);
+        }
+        // A header that `Connection` names would not reach the origin.
+        let lines = headers.get_all(CONNECTION).iter();
+        let options = lines.flat_map(|line| line.as_bytes().split(|byte| *byte == b','));
+        let (forged, others): (Vec<_>, Vec<_>) =
+            options.partition(|name| self.is_identity(name.trim_ascii()));
+        if !forged.is_empty() {
+            let line = HeaderValue::from_bytes(others.join(&b',').trim_ascii());
+            headers.insert(CONNECTION, line.unwrap_or(HeaderValue::from_static("close")));
+        }
+    }
+
+    /// Whether the response to a request is for one user.
+    pub(crate) fn has_identity(&self, headers: &HeaderMap) -> bool {
+        self.identity.iter().any(|name| headers.contains_key(name))
+    }
+
+    /// Adds the identity to a cache key.
+    pub(crate) fn write_key(&self, into: &mut String, headers: &HeaderMap) {
+        for name in &self.identity {
+            for value in headers.get_all(name) {
+                into.extend([";identity=", name.as_str(), "="]);
+                into.extend(percent_encode(value.as_bytes(), NON_ALPHANUMERIC));
+            }
+        }
+    }
+}

@@ -1,0 +1,22 @@
+//! How requests reach the code that sends purges to the control plane, which is above this module.
+
+use std::pin::Pin;
+
+use http::HeaderValue;
+use meridian_control_wire::purge::PurgeOrder;
+use serde_json::Value;
+
+/// Sends an order with the `Authorization` of its sender, or else with the edge's token.
+pub(crate) type PurgeRelay =
+    Box<dyn Fn(&PurgeOrder, Option<HeaderValue>) -> Relaying + Send + Sync>;
+
+/// Resolves to the receipt of the control plane.
+pub(crate) type Relaying = Pin<Box<dyn Future<Output = Result<Value, RelayError>> + Send>>;
+
+/// Why a purge was not accepted.
+pub(crate) enum RelayError {
+    /// The control plane does not let this token purge.
+    Denied(String),
+    /// The sender may try again.
+    Unavailable(String),
+}
