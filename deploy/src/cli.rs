@@ -35,6 +35,7 @@ use meridian_config::control::consistency::Consistency;
 use meridian_config::edge::origin_networks::OriginNetwork;
 use meridian_config::network::Network;
 use meridian_config::places::named_region;
+use meridian_config::preset::Preset;
 use meridian_config::shared::Level;
 use meridian_config::units::{ByteSize, HumanDuration, Region};
 
@@ -269,6 +270,9 @@ pub(crate) struct UpArgs {
     /// or localhost, otherwise no]
     #[arg(long, value_enum, value_name = "yes|no")]
     pub(crate) preserve_host: Option<YesNo>,
+    /// Cache rules for an application: wordpress, drupal, django, nextjs or spa
+    #[arg(long, value_name = "NAME")]
+    pub(crate) preset: Option<Preset>,
     /// Trust the X-Forwarded-* headers from a proxy at this address or network; repeatable
     #[arg(long, value_name = "NETWORK")]
     pub(crate) trust_proxy: Vec<Network>,

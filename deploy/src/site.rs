@@ -1,12 +1,13 @@
-//! `meridian site`: adds, shows and removes the sites of the control plane.
+//! `meridian site`: adds, shows and removes the sites of the control plane, and tests site files.
 
 mod confirm;
+mod test;
 
 use std::collections::BTreeMap;
 use std::path::Path;
 
 use meridian_config::edge::Site;
-use meridian_config::edge::site_value::{format_site_file, without_defaults};
+use meridian_config::edge::site_value::{format_site_file, site_from_json, without_defaults};
 use meridian_config::load::{load_site, parse_site};
 use meridian_config::units::SiteName;
 use meridian_config::violation::KeyPath;
@@ -38,6 +39,7 @@ pub(crate) fn site(args: &SiteArgs) -> Result<(), CommandError> {
             SiteCommand::Get(args) => print_site(args).await,
             SiteCommand::Put(args) => put_site(args).await,
             SiteCommand::Remove(args) => remove_site(args).await,
+            SiteCommand::Test(args) => test::run_tests(args).await,
         }
     })
 }
@@ -141,8 +143,15 @@ async fn print_site(args: &SiteNameArgs) -> Result<(), CommandError> {
     if let Some(edge) = edge {
         notice(&format!("from the configuration file of {edge}; `meridian site put` replaces it"));
     }
+    let site = expand_preset(&args.name, site);
     let text = format_site_file(&site).map_err(|error| CommandError::Failed(error.to_string()))?;
     write_result(&site, Format::of(args.target.json), |_| text.trim_end().to_owned())
+}
+
+/// `config put` and the API store a site as it is written.
+fn expand_preset(name: &SiteName, stored: Value) -> Value {
+    let expanded = stored.get("preset").and_then(|_| site_from_json(name.as_str(), &stored).ok());
+    expanded.map_or(stored, |site| without_defaults(&site))
 }
 
 async fn remove_site(args: &SiteNameArgs) -> Result<(), CommandError> {

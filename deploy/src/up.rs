@@ -4,7 +4,8 @@
 //! [`ports`] reserved ports · [`addresses`] listeners and their clients · [`plan`] nodes and their
 //! configuration · [`links`] between nodes · [`child`] one process · [`log`] its output ·
 //! [`register`] edges of earlier runs · [`report`] messages for the operator · [`orders`] changes at
-//! run time, applied by [`growing`] · [`watched_site`] the site file, and [`site_file`] applies its saves ·
+//! run time, applied by [`growing`] · [`advice`] on the application ·
+//! [`watched_site`] the site file, and [`site_file`] applies its saves ·
 //! [`function`] the module of `--function` · [`scrape_targets`] for
 //! Prometheus. This file starts, monitors and stops the nodes.
 //!
@@ -15,6 +16,7 @@
 //!   after the end of the last one. So they survive restarts of nodes.
 
 mod addresses;
+mod advice;
 mod child;
 mod dir;
 pub(crate) mod error;
@@ -65,6 +67,7 @@ use crate::local_authority::Folder;
 use crate::output::{Format, write_result, write_text};
 use crate::run::{Signals, follow_stdin, runtime};
 use crate::serves::serves;
+use crate::up::advice::Advisor;
 use crate::up::child::{Event, Spec, What, supervise, wait_ready};
 use crate::up::dir::ClusterDir;
 use crate::up::error::UpError;
@@ -164,7 +167,12 @@ fn content_of_disks(options: &Options, port: u16) -> String {
         .site_file
         .as_ref()
         .map(|file| format!(", {:x}", xxh3_64(json!(file.loaded.site).to_string().as_bytes())));
-    format!("{site}, {profile}, {address:?}{}", rules.unwrap_or_default())
+    let preset = options.preset.map(|preset| format!(", {}", preset.name()));
+    format!(
+        "{site}, {profile}, {address:?}{}{}",
+        rules.unwrap_or_default(),
+        preset.unwrap_or_default()
+    )
 }
 
 /// Says what differs from the last run in the folder. A published release gives way to another site.
@@ -403,6 +411,9 @@ impl Running {
         let (sender, mut orders): (_, mpsc::Receiver<Waiting>) = mpsc::channel(1);
         let mut hearing = JoinSet::new(); // stops the listener for orders when this function returns
         hearing.spawn(listener.serve(sender));
+        if let Site::Server(server) = &yard.options.site {
+            hearing.spawn(Advisor::new(server, yard.options, yard.ground.site).print_advice());
+        }
         let (sender, mut saves) = mpsc::channel(1);
         if let Some(file) = &yard.options.site_file {
             hearing.spawn(file.clone().watch(sender));

@@ -17,6 +17,7 @@ export function next({ next: { decision, fwd, validates, refreshes }, stored, re
   }
   if (decision === "forward") return ["miss", "from the origin", validates ? "to revalidate it" : FORWARDED[fwd] ?? fwd ?? ""];
   if (decision === "redirect") return ["hit", "redirected", to];
+  if (decision === "respond") return ["hit", "fixed response", "from a rule"];
   return ["fail", "refused", decision];
 }
 

@@ -4,7 +4,8 @@ use std::path::PathBuf;
 
 use clap::{Args, Subcommand};
 use meridian_config::host_pattern::HostPattern;
-use meridian_config::origin_url::OriginRef;
+use meridian_config::origin_url::{OriginRef, OriginUrl};
+use meridian_config::preset::Preset;
 use meridian_config::units::{HumanDuration, SiteName};
 
 use crate::cli::target::TargetArgs;
@@ -35,6 +36,44 @@ pub(crate) enum SiteCommand {
     Put(SitePutArgs),
     /// Remove a site and its cached responses
     Remove(SiteNameArgs),
+    /// Test how a site file caches an application; needs no running CDN
+    Test(SiteTestArgs),
+}
+
+/// `meridian site test`.
+#[derive(Debug, Args)]
+#[command(after_help = "\
+Each test gets a new edge inside this process. The exit status is 1 if a test fails.
+
+Examples:
+  meridian site test tests.toml --site site.toml --junit report.xml
+  meridian site test --preset wordpress --origin http://127.0.0.1:8000
+  meridian site test --preset wordpress --print >tests.toml")]
+pub(crate) struct SiteTestArgs {
+    /// The test file [default: the tests of --preset]
+    #[arg(required_unless_present = "preset")]
+    pub(crate) tests: Option<PathBuf>,
+    /// The site file [default: site.toml next to the test file, if it exists]
+    #[arg(long, value_name = "FILE")]
+    pub(crate) site: Option<PathBuf>,
+    /// The application, in place of the site's origins
+    #[arg(long, value_name = "URL")]
+    pub(crate) origin: Option<OriginUrl>,
+    /// Add this preset to the site: wordpress, drupal, django, nextjs or spa
+    #[arg(long, value_name = "NAME")]
+    pub(crate) preset: Option<Preset>,
+    /// The Host of requests for a path [default: the site's first host, or else the origin's address]
+    #[arg(long)]
+    pub(crate) host: Option<String>,
+    /// Also write a JUnit report
+    #[arg(long, value_name = "FILE")]
+    pub(crate) junit: Option<PathBuf>,
+    /// Print the tests of --preset instead of running them
+    #[arg(long, requires = "preset", conflicts_with_all = ["tests", "site", "origin", "host", "junit", "json"])]
+    pub(crate) print: bool,
+    /// Print the result as JSON
+    #[arg(long)]
+    pub(crate) json: bool,
 }
 
 /// `meridian site add`.

@@ -13,6 +13,7 @@ use meridian_config::edge::origin_networks::OriginNetwork;
 use meridian_config::loopback::is_address;
 use meridian_config::network::Network;
 use meridian_config::places::{Place, named_place, places};
+use meridian_config::preset::Preset;
 use meridian_config::shared::Level;
 use meridian_config::units::{ByteSize, HumanDuration};
 use toml::Table;
@@ -73,6 +74,7 @@ pub(crate) struct Options {
     pub(crate) control_settings: Option<ControlSettings>,
     /// Whether the origin gets the host that clients ask for.
     pub(crate) preserve_host: bool,
+    pub(crate) preset: Option<Preset>,
     /// Proxies before the CDN, which are believed what they say of clients.
     pub(crate) trusted_proxies: Vec<Network>,
     /// The type of links.
@@ -145,6 +147,7 @@ impl Options {
                 (None, Site::Server(server)) => is_address(server.address.as_str()),
                 (None, Site::Sample | Site::Folder(_) | Site::Trace(_)) => false,
             },
+            preset: args.preset,
             trusted_proxies: args.trust_proxy.clone(),
             regions,
             lifetime: args.lifetime,

@@ -196,7 +196,7 @@ impl Plan {
 pub(crate) struct Ground {
     addresses: Addresses,
     /// Where browsers stay: its port comes after those that scripts may know.
-    site: SocketAddr,
+    pub(crate) site: SocketAddr,
     https: Option<Https>,
     wiring: Wiring,
     /// The last good version of the site file.

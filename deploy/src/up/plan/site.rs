@@ -1,7 +1,10 @@
 //! The site in the configuration of every edge.
 
+use std::net::SocketAddr;
+
 use meridian_config::edge::Site as EdgeSite;
 use meridian_config::edge::site_file::SiteFile;
+use meridian_config::network_set::NetworkSet;
 use meridian_config::origin_url::OriginRef;
 use meridian_config::site_function::Function;
 use meridian_config::site_rule::SiteRule;
@@ -22,6 +25,8 @@ impl Planner<'_> {
             default: true,
             profile: self.options.profile,
             default_host: self.options.preserve_host.then(|| address(reachable(self.ground.site))),
+            preset: self.options.preset,
+            purge_allow: self.list_purgers(),
             rule: self.site_rules(),
             function: self.function(),
             ..table("name = \"default\"\norigins = [\"origin-1\"]")
@@ -35,6 +40,10 @@ impl Planner<'_> {
         if !is_written("profile") {
             site.profile = self.options.profile;
         }
+        if !is_written("purge_allow") {
+            site.purge_allow = self.list_purgers();
+        }
+        site.preset = self.options.preset;
         let flag = self.options.site_file.as_ref().and_then(|file| file.preserve_host);
         if !is_written("preserve_host") && !is_written("default_host") {
             site.preserve_host = flag.unwrap_or(site.preserve_host);
@@ -51,6 +60,19 @@ impl Planner<'_> {
         site.rule.extend(self.site_rules());
         self.use_link(&mut site);
         site
+    }
+
+    /// This machine and the application's, so that its purge plugin needs no token.
+    fn list_purgers(&self) -> NetworkSet {
+        let server = match &self.options.site {
+            Site::Server(server) => server.address.as_str().parse::<SocketAddr>().ok(),
+            Site::Sample | Site::Folder(_) | Site::Trace(_) => None,
+        };
+        let server = server.map(|server| server.ip()).filter(|address| !address.is_loopback());
+        let networks = ["127.0.0.0/8".to_owned(), "::1".to_owned()]
+            .into_iter()
+            .chain(server.map(|address| address.to_string()));
+        networks.filter_map(|network| network.parse().ok()).collect::<Vec<_>>().into()
     }
 
     /// Replaces the URL of `origin-1` by that name, so that `meridian net` can cut and delay it.

@@ -1,0 +1,163 @@
+//! The edge of one test. It runs in this process, without a control plane or a disk.
+
+use std::time::Duration;
+
+use bytes::Bytes;
+use http::{HeaderMap, HeaderValue, StatusCode, Uri};
+use meridian_config::edge::{Edge, Site};
+use meridian_config::load::check;
+use meridian_config::origin_url::Transport;
+use meridian_config::tls::{CertificateSource, ClearText};
+use meridian_config::units::HumanDuration;
+use meridian_control_wire::explain::Explanation;
+use meridian_edge::error::RunError;
+use meridian_edge::{TestBench, Totals};
+use tokio::task::JoinSet;
+use tokio::time::{sleep, timeout};
+use tokio_util::sync::{CancellationToken, DropGuard};
+
+use crate::client::{Client, query_value};
+use crate::error::{CommandError, chain};
+use crate::site::test::file::TestRequest;
+
+/// The test client acts as a proxy, so that requests can be for HTTPS and from any address.
+const SETTINGS: &str = r#"
+name = "test"
+region = "local"
+listen = "127.0.0.1:0"
+admin = "127.0.0.1:0"
+cores = 1
+accept = { trusted_proxies = ["127.0.0.1"], drain_timeout = "100ms" }
+origin = []
+site = []
+"#;
+/// Longer than the default timeouts of an origin, which report more.
+const TIMEOUT: Duration = Duration::from_secs(90);
+const MAX_BODY: usize = 256 << 20;
+
+/// See the module.
+pub(super) struct TestEdge {
+    pub(super) bench: TestBench,
+    listener: Client,
+    admin: Client,
+    /// The scheme and the host of paths.
+    base: (&'static str, String),
+    running: JoinSet<Result<(), RunError>>,
+    stop: DropGuard,
+}
+
+/// A response, and what the edge has done for it.
+pub(super) struct Observed {
+    pub(super) status: StatusCode,
+    pub(super) headers: HeaderMap,
+    pub(super) body: Bytes,
+    /// A function may make several requests.
+    pub(super) outcomes: Vec<&'static str>,
+    pub(super) is_from_cache: bool,
+    pub(super) origin_requests: u64,
+}
+
+impl TestEdge {
+    pub(super) fn start(site: &Site, host: Option<&str>) -> Result<Self, CommandError> {
+        let failed = |error: &dyn std::error::Error| CommandError::Failed(chain(error));
+        let mut config: Edge = toml::from_str(SETTINGS).map_err(|error| failed(&error))?;
+        config.site.push(Site {
+            default: true,
+            cache_status: true,
+            certificate: CertificateSource::Files,
+            client_certificates: None,
+            // The result must not depend on the time between two steps.
+            failure_ttl: Some(HumanDuration::secs(0)),
+            serve_stale_after: Some(HumanDuration::secs(3_600)),
+            ..site.clone()
+        });
+        check(&config, "the site under test")?;
+        let bound = meridian_edge::bind(&config).map_err(|error| failed(&error))?;
+        let (bench, addresses, stop) =
+            (bound.open_test_bench(), bound.addresses(), CancellationToken::new());
+        bench.set_origins_down(false);
+        let mut running = JoinSet::new();
+        running.spawn(bound.serve(stop.clone()));
+        let named = site.hosts.iter().find(|host| !host.is_wildcard()).map(|host| host.as_str());
+        let origin = site.list_urls().next().filter(|url| url.transport != Transport::Unix);
+        let host = host.or(named).or(origin.map(|url| url.address.as_str())).unwrap_or("localhost");
+        Ok(Self {
+            bench,
+            listener: Client::new(&format!("http://{}", addresses.listen), None)?
+                .within(TIMEOUT)
+                .up_to(MAX_BODY),
+            admin: Client::new(&format!("http://{}", addresses.admin), None)?.within(TIMEOUT),
+            base: (if site.https == ClearText::Allow { "http" } else { "https" }, host.to_owned()),
+            running,
+            stop: stop.drop_guard(),
+        })
+    }
+
+    pub(super) async fn stop(mut self) -> Result<(), CommandError> {
+        drop(self.stop);
+        match self.running.join_next().await {
+            Some(Ok(Err(error))) => Err(CommandError::Failed(chain(&error))),
+            Some(Err(error)) => Err(CommandError::Failed(chain(&error))),
+            Some(Ok(Ok(()))) | None => Ok(()),
+        }
+    }
+
+    /// The scheme, the host and the target of `url`.
+    fn complete_url<'u>(&'u self, url: &'u Uri) -> [&'u str; 3] {
+        [
+            url.scheme_str().unwrap_or(self.base.0),
+            url.authority().map_or(&self.base.1, |host| host.as_str()),
+            url.path_and_query().map_or("/", |target| target.as_str()),
+        ]
+    }
+
+    /// Sends a request, and waits until all that it has started is done.
+    pub(super) async fn send(&self, request: &TestRequest) -> Result<Observed, String> {
+        let ([scheme, host, target], mut headers) =
+            (self.complete_url(&request.url), request.headers.clone());
+        let named = headers.remove("host");
+        let host = named.as_ref().and_then(|host| host.to_str().ok()).unwrap_or(host);
+        if scheme == "https" {
+            headers.insert("x-forwarded-proto", HeaderValue::from_static("https"));
+        }
+        let (before, client) = (self.bench.read_totals(), self.listener.clone().naming(host));
+        let sent =
+            client.exchange(request.method.clone(), target, &headers, request.body.clone().into());
+        let (status, headers, body) = sent.await.map_err(|error| chain(&error))?;
+        let settled = async {
+            while !self.bench.is_idle() {
+                sleep(Duration::from_millis(1)).await;
+            }
+        };
+        timeout(TIMEOUT, settled).await.map_err(|_elapsed| "a background fetch does not end")?;
+        let Totals { mut outcomes, stale_for_errors, origin_requests } = self.bench.read_totals();
+        outcomes.retain(|name, count| before.outcomes.get(name) != Some(count));
+        let is_hit = ["hit", "hit-stale"].iter().any(|name| outcomes.contains_key(name));
+        if outcomes.contains_key("hit-stale") && origin_requests == before.origin_requests {
+            outcomes.insert("stale", 1); // its outcome in a real outage, until the breaker opens
+        }
+        Ok(Observed {
+            status,
+            headers,
+            body,
+            outcomes: outcomes.into_keys().collect(),
+            is_from_cache: is_hit || stale_for_errors > before.stale_for_errors,
+            origin_requests: origin_requests.saturating_sub(before.origin_requests),
+        })
+    }
+
+    pub(super) async fn explain(&self, request: &TestRequest) -> Result<Explanation, String> {
+        let [scheme, host, target] = self.complete_url(&request.url);
+        let mut query =
+            format!("/v1/explain?url={}", query_value(&format!("{scheme}://{host}{target}")));
+        for (name, value) in &request.headers {
+            let line = format!("{name}: {}", String::from_utf8_lossy(value.as_bytes()));
+            query.extend(["&header=", &query_value(&line)]);
+        }
+        // Not the error itself: its URL has the headers, which may be secrets.
+        self.admin
+            .get(&query)
+            .await
+            .map_err(|_error| "the edge cannot explain this request".to_owned())
+    }
+}
