@@ -1,0 +1,57 @@
+"""A production build of Next.js, with prerendered, dynamic and protected pages."""
+
+from stage import Visitor, claim
+
+FILES = {
+    "package.json": "{}",
+    "app/layout.js": "export default ({ children }) => <html><body>{children}</body></html>",
+    "app/page.js": "export default () => <p>Home</p>",
+    "app/other/page.js": "export default () => <p>Other</p>",
+    "app/members/page.js": "export default () => <p>For members</p>",
+    "app/news/page.js": """
+        import { readFileSync } from 'node:fs'
+        export default () => <p>{readFileSync('news.txt', 'utf8')}</p>""",
+    "app/account/page.js": """
+        import { cookies } from 'next/headers'
+        export default async () => <p>{`Hello ${(await cookies()).get('member')?.value ?? 'stranger'}`}</p>""",
+    # What the manual suggests for on-demand revalidation.
+    "app/api/publish/route.js": """
+        import { revalidatePath } from 'next/cache'
+        import { after } from 'next/server'
+        export function POST () {
+          revalidatePath('/news')
+          after(() => fetch(`${process.env.CDN}/news*`, { method: 'PURGE' }))
+          return new Response()
+        }""",
+    # The page itself is prerendered, and has `s-maxage`.
+    "middleware.js": """
+        export const config = { matcher: '/members' }
+        export default request => request.cookies.has('member') ? undefined : new Response('no', { status: 401 })""",
+    "news.txt": "First edition",
+}
+
+
+def check(stage):
+    for name, text in FILES.items():
+        (stage.folder / name).parent.mkdir(parents=True, exist_ok=True)
+        (stage.folder / name).write_text(text)
+    (stage.folder / "node_modules").symlink_to(stage.packages / "next/node_modules")
+    stage.run("node_modules/.bin/next", "build", NEXT_TELEMETRY_DISABLED="1")
+    stage.start_cdn("nextjs")
+    listen = ["-H", "127.0.0.1", "-p", str(stage.port)]
+    stage.serve("node_modules/.bin/next", "start", *listen, CDN=f"http://{stage.site}", NEXT_TELEMETRY_DISABLED="1")
+    stage.check_cached("/", "/news", "/other")
+    flight = Visitor(stage).visit_all("/other", {"RSC": "1"})
+    pages = Visitor(stage).visit_all("/other")
+    are_apart = all("<html" not in page.text for page in flight) and all("<html" in page.text for page in pages)
+    claim("a navigation and its page do not mix", are_apart, flight)
+
+    for target, text in [("/account", "Hello anna"), ("/members", "For members")]:
+        own, others = Visitor(stage, member="anna").visit_all(target), Visitor(stage).visit_all(target)
+        claim(f"members get {target}", all(text in page.text for page in own), own)
+        claim("and no one else does", all(text not in page.text for page in others), others)
+
+    (stage.folder / "news.txt").write_text("Second edition")
+    Visitor(stage).send("/api/publish", {})
+    stage.check_update("/news", "Second edition", "/other")
+    stage.check_preset("nextjs")

@@ -1,0 +1,17 @@
+"""Runs the checks of each application that is named, or of all."""
+
+import pathlib
+import sys
+
+import check_nextjs
+import check_wagtail
+import check_wordpress
+from stage import Stage
+
+CHECKS = {"wordpress": check_wordpress, "wagtail": check_wagtail, "nextjs": check_nextjs}
+
+meridian, packages, *names = sys.argv[1:]
+for name in names or CHECKS:
+    print(name, flush=True)
+    with Stage(meridian, pathlib.Path(packages)) as stage:
+        CHECKS[name].check(stage)

@@ -1,0 +1,150 @@
+"""The processes of one application and its CDN, and clients with cookies."""
+
+import contextlib
+import dataclasses
+import http.client
+import http.cookies
+import json
+import os
+import pathlib
+import signal
+import socket
+import subprocess
+import tempfile
+import time
+import urllib.parse
+
+REGIONS = "fra,iad,sin"
+TIMEOUT = 180
+
+
+def find_port():
+    with socket.socket() as probe:
+        probe.bind(("127.0.0.1", 0))
+        return probe.getsockname()[1]
+
+
+def is_listening(address, family=socket.AF_INET):
+    with socket.socket(family) as probe:
+        return probe.connect_ex(address) == 0
+
+
+def claim(text, holds, details=""):
+    if not holds:
+        raise SystemExit(f"FAIL {text}\n{details}")
+    print("ok  ", text, flush=True)
+
+
+@dataclasses.dataclass
+class Page:
+    status: int
+    headers: http.client.HTTPMessage
+    text: str = dataclasses.field(repr=False)
+
+    @property
+    def is_hit(self):
+        return "; hit" in self.headers.get("cache-status", "")
+
+    def __repr__(self):
+        return f"{self.status}\n{self.headers}{self.text[-300:]}"
+
+
+class Visitor:
+    """Keeps cookies, and names the site's address at whichever edge it asks."""
+
+    def __init__(self, stage, **cookies):
+        self.stage, self.cookies = stage, cookies
+
+    def send(self, target, form=None, address=None, method=None, headers=()):
+        headers = {"Host": self.stage.site, **dict(headers)}
+        if self.cookies:
+            headers["Cookie"] = "; ".join(f"{name}={value}" for name, value in self.cookies.items())
+        if form is not None:
+            headers["Content-Type"] = "application/x-www-form-urlencoded"
+        with contextlib.closing(http.client.HTTPConnection(address or self.stage.site, timeout=TIMEOUT)) as client:
+            body = None if form is None else urllib.parse.urlencode(form)
+            client.request(method or ("GET" if form is None else "POST"), target, body, headers)
+            response = client.getresponse()
+            for line in response.headers.get_all("set-cookie", []):
+                for name, cookie in http.cookies.SimpleCookie(line).items():
+                    self.cookies[name] = cookie.coded_value
+                    if cookie["max-age"] == "0":
+                        del self.cookies[name]
+            return Page(response.status, response.headers, response.read().decode(errors="replace"))
+
+    def visit_all(self, target, headers=()):
+        return [self.send(target, address=edge, headers=headers) for edge in self.stage.edges]
+
+
+class Stage(contextlib.ExitStack):
+    def __init__(self, meridian, packages):
+        super().__init__()
+        self.meridian, self.packages, self.port = meridian, packages, find_port()
+        self.folder = pathlib.Path(self.enter_context(tempfile.TemporaryDirectory()))
+        self.origin, self.site, self.edges, self.processes = f"http://127.0.0.1:{self.port}", None, [], []
+
+    def run(self, *command, **variables):
+        ended = subprocess.run(command, cwd=self.folder, env=os.environ | variables, capture_output=True, text=True)
+        if ended.returncode != 0:
+            raise SystemExit(f"{command[:3]} failed:\n{ended.stdout}{ended.stderr}")
+        return ended.stdout
+
+    def start(self, *command, **variables):
+        """Returns the path of its log."""
+        log = self.folder / f"{len(self.processes)}.log"
+        with log.open("w") as output:
+            process = subprocess.Popen(command, cwd=self.folder, env=os.environ | variables, stdout=output,
+                                       stderr=output, start_new_session=True)
+        self.processes.append((process, log))
+        self.callback(process.wait)
+        self.callback(lambda: process.poll() is None and os.killpg(process.pid, signal.SIGTERM))
+        return log
+
+    def wait_until(self, what, is_done):
+        """Returns the seconds that it took."""
+        began = time.monotonic()
+        while not is_done():
+            if time.monotonic() > began + TIMEOUT or any(process.poll() is not None for process, _ in self.processes):
+                logs = "\n".join(log.read_text()[-1500:] for _, log in self.processes)
+                raise SystemExit(f"FAIL waiting until {what}\n{logs}")
+            time.sleep(0.01)
+        return time.monotonic() - began
+
+    def start_cdn(self, preset):
+        self.start(self.meridian, "up", self.origin, "--preset", preset, "--regions", REGIONS, "--port", "0")
+        file = self.folder / ".meridian/cluster.json"
+        self.wait_until("the CDN runs", file.exists)
+        cluster = json.loads(file.read_text())
+        self.site = cluster["site"].removeprefix("http://")
+        self.edges = [edge["url"].removeprefix("http://") for edge in cluster["edges"]]
+
+    def serve(self, *command, **variables):
+        self.start(*command, **variables)
+        self.wait_until("the application runs", lambda: is_listening(("127.0.0.1", self.port)))
+
+    def check_cached(self, *targets):
+        for target in targets:
+            Visitor(self).visit_all(target)
+            pages = Visitor(self, _ga="GA1.1.7").visit_all(f"{target}?utm_source=mail")
+            are_hits = all(page.status == 200 and page.is_hit for page in pages)
+            claim(f"{target} is a hit in every region, also with analytics", are_hits, pages)
+
+    def check_update(self, target, text, other):
+        """Call it after an edit. The purge must be in the history, as the end of a TTL would also bring it."""
+        def is_updated():
+            return all(text in page.text for page in Visitor(self).visit_all(target))
+        seconds = self.wait_until("every region has the edit", is_updated)
+        history = self.run(self.meridian, "purge", "history", "--last", "100")
+        text = f"a purge brought the edit to every region, {seconds:.2f} s after it was saved"
+        claim(text, target in history, history)
+        pages = Visitor(self).visit_all(other)
+        claim(f"{other} stays a hit", all(page.is_hit for page in pages), pages)
+
+    def check_preset(self, preset):
+        """The tests that ship with the preset, and the advice of `up` without it."""
+        self.run(self.meridian, "site", "test", "--preset", preset, "--origin", self.origin, "--host", self.site)
+        claim("the tests of the preset pass", True)
+        small = ["--regions", "fra", "--replicas", "1", "--port", "0", "--dir", "plain"]
+        log = self.start(self.meridian, "up", self.origin, *small)
+        self.wait_until("up suggests the preset", lambda: f"--preset {preset}" in log.read_text())
+        claim("up suggests the preset", True)
