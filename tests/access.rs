@@ -8,6 +8,7 @@
 //! - [`effective_request`] key, `Vary` and origin see one request · [`cookies`] and `default_ttl`
 //! - [`rule_origins`] the origin of a rule is no failover · [`failing_closed`] settings that protect nothing
 //! - [`conditions`] and [`actions`] of rules · [`origin_urls`] origins as URLs, routes, pools
+//! - [`forward_auth`] auth services · [`plugin_purges`] who may purge a site, and what
 //! - [`run_time`] rules that change while edges run; front doors, seeds
 
 #![expect(clippy::unwrap_used, clippy::indexing_slicing, reason = "a panic is a test's verdict")]
@@ -19,8 +20,10 @@ mod cookies;
 mod effective_request;
 mod failing_closed;
 mod fixtures;
+mod forward_auth;
 mod origin_urls;
 mod passwords;
+mod plugin_purges;
 mod rewrites;
 mod rule_origins;
 mod run_time;

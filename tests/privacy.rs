@@ -187,6 +187,7 @@ async fn the_oracle_catches_edges_that_ignore_rules() {
         });
         site.rules.push(generate::store_everything());
         site.function = None;
+        site.preset = None;
         site.disk = false;
     };
     let missing = |report: &Report| {

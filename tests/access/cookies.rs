@@ -86,13 +86,11 @@ async fn harmless_keyed_and_removed_cookies_do_not_prevent_caching() {
 }
 
 #[tokio::test]
-async fn the_wordpress_recipe_keeps_personal_pages_apart() {
-    let page = include_str!("../../deploy/manual/guides/applications.md");
-    let recipe = page.split("```toml").nth(1).unwrap().split("```").next().unwrap();
+async fn the_wordpress_preset_keeps_personal_pages_apart() {
     let origin = ScriptedOrigin::start().await;
     let edge = EdgeProcess::start(&origin, |edge| {
-        let recipe = recipe.replace("http://127.0.0.1:8000", &origin.url());
-        edge.site[0] = parse_site(&recipe, Path::new("site.toml")).unwrap().site;
+        let file = format!("preset = 'wordpress'\norigin = '{}'", origin.url());
+        edge.site[0] = parse_site(&file, Path::new("site.toml")).unwrap().site;
     })
     .await;
     for name in

@@ -60,6 +60,9 @@ impl Seen {
     }
 }
 
+/// In place of a path: the request with which `up` recognises an application.
+pub const PROBE: &str = "probe";
+
 type Answers = Arc<dyn Fn(&Seen) -> Script + Send + Sync>;
 
 #[derive(Default)]
@@ -293,7 +296,11 @@ async fn answer(
         let scripts = state.scripts.lock().unwrap();
         scripts.get(&seen.path).or_else(|| scripts.get("")).cloned()
     };
-    state.seen.lock().unwrap().push(seen.clone());
+    // `up` looks at the home page at a time that no test knows.
+    let is_probe = seen.header("user-agent") == Some("Meridian-probe");
+    let answers =
+        if is_probe { state.scripts.lock().unwrap().get(PROBE).cloned() } else { answers };
+    state.seen.lock().unwrap().extend((!is_probe).then(|| seen.clone()));
     let script = answers.map_or_else(|| status(404), |answers| answers(&seen));
 
     if !script.delay.is_zero() {

@@ -7,7 +7,7 @@ use meridian_config::edge::Edge;
 use meridian_tests::client::Client;
 use meridian_tests::cluster::address;
 use meridian_tests::edge::{EdgeProcess, bound, port};
-use meridian_tests::origin::{ScriptedOrigin, ok};
+use meridian_tests::origin::{ScriptedOrigin, ok, status};
 use meridian_tests::process::Process;
 use meridian_tests::tls;
 use meridian_tests::wait::{PATIENCE, eventually};
@@ -39,6 +39,8 @@ default = true
 origins = ['origin-1', 'routed']
 preserve_host = true
 interim_responses = true
+tag_headers = ['Cache-Tags']
+purge_allow = ['192.0.2.1']
 query = { drop = ['utm_*'] }
 
 [[rule]]
@@ -65,6 +67,14 @@ body_size = '1KiB'
 [[rule]]
 when = { path = ['/fixed/*'] }
 respond = { status = 410, body = 'gone' }
+
+[[rule]]
+when = { path = ['/sso/*'] }
+forward_auth = { url = 'AUTH_URL', copy_headers = ['Remote-User'], timeout = '1m' }
+
+[[rule]]
+when = { path = ['/guarded/*'] }
+forward_auth = { url = 'AUTH_URL', on = 'misses', timeout = '1m' }
 
 [[rule]]
 redirects = '/moved,/new,308'
@@ -113,6 +123,7 @@ pub(super) struct Nodes {
     fronts: [FrontDoor; 2],
     /// The edge at the origin, and one that uses it as its shield.
     edges: [EdgeProcess; 2],
+    _auth: ScriptedOrigin,
     _closed: Socket,
     _home: TempDir,
 }
@@ -125,8 +136,17 @@ impl Nodes {
         std::fs::write(&secret, "a-secret-of-all-the-nodes").unwrap();
         let function = home.path().join("function.js");
         std::fs::write(&function, FUNCTION).unwrap();
+        let auth = ScriptedOrigin::start().await;
+        auth.script_fn("/", |seen| {
+            match seen.header("cookie").and_then(|line| line.split_once("sso=")) {
+                Some((_, user)) => ok("").header("remote-user", user),
+                None => status(401),
+            }
+        });
+        let sites =
+            extra_rules.map(|rules| format!("{SITE}{rules}").replace("AUTH_URL", &auth.url()));
         let shield = EdgeProcess::over_http3(&origin.address, &[&[HOST]], |edge| {
-            configure_edge(edge, origin.protocol, &function, extra_rules[0]);
+            configure_edge(edge, origin.protocol, &function, &sites[0]);
             edge.name = "iad-1".parse().unwrap();
             edge.shield = Some(toml::from_str(&format!("secret_file = {secret:?}")).unwrap());
         })
@@ -134,7 +154,7 @@ impl Nodes {
         // It has no way around the shield, which would hide a failure: its origin refuses connections.
         let closed = port();
         let child = EdgeProcess::over_http3(&bound(&closed).to_string(), &[&[HOST]], |edge| {
-            configure_edge(edge, origin.protocol, &function, extra_rules[1]);
+            configure_edge(edge, origin.protocol, &function, &sites[1]);
             edge.peers.insert("iad-1".parse().unwrap(), address(shield.url()).parse().unwrap());
             edge.origin.push(toml::from_str(&format!("name = 'iad-1'{UPSTREAM}")).unwrap());
             let table = format!("nodes = ['iad-1']\nsecret_file = {secret:?}");
@@ -143,7 +163,7 @@ impl Nodes {
         .await;
         let fronts =
             [FrontDoor::start(&shield, &secret).await, FrontDoor::start(&child, &secret).await];
-        Self { fronts, edges: [shield, child], _closed: closed, _home: home }
+        Self { fronts, edges: [shield, child], _auth: auth, _closed: closed, _home: home }
     }
 
     pub(super) fn find_url(&self, route: Route, has_tls: bool) -> &str {
@@ -157,14 +177,14 @@ impl Nodes {
     }
 }
 
-fn configure_edge(edge: &mut Edge, origin: OriginProtocol, function: &Path, extra_rules: &str) {
+fn configure_edge(edge: &mut Edge, origin: OriginProtocol, function: &Path, site: &str) {
     let h2c = if origin == OriginProtocol::H2c { "h2c = true" } else { "" };
     // With `tls` set, the harness never puts a relay in front of the origin.
     let table = |name| format!("name = '{name}'{UPSTREAM}tls.enabled = false\n{h2c}");
     edge.origin = ["origin-1", "routed"].map(|name| toml::from_str(&table(name)).unwrap()).into();
     let address = edge.peers.values().next().unwrap().clone();
     edge.peers.insert("routed".parse().unwrap(), address);
-    edge.site = vec![toml::from_str(&format!("{SITE}{extra_rules}")).unwrap()];
+    edge.site = vec![toml::from_str(site).unwrap()];
     let function = format!("file = {function:?}\nwhen = {{ path = ['/f/*'] }}");
     edge.site[0].function = Some(toml::from_str(&function).unwrap());
     edge.functions = toml::from_str(FUNCTION_LIMITS).unwrap();

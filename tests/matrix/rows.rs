@@ -12,6 +12,7 @@ pub(super) fn list_rows() -> Vec<Row> {
     let groups = [
         list_targets(),
         list_rule_actions(),
+        list_applications(),
         list_headers(),
         list_bodies(),
         list_streams(),
@@ -99,6 +100,43 @@ fn list_rule_actions() -> Vec<Row> {
         ),
         Row::new("fixed response to an upload", [Exchange::refuse(fixed, "410")]),
         Row::new("redirect table", [Exchange::refuse(Message::new("GET /moved?$ID"), "308")]),
+    ]
+}
+
+fn list_applications() -> Vec<Row> {
+    let page = || cached("200").sized("page");
+    let visit = |path: &str, user: &str| {
+        Message::new(&format!("GET /{path}/$ID/x")).header("cookie", &format!("sso={user}"))
+    };
+    let fetch = |user| {
+        let forged = visit("sso", user).header("remote-user", "root").header("remote_user", "root");
+        Exchange::forward(forged, page())
+            .origin_gets(visit("sso", user).header("remote-user", user))
+    };
+    let anonymous = |path: &str| Message::new(&format!("GET /{path}/$ID/x"));
+    let upload =
+        Message::new("POST /sso/$ID/x").header("cookie", "sso=anna").sized(make_body(100_000));
+    let by_login = [
+        fetch("anna"),
+        Exchange::hit(visit("sso", "anna"), page()),
+        fetch("ben"),
+        Exchange::refuse(anonymous("sso"), "401"),
+        Exchange::forward(upload.clone(), ok()).origin_gets(upload.header("remote-user", "anna")),
+    ];
+    let on_misses = [
+        Exchange::refuse(anonymous("guarded"), "401"),
+        Exchange::forward(visit("guarded", "anna"), page()),
+        Exchange::hit(anonymous("guarded"), page()),
+    ];
+    let tagged = page().header("xkey", "a").header("cache-tags", "b");
+    vec![
+        Row::new("forward auth", by_login),
+        Row::new("forward auth on misses", on_misses),
+        Row::new(
+            "tag headers",
+            [Exchange::forward(get(), tagged).client_gets(page()), Exchange::hit(get(), page())],
+        ),
+        Row::new("purge by a stranger", [Exchange::refuse(Message::new("PURGE /$ID/x"), "403")]),
     ]
 }
 

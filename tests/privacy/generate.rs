@@ -100,6 +100,8 @@ pub(super) const RULES: &[Feature] = {
             WITH_EXCEPTION,
             &[Require(Password(0))],
         ),
+        feature("login", 0.35, PROTECTED, BY_URL_OR_METHOD, &[Require(Login)]),
+        feature("check-misses", 0.15, AREAS_OR_ALL, ALWAYS, &[CheckMisses]),
         feature("deny", 0.1, PROTECTED, BY_URL_OR_METHOD, &[Require(Unobtainable)]),
         feature(
             "deny-unless",
@@ -113,7 +115,13 @@ pub(super) const RULES: &[Feature] = {
             0.3,
             &["/staff/open/*"],
             ALWAYS,
-            &[Open(Password(0)), Open(Signature(0)), Open(Network), Open(Unobtainable)],
+            &[
+                Open(Password(0)),
+                Open(Signature(0)),
+                Open(Network),
+                Open(Login),
+                Open(Unobtainable),
+            ],
         ),
         feature(
             "set-header",
@@ -286,6 +294,7 @@ pub(super) fn generate_site(seed: u64, number: u64) -> Site {
         origin: dice.maybe(fails, &["down", "failing"]).unwrap_or("main"),
         backup,
         harmless_cookie: dice.maybe(0.3, &["theme"]),
+        preset: dice.maybe(0.2, &["wordpress", "drupal", "django", "nextjs", "spa"]),
         shielded: splits_tiers || dice.chance(0.3),
         disk: dice.chance(0.15),
         preserve_host,
@@ -428,10 +437,15 @@ fn generate_client(dice: &mut Dice, site: &Site, target: &str) -> Request {
     let cookies = cookies.join("; ");
     // A client may send the very value that the function would set.
     let user = dice.maybe(0.45, &[session, session, Some("anna")]).flatten();
+    let has_login = site.rules.iter().any(|rule| rule.action == Action::Require(Credential::Login));
     let others = [
         ("cookie", Some(cookies.as_str()).filter(|line| !line.is_empty())),
         ("x-user", user),
         (dice.pick(&["x_user", "x_tenant"]), dice.maybe(0.1, &["forged"])),
+        (
+            dice.pick(&["remote-user", "remote_user", "remote.user"]),
+            dice.maybe(if has_login { 0.3 } else { 0.0 }, &["root"]),
+        ),
         ("x-tenant", dice.maybe(0.4, &["own", "other"])),
         ("x-device", dice.maybe(0.5, &["phone", "phone", "tablet"])),
         ("accept-language", dice.maybe(0.3, &["de", "en"])),

@@ -11,9 +11,9 @@ use meridian_tests::wait::{PATIENCE, eventually};
 use socket2::Socket;
 use tempfile::TempDir;
 
-use crate::privacy::origin::respond;
+use crate::privacy::origin::{authorize, respond};
 use crate::privacy::report::Report;
-use crate::privacy::site::Site;
+use crate::privacy::site::{AUTH_URL, Site};
 
 /// The origins that answer. There is also `down`, which refuses connections.
 const ORIGINS: [&str; 4] = ["main", "api", "backup", "failing"];
@@ -73,6 +73,9 @@ impl Nodes {
             origins.push(origin);
         }
         let sites: String = sites.iter().map(Site::to_toml).collect();
+        let auth = RawOrigin::start(authorize).await;
+        let sites = sites.replace(AUTH_URL, &format!("http://{}", auth.address()));
+        origins.push(auth);
         let mut shield = Node::start("shield", SHIELD, &peers, &sites);
         // Before the edge, which fetches error pages through it.
         shield.wait_until_ready().await;

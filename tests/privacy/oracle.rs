@@ -220,6 +220,7 @@ fn change_headers(action: Action, headers: &mut Headers) -> Option<(&'static str
         | Action::Route(_)
         | Action::ShowClient
         | Action::LimitUploads
+        | Action::CheckMisses
         | Action::ErrorPage(_) => {}
     }
     None
@@ -278,6 +279,7 @@ fn judge_as(
         check_error_page(site, request, response, &echo, &mut verdict);
         return verdict;
     }
+    check_identity(request, &echo, &mut verdict);
     let mut hops = own.hops.clone();
     let is_routed = route_path(&own.rules, own.last_hop()).is_some();
     verdict.seen.extend(is_routed.then(|| "routed".to_owned()));
@@ -346,6 +348,19 @@ fn check_client_address(request: &Request, response: &Response, verdict: &mut Ve
     }
 }
 
+/// Property (a) for forward auth: a page that was made for a user is for that user alone.
+fn check_identity(request: &Request, echo: &Echo, verdict: &mut Verdict) {
+    for name in ["remote-user", "remote_user", "remote.user"] {
+        match echo.headers.get(name) {
+            None => {}
+            user if user == request.headers.cookie("session") => {
+                verdict.seen.push("own identity".to_owned())
+            }
+            Some(_) => verdict.leaks.push((Leak::Header, format!("{name} of another user"))),
+        }
+    }
+}
+
 /// The edge fetches error pages for no client, and may show them only in place of an error.
 fn check_error_page(
     site: &Site,
@@ -400,6 +415,7 @@ fn has_credential(request: &Request, credential: Credential) -> bool {
     match credential {
         Credential::Password(user) => header("authorization") == Some(USERS[user].authorization),
         Credential::Network => header("x-forwarded-for") == Some(OFFICE_ADDRESS),
+        Credential::Login => request.headers.cookie("session").is_some(),
         Credential::Unobtainable => false,
         Credential::Signature(key) => request.signature.as_ref().is_some_and(|signature| {
             let path = split_target(&request.target).0;
@@ -495,14 +511,13 @@ fn check_sharing(
         !page.cache_control.is_empty() || either(Action::Ttl { override_no_store: false });
     let is_harmless = |name| site.harmless_cookie == Some(name) || either(Action::KeyCookie(name));
     let is_personal = |name| echo.headers.cookie(name).is_some() && !is_harmless(name);
+    let has_personal_cookie = ["session", "theme", "ticket"].into_iter().any(is_personal);
     let reasons = [
         ("private or no-store", says("private") || says("no-store")),
         ("Set-Cookie", page.sets_cookie && !either(Action::StripSetCookie)),
         ("Authorization", has("authorization") && !says("public")),
-        (
-            "Cookie without a TTL",
-            !has_ttl && ["session", "theme", "ticket"].into_iter().any(is_personal),
-        ),
+        ("Cookie without a TTL", !has_ttl && has_personal_cookie),
+        ("Cookie despite a preset", site.preset.is_some() && has_personal_cookie),
         ("POST", echo.method == "POST"),
         ("X-Original-URL", has("x-original-url")),
         ("bypass", own.has(Action::Bypass) || other.is_some_and(|other| other.has(Action::Bypass))),
@@ -511,6 +526,7 @@ fn check_sharing(
     verdict.leaks.extend(reasons.map(|(reason, _)| (Leak::Private, reason.to_owned())));
 
     verdict.seen.push("shared response".to_owned());
+    verdict.seen.extend(site.preset.map(|_| "shared response with a preset".to_owned()));
     verdict.seen.extend(page.vary.map(|_| "shared response with Vary".to_owned()));
     compare_headers(own, echo, page.vary.as_slice(), "in Vary", verdict);
     for effective in [own].into_iter().chain(other) {

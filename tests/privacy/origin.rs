@@ -89,6 +89,17 @@ pub(super) fn select_page(headers: &Headers) -> Page {
     }
 }
 
+/// The response of the auth service. `/login` wants a session, and `/bots` refuses one address.
+pub(super) fn authorize(request: &RawRequest) -> Bytes {
+    let headers = parse_headers(request.head.trim_end().lines().skip(1));
+    let head = match (request.target(), headers.cookie("session")) {
+        ("/login", Some(user)) => format!("200 OK\r\nremote-user: {user}"),
+        ("/bots", _) if headers.get("x-real-ip") != Some("198.51.100.7") => "200 OK".to_owned(),
+        _ => "401 Unauthorized".to_owned(),
+    };
+    keep(format!("HTTP/1.1 {head}\r\ncontent-length: 0\r\n\r\n"))
+}
+
 /// The response of the origin `name`. `/go/PATH` redirects to `/PATH`.
 pub(super) fn respond(name: &str, request: &RawRequest) -> Bytes {
     let lines: Vec<&str> = request.head.trim_end().lines().skip(1).collect();

@@ -13,6 +13,8 @@ use crate::privacy::site::Site;
 pub(super) const OUTCOMES: &[&str] = &[
     "shared response",
     "shared response with Vary",
+    "shared response with a preset",
+    "own identity",
     "passed passwords at the URL",
     "passed passwords at the rewrite",
     "passed passwords at the fetch",

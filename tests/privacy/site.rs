@@ -2,6 +2,9 @@
 
 use crate::privacy::request::{OFFICE, SIGNING_KEYS, USERS};
 
+/// Replaced by the URL of the auth service.
+pub(super) const AUTH_URL: &str = "http://auth.test";
+
 #[derive(Debug, Clone)]
 pub(super) struct Site {
     pub(super) number: u64,
@@ -11,6 +14,7 @@ pub(super) struct Site {
     pub(super) backup: Option<&'static str>,
     /// The cookie that does not keep `default_ttl` from storing a response.
     pub(super) harmless_cookie: Option<&'static str>,
+    pub(super) preset: Option<&'static str>,
     pub(super) shielded: bool,
     pub(super) disk: bool,
     pub(super) preserve_host: bool,
@@ -93,6 +97,8 @@ pub(super) enum Action {
     /// Sets the response header `x-client` to the client's address.
     ShowClient,
     LimitUploads,
+    /// Forward auth for misses, which must not replace that of [`Credential::Login`].
+    CheckMisses,
 }
 
 /// What an access rule asks for.
@@ -104,6 +110,8 @@ pub(super) enum Credential {
     Signature(usize),
     /// An address in [`OFFICE`].
     Network,
+    /// A session cookie, which the auth service turns into `remote-user`.
+    Login,
     /// No client has it: `respond` with status 403.
     Unobtainable,
 }
@@ -126,6 +134,7 @@ impl Credential {
             Self::Password(_) => "passwords",
             Self::Signature(_) => "signed",
             Self::Network => "networks",
+            Self::Login => "forward_auth",
             Self::Unobtainable => "respond",
         }
     }
@@ -139,6 +148,7 @@ impl Credential {
                 format!("keys = [{:?}], cookie = \"ticket\"", SIGNING_KEYS[key])
             }
             Self::Network => format!("allow = [{OFFICE:?}]"),
+            Self::Login => format!("url = \"{AUTH_URL}/login\", copy_headers = [\"Remote-User\"]"),
             Self::Unobtainable => "status = 403".to_owned(),
         }
     }
@@ -177,6 +187,9 @@ impl Action {
             Self::RemoveCookie(name) => format!("cookies = {{ remove = [{name:?}] }}"),
             Self::SendCountry(name) => format!("request_set = [\"{name}: $country\"]"),
             Self::ShowClient => "response_set = [\"x-client: $client_ip\"]".to_owned(),
+            Self::CheckMisses => {
+                format!("forward_auth = {{ url = \"{AUTH_URL}/bots\", on = \"misses\" }}")
+            }
             Self::LimitUploads => "body_size = \"1KiB\"".to_owned(),
         }
     }
@@ -203,6 +216,7 @@ impl Site {
         )];
         lines.extend(self.backup.map(|name| format!("backup_origins = [{name:?}]")));
         lines.extend(self.harmless_cookie.map(|name| format!("harmless_cookies = [{name:?}]")));
+        lines.extend(self.preset.map(|name| format!("preset = {name:?}")));
         lines.extend(self.settings.iter().map(|line| (*line).to_owned()));
         if let Some(Function { paths, guards, style, key_url }) = &self.function {
             lines.push(format!(

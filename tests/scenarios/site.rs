@@ -1,7 +1,9 @@
-//! One address that browsers stay on, while the edges behind it come and go; site files and their secrets.
+//! One address that browsers stay on, while the edges behind it come and go; site files, their secrets and tests.
 
+mod applications;
 mod files;
 mod secrets;
+mod test_command;
 
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex};

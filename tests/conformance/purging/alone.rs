@@ -74,7 +74,7 @@ async fn the_purge_method_needs_a_token_of_the_edge() {
     assert_eq!((refused.status.as_u16(), refused.code().as_str()), (403, "forbidden"));
     assert!(is_stored(&edge, "/a?b=1").await);
     let purged = purge(&edge, "/a?b=1", Some(PURGER)).await;
-    assert_eq!(purged.json(), json!({"edge": "fra-1", "epoch": 1}));
+    assert_eq!((&purged.json()["edge"], &purged.json()["epoch"]), (&json!("fra-1"), &json!(1)));
     assert!(!is_stored(&edge, "/a?b=1").await);
     for outcome in ["purged", "refused"] {
         let name = format!(r#"edge_requests_total{{site="default",cache="{outcome}"}}"#);
@@ -106,18 +106,18 @@ async fn a_strict_edge_takes_no_token_in_clear_text_from_elsewhere() {
     );
     let refused = raw::exchange(edge.url(), request.as_bytes(), raw::is_whole).await;
     assert!(raw::status(&refused) == 403 && refused.contains("over plain HTTP"), "{refused}");
-    assert_eq!(purge(&edge, "/a", Some(PURGER)).await.json(), json!({"edge": "fra-1", "epoch": 1}));
+    assert_eq!(purge(&edge, "/a", Some(PURGER)).await.json()["epoch"], 1);
 }
 
 #[tokio::test]
 async fn an_edge_with_a_control_plane_refuses_purges_of_its_own() {
     let home = tempfile::tempdir().unwrap();
     let world = followed(|edge| edge.token = tokens(&home)).await;
-    for refused in [
-        post(&world.edge, "/v1/purges", r#"{"all":true}"#).await,
-        purge(&world.edge, "/a", Some(PURGER)).await,
-    ] {
-        assert_eq!((refused.status.as_u16(), refused.code().as_str()), (409, "has_control_plane"));
-        assert!(refused.text().contains("control replica"), "{}", refused.text());
-    }
+    let refused = post(&world.edge, "/v1/purges", r#"{"all":true}"#).await;
+    assert_eq!((refused.status.as_u16(), refused.code().as_str()), (409, "has_control_plane"));
+    assert!(refused.text().contains("control replica"), "{}", refused.text());
+    // `PURGE` goes to the control plane. It does not know the token, so the edge must not report success.
+    let relayed = purge(&world.edge, "/a", Some(PURGER)).await;
+    assert_eq!((relayed.status.as_u16(), relayed.code().as_str()), (403, "forbidden"));
+    assert!(relayed.text().contains("scope purge at the control plane"), "{}", relayed.text());
 }

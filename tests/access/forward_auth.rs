@@ -1,0 +1,162 @@
+//! `forward_auth`, with stand-ins for the protocols of Authelia, oauth2-proxy and Anubis.
+
+use http::Method;
+use meridian_tests::client::Client;
+use meridian_tests::edge::EdgeProcess;
+use meridian_tests::origin::{Gate, ScriptedOrigin, Seen, ok, status};
+
+use crate::access::fixtures::{cacheable, check_edge, echo_header, function, get, rule, site};
+
+const ANNA: (&str, &str) = ("cookie", "sso=anna");
+const BEN: (&str, &str) = ("cookie", "sso=ben");
+
+/// An application, a service that knows users by a cookie, and an edge with `text`, in which `AUTH` is that service.
+async fn start(text: &str) -> (ScriptedOrigin, ScriptedOrigin, EdgeProcess) {
+    let (origin, auth) = (ScriptedOrigin::start().await, ScriptedOrigin::start().await);
+    origin.otherwise(cacheable("page"));
+    auth.script_fn("", |seen: &Seen| {
+        match seen.header("cookie").and_then(|line| line.strip_prefix("sso=")) {
+            Some("guest") => ok(""),
+            Some(user) => status(202).header("remote-user", user).header("set-cookie", "fresh=1"),
+            None => status(401).header("www-authenticate", "Basic").body("log in"),
+        }
+    });
+    let text =
+        text.replace("AUTH", &format!("timeout = '1m', url = '{}/check?group=a'", auth.url()));
+    let edge = EdgeProcess::start(&origin, site(&text)).await;
+    (origin, auth, edge)
+}
+
+#[tokio::test]
+async fn the_service_decides_each_request() {
+    let (origin, auth, edge) = start(&rule("/staff/*", "forward_auth = { AUTH }")).await;
+    let passed =
+        get(&edge, "/staff/a?b=1", &[ANNA, ("host", "a.example"), ("x-forwarded-uri", "/open")])
+            .await;
+    assert_eq!((passed.text(), passed.header("set-cookie")), ("page", Some("fresh=1")));
+    let asked = &auth.requests("/check?group=a")[0];
+    let described = ["x-forwarded-method", "x-forwarded-uri", "x-original-url"]
+        .map(|name| asked.header(name).unwrap());
+    assert_eq!(described, ["GET", "/staff/a?b=1", "http://a.example/staff/a?b=1"]);
+    assert!(get(&edge, "/staff/a?b=1", &[BEN]).await.cache_status().contains("hit"));
+    for path in ["/staff/a?b=1", "/STAFF/a", "//staff/a", "/x/..%2fstaff/a", "/staff"] {
+        let refused = get(&edge, path, &[]).await;
+        assert_eq!((refused.status.as_u16(), refused.text()), (401, "log in"), "{path}");
+        assert_eq!(refused.header("cache-control"), Some("no-store"));
+    }
+    assert_eq!(get(&edge, "/open", &[]).await.text(), "page");
+    assert_eq!((origin.all().len(), auth.all().len()), (2, 7));
+}
+
+#[tokio::test]
+async fn only_the_service_sets_the_identity() {
+    let text = rule(
+        "/me",
+        "forward_auth = { AUTH, copy_headers = ['Remote-User'] }\nrewrite = '/profile'",
+    );
+    let (origin, _auth, edge) = start(&text).await;
+    echo_header(&origin, "/profile", "remote-user");
+    let forged = [
+        ("remote-user", "root"),
+        ("remote_user", "root"),
+        ("remote.user", "root"),
+        ("connection", "Remote-User"),
+    ];
+    let rows = [
+        ("/me", ANNA, "anna"),
+        ("/me", BEN, "ben"),
+        ("/me", ("cookie", "sso=guest"), "none"),
+        ("/profile", ANNA, "none"),
+        ("/me", ANNA, "anna"),
+    ];
+    for (path, cookie, want) in rows {
+        assert_eq!(
+            get(&edge, path, &[&forged[..], &[cookie]].concat()).await.text(),
+            want,
+            "{path} {cookie:?}"
+        );
+    }
+    assert_eq!(origin.all().len(), 4);
+    assert!(origin.all().iter().all(|seen| !seen.headers.values().any(|value| value == "root")));
+    let purged = Client::request(
+        Method::POST,
+        &format!("{}/v1/purges", edge.admin()),
+        &[],
+        r#"{"url":"/profile"}"#.into(),
+    )
+    .await;
+    assert!(purged.status.is_success());
+    get(&edge, "/me", &[BEN]).await;
+    assert_eq!(origin.all().len(), 5, "a purge of the URL covers each user");
+}
+
+#[tokio::test]
+async fn a_function_fetches_with_the_login_of_its_client() {
+    let (_file, table) =
+        function("return fetch(new URL('/staff/a', url), { headers: { cookie: 'sso=root' } });");
+    let text = rule("/staff/*", "forward_auth = { AUTH, copy_headers = ['Remote-User'] }") + &table;
+    let (origin, _auth, edge) = start(&text).await;
+    echo_header(&origin, "/staff/a", "remote-user");
+    assert_eq!(get(&edge, "/open", &[]).await.status, 401);
+    assert_eq!(get(&edge, "/open", &[ANNA]).await.text(), "anna");
+}
+
+#[tokio::test]
+async fn on_misses_it_protects_the_origin_and_leaves_hits_alone() {
+    let text = rule("/staff/*", "forward_auth = { AUTH }")
+        + "[[rule]]\nrequest_remove = ['Cookie']\nforward_auth = { AUTH, on = 'misses', on_401 = '/challenge?to=$url' }";
+    let (origin, auth, edge) = start(&text).await;
+    for number in 0..50 {
+        let refused = get(&edge, &format!("/p?{number}"), &[("host", "a")]).await;
+        assert_eq!(
+            refused.header("location"),
+            Some(&*format!("/challenge?to=http%3A%2F%2Fa%2Fp%3F{number}"))
+        );
+    }
+    assert!(origin.all().is_empty());
+    assert_eq!(get(&edge, "/p", &[ANNA]).await.text(), "page");
+    assert_eq!((get(&edge, "/p", &[]).await.text(), auth.all().len()), ("page", 51));
+    assert_eq!(get(&edge, "/staff/a", &[ANNA]).await.text(), "page");
+    assert_eq!(get(&edge, "/staff/a", &[]).await.status, 401, "the later rule replaces no login");
+}
+
+#[tokio::test]
+async fn a_failing_service_lets_nobody_in() {
+    let text = rule("/staff/*", "forward_auth = { AUTH }")
+        + &rule("/open", "forward_auth = { AUTH, on = 'misses', on_error = 'pass' }");
+    let (_origin, auth, edge) = start(&text).await;
+    for failure in [status(500), ok(vec![0; 70_000]), ok("a").then_cut()] {
+        auth.otherwise(failure);
+        assert_eq!(get(&edge, "/staff/a", &[ANNA]).await.code(), "auth_failed");
+    }
+    assert_eq!(get(&edge, "/open", &[]).await.text(), "page");
+
+    let (origin, hung) = (ScriptedOrigin::start().await, ScriptedOrigin::start().await);
+    hung.otherwise(ok("").behind(&Gate::closed()));
+    let text = format!("[[rule]]\nforward_auth = {{ url = '{}', timeout = '10ms' }}", hung.url());
+    let edge = EdgeProcess::start(&origin, site(&text)).await;
+    assert_eq!(get(&edge, "/", &[ANNA]).await.code(), "auth_failed");
+}
+
+#[tokio::test]
+async fn check_refuses_settings_that_would_leave_a_gap() {
+    let rows = [
+        ("copy_headers = ['A']", "url: is required"),
+        ("url = 'web'", "must be a URL, or the name of an [[upstream]]"),
+        ("url = 'http://a', on_error = 'pass'", "would open the protected pages"),
+        ("url = 'http://a', on = 'misses', copy_headers = ['A']", "hits would have no identity"),
+        ("url = 'http://a', copy_headers = ['Cookie']", "must be the name of an identity header"),
+        ("url = 'http://a', on_401 = '/?to=$request_uri'", "only variable is $url"),
+    ];
+    let folder = tempfile::tempdir().unwrap();
+    for (keys, want) in rows {
+        let text = format!(
+            "[[site]]\nname = 'a'\ndefault = true\norigins = ['web']\n[[site.rule]]\nforward_auth = {{ {keys} }}"
+        );
+        let ended = check_edge(folder.path(), &text, &[]).await;
+        assert!(
+            !ended.status.success() && format!("{}{}", ended.stdout, ended.stderr).contains(want),
+            "{ended:?}"
+        );
+    }
+}
