@@ -178,8 +178,11 @@ impl Network {
     /// Has every pair of nodes speak that does so in a cluster, and returns what passed, by listener.
     async fn traffic(&self) -> BTreeMap<&'static str, Seen> {
         let site = format!("http://{}/", bound(&self.others[1]));
+        // A new URL each time: a response that was cached before the shield was up would stay a hit.
+        let count = std::cell::Cell::new(0);
         let ask = async || -> Option<Reply> {
-            let reply = Client::try_request(http::Method::GET, &site, &[("host", SITE)], "".into())
+            let url = format!("{site}?n={}", count.replace(count.get() + 1));
+            let reply = Client::try_request(http::Method::GET, &url, &[("host", SITE)], "".into())
                 .await
                 .ok()?;
             (reply.status == 200).then_some(reply)
