@@ -72,6 +72,9 @@ pub struct RequestCounts {
     pub server_errors: u64,
     /// By the outcome in `Cache-Status`.
     pub by_outcome: BTreeMap<String, u64>,
+    /// Those that went upstream, by cause. Absent from earlier versions.
+    #[serde(default)]
+    pub by_cause: BTreeMap<String, u64>,
 }
 
 /// One site.

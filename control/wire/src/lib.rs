@@ -11,6 +11,7 @@
 //! - [`register`], [`seed`], [`steering`], [`pacelc`], [`members`], [`replica_status`]: other
 //!   resources of the control API
 //! - [`edge_status`], [`explain`], [`function`], [`edge_admin`]: the admin listener of an edge
+//! - [`traffic`]: why requests miss, top lists and the tail. [`trial`]: a proposed site in live traffic
 //! - [`uncounted`]: what marks the requests of the console
 //! - [`endpoint`], [`openapi`]: the description of an API
 //! - [`base_url`], [`secret`]: values with their own rules
@@ -56,6 +57,8 @@ pub mod seed;
 pub mod selector;
 pub mod steering;
 pub mod tag;
+pub mod traffic;
+pub mod trial;
 pub mod uncounted;
 pub mod upgrade;
 pub mod wait;

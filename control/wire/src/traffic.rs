@@ -1,0 +1,263 @@
+//! Why requests miss, the top lists, the history and the tail of one edge.
+//!
+//! `GET /v1/traffic?site=&top=&minutes=` and `GET /v1/traffic/tail` at its admin listener. Names of
+//! parameters and cookies appear here, their values never do. All text comes from clients or
+//! origins: escape it before showing it.
+
+use std::collections::BTreeMap;
+
+use schemars::JsonSchema;
+use serde::{Deserialize, Serialize};
+
+/// Prefix of an input that is a query parameter: `?fbclid`.
+pub const PARAMETER: &str = "?";
+/// Prefix of an input that is a cookie in the cache key: `cookie:lang`.
+pub const COOKIE: &str = "cookie:";
+/// Prefix of an input that is a request header in `Vary` or in the key: `header:user-agent`.
+pub const HEADER: &str = "header:";
+/// Prefix of the detail of a response that sets a cookie: `set-cookie:lang`.
+pub const SET_COOKIE: &str = "set-cookie:";
+/// Replaces a name that is too long, looks like a value, or does not fit into a full table.
+pub const OTHER_NAME: &str = "*";
+/// Detail of [`Cause::Expired`]: the origin sent 304, or the same body again.
+pub const UNCHANGED: &str = "unchanged";
+/// Detail of [`Cause::NotStored`]: the status was 500 or more.
+pub const SERVER_ERROR: &str = "server-error";
+
+/// Why a request was not a hit. Each such request has exactly one.
+#[derive(
+    Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize, JsonSchema,
+)]
+#[serde(rename_all = "kebab-case")]
+pub enum Cause {
+    /// The first request for the URL that the edge remembers.
+    First,
+    /// The TTL of the cached response had ended.
+    Expired,
+    /// The response was removed to make room.
+    Evicted,
+    /// The response was purged.
+    Purged,
+    /// The path is cached, with other query parameters.
+    Query,
+    /// The URL is cached, for other request headers or cookies.
+    Variant,
+    /// A rule, or a header of the request, skips the cache.
+    Rule,
+    /// The method is not cached.
+    Method,
+    /// The response may not be stored.
+    NotStored,
+}
+
+impl Cause {
+    /// All causes, in the order of their discriminants.
+    pub const ALL: [Self; 9] = [
+        Self::First,
+        Self::Expired,
+        Self::Evicted,
+        Self::Purged,
+        Self::Query,
+        Self::Variant,
+        Self::Rule,
+        Self::Method,
+        Self::NotStored,
+    ];
+
+    /// Its name in JSON, in filters and in the label `cause`.
+    pub const fn name(self) -> &'static str {
+        [
+            "first",
+            "expired",
+            "evicted",
+            "purged",
+            "query",
+            "variant",
+            "rule",
+            "method",
+            "not-stored",
+        ][self as usize]
+    }
+}
+
+/// Requests in some period. `hits`, `local` and `causes` add up to `requests`.
+#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize, JsonSchema)]
+pub struct Totals {
+    /// All answered requests.
+    pub requests: u64,
+    /// Those that needed no fetch of their own.
+    pub hits: u64,
+    /// Those that the edge answered itself: redirects, refusals, functions.
+    pub local: u64,
+    /// The others, by cause.
+    pub causes: BTreeMap<Cause, u64>,
+    /// Responses with a status of 500 or more.
+    pub errors: u64,
+    /// Time that the requests in `causes` took, in microseconds.
+    pub miss_micros: u64,
+}
+
+/// The traffic of one edge since its start, for one site or for all.
+#[derive(Debug, Clone, PartialEq, Default, Serialize, Deserialize, JsonSchema)]
+pub struct EdgeTraffic {
+    /// The number of requests of each site of the edge, whichever site was asked for.
+    pub sites: BTreeMap<String, u64>,
+    /// When the counts began, in seconds since 1970.
+    pub since: u64,
+    /// The counts.
+    pub totals: Totals,
+    /// Parts of the causes. The rest of a cause has no known detail.
+    pub details: Vec<Detail>,
+    /// What comparing responses has shown about inputs of the cache key. Empty without a site.
+    pub evidence: Vec<Evidence>,
+    /// Sets of inputs in which two requests differed whose responses differed too.
+    pub differing: Vec<Vec<String>>,
+    /// `differing` has overflowed, so the absence of a set proves nothing.
+    pub differing_is_full: bool,
+    /// The site's `query` setting as JSON, `{}` if it has none; `null` if rules or routes set
+    /// several, or without a site.
+    pub query: Option<serde_json::Value>,
+    /// The share of requests that twice the memory would turn into hits, if known.
+    pub memory_gain: Option<f64>,
+    /// The top lists, each with its largest row first.
+    pub top: BTreeMap<TopList, Vec<TopRow>>,
+    /// Minutes with requests, oldest first; up to a day.
+    pub minutes: Vec<Minute>,
+}
+
+/// Requests with the same cause and detail.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub struct Detail {
+    /// The cause.
+    pub cause: Cause,
+    /// For `query` and `variant`, the inputs that differed, sorted and separated by spaces. For
+    /// `not-stored` and `rule`, the reason. For `method`, the method.
+    pub detail: String,
+    /// Their number.
+    pub requests: u64,
+    /// The longest common prefix of their paths.
+    pub prefix: String,
+}
+
+/// Pairs of fetches of one path that differed in an input and had equal responses.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub struct Evidence {
+    /// The input with its prefix. With [`SET_COOKIE`], pairs of public responses to requests
+    /// without credentials that were equal apart from that header.
+    pub input: String,
+    /// The number of pairs.
+    pub equal: u64,
+    /// The longest common prefix of their paths.
+    pub prefix: String,
+}
+
+/// A top list.
+#[derive(
+    Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize, JsonSchema,
+)]
+#[serde(rename_all = "kebab-case")]
+pub enum TopList {
+    /// URLs by requests.
+    Requests,
+    /// URLs by body bytes sent.
+    Bytes,
+    /// URLs by misses.
+    Misses,
+    /// URLs by the time that their misses took, in microseconds.
+    OriginTime,
+    /// URLs by responses with a status of 500 or more.
+    Errors,
+    /// Client addresses by requests.
+    Clients,
+    /// User agents by requests.
+    UserAgents,
+}
+
+impl TopList {
+    /// All lists, in the order of their discriminants.
+    pub const ALL: [Self; 7] = [
+        Self::Requests,
+        Self::Bytes,
+        Self::Misses,
+        Self::OriginTime,
+        Self::Errors,
+        Self::Clients,
+        Self::UserAgents,
+    ];
+}
+
+/// A row of a top list. Hits are sampled, so lists that include them are estimates.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub struct TopRow {
+    /// Host and path without the query (`shop.example/cart`), an address, or a user agent.
+    pub name: String,
+    /// The amount.
+    pub value: u64,
+    /// By how much `value` may be too high because the table was full.
+    pub error: u64,
+}
+
+/// The requests of one minute.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub struct Minute {
+    /// Its start, in seconds since 1970.
+    pub at: u64,
+    /// The counts.
+    pub totals: Totals,
+}
+
+/// The query of `GET /v1/traffic/tail`. The edge records lines only while it is polled: send
+/// [`TailPage::next`] as `from` at least every five seconds.
+#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize, JsonSchema)]
+pub struct TailFilter {
+    /// The position of the first line wanted. Absent: from now on.
+    pub from: Option<u64>,
+    /// The name of a site.
+    pub site: Option<String>,
+    /// An outcome, as in the label `outcome`: `hit`, `uri-miss`.
+    pub outcome: Option<String>,
+    /// The name of a [`Cause`].
+    pub cause: Option<String>,
+    /// A status such as `404`, or a class such as `5xx`.
+    pub status: Option<String>,
+    /// A prefix of the path.
+    pub path: Option<String>,
+    /// A client address.
+    pub client: Option<String>,
+}
+
+/// The lines since the last poll. The edge answers at once.
+#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize, JsonSchema)]
+pub struct TailPage {
+    /// The matching lines, oldest first.
+    pub lines: Vec<TailLine>,
+    /// The position to ask for next.
+    pub next: u64,
+    /// Matching lines that were overwritten before this poll.
+    pub lost: u64,
+}
+
+/// One request.
+#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize, JsonSchema)]
+pub struct TailLine {
+    /// When it ended, in milliseconds since 1970.
+    pub at_ms: u64,
+    /// The name of the site.
+    pub site: String,
+    /// The client address.
+    pub client: String,
+    /// The method.
+    pub method: String,
+    /// Host, path and the names of the parameters: `shop.example/search?q&page`.
+    pub url: String,
+    /// The status of the response.
+    pub status: u16,
+    /// The outcome, as in the label `outcome`.
+    pub outcome: String,
+    /// Why it was not a hit.
+    pub cause: Option<Cause>,
+    /// Body bytes sent.
+    pub bytes: u64,
+    /// The time that it took, in microseconds.
+    pub micros: u64,
+}
