@@ -1,5 +1,7 @@
 //! `meridian load`: builds a run of the load generator from the command line and the cluster.
 
+mod plan;
+
 use std::fs::Metadata;
 use std::io;
 use std::num::NonZeroUsize;
@@ -19,7 +21,7 @@ use meridian_load::mix::{Mix, PRIVATE};
 use meridian_load::options::{
     Counts, EdgeTarget, Listed, Objects, Options, Pace, Protocol, RegionTarget, Stores, Workload,
 };
-use meridian_load::plan;
+use meridian_load::plan::{page as plan_page, text as plan_text};
 use meridian_load::policies::Policy;
 use meridian_load::progress::Progress;
 use meridian_load::report::{self, Report};
@@ -45,7 +47,7 @@ pub(crate) fn load(args: LoadArgs) -> Result<(), CommandError> {
         None => ask(&args.run),
         Some(LoadCommand::Run(run)) => ask(&run),
         Some(LoadCommand::Objects(objects)) => write_objects(&objects),
-        Some(LoadCommand::Plan(args)) => work_out(*args),
+        Some(LoadCommand::Plan(args)) => print_plan(&args),
         Some(LoadCommand::Compare(args)) => {
             let comparison = compare(&read_report(&args.before)?, &read_report(&args.after)?);
             write_result(&comparison, Format::of(args.json), compare::render)
@@ -70,20 +72,9 @@ fn write_objects(args: &LoadObjectsArgs) -> Result<(), CommandError> {
 }
 
 /// Runs a prediction and prints it.
-fn work_out(args: LoadPlanArgs) -> Result<(), CommandError> {
-    let plan = plan::plan(&plan::Options {
-        traces: args.trace,
-        policies: args.policy,
-        memory: args.memory,
-        goal: args.hit_ratio,
-        shares: args.regions.unwrap_or_default(),
-        shield: args.shield,
-        disk: args.disk,
-        size: args.size.map(ByteSize::get),
-        overhead: args.overhead.get(),
-        kept: args.most.get(),
-    })?;
-    show(&plan, args.json, plan::text::render, plan::page::page, args.report.as_deref())
+fn print_plan(args: &LoadPlanArgs) -> Result<(), CommandError> {
+    let render = if args.lists_policies() { plan_text::render } else { plan_text::render_forecast };
+    show(&plan::build_plan(args)?, args.json, render, plan_page::page, args.report.as_deref())
 }
 
 /// Prints the result before writing the page: a failed write must not lose the result of a long

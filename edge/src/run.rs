@@ -85,6 +85,7 @@ mod last_lines;
 mod names;
 pub(crate) mod preflight;
 pub(crate) mod reload;
+pub(crate) mod site_model;
 mod succession;
 pub(crate) mod test_bench;
 

@@ -212,3 +212,45 @@ async fn tables_in_a_pipe_have_no_progress_bar() {
     assert!(!ended.stderr.contains('\r') && !ended.stdout.contains('\r'), "{ended:?}");
     assert_eq!(Client::get(&format!("{}/", cluster.edge("fra").url)).await.status, 200);
 }
+
+const SITE: &str = r#"
+origin = "http://127.0.0.1:1"
+query = { drop = ["utm_*"] }
+[[rule]]
+when = { path = ["/cart"] }
+bypass = true
+[[rule]]
+when = { path = ["/img/*"] }
+ttl = "1h"
+"#;
+
+#[tokio::test]
+async fn plans_with_the_rules_of_a_site_file() {
+    let home = tempfile::tempdir().unwrap();
+    let [trace, site] = ["trace.csv", "site.toml"].map(|name| home.path().join(name));
+    let mut rows = "t,key,size\n".to_owned();
+    for at in (0..1_000).step_by(100) {
+        for path in ["/cart", "/img/a", "/news", &format!("/img/b?utm_id={at}")] {
+            writeln!(rows, "{at},{path},10").unwrap();
+        }
+    }
+    std::fs::write(&trace, rows).unwrap();
+    std::fs::write(&site, SITE).unwrap();
+    let [trace, site] = [&trace, &site].map(|file| file.to_str().unwrap());
+    let plan = async |more: &[&str]| {
+        Process::run(&[&["load", "plan", trace, "--site", site, "--ttl", "200s"], more].concat())
+            .await
+    };
+
+    let text = plan(&[]).await.stdout;
+    assert!(text.starts_with("You will get a hit ratio of 57.50 %"), "{text}");
+    let causes = "25.00 % not cacheable, 10.00 % expired, 7.50 % first requests";
+    assert!(text.contains(causes) && !text.contains("sieve"), "{text}");
+    assert!(plan(&["--all-policies"]).await.stdout.contains("sieve"));
+    let json: Plan = serde_json::from_str(&plan(&["--json"]).await.stdout).unwrap();
+    assert_eq!((json.total.curves.len(), json.total.objects), (9, 4));
+
+    let refused = plan(&["--memory", "12,500"]).await;
+    assert_eq!(refused.status.code(), Some(2), "{refused:?}");
+    assert!(refused.stderr.contains("may be one size or two"), "{refused:?}");
+}

@@ -7,6 +7,7 @@
 use std::fmt;
 use std::sync::OnceLock;
 
+use crate::expiry::{ExpiringCache, Outcome, Reuse};
 use crate::policies::Policy;
 use crate::policies::bound::{Bound, optimum};
 use crate::policies::cache::Cache;
@@ -37,6 +38,10 @@ pub(crate) struct Store<'a> {
     all: &'a Requests,
     asked: &'a StoreRequests,
     largest: u64,
+    /// Whether any object expires or is uncacheable.
+    has_limits: bool,
+    /// Hits in the sample with unlimited memory.
+    unlimited: OnceLock<Amount>,
     /// Size of a disk behind it, if the store has this policy.
     disk: Option<(Policy, u64)>,
     /// Counted requests in the sample.
@@ -56,7 +61,18 @@ impl<'a> Store<'a> {
         let weight = |object: &u32| all.weights.get(*object as usize).copied();
         let largest = asked.objects.iter().filter_map(weight).max().unwrap_or(0);
         let (lru, bounds) = (OnceLock::new(), OnceLock::new());
-        Self { all, asked, largest, disk: None, sampled, lru, bounds }
+        let has_limits = all.reuse.iter().any(|reuse| *reuse != Reuse::FOREVER);
+        Self {
+            all,
+            asked,
+            largest,
+            has_limits,
+            unlimited: OnceLock::new(),
+            disk: None,
+            sampled,
+            lru,
+            bounds,
+        }
     }
 
     /// The same with a disk of this size, if it has one, behind a store with this `policy`.
@@ -79,6 +95,22 @@ impl<'a> Store<'a> {
     /// Hits of a store with this `capacity`.
     pub(crate) fn hits(&self, keeper: Keeper, capacity: u64) -> Amount {
         let hits = self.sampled_hits(keeper, self.all.scaled(capacity));
+        if keeper != Keeper::Bound || !self.has_limits {
+            return self.upscale_hits(hits);
+        }
+        // The bound ignores TTLs, but no policy has more hits than a cache that never evicts.
+        let most =
+            self.unlimited.get_or_init(|| self.replay(Policy::Lru, u64::MAX, &self.all.reuse));
+        let (requests, bytes) = (hits.requests.min(most.requests), hits.bytes.min(most.bytes));
+        self.upscale_hits(Amount { requests, bytes })
+    }
+
+    /// Hits of a store with this `capacity`, if the objects had other TTLs.
+    pub(crate) fn count_hits_with(&self, policy: Policy, capacity: u64, reuse: &[Reuse]) -> Amount {
+        self.upscale_hits(self.replay(policy, self.all.scaled(capacity), reuse))
+    }
+
+    fn upscale_hits(&self, hits: Amount) -> Amount {
         if self.all.halvings == 0 {
             return hits;
         }
@@ -90,13 +122,15 @@ impl<'a> Store<'a> {
     fn sampled_hits(&self, keeper: Keeper, capacity: u64) -> Amount {
         let (asked, sizes) = (self.asked, self.all.sizes.as_slice());
         match keeper {
-            Keeper::Policy(Policy::Lru) if capacity >= self.largest && self.disk.is_none() => {
+            Keeper::Policy(Policy::Lru)
+                if capacity >= self.largest && self.disk.is_none() && !self.has_limits =>
+            {
                 let hits = self.lru.get_or_init(|| self.distances());
                 let count = hits.partition_point(|(distance, _)| *distance <= capacity);
                 let last = count.checked_sub(1).and_then(|last| hits.get(last));
                 Amount { requests: count as f64, bytes: last.map_or(0.0, |(_, bytes)| *bytes) }
             }
-            Keeper::Policy(policy) => self.replay(policy, capacity),
+            Keeper::Policy(policy) => self.replay(policy, capacity, &self.all.reuse),
             Keeper::Bound if !self.all.is_sized && asked.warming == 0 => {
                 let capacity = usize::try_from(self.room(capacity)).unwrap_or(usize::MAX);
                 let hits = optimum(&asked.objects, sizes.len(), capacity) as f64;
@@ -118,15 +152,24 @@ impl<'a> Store<'a> {
         memory.saturating_add(self.disk.map_or(0, |(_, size)| self.all.scaled(size)))
     }
 
-    fn replay(&self, policy: Policy, capacity: u64) -> Amount {
-        let mut cache = self.cache(policy, capacity);
-        let mut hits = Amount::default();
-        for (at, object) in self.asked.objects.iter().enumerate() {
-            if cache.ask(*object) && at >= self.asked.warming {
-                hits.add(1.0, self.size(*object));
-            }
-        }
-        hits
+    fn replay(&self, policy: Policy, capacity: u64, reuse: &[Reuse]) -> Amount {
+        let outcomes = self.list_outcomes(policy, capacity, reuse);
+        Amount::sum(outcomes.map(|(outcome, object)| Amount::saved_by(outcome, self.size(object))))
+    }
+
+    /// The outcome and the object of each counted request. `capacity` is scaled to the sample.
+    pub(crate) fn list_outcomes<'s>(
+        &'s self,
+        policy: Policy,
+        capacity: u64,
+        reuse: &'s [Reuse],
+    ) -> impl Iterator<Item = (Outcome, u32)> {
+        let mut cache = ExpiringCache::new(self.cache(policy, capacity), reuse);
+        let requests = self.asked.objects.iter().zip(&self.asked.times).enumerate();
+        requests.filter_map(move |(at, (object, time))| {
+            let outcome = cache.request(*object, *time);
+            (at >= self.asked.warming).then_some((outcome, *object))
+        })
     }
 
     /// Misses of objects that were rejected at their last request.

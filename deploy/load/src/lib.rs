@@ -14,7 +14,7 @@
 //!   [`run`](mod@run) a complete run; `summary` computes its report
 //! - [`report`] the figures; [`table`] prints them; [`compare`](mod@compare) compares two reports
 //! - [`plan`](mod@plan) simulates a trace with other stores, without a network: `requests` as
-//!   numbers, [`policies`] of eviction, `curves` over memory, `tiers` of stores; [`predict`] does
+//!   numbers, [`policies`] of eviction, `expiry` by TTL, `curves` over memory, `tiers` of stores; [`predict`] does
 //!   this for a run
 //! - [`estimate`] the edges' own estimates for other memory sizes
 //! - [`page`] HTML pages with plots; [`machine`] describes the machine
@@ -43,6 +43,7 @@ mod drive;
 pub mod endpoint;
 pub mod error;
 pub mod estimate;
+mod expiry;
 mod feed;
 mod hash;
 mod http1;

@@ -13,11 +13,15 @@ use std::collections::HashMap;
 
 use foldhash::fast::FixedState;
 
+use crate::expiry::{Outcome, Reuse};
+
 /// The requests for one store.
 #[derive(Debug, Default, Clone, PartialEq)]
 pub(crate) struct StoreRequests {
     /// The requested objects in order, only those in the sample.
     pub(crate) objects: Vec<u32>,
+    /// The time of each, in seconds.
+    pub(crate) times: Vec<f64>,
     /// Number of them that only warm the store.
     pub(crate) warming: usize,
     /// Total of all counted requests, including those outside the sample.
@@ -32,6 +36,15 @@ pub(crate) struct Amount {
 }
 
 impl Amount {
+    /// What the origin is spared by a request for an object of this size.
+    pub(crate) fn saved_by(outcome: Outcome, size: f64) -> Self {
+        match outcome {
+            Outcome::Hit => Self { requests: 1.0, bytes: size },
+            Outcome::Stale | Outcome::Expired => Self { requests: 0.0, bytes: size },
+            Outcome::First | Outcome::Evicted | Outcome::Uncacheable => Self::default(),
+        }
+    }
+
     pub(crate) fn sum(all: impl Iterator<Item = Self>) -> Self {
         all.fold(Self::default(), |mut sum, one| {
             sum.add(one.requests, one.bytes);
@@ -67,6 +80,8 @@ pub(crate) struct Requests {
     pub(crate) sizes: Vec<u64>,
     /// Memory that each object takes in a store.
     pub(crate) weights: Vec<u64>,
+    /// How each object may be reused.
+    pub(crate) reuse: Vec<Reuse>,
     /// The sizes are bytes.
     pub(crate) is_sized: bool,
     /// One of 2 to the power of this many objects is in the sample.
@@ -79,9 +94,10 @@ pub(crate) struct Gathering {
     numbers: HashMap<u64, u32, FixedState>,
     hashes: Vec<u64>,
     sizes: Vec<Option<u64>>,
+    reuse: Vec<Reuse>,
     totals: Vec<Amount>,
-    /// Store and object of each request.
-    requests: Vec<(u16, u32)>,
+    /// Store, object and time of each request.
+    requests: Vec<(u16, u32, f64)>,
     /// Number of them that only warm the stores.
     warming: usize,
     halvings: u32,
@@ -97,6 +113,7 @@ impl Gathering {
             numbers: HashMap::with_hasher(FixedState::with_seed(0)),
             hashes: Vec::new(),
             sizes: Vec::new(),
+            reuse: Vec::new(),
             totals: Vec::new(),
             requests: Vec::new(),
             warming: 0,
@@ -107,6 +124,18 @@ impl Gathering {
 
     /// Adds a request; `key` is the hash of its object.
     pub(crate) fn add(&mut self, store: u16, key: u64, size: Option<u64>) {
+        self.add_timed(store, key, size, 0.0, Reuse::FOREVER);
+    }
+
+    /// The same with its time. The first `reuse` of an object counts.
+    pub(crate) fn add_timed(
+        &mut self,
+        store: u16,
+        key: u64,
+        size: Option<u64>,
+        time: f64,
+        reuse: Reuse,
+    ) {
         let at = usize::from(store);
         if self.totals.len() <= at {
             self.totals.resize(at + 1, Amount::default());
@@ -125,15 +154,30 @@ impl Gathering {
         let object = *self.numbers.entry(key).or_insert_with(|| {
             self.hashes.push(key);
             self.sizes.push(None);
+            self.reuse.push(reuse);
             u32::try_from(self.hashes.len() - 1).unwrap_or(u32::MAX)
         });
         if let Some(known) = self.sizes.get_mut(object as usize) {
             *known = (*known).max(size);
         }
-        self.requests.push((store, object));
+        self.requests.push((store, object, time));
         if self.requests.len() > self.most {
             self.halve();
         }
+    }
+
+    /// Orders the requests by time: logs of several servers overlap. Those without a time, which
+    /// have [`f64::NEG_INFINITY`], get the earliest one.
+    pub(crate) fn sort_by_time(&mut self) {
+        let times = self.requests.iter().map(|(.., time)| *time);
+        let start = times.filter(|time| time.is_finite()).reduce(f64::min).unwrap_or(0.0);
+        self.requests.iter_mut().for_each(|(.., time)| *time = time.max(start));
+        self.requests.sort_by(|(.., one), (.., other)| one.total_cmp(other));
+    }
+
+    /// Gives all requests the same time.
+    pub(crate) fn clear_times(&mut self) {
+        self.requests.iter_mut().for_each(|(.., time)| *time = 0.0);
     }
 
     /// All requests so far only warm the stores.
@@ -154,17 +198,19 @@ impl Gathering {
             let (hashes, sizes) =
                 (std::mem::take(&mut self.hashes), std::mem::take(&mut self.sizes));
             self.numbers.clear();
-            for ((key, size), number) in hashes.into_iter().zip(sizes).zip(&mut numbers) {
+            let objects = hashes.into_iter().zip(sizes).zip(std::mem::take(&mut self.reuse));
+            for (((key, size), reuse), number) in objects.zip(&mut numbers) {
                 if self.is_in(key) {
                     let new = u32::try_from(self.hashes.len()).unwrap_or(u32::MAX);
                     *number = Some(new);
                     self.numbers.insert(key, new);
                     self.hashes.push(key);
                     self.sizes.push(size);
+                    self.reuse.push(reuse);
                 }
             }
             let (mut at, mut warming) = (0, 0);
-            self.requests.retain_mut(|(_, object)| {
+            self.requests.retain_mut(|(_, object, _)| {
                 let new = numbers.get(*object as usize).copied().flatten();
                 let stays = new.inspect(|new| *object = *new).is_some();
                 warming += usize::from(stays && at < self.warming);
@@ -186,9 +232,10 @@ impl Gathering {
         let totals = self.totals.into_iter();
         let mut stores: Vec<StoreRequests> =
             totals.map(|total| StoreRequests { total, ..StoreRequests::default() }).collect();
-        for (at, (store, object)) in self.requests.iter().enumerate() {
+        for (at, (store, object, time)) in self.requests.iter().enumerate() {
             if let Some(asked) = stores.get_mut(usize::from(*store)) {
                 asked.objects.push(*object);
+                asked.times.push(*time);
                 asked.warming += usize::from(at < self.warming);
             }
         }
@@ -202,10 +249,18 @@ impl Gathering {
                 asked.total.bytes = asked.total.requests * stand_in as f64;
             }
         }
-        let order = self.requests.into_iter().map(|(store, _)| store).collect();
+        let order = self.requests.into_iter().map(|(store, ..)| store).collect();
         let is_sized = default.is_some() || mean.is_some();
         let weights = sizes.iter().map(|size| size + overhead).collect();
-        Requests { stores, order, sizes, weights, is_sized, halvings: self.halvings }
+        Requests {
+            stores,
+            order,
+            sizes,
+            weights,
+            reuse: self.reuse,
+            is_sized,
+            halvings: self.halvings,
+        }
     }
 }
 

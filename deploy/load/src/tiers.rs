@@ -1,7 +1,7 @@
 //! Two tiers: stores at the edges, and a shield between them and the origin.
 
+use crate::expiry::{ExpiringCache, Outcome};
 use crate::policies::Policy;
-use crate::policies::cache::Cache;
 use crate::requests::{Amount, Requests};
 
 /// Hits of each tier.
@@ -14,22 +14,24 @@ pub(crate) struct Tiers {
 /// Simulates all requests in order, with stores of size `edge` and a shield of size `shield`.
 pub(crate) fn tiers(all: &Requests, policy: Policy, edge: u64, shield: u64) -> Tiers {
     let (edge, shield) = (all.scaled(edge), all.scaled(shield));
-    let mut shield = policy.cache(shield, &all.weights);
-    let mut edges: Vec<(Box<dyn Cache>, std::slice::Iter<'_, u32>)> = all
-        .stores
-        .iter()
-        .map(|asked| (policy.cache(edge, &all.weights), asked.objects.iter()))
-        .collect();
+    let build = |capacity| ExpiringCache::new(policy.cache(capacity, &all.weights), &all.reuse);
+    let mut shield = build(shield);
+    let stores = all.stores.iter();
+    let mut edges: Vec<_> =
+        stores.map(|asked| (build(edge), asked.objects.iter().zip(&asked.times))).collect();
     let (mut asked, mut hits) = (Amount::default(), Tiers::default());
     for store in &all.order {
-        let Some((edge, objects)) = edges.get_mut(usize::from(*store)) else { continue };
-        let Some(object) = objects.next() else { continue };
+        let Some((edge, requests)) = edges.get_mut(usize::from(*store)) else { continue };
+        let Some((object, time)) = requests.next() else { continue };
         let size = all.sizes.get(*object as usize).map_or(0.0, |size| *size as f64);
         asked.add(1.0, size);
-        if edge.ask(*object) {
-            hits.edges.add(1.0, size);
-        } else if shield.ask(*object) {
-            hits.shield.add(1.0, size);
+        let outcome = edge.request(*object, *time);
+        let at_edge = Amount::saved_by(outcome, size);
+        hits.edges.add(at_edge.requests, at_edge.bytes);
+        if outcome != Outcome::Hit {
+            let at_shield = Amount::saved_by(shield.request(*object, *time), size).minus(at_edge);
+            hits.shield.add(at_shield.requests, at_shield.bytes);
+            edge.copy_age(&shield, *object);
         }
     }
     if all.halvings == 0 {

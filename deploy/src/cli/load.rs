@@ -10,7 +10,7 @@ use meridian_config::units::{ByteSize, HumanDuration, Region};
 use meridian_load::endpoint::Endpoint;
 use meridian_load::lifetimes::Lifetimes;
 use meridian_load::options::{Alpha, Counts};
-use meridian_load::plan::{KEPT, Memory};
+use meridian_load::plan::{KEPT, Memory, MemoryList};
 use meridian_load::policies::Policy;
 use meridian_load::sizes::Sizes;
 use meridian_load::spread::Shares;
@@ -59,7 +59,7 @@ pub(crate) enum LoadCommand {
     Run(Box<LoadRunArgs>),
     /// Write a list of synthetic objects for `meridian up --trace`
     Objects(LoadObjectsArgs),
-    /// Predict hit ratios from a trace or access log, by cache size, policy and region
+    /// Predict hit ratios from a trace or access log, by TTL, cache size and region
     Plan(Box<LoadPlanArgs>),
     /// Compare two JSON reports
     Compare(LoadCompareArgs),
@@ -269,12 +269,16 @@ path or a number) and optionally `size` in bytes, `client`, `region`, `t` in sec
 
 Files can be gzipped. If they contain no sizes, the cache size is a number of objects.
 
+A request is a hit if its response is cached and still fresh. The origin's TTL is the `lifetime` in
+the trace, or else --ttl; the rules of --site apply on top. Without any of them nothing expires.
+
 The cache size covers the bodies plus --overhead for each. Eviction policies: lru (nginx, Varnish),
 sieve, s3-fifo, tiny-lfu (moka), w-tiny-lfu (Caffeine), lfu, gdsf, meridian. `bound` is the upper
 limit for any policy, even one that knows all future requests.
 
 Examples:
-  meridian load plan /var/log/nginx/access.log*
+  meridian load plan /var/log/nginx/access.log* --ttl 10m
+  meridian load plan access.log --site site.toml --memory 1GiB
   zstd -dc access.log.zst | meridian load plan -
   meridian load plan requests.csv --memory 64MiB,256MiB,1GiB --hit-ratio 95%
   meridian load plan requests.csv --memory 256MiB --disk 1GiB,10GiB,100GiB
@@ -283,11 +287,20 @@ pub(crate) struct LoadPlanArgs {
     /// A trace, or log files in any order, or - for standard input
     #[arg(required = true)]
     pub(crate) trace: Vec<PathBuf>,
-    /// Memory cache sizes to simulate, in bytes or as a percentage of all objects [default: 0.5% to
-    /// 100%]
-    #[arg(long, value_name = "SIZES", value_delimiter = ',', allow_negative_numbers = true)]
-    pub(crate) memory: Vec<Memory>,
-    /// Eviction policies to simulate [default: all]
+    /// TTL that the origin sends, for requests without a `lifetime` in the trace
+    #[arg(long, value_name = "TIME", value_parser = parse_ttl)]
+    pub(crate) ttl: Option<HumanDuration>,
+    /// Apply the cache keys, TTLs and bypass rules of this site file
+    #[arg(long, value_name = "FILE")]
+    pub(crate) site: Option<PathBuf>,
+    /// Memory cache sizes to simulate, in bytes or as a percentage of all objects; the answer is for
+    /// the first [default: 256MiB, and a table from 0.5% to 100%]
+    #[arg(long, value_name = "SIZES", allow_negative_numbers = true)]
+    pub(crate) memory: Vec<MemoryList>,
+    /// Compare all eviction policies and the upper bound
+    #[arg(long, conflicts_with = "policy")]
+    pub(crate) all_policies: bool,
+    /// Compare these eviction policies [default: meridian; all for --json and --report]
     #[arg(long, value_name = "NAMES", value_delimiter = ',')]
     pub(crate) policy: Vec<Policy>,
     /// Report the memory needed for this request hit ratio
@@ -301,8 +314,8 @@ pub(crate) struct LoadPlanArgs {
     #[arg(long, value_name = "SIZE")]
     pub(crate) shield: Option<Memory>,
     /// Also simulate disk caches of these sizes on each Meridian edge
-    #[arg(long, value_name = "SIZES", value_delimiter = ',', allow_negative_numbers = true)]
-    pub(crate) disk: Vec<Memory>,
+    #[arg(long, value_name = "SIZES", allow_negative_numbers = true)]
+    pub(crate) disk: Vec<MemoryList>,
     /// Size to assume for objects that have none in the trace
     #[arg(long, value_name = "SIZE")]
     pub(crate) size: Option<ByteSize>,
@@ -318,6 +331,19 @@ pub(crate) struct LoadPlanArgs {
     /// Print the result as JSON
     #[arg(long)]
     pub(crate) json: bool,
+}
+
+impl LoadPlanArgs {
+    /// Whether the text has a column for each policy.
+    pub(crate) fn lists_policies(&self) -> bool {
+        self.all_policies || !self.policy.is_empty()
+    }
+}
+
+fn parse_ttl(text: &str) -> Result<HumanDuration, String> {
+    let ttl: HumanDuration = text.parse()?;
+    let is_whole = ttl.get().subsec_nanos() == 0;
+    is_whole.then_some(ttl).ok_or_else(|| "max-age is a whole number of seconds".to_owned())
 }
 
 fn most_kept() -> NonZeroUsize {

@@ -7,7 +7,7 @@ use std::borrow::Cow;
 
 use crate::path::requested;
 use crate::row::Row;
-use crate::values::{place_of, whole};
+use crate::values::{parse_size, place_of, whole};
 
 /// What a line is.
 #[derive(Debug, PartialEq)]
@@ -62,7 +62,13 @@ impl Answer<'_> {
             return Found::Broken(format!("{target:?} is neither a path nor a URL"));
         };
         // A 304 sends no body; some logs count its head.
-        let sent = self.sent.and_then(whole).filter(|sent| *sent > 0 && status != Some(304));
+        let sent = self.sent.filter(|_| status != Some(304));
+        // Logs write `-` or a word if they have no size.
+        let sent = sent.filter(|sent| sent.starts_with(|first: char| first.is_ascii_digit()));
+        let sent = match sent.map(parse_size).transpose() {
+            Ok(sent) => sent.filter(|sent| *sent > 0),
+            Err(rule) => return Found::Broken(rule),
+        };
         Found::Row(Row {
             path,
             size: None,

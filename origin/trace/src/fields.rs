@@ -10,7 +10,7 @@ use crate::answer::{Answer, Found, request_line};
 use crate::path::path_of;
 use crate::row::Row;
 use crate::time::logged;
-use crate::values::{place_of, whole};
+use crate::values::{parse_size, place_of, whole};
 
 /// What a value is.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -102,17 +102,16 @@ impl<'a> Fields<'a> {
     }
 
     fn row(&self) -> Result<Row, String> {
-        let count = |field, what: &str, of: &str| {
-            let text = self.get(field).filter(|text| !is_missing(text));
-            let rule =
-                |text| format!("{what} {text:?} is not a whole number of {of}, such as 1713");
-            text.map(|text| whole(text).ok_or_else(|| rule(text))).transpose()
+        let number = |field| self.get(field).filter(|text| !is_missing(text));
+        let parse_lifetime = |text| {
+            let rule = "is not a whole number of seconds, such as 1713";
+            whole(text).ok_or_else(|| format!("lifetime {text:?} {rule}"))
         };
         Ok(Row {
             path: path_of(self.get(Field::Key).ok_or("the key is empty")?)?,
-            size: count(Field::Size, "size", "bytes")?,
+            size: number(Field::Size).map(parse_size).transpose()?,
             sent: None,
-            lifetime: count(Field::Lifetime, "lifetime", "seconds")?,
+            lifetime: number(Field::Lifetime).map(parse_lifetime).transpose()?,
             region: self.get(Field::Region).map(place_of),
             client: self.get(Field::Client).map(str::to_owned),
             at: self.at(),

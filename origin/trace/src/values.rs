@@ -24,9 +24,29 @@ pub(crate) fn whole(text: &str) -> Option<u64> {
     (is_whole(before) && is_whole(&digits)).then(|| digits.parse().ok())?
 }
 
+/// A number of bytes, also as `1,500`: bytes have no decimals, so these commas separate thousands.
+pub(crate) fn parse_size(text: &str) -> Result<u64, String> {
+    let is_digits = |group: &str| group.bytes().all(|byte| byte.is_ascii_digit());
+    let is_grouped = text.split_once(',').is_some_and(|(first, rest)| {
+        (1..=3).contains(&first.len())
+            && !first.starts_with('0')
+            && rest.split(',').all(|group| group.len() == 3 && is_digits(group))
+    });
+    let size = if is_grouped { whole(&text.replace(',', "")) } else { whole(text) };
+    size.ok_or_else(|| format!("size {text:?} is not a whole number of bytes, such as 1713"))
+}
+
 #[cfg(test)]
 mod tests {
-    use super::whole;
+    use super::{parse_size, whole};
+
+    #[test]
+    fn commas_in_sizes_separate_thousands() {
+        assert_eq!((parse_size("1,500"), parse_size("12,345,678")), (Ok(1_500), Ok(12_345_678)));
+        for text in ["1,5", "0,500", "1500,000", ",500", "1,500,", "1.500", "1,500 KB"] {
+            assert!(parse_size(text).unwrap_err().contains(text), "{text}");
+        }
+    }
 
     #[test]
     fn whole_numbers_are_never_guessed() {

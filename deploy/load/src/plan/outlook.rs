@@ -29,6 +29,68 @@ pub struct Plan {
     /// With a disk behind each store, if sizes were requested; the first entry is without one.
     #[serde(default)]
     pub disk: Vec<DiskOutlook>,
+    /// The answer for one policy and memory size.
+    pub forecast: Forecast,
+    /// What the simulation takes for granted.
+    pub assumptions: Vec<String>,
+}
+
+/// What one cache in each region achieves, and what would improve it.
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+pub struct Forecast {
+    /// Its policy.
+    pub policy: String,
+    /// Its memory.
+    pub memory: u64,
+    /// Its hit ratios.
+    #[serde(flatten)]
+    pub ratios: Ratios,
+    /// Whether TTLs and times are known. If not, the ratios are upper limits.
+    pub models_expiry: bool,
+    /// Why the other requests reach the origin.
+    pub misses: Misses,
+    /// The first of `other_ttls` that gains at least one point.
+    pub longer_ttl: Option<TtlPoint>,
+    /// A larger cache that gains at least one point.
+    pub more_memory: Option<Point>,
+    /// With shorter TTLs raised to each of these; if no TTL is known, with each for all objects.
+    pub other_ttls: Vec<TtlPoint>,
+    /// The same for each memory size.
+    pub by_ttl: Vec<TtlCurve>,
+}
+
+/// Requests to the origin by cause, as shares of all requests.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Serialize, Deserialize)]
+pub struct Misses {
+    /// The first request for an object at its cache.
+    pub first: f64,
+    /// The client waits for a revalidation.
+    pub expired: f64,
+    /// The client gets the expired response while it is revalidated.
+    pub served_stale: f64,
+    /// The object was evicted, or not admitted.
+    pub evicted: f64,
+    /// The site does not cache the object.
+    pub uncacheable: f64,
+}
+
+/// The hit ratios for one TTL.
+#[derive(Debug, Clone, Copy, PartialEq, Serialize, Deserialize)]
+pub struct TtlPoint {
+    /// The TTL.
+    pub ttl_seconds: u64,
+    /// The hit ratios.
+    #[serde(flatten)]
+    pub ratios: Ratios,
+}
+
+/// The curve of one TTL.
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+pub struct TtlCurve {
+    /// The TTL.
+    pub ttl_seconds: u64,
+    /// In ascending order of memory.
+    pub points: Vec<Point>,
 }
 
 /// Unit of memory values.
@@ -50,7 +112,7 @@ pub struct Outlook {
     pub objects: u64,
     /// Their total size.
     pub working_set: u64,
-    /// Hits with unlimited memory, where only first requests miss.
+    /// Hits with unlimited memory, where nothing is evicted.
     pub unlimited: Ratios,
     /// One curve per policy, then the bound.
     pub curves: Vec<Curve>,

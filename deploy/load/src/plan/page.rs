@@ -1,11 +1,14 @@
-//! A plan as an HTML page: the memory for the requested hit ratio, a plot for each policy, and all
+//! A plan as an HTML page: the answer, the memory for the requested hit ratio, a plot for each policy, and all
 //! figures.
 
 use crate::page::plot::{Colour, Curve, Plot, plots};
 use crate::page::scale::{Scale, number};
 use crate::page::{document, paragraphs, section, table, text};
 use crate::plan::outlook::{Need, Outlook, Plan, Ratios, Unit};
-use crate::plan::text::{DISK, behind, disk_rows, needed, rows, shield_rows, summary};
+use crate::plan::text::{
+    DISK, behind, describe_forecast, disk_rows, list_ttl_rows, name_ttl_table, needed, rows,
+    shield_rows, summary,
+};
 use crate::policies::Policy;
 use crate::table::bytes;
 
@@ -19,7 +22,11 @@ pub(crate) const DASHED: &str =
 /// Writes the page.
 pub fn page(plan: &Plan) -> String {
     let notes: Vec<String> = plan.notes.iter().map(|note| format!("Note: {note}.")).collect();
-    let mut body = paragraphs(&summary(plan)) + &paragraphs(&notes);
+    let mut body = paragraphs(&describe_forecast(plan));
+    body += &(paragraphs(&summary(plan)) + &paragraphs(&notes));
+    body += &section("Assumptions", &paragraphs(&plan.assumptions));
+    body +=
+        &section(&format!("Predicted {}", name_ttl_table(plan)), &table(1, &list_ttl_rows(plan)));
     let title = format!("Memory of each cache for {} of the requests", share(plan.goal.hit_ratio));
     body += &section(&title, &needs(plan));
     let policies = plan.total.curves.iter().map(|curve| curve.policy.as_str());

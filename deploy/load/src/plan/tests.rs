@@ -1,13 +1,14 @@
 //! Tests of plans.
 
 use std::path::PathBuf;
+use std::time::Duration;
 
 use proptest::prelude::{ProptestConfig, prop_assert, proptest};
 
-use super::{KEPT, Memory, Options, plan};
+use super::{KEPT, Memory, MemoryList, Options, plan};
 use crate::plan::outlook::{Plan, Unit};
 use crate::plan::page::page;
-use crate::plan::text::render;
+use crate::plan::text::{render, render_forecast};
 use crate::spread::Shares;
 
 fn options(trace: PathBuf) -> Options {
@@ -22,6 +23,8 @@ fn options(trace: PathBuf) -> Options {
         size: None,
         overhead: 0,
         kept: KEPT,
+        ttl: None,
+        site: None,
     }
 }
 
@@ -200,4 +203,115 @@ fn refuses_traces_without_requests() {
     std::fs::write(&file, "key\n").unwrap();
     let error = plan(&options(file)).unwrap_err().to_string();
     assert!(error.ends_with(":1: the trace contains no request"), "{error}");
+}
+
+/// One object of 10 bytes, requested every 100 seconds, 100 times.
+fn build_steady_trace(lifetime: &str) -> String {
+    let rows: String = (0..100).map(|at| format!("{},1,10,{lifetime}\n", at * 100)).collect();
+    format!("t,key,size,lifetime\n{rows}")
+}
+
+#[test]
+fn no_policy_hits_if_every_response_has_expired() {
+    let found = planned(&build_steady_trace("100"), |options| {
+        options.shield = Some(Memory::Share(1.0));
+        options.disk = vec![Memory::Share(1.0)];
+    });
+    let curves = found.total.curves.iter().flat_map(|curve| &curve.points);
+    let mut points = curves.chain(found.disk.iter().flat_map(|disk| &disk.points));
+    assert!(points.all(|point| point.ratios.hit_ratio == 0.0), "{found:?}");
+    assert!(found.goal.needs.iter().all(|need| need.memory.is_none()), "{:?}", found.goal);
+    let mut tiers = found.shield.iter().flat_map(|all| &all.curves).flat_map(|one| &one.points);
+    assert!(tiers.all(|point| point.edges.hit_ratio + point.shield.hit_ratio == 0.0));
+    let want = "You will get a hit ratio of 0.00 % (99.00 % of the bytes) with 256.0MiB of memory.\n\
+                A TTL of at least 10m gives 83.00 %.\n\
+                More memory gains less than one point.\n\
+                The rest reaches the origin: 99.00 % expired, 1.00 % first requests.\n";
+    let text = render_forecast(&found);
+    assert!(text.starts_with(want) && text.contains("sends the TTLs in the trace"), "{text}");
+    assert!(!text.contains("sieve") && render(&found).contains("sieve"), "{text}");
+    assert!(page(&found).contains("A TTL of at least 10m gives 83.00 %."));
+}
+
+#[test]
+fn the_ttl_option_is_for_objects_without_a_lifetime() {
+    let predict = |lifetime| {
+        let ttl = Some(Duration::from_secs(200));
+        planned(&build_steady_trace(lifetime), |options| options.ttl = ttl)
+            .forecast
+            .ratios
+            .hit_ratio
+    };
+    assert_eq!((predict(""), predict("400"), predict("0")), (0.5, 0.75, 0.0));
+}
+
+#[test]
+fn without_ttls_the_answer_is_an_upper_limit() {
+    let text = render_forecast(&planned(&build_steady_trace(""), |_| {}));
+    assert!(text.starts_with("You will get a hit ratio of at most 99.00 %"), "{text}");
+    assert!(text.contains("A TTL of 1m gives 0.00 %, 10m gives 83.00 %"), "{text}");
+}
+
+#[test]
+fn advises_more_memory_if_objects_are_evicted() {
+    let rows = "key,size\n".to_owned() + &"1,10\n2,10\n".repeat(5);
+    let found = planned(&rows, |options| {
+        options.memory = vec![Memory::Amount(10), Memory::Amount(5)];
+        options.policies = vec!["lru".parse().unwrap()];
+    });
+    let text = render_forecast(&found);
+    assert!(text.contains("More memory (20B) gives 80.00 %.\n"), "{text}");
+    assert!(text.contains("origin: 80.00 % evicted, 20.00 % first requests."), "{text}");
+}
+
+#[test]
+fn an_edge_inherits_the_age_of_its_shield() {
+    let rows = "t,region,key,lifetime\n0,fra,1,60\n50,iad,1,60\n55,iad,1,60\n70,iad,1,60\n";
+    let found = planned(rows, |options| options.shield = Some(Memory::Share(1.0)));
+    let last = *found.shield.unwrap().curves[0].points.last().unwrap();
+    assert_eq!((last.edges.hit_ratio, last.shield.hit_ratio), (0.25, 0.25));
+}
+
+#[test]
+fn requests_are_simulated_in_order_of_time() {
+    let rows = "t,key,lifetime\n,2,60\n100,1,60\n300,1,60\n0,1,60\n200,1,60\n,1,60\n";
+    let found = planned(rows, |_| {});
+    assert_eq!(found.forecast.ratios.hit_ratio, 1.0 / 6.0);
+    assert!(found.notes[0].contains("request before: 2; the first: "), "{:?}", found.notes);
+}
+
+#[test]
+fn samples_keep_the_ttl_of_each_object() {
+    let row = |at: u32| format!("{at},{},{}\n", at % 2_000, at % 2 * 1_000_000);
+    let rows: String = (0..20_000).map(row).collect();
+    let found = planned(&format!("t,key,lifetime\n{rows}"), |options| {
+        options.kept = 8_000;
+        options.policies = vec!["lru".parse().unwrap()];
+    });
+    assert!(found.sampled.is_some());
+    assert!((found.total.unlimited.hit_ratio - 0.45).abs() < 0.06, "{:?}", found.total.unlimited);
+}
+
+#[test]
+fn refuses_a_ttl_for_a_trace_without_times() {
+    let folder = tempfile::tempdir().unwrap();
+    let file = folder.path().join("t.csv");
+    std::fs::write(&file, "key\n1\n1\n").unwrap();
+    let options = Options { ttl: Some(Duration::from_secs(60)), ..options(file) };
+    let error = plan(&options).unwrap_err().to_string();
+    assert!(error.starts_with("--ttl needs the time of each request: "), "{error}");
+    assert!(error.ends_with("t.csv:2: there is no time (t)"), "{error}");
+}
+
+#[test]
+fn commas_in_numbers_are_not_taken_for_lists() {
+    for text in ["1,500", "10,000", "1,500MiB", "1,5GiB", "64MiB,1,024MiB"] {
+        let error = text.parse::<MemoryList>().unwrap_err();
+        assert!(error.contains("may be one size or two"), "{text}: {error}");
+    }
+    let rows = [("64MiB,256MiB", false), ("1%,100%", false), ("1000,500", false), ("50,100", true)];
+    for (text, is_ambiguous) in rows {
+        let list: MemoryList = text.parse().unwrap();
+        assert_eq!((list.sizes.len(), list.ambiguity.is_some()), (2, is_ambiguous), "{text}");
+    }
 }

@@ -157,7 +157,10 @@ fn whole(requests: f64) -> u64 {
 }
 
 /// Runs all jobs on all processors, and returns the results in order.
-fn on_all_processors<T: Sync, R: Send>(jobs: &[T], work: impl Fn(&T) -> R + Sync) -> Vec<R> {
+pub(super) fn on_all_processors<T: Sync, R: Send>(
+    jobs: &[T],
+    work: impl Fn(&T) -> R + Sync,
+) -> Vec<R> {
     let (next, done) = (AtomicUsize::new(0), Mutex::new(Vec::with_capacity(jobs.len())));
     let processors = thread::available_parallelism().map_or(1, NonZeroUsize::get);
     thread::scope(|scope| {

@@ -30,6 +30,8 @@ fn options(trace: PathBuf, policies: &[Policy], memory: &[u64]) -> Options {
         size: None,
         overhead: 0,
         kept: KEPT,
+        ttl: None,
+        site: None,
     }
 }
 

@@ -348,3 +348,15 @@ fn empty_files_hold_no_request() {
         assert_eq!(reader.without_requests().to_string(), "t.csv:1: the trace contains no request");
     }
 }
+
+#[test]
+fn sizes_in_logs_are_read_or_refused() {
+    let read_size = |size: &str| {
+        let log = format!("url,status,bytes\n/a,200,\"{size}\"\n");
+        let mut reader = Reader::new(Cursor::new(log), "log".as_ref()).unwrap();
+        reader.next_row().map(|row| row.unwrap().sent).map_err(|error| error.to_string())
+    };
+    assert_eq!((read_size("1,500"), read_size("n/a")), (Ok(Some(1_500)), Ok(None)));
+    let want = "log:2: size \"1.5 KB\" is not a whole number of bytes, such as 1713";
+    assert_eq!(read_size("1.5 KB"), Err(want.to_owned()));
+}

@@ -1,0 +1,166 @@
+//! Finds the cache key, the TTL and the time of each request, and states what was assumed for them.
+
+use std::fmt::Debug;
+use std::time::Duration;
+
+use http::uri::PathAndQuery;
+use meridian_config::units::HumanDuration;
+use meridian_origin_trace::row::Row;
+
+use crate::error::LoadError;
+use crate::expiry::Reuse;
+use crate::hash::hash;
+
+/// The rules of a site. A trait, because this crate does not depend on the edge.
+pub trait SiteRules: Debug + Send + Sync {
+    /// How the response for `path` is cached, if the origin sends this `max-age`.
+    fn predict(&self, path: &PathAndQuery, max_age: Option<Duration>) -> Caching;
+}
+
+/// How a site caches a response.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Caching {
+    /// The cache key.
+    pub key: String,
+    /// `None`: it is not cached.
+    pub ttl: Option<Duration>,
+    /// How long after the TTL it is served during a revalidation.
+    pub stale_while_revalidate: Duration,
+}
+
+/// Applies the sources of TTLs, and counts the requests of each.
+pub(super) struct TtlSources<'a> {
+    ttl: Option<Duration>,
+    site: Option<&'a dyn SiteRules>,
+    requests: u64,
+    with_lifetime: u64,
+}
+
+impl<'a> TtlSources<'a> {
+    pub(super) fn new(ttl: Option<Duration>, site: Option<&'a dyn SiteRules>) -> Self {
+        Self { ttl, site, requests: 0, with_lifetime: 0 }
+    }
+
+    /// The hash of the row's cache key, and how its response is reused.
+    pub(super) fn classify_row(&mut self, row: &Row) -> (u64, Reuse) {
+        self.requests += 1;
+        self.with_lifetime += u64::from(row.lifetime.is_some());
+        let max_age = row.lifetime.map(Duration::from_secs).or(self.ttl);
+        let Some(site) = self.site else {
+            let ttl = max_age.map_or(f64::INFINITY, |ttl| ttl.as_secs_f64());
+            return (hash(row.path.as_str()), Reuse { ttl, ..Reuse::FOREVER });
+        };
+        let Caching { key, ttl, stale_while_revalidate } = site.predict(&row.path, max_age);
+        let reuse = ttl.map_or(Reuse::NEVER, |ttl| Reuse {
+            is_cacheable: true,
+            ttl: ttl.as_secs_f64(),
+            stale_while_revalidate: stale_while_revalidate.as_secs_f64(),
+        });
+        (hash(key.as_str()), reuse)
+    }
+
+    /// Whether anything says how long responses are fresh.
+    pub(super) fn has_any(&self) -> bool {
+        self.ttl.is_some() || self.site.is_some() || self.with_lifetime > 0
+    }
+
+    pub(super) fn list_assumptions(&self, has_times: bool) -> Vec<String> {
+        let default = match (self.ttl, self.site) {
+            (Some(ttl), _) => {
+                format!("the origin sends a TTL of {} (--ttl)", HumanDuration::from(ttl))
+            }
+            (None, Some(_)) => "the origin sends no TTL (set one with --ttl)".to_owned(),
+            (None, None) => "nothing expires (set TTLs with --ttl or --site)".to_owned(),
+        };
+        let mut lines = vec![match self.with_lifetime {
+            0 => default,
+            all if all == self.requests => "the origin sends the TTLs in the trace".to_owned(),
+            some => format!(
+                "the trace has the TTLs of {:.2} % of the requests; for the others, {default}",
+                some as f64 / self.requests as f64 * 100.0
+            ),
+        }];
+        if !has_times {
+            lines.push("the trace has no times, so only a TTL of 0 can expire".to_owned());
+        }
+        if self.has_any() {
+            let text = "an expired response is revalidated: a miss, but no body is transferred";
+            lines.push(text.to_owned());
+        }
+        let of_site: &[&str] = match self.site {
+            Some(_) => &[
+                "the site's rules decide cache keys, TTLs and what is cacheable",
+                "rules see only the URL; redirects, access rules and functions are not simulated",
+            ],
+            None => {
+                &["every response is cacheable, and the URL is its key (add rules with --site)"]
+            }
+        };
+        lines.extend(of_site.iter().map(|line| (*line).to_owned()));
+        lines.push("no purges, no Vary, and no cookies; caches start empty".to_owned());
+        lines
+    }
+}
+
+/// Times before this one (in 1973) count from the start of a trace.
+pub(super) const DATED: f64 = 1e8;
+
+/// Puts the rows of all files on one time axis.
+#[derive(Default)]
+pub(super) struct TraceClock {
+    /// The time of the last row that has one.
+    now: Option<f64>,
+    /// What is added to the times of this file, once its first time is known.
+    offset: Option<f64>,
+    timed: u64,
+    untimed: u64,
+    /// The first row without a time, and the cause.
+    first_untimed: Option<String>,
+}
+
+impl TraceClock {
+    pub(super) fn start_file(&mut self) {
+        self.offset = None;
+    }
+
+    /// The time of `row`, or that of the row before it. `locate` adds file and line to a cause.
+    pub(super) fn read_time(
+        &mut self,
+        row: &Row,
+        locate: impl Fn(String) -> String,
+    ) -> Option<f64> {
+        match &row.at {
+            Ok(at) => {
+                // A file without dates that starts again at 0 continues the one before it.
+                let before = self.now.filter(|now| *at <= DATED && at < now);
+                let offset = *self.offset.get_or_insert(before.map_or(0.0, |now| now - at));
+                self.now = Some(at + offset);
+                self.timed += 1;
+            }
+            Err(cause) => {
+                self.untimed += 1;
+                self.first_untimed.get_or_insert_with(|| locate(cause.to_string()));
+            }
+        }
+        self.now
+    }
+
+    /// Whether most rows have a time.
+    pub(super) fn has_times(&self) -> bool {
+        self.timed > self.untimed
+    }
+
+    /// Refuses `--ttl` for a trace without times, where it would have no effect.
+    pub(super) fn require_times(&self) -> Result<(), LoadError> {
+        let cause = self.first_untimed.as_ref().filter(|_| !self.has_times());
+        cause.map_or(Ok(()), |cause| {
+            Err(LoadError::options(format!("--ttl needs the time of each request: {cause}")))
+        })
+    }
+
+    pub(super) fn describe_gaps(&self) -> Option<String> {
+        let (count, first) = (self.untimed, self.first_untimed.as_ref()?);
+        let text = "requests without a time, given that of the request before";
+        self.has_times().then(|| format!("{text}: {count}; the first: {first}"))
+    }
+}

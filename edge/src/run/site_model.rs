@@ -1,0 +1,176 @@
+//! Predicts how a site caches a URL, without an edge, for `meridian load plan`. It calls the same
+//! functions as a request.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use http::header::{CACHE_CONTROL, ETAG, HOST};
+use http::{HeaderMap, HeaderValue, Method, StatusCode, Uri};
+use meridian_config::edge::Site as SiteConfig;
+use meridian_edge_rules::exchange::{Exchange, RequestView, ResponseView};
+use meridian_edge_rules::time::Now;
+
+use crate::http::unkeyed_input::is_ambiguous;
+use crate::site::forward_auth::SiteAuth;
+use crate::site::languages::SiteLanguages;
+use crate::site::resilience::Resilience;
+use crate::site::rules::SiteRules;
+use crate::site::visitor::Visitor;
+use crate::site::{self, RangeRules, Site, evaluate};
+use crate::store::key::{add_seen, spelled};
+use crate::sys::clock::{Clock as _, SystemClock};
+
+/// Logs do not tell HTTP from HTTPS, so all requests get one scheme.
+const SCHEME: &str = "https";
+
+/// The caching rules of a site.
+pub struct SiteModel {
+    site: Site,
+    /// Only `Host`.
+    request_headers: HeaderMap,
+    now: Now,
+}
+
+/// How a site caches the response to a GET.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct CachePrediction {
+    /// The cache key.
+    pub key: String,
+    /// `None`: it is not cached. Zero: it is revalidated for each request.
+    pub ttl: Option<Duration>,
+    /// How long after the TTL it is served during a revalidation.
+    pub stale_while_revalidate: Duration,
+}
+
+impl SiteModel {
+    /// Compiles the rules of a validated site. Requests are for its first host.
+    pub fn new(config: &SiteConfig) -> Self {
+        let site = build_offline_site(config);
+        let host = site.first_host().and_then(|host| HeaderValue::from_str(host).ok());
+        let request_headers = host.into_iter().map(|host| (HOST, host)).collect();
+        Self { site, request_headers, now: SystemClock.now() }
+    }
+
+    /// Evaluates a GET for `uri` without cookies. The origin answers 200 with an `ETag`, and with
+    /// this `max-age` if there is one.
+    pub fn predict(&self, uri: &Uri, max_age: Option<Duration>) -> CachePrediction {
+        let (site, headers) = (&self.site, &self.request_headers);
+        let find_rules =
+            |uri: &Uri| evaluate::matched(site, &Method::GET, uri, headers, &Visitor::UNKNOWN);
+        let of_client = find_rules(uri);
+        let rewritten = evaluate::rewritten(site, of_client, SCHEME, uri, headers, None);
+        let (uri, matched) =
+            rewritten.as_ref().map_or((uri, of_client), |(to, _)| (to, find_rules(to)));
+        let mut key = String::new();
+        evaluate::write_key(&mut key, site, SCHEME, uri, headers, matched);
+        add_seen(&mut key, rewritten.as_ref().map(|(_, seen_as)| &**seen_as));
+
+        let request = RequestView { method: &Method::GET, headers };
+        let response = ResponseView { status: StatusCode::OK, headers: &build_headers(max_age) };
+        let times = Exchange { sent: self.now, received: self.now, is_age_sure: true };
+        let is_bypassed = site.rules.bypasses(matched) || is_ambiguous(uri.path());
+        let head = evaluate::stored_head(site, matched, &request, &response, &times);
+        let head = head.ok().filter(|_| !is_bypassed);
+        let stale = head.as_ref().map(|head| head.stale_while_revalidate.get());
+        CachePrediction {
+            key,
+            ttl: head.map(|head| if head.no_cache { Duration::ZERO } else { head.lifetime.get() }),
+            stale_while_revalidate: stale.unwrap_or_default().min(site.policy.stale_max),
+        }
+    }
+}
+
+fn build_headers(max_age: Option<Duration>) -> HeaderMap {
+    let value = max_age.and_then(|age| format!("max-age={}", age.as_secs()).try_into().ok());
+    let cache_control = value.map(|value| (CACHE_CONTROL, value));
+    [(ETAG, HeaderValue::from_static("\"1\""))].into_iter().chain(cache_control).collect()
+}
+
+/// A site with what decides keys and TTLs, and without origins, certificates and functions.
+fn build_offline_site(config: &SiteConfig) -> Site {
+    let spelled = |text: &str| spelled(text).into_owned();
+    let access_rules = site::build_access_rules(config, None);
+    Site {
+        name: config.name.to_string(),
+        config: Box::new(config.clone()),
+        policy: site::policy(config),
+        https: config.https,
+        hsts: None,
+        client_roots: None,
+        preserve_host: config.preserves_host(),
+        default_host: None,
+        interim: false,
+        upgrade: Vec::new(),
+        expose_surrogate_headers: false,
+        tag_headers: Box::default(),
+        query: config.query.clone(),
+        languages: SiteLanguages::default(),
+        ranges: RangeRules::of(config, u64::MAX),
+        compression: None,
+        rules: SiteRules::new(&config.rule, &config.ordered_origins(), spelled),
+        gated_rules: site::list_gated_rules(config, &access_rules),
+        access_rules,
+        security_headers: Box::default(),
+        function: None,
+        control: None,
+        shows_cache_status: false,
+        shows_key: false,
+        shielded: false,
+        auth: SiteAuth::default(),
+        routes: Box::default(),
+        origins: Vec::new(),
+        resilience: Resilience::of(config),
+        counters: Arc::default(),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::time::Duration;
+
+    use super::SiteModel;
+
+    const SITE: &str = r#"
+        name = "shop"
+        hosts = ["shop.example"]
+        origins = []
+        default_ttl = "5s"
+        query = { drop = ["utm_*"] }
+        [[rule]]
+        name = "cart"
+        when = { path = ["/cart"] }
+        bypass = true
+        [[rule]]
+        name = "images"
+        when = { host = ["shop.example"], path = ["/img/*"] }
+        ttl = "1h"
+        stale_while_revalidate = "30s"
+        [[rule]]
+        name = "logo"
+        when = { path = ["/logo"] }
+        rewrite = "/img/logo"
+    "#;
+
+    #[test]
+    fn rules_decide_keys_and_ttls() {
+        let model = SiteModel::new(&toml::from_str(SITE).unwrap());
+        let predict = |path: &str, max_age: Option<u64>| {
+            model.predict(&path.parse().unwrap(), max_age.map(Duration::from_secs))
+        };
+        let rows = [
+            ("/", None, Some(5), 0),
+            ("/", Some(60), Some(60), 0),
+            ("/", Some(0), Some(0), 0),
+            ("/cart", Some(60), None, 0),
+            ("/img/a", Some(60), Some(3_600), 30),
+            ("/logo", None, Some(3_600), 30),
+        ];
+        for (path, max_age, ttl, stale) in rows {
+            let found = predict(path, max_age);
+            assert_eq!(found.ttl.map(|ttl| ttl.as_secs()), ttl, "{path}");
+            assert_eq!(found.stale_while_revalidate.as_secs(), stale, "{path}");
+        }
+        assert_eq!(predict("/a?utm_source=x", None).key, predict("/a", None).key);
+        assert_ne!(predict("/a?page=2", None).key, predict("/a", None).key);
+    }
+}
