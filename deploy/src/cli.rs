@@ -22,6 +22,7 @@ pub(crate) mod site;
 pub(crate) mod target;
 #[cfg(test)]
 mod tests;
+pub(crate) mod traffic;
 pub(crate) mod trust;
 pub(crate) mod upgrade;
 
@@ -57,6 +58,7 @@ use crate::cli::reload::ReloadArgs;
 use crate::cli::seed::SeedArgs;
 use crate::cli::site::SiteArgs;
 use crate::cli::target::{DEFAULT_DIR, SingleEdgeArgs, TargetArgs};
+use crate::cli::traffic::TrafficArgs;
 use crate::cli::trust::{TrustArgs, UntrustArgs};
 use crate::cli::upgrade::UpgradeArgs;
 
@@ -111,6 +113,8 @@ pub(crate) enum Command {
     Stop(DirArgs),
     /// Show whether a URL is cached, and why
     Explain(ExplainArgs),
+    /// Show why requests miss, the top URLs and clients, or live requests
+    Traffic(Box<TrafficArgs>),
     /// Create a signed URL or a signed cookie
     Sign(Box<SignArgs>),
     /// Hash a password for basic auth

@@ -7,9 +7,9 @@
 //! - [`install`] shell completions and man pages · [`manual`] `meridian help` and the embedded manual
 //! - [`status`], [`pacelc`], [`explain`], [`region`], [`purge`], [`publish`], [`seed`], [`site`], [`config`], [`function`],
 //!   [`backup`], [`net`], [`identity`] with [`identity::node_certificates`], [`check`], [`mod@load`], [`api`], [`browse`], [`console`], [`logs`],
-//!   [`stop`] one command
+//!   [`stop`], [`traffic`] one command
 //!   each · [`target`] their cluster, or a [`target::single_edge`] · [`running`] where it runs · [`cluster`] its description ·
-//!   [`serves`] what it serves · [`client`] HTTP · [`typed`] URLs as people type them · [`reachable`] the address
+//!   [`publish::serves`] what it serves · [`client`] HTTP · [`typed`] URLs as people type them · [`reachable`] the address
 //!   of a listener for others
 //! - [`access`] signatures and hashes of passwords for site rules
 //! - [`local_authority`] certificates for `localhost` · [`trust`] whether browsers accept them
@@ -53,7 +53,6 @@ mod running;
 #[cfg(test)]
 mod scripted;
 mod seed;
-mod serves;
 mod service_manager;
 mod site;
 mod status;
@@ -61,6 +60,7 @@ mod stop;
 mod table;
 mod target;
 mod telemetry;
+mod traffic;
 mod trust;
 mod typed;
 mod up;
@@ -130,6 +130,7 @@ fn dispatch(command: Command) -> Result<(), CommandError> {
         Command::Logs(args) => logs::logs(&args),
         Command::Stop(args) => stop::stop(&args),
         Command::Explain(args) => explain::explain(&args),
+        Command::Traffic(args) => traffic::run_traffic(&args),
         Command::Sign(args) => access::sign(&args),
         Command::Password(args) => access::password(&args),
         Command::Region(args) => region::region(&args),

@@ -2,13 +2,14 @@
 //!
 //! In order: [`folder`] the files · `meridian-origin-release` names and references · [`cargo`] the
 //! upload · [`origin`] one origin · [`rollout`] the switch, then the purge · [`verify`] the
-//! responses for clients · [`result`] the output.
+//! responses for clients · [`result`] the output. [`serves`] names the current release.
 
 mod cargo;
 pub(crate) mod folder;
 pub(crate) mod origin;
 mod result;
 mod rollout;
+pub(crate) mod serves;
 mod verify;
 
 use std::sync::Arc;

@@ -2,6 +2,7 @@
 
 mod confirm;
 mod test;
+mod trial;
 
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -40,6 +41,9 @@ pub(crate) fn site(args: &SiteArgs) -> Result<(), CommandError> {
             SiteCommand::Put(args) => put_site(args).await,
             SiteCommand::Remove(args) => remove_site(args).await,
             SiteCommand::Test(args) => test::run_tests(args).await,
+            SiteCommand::Try(args) => {
+                trial::try_site(args, read_site(&args.name, &args.file)?).await
+            }
         }
     })
 }
@@ -63,19 +67,25 @@ async fn add_site(args: &SiteAddArgs) -> Result<(), CommandError> {
 }
 
 async fn put_site(args: &SitePutArgs) -> Result<(), CommandError> {
-    let (file, name) = (load_site(&args.file)?, args.file.display().to_string());
-    if file.written.contains("name") && file.site.name != args.name {
-        let text = format!("{name} has name = \"{}\", not {}", file.site.name, args.name);
-        return Err(CommandError::Usage(text));
-    }
-    if file.site.function.as_ref().is_some_and(|function| function.file.is_some()) {
+    let site = read_site(&args.name, &args.file)?;
+    if site.function.as_ref().is_some_and(|function| function.file.is_some()) {
         let rule =
             "edges do not have this file: remove the key, and use `meridian function deploy`";
-        return Err(CommandError::Usage(format!("{name}: function.file: {rule}")));
+        return Err(CommandError::Usage(format!("{}: function.file: {rule}", args.file.display())));
     }
-    let site = Site { name: args.name.clone(), ..file.site };
-    site.warnings(&KeyPath::root(&name)).iter().for_each(|one| notice(&format!("warning: {one}")));
     write_site(&Target::find(&args.write.target)?, &site, &args.write, args.purge).await
+}
+
+/// Reads the file at `path` as the site `name`, and prints its warnings.
+fn read_site(name: &SiteName, path: &Path) -> Result<Site, CommandError> {
+    let (file, path) = (load_site(path)?, path.display().to_string());
+    if file.written.contains("name") && file.site.name != *name {
+        let text = format!("{path} has name = \"{}\", not {name}", file.site.name);
+        return Err(CommandError::Usage(text));
+    }
+    let site = Site { name: name.clone(), ..file.site };
+    site.warnings(&KeyPath::root(&path)).iter().for_each(|one| notice(&format!("warning: {one}")));
+    Ok(site)
 }
 
 /// Writes the site, and waits until every edge uses it.

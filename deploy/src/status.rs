@@ -3,7 +3,7 @@
 //! Queries every node directly, in addition to the control plane: so most of the status is available
 //! without the control plane.
 
-mod memory;
+pub(crate) mod memory;
 mod nodes;
 pub(crate) mod origins;
 mod problems;
@@ -28,9 +28,9 @@ use crate::cluster::Cluster;
 use crate::error::{CommandError, chain};
 use crate::output::{Format, write_result};
 use crate::pacelc;
+use crate::publish::serves::serves;
 use crate::replicas::{self, Replica};
 use crate::run::runtime;
-use crate::serves::serves;
 use crate::service_manager::local;
 use crate::status::memory::{format_memory, format_size};
 use crate::status::nodes::{NODE_TIMEOUT, NodeStatus, Probe, Traffic, node, query_node};

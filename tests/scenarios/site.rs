@@ -4,6 +4,7 @@ mod applications;
 mod files;
 mod secrets;
 mod test_command;
+mod traffic;
 
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex};

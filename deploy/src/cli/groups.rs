@@ -68,6 +68,7 @@ pub(crate) const GROUPS: &[Group] = &[
     Group {
         title: "Test and measure",
         commands: &[
+            ("traffic", Some("guides/hit-ratio")),
             ("load", Some("guides/load-testing")),
             ("net", Some("start/local-cdn")),
             ("demo", Some("guides/demos")),

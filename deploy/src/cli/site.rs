@@ -1,5 +1,6 @@
 //! Arguments of `meridian site`.
 
+use std::num::NonZeroU64;
 use std::path::PathBuf;
 
 use clap::{Args, Subcommand};
@@ -8,7 +9,7 @@ use meridian_config::origin_url::{OriginRef, OriginUrl};
 use meridian_config::preset::Preset;
 use meridian_config::units::{HumanDuration, SiteName};
 
-use crate::cli::target::TargetArgs;
+use crate::cli::target::{SingleEdgeArgs, TargetArgs};
 
 /// `meridian site`.
 #[derive(Debug, Args)]
@@ -38,6 +39,34 @@ pub(crate) enum SiteCommand {
     Remove(SiteNameArgs),
     /// Test how a site file caches an application; needs no running CDN
     Test(SiteTestArgs),
+    /// Predict the effect of a site file on live traffic, without applying it
+    Try(SiteTryArgs),
+}
+
+/// `meridian site try`.
+#[derive(Debug, Args)]
+#[command(after_help = "\
+Clients are not affected. The exit status is 1 if different responses would share a cache key, or if
+the site had no request.
+
+Examples:
+  meridian site try shop shop.toml --for 5m
+  meridian site try shop shop.toml --requests 10000 --json")]
+pub(crate) struct SiteTryArgs {
+    /// The name of the site
+    pub(crate) name: SiteName,
+    /// The proposed site file
+    pub(crate) file: PathBuf,
+    /// How long to observe the traffic
+    #[arg(long = "for", value_name = "DURATION", default_value = "5m")]
+    pub(crate) duration: HumanDuration,
+    /// End early after at least this many requests
+    #[arg(long, value_name = "N")]
+    pub(crate) requests: Option<NonZeroU64>,
+    #[command(flatten)]
+    pub(crate) single: SingleEdgeArgs,
+    #[command(flatten)]
+    pub(crate) target: TargetArgs,
 }
 
 /// `meridian site test`.

@@ -24,7 +24,7 @@ pub(super) fn format_memory(nodes: &[NodeStatus], all: bool) -> String {
 }
 
 /// A rounded number of bytes.
-pub(super) fn format_size(bytes: u64) -> String {
+pub(crate) fn format_size(bytes: u64) -> String {
     let bytes = bytes as f64;
     let units = [("GiB", 1_073_741_824.0), ("MiB", 1_048_576.0), ("KiB", 1_024.0)];
     let unit = units.iter().find(|(_, unit)| bytes >= *unit);

@@ -1,0 +1,153 @@
+//! The traffic of all edges as one report, for the console and for `meridian traffic`.
+//!
+//! - `sum` adds up the answers of the edges · `advice` derives settings from the evidence ·
+//!   `wording` describes the causes
+//!
+//! Text in a report comes from clients and origins: escape it before showing it.
+
+mod advice;
+mod sum;
+#[cfg(test)]
+mod tests;
+mod wording;
+
+use std::cmp::Reverse;
+use std::collections::BTreeMap;
+
+use meridian_control_wire::traffic::{Cause, Detail, EdgeTraffic, Minute, TopList, TopRow};
+use schemars::JsonSchema;
+use serde::Serialize;
+
+use crate::traffic::advice::Advisor;
+
+/// The traffic of all edges. `hits`, `local` and the requests of `causes` add up to `requests`.
+#[derive(Debug, Clone, PartialEq, Serialize, JsonSchema)]
+#[schemars(rename = "TrafficReport")]
+pub struct Report {
+    /// The site; `null` for all sites, which gives no advice.
+    pub site: Option<String>,
+    /// The number of requests of each site, whichever site was asked for.
+    pub sites: BTreeMap<String, u64>,
+    /// When the first edge began to count, in seconds since 1970.
+    pub since: u64,
+    /// The number of edges that answered.
+    pub edges: usize,
+    /// The edges that did not. Their requests are missing from the report.
+    pub unreachable: Vec<Unreachable>,
+    /// All answered requests.
+    pub requests: u64,
+    /// Those that needed no fetch of their own.
+    pub hits: u64,
+    /// Those that an edge answered itself: redirects, refusals, functions.
+    pub local: u64,
+    /// Responses with a status of 500 or more.
+    pub errors: u64,
+    /// `hits` as a fraction of `requests`; 0 without requests.
+    pub hit_ratio: f64,
+    /// Why the other requests were not hits, largest first.
+    pub causes: Vec<CauseRow>,
+    /// The top lists, each with its largest row first.
+    pub top: BTreeMap<TopList, Vec<TopRow>>,
+    /// Minutes with requests, oldest first.
+    pub minutes: Vec<Minute>,
+}
+
+/// An edge that gave no usable answer.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, JsonSchema)]
+#[schemars(rename = "UnreachableEdge")]
+pub struct Unreachable {
+    /// Its name.
+    pub edge: String,
+    /// What went wrong.
+    pub error: String,
+}
+
+/// Requests that missed for the same reason.
+#[derive(Debug, Clone, PartialEq, Serialize, JsonSchema)]
+pub struct CauseRow {
+    /// The cause.
+    pub cause: Cause,
+    /// Their number.
+    pub requests: u64,
+    /// Their fraction of all requests.
+    pub share: f64,
+    /// The inputs that differed, the reason or the method. Empty for the rest of the cause.
+    pub detail: String,
+    /// The cause in one sentence.
+    pub summary: String,
+    /// TOML for the end of the site file. Several rows may have the same.
+    pub advice: Option<String>,
+    /// The evidence for the advice, why there is none, or what else may help.
+    pub hint: Option<String>,
+}
+
+/// Combines the answers of the named `edges` to a question about `site`, or about all sites.
+pub fn merge(edges: Vec<(String, Result<EdgeTraffic, String>)>, site: Option<&str>) -> Report {
+    let (mut answers, mut unreachable) = (Vec::new(), Vec::new());
+    for (edge, answer) in edges {
+        match answer {
+            Ok(traffic) => answers.push(traffic),
+            Err(error) => unreachable.push(Unreachable { edge, error }),
+        }
+    }
+    let all = sum::add_edges(&answers);
+    let causes = list_causes(&all, site.is_some());
+    Report {
+        site: site.map(str::to_owned),
+        sites: all.sites,
+        since: all.since,
+        edges: answers.len(),
+        unreachable,
+        requests: all.totals.requests,
+        hits: all.totals.hits,
+        local: all.totals.local,
+        errors: all.totals.errors,
+        hit_ratio: compute_share(all.totals.hits, all.totals.requests),
+        causes,
+        top: all.top,
+        minutes: all.minutes,
+    }
+}
+
+/// `part` as a fraction of `whole`; 0 if that is 0.
+pub fn compute_share(part: u64, whole: u64) -> f64 {
+    if whole == 0 { 0.0 } else { part as f64 / whole as f64 }
+}
+
+fn list_causes(all: &EdgeTraffic, has_site: bool) -> Vec<CauseRow> {
+    let details = split_causes(all);
+    let advisor = has_site.then(|| Advisor::new(all, &details));
+    let to_row = |detail: &Detail| {
+        let found = advisor.as_ref().map(|advisor| advisor.advise(detail)).unwrap_or_default();
+        CauseRow {
+            cause: detail.cause,
+            requests: detail.requests,
+            share: compute_share(detail.requests, all.totals.requests),
+            detail: detail.detail.clone(),
+            summary: wording::summarize_cause(detail),
+            advice: found.toml,
+            hint: found.hint.or_else(|| wording::suggest_remedy(detail, all.memory_gain)),
+        }
+    };
+    let mut rows: Vec<CauseRow> = details.iter().map(to_row).collect();
+    rows.sort_by_key(|row| Reverse(row.requests));
+    rows
+}
+
+/// The details of each cause and a row for its rest, which together have exactly its requests.
+fn split_causes(all: &EdgeTraffic) -> Vec<Detail> {
+    let mut rows = Vec::new();
+    for (&cause, &total) in &all.totals.causes {
+        let mut rest = total;
+        for detail in all.details.iter().filter(|one| one.cause == cause && !one.detail.is_empty())
+        {
+            // An edge reads its totals and its details at slightly different times.
+            let requests = detail.requests.min(rest);
+            rest -= requests;
+            rows.push(Detail { requests, ..detail.clone() });
+        }
+        rows.push(Detail { cause, detail: String::new(), requests: rest, prefix: String::new() });
+    }
+    rows.retain(|row| row.requests > 0);
+    rows
+}

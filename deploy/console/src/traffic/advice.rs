@@ -1,0 +1,297 @@
+//! Settings that would avoid misses, where the evidence shows that they are safe.
+//!
+//! A wrong cache key shows one user's page to another, so any doubt withholds the advice.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::path::Path;
+
+use meridian_config::load::parse_site;
+use meridian_config::pattern::stars_match;
+use meridian_config::query::Query;
+use meridian_control_wire::traffic::{
+    COOKIE, Cause, Detail, EdgeTraffic, Evidence, HEADER, PARAMETER, SET_COOKIE, UNCHANGED,
+};
+use serde_json::Value;
+
+use crate::traffic::wording::describe_input;
+
+/// Pairs of equal responses that advice needs.
+const MIN_PAIRS: u64 = 20;
+
+/// The share of expired responses that must have been unchanged, in percent.
+const MIN_UNCHANGED: u64 = 95;
+
+/// Headers that identify a user. Removing them would log users out.
+const CREDENTIALS: [&str; 2] = ["authorization", "cookie"];
+
+/// The scope of the whole site.
+const ROOT: &str = "/";
+
+/// Keeps a rule away from forms and other writes.
+const READS_ONLY: &str = "when.method = [\"GET\", \"HEAD\"]\n";
+
+/// Keeps a rule away from users who are logged in.
+const ANONYMOUS_ONLY: &str = "when.header = [{ name = \"Cookie\", present = false }, \
+                              { name = \"Authorization\", present = false }]\n";
+
+/// What can be said about one row.
+#[derive(Debug, Default)]
+pub(super) struct Advice {
+    pub(super) toml: Option<String>,
+    pub(super) hint: Option<String>,
+}
+
+impl Advice {
+    fn withhold(hint: String) -> Self {
+        Self { toml: None, hint: Some(hint) }
+    }
+}
+
+/// An input that the cache can ignore.
+#[derive(Debug)]
+struct Harmless<'t> {
+    /// The folder that the evidence covers.
+    scope: &'t str,
+    pairs: u64,
+}
+
+/// The verdicts on all inputs of one site.
+#[derive(Debug)]
+pub(super) struct Advisor<'t> {
+    traffic: &'t EdgeTraffic,
+    query: Option<Query>,
+    /// For each input with evidence, what it allows or why it allows nothing.
+    verdicts: BTreeMap<&'t str, Result<Harmless<'t>, String>>,
+}
+
+impl<'t> Advisor<'t> {
+    /// `rows` are all details of `traffic`, including the rest of each cause.
+    pub(super) fn new(traffic: &'t EdgeTraffic, rows: &[Detail]) -> Self {
+        let query = traffic.query.clone().and_then(|value| serde_json::from_value(value).ok());
+        let judged = traffic.evidence.iter().map(|one| (&*one.input, judge_evidence(one, rows)));
+        let mut advisor = Self { traffic, query, verdicts: judged.collect() };
+        advisor.reject_differing();
+        advisor
+    }
+
+    /// Rejects the inputs of each set that would be ignored as a whole although it changed a
+    /// response. Small sets go first: a known culprit explains the larger sets that contain it.
+    fn reject_differing(&mut self) {
+        let mut sets: Vec<&'t Vec<String>> = self.traffic.differing.iter().collect();
+        sets.sort_by_key(|set| set.len());
+        for same_size in sets.chunk_by(|one, other| one.len() == other.len()) {
+            let is_ignored = |input: &String| {
+                self.is_dropped(input) || matches!(self.verdicts.get(input.as_str()), Some(Ok(_)))
+            };
+            let unsafe_sets: Vec<&'t Vec<String>> = same_size
+                .iter()
+                .copied()
+                .filter(|set| set.len() == 1 || set.iter().all(is_ignored))
+                .collect();
+            for input in unsafe_sets.into_iter().flatten() {
+                let reason = format!("responses differed with {}", describe_input(input));
+                self.verdicts.insert(input, Err(reason));
+            }
+        }
+    }
+
+    /// Whether the site's `query` setting already leaves `input` out of the key.
+    fn is_dropped(&self, input: &str) -> bool {
+        let (Some(query), Some(name)) = (&self.query, input.strip_prefix(PARAMETER)) else {
+            return false;
+        };
+        let has_name = |patterns: &[String]| patterns.iter().any(|one| stars_match(one, name));
+        has_name(&query.drop) || query.keep.as_deref().is_some_and(|keep| !has_name(keep))
+    }
+
+    /// The advice for the requests of `row`.
+    pub(super) fn advise(&self, row: &Detail) -> Advice {
+        match (row.cause, row.detail.as_str()) {
+            (_, "") => Advice::default(),
+            (Cause::Query | Cause::Variant, inputs) => self.advise_on_inputs(inputs),
+            (Cause::NotStored, inputs) if inputs.starts_with(SET_COOKIE) => {
+                self.advise_on_inputs(inputs)
+            }
+            (Cause::Expired, UNCHANGED) => self.advise_on_expiry(row),
+            _ => Advice::default(),
+        }
+    }
+
+    fn advise_on_expiry(&self, row: &Detail) -> Advice {
+        let expired = self.traffic.totals.causes.get(&Cause::Expired).copied().unwrap_or_default();
+        if row.requests < MIN_PAIRS || row.requests * 100 < expired * MIN_UNCHANGED {
+            return Advice::default();
+        }
+        let rule = find_scope(&row.prefix)
+            .map(|scope| format_rule(scope, "stale_while_revalidate = \"1m\""));
+        let Some(toml) = rule.filter(|rule| is_valid(rule)) else { return Advice::default() };
+        let hint = format!(
+            "{} of {expired} expired responses were unchanged. With this rule, clients do not wait \
+             for the refresh. A longer TTL would also spare the origin.",
+            row.requests
+        );
+        Advice { toml: Some(toml), hint: Some(hint) }
+    }
+
+    /// Advice only helps these requests if it covers all inputs in which they differed.
+    fn advise_on_inputs(&self, detail: &str) -> Advice {
+        let inputs: Vec<&str> = detail.split(' ').filter(|one| !self.is_dropped(one)).collect();
+        let found = inputs.iter().map(|input| self.find_verdict(input));
+        let found: Vec<&Harmless<'t>> = match found.collect() {
+            Ok(found) => found,
+            Err(reason) => return Advice::withhold(format!("No advice: {reason}.")),
+        };
+        let Some(pairs) = found.iter().map(|one| one.pairs).min() else {
+            let text = "The site now ignores these parameters; the misses are from before that.";
+            return Advice::withhold(text.to_owned());
+        };
+        let mut hint = format!("{pairs} pairs of responses were equal, and none differed.");
+        let mut blocks = Vec::new();
+        if inputs.iter().any(|input| input.starts_with(PARAMETER)) {
+            let Some(query) = &self.query else {
+                return Advice::withhold(format!(
+                    "{hint} The site has several query settings: if these parameters are not \
+                     dropped yet, add them to drop in the one for these paths."
+                ));
+            };
+            blocks.push(self.format_query_advice(query));
+            if *query != Query::default() {
+                hint.push_str(" The advice includes the current query setting.");
+            }
+        }
+        let rules = inputs.iter().zip(found);
+        blocks.extend(rules.filter_map(|(input, one)| format_input_rule(input, one.scope)));
+        blocks.dedup();
+        if detail.starts_with(SET_COOKIE) {
+            hint.push_str(" New visitors will no longer get the cookie from these pages.");
+        } else if inputs.iter().any(|input| !input.starts_with(PARAMETER)) {
+            hint.push_str(" The origin will no longer receive it on these paths.");
+        }
+        Advice { toml: Some(blocks.join("\n\n")), hint: Some(hint) }
+    }
+
+    fn find_verdict(&self, input: &str) -> Result<&Harmless<'t>, String> {
+        match self.verdicts.get(input) {
+            Some(Err(reason)) => Err(reason.clone()),
+            _ if self.traffic.differing_is_full => {
+                Err("too many inputs change responses for an edge to record them all".to_owned())
+            }
+            Some(Ok(harmless)) => Ok(harmless),
+            None => Err(describe_shortfall(input, 0)),
+        }
+    }
+
+    /// One text for all harmless parameters, each only within its own scope. The last matching
+    /// `query` replaces the others, so a narrow scope comes later and repeats the wider ones.
+    fn format_query_advice(&self, current: &Query) -> String {
+        let new = self.verdicts.iter().filter(|(input, _)| !self.is_dropped(input));
+        let harmless: Vec<(&str, &str)> = new
+            .filter_map(|(input, verdict)| {
+                Some((input.strip_prefix(PARAMETER)?, verdict.as_ref().ok()?.scope))
+            })
+            .collect();
+        let scopes: BTreeSet<&str> = harmless.iter().map(|(_, scope)| *scope).collect();
+        let blocks = scopes.into_iter().map(|scope| {
+            let covering = harmless.iter().filter(|(_, wider)| scope.starts_with(wider));
+            let mut query = current.clone();
+            query.drop.extend(covering.map(|(name, _)| (*name).to_owned()));
+            format_query(scope, &query)
+        });
+        blocks.collect::<Vec<_>>().join("\n\n")
+    }
+}
+
+/// Judges one input on its own.
+fn judge_evidence<'t>(evidence: &'t Evidence, rows: &[Detail]) -> Result<Harmless<'t>, String> {
+    let input = evidence.input.as_str();
+    let header = input.strip_prefix(HEADER).unwrap_or_default();
+    if CREDENTIALS.iter().any(|name| name.eq_ignore_ascii_case(header)) {
+        return Err(format!("{} may identify a user", describe_input(input)));
+    }
+    if evidence.equal < MIN_PAIRS {
+        return Err(describe_shortfall(input, evidence.equal));
+    }
+    let scope = find_scope(&evidence.prefix)
+        .filter(|scope| is_expressible(input, scope))
+        .ok_or_else(|| format!("no rule can name {} on these paths", describe_input(input)))?;
+    // Responses that bypass the cache were never compared, and may depend on the input.
+    let is_uncompared = |row: &Detail| {
+        matches!(row.cause, Cause::NotStored | Cause::Rule)
+            && row.detail != input
+            && (row.prefix.starts_with(scope) || scope.starts_with(&row.prefix))
+    };
+    if !input.starts_with(PARAMETER) && rows.iter().any(is_uncompared) {
+        return Err(format!("other responses under {scope} are not cached, and may be personal"));
+    }
+    Ok(Harmless { scope, pairs: evidence.equal })
+}
+
+fn describe_shortfall(input: &str, pairs: u64) -> String {
+    let name = describe_input(input);
+    format!("only {pairs} of the required {MIN_PAIRS} pairs of equal responses for {name}")
+}
+
+/// The folder of `prefix`, unless a pattern cannot name it literally.
+fn find_scope(prefix: &str) -> Option<&str> {
+    let scope = prefix.rfind('/').and_then(|last| prefix.get(..=last)).unwrap_or(ROOT);
+    (scope.starts_with(ROOT) && is_literal(scope)).then_some(scope)
+}
+
+fn is_literal(text: &str) -> bool {
+    text.bytes().all(|byte| byte.is_ascii_graphic() && byte != b'*')
+}
+
+/// Whether a setting can name exactly this input. The parser knows which names are reserved.
+fn is_expressible(input: &str, scope: &str) -> bool {
+    let toml = match input.strip_prefix(PARAMETER) {
+        Some(name) => {
+            Some(format_query(scope, &Query { drop: vec![name.to_owned()], ..Query::default() }))
+        }
+        None => format_input_rule(input, scope),
+    };
+    is_literal(input) && toml.is_some_and(|toml| is_valid(&toml))
+}
+
+fn is_valid(advice: &str) -> bool {
+    parse_site(&format!("origin = \"http://127.0.0.1:8000\"\n{advice}"), Path::new("advice"))
+        .is_ok()
+}
+
+/// For printable ASCII, a JSON string is also a TOML string.
+fn quote_text(text: &str) -> String {
+    Value::from(text).to_string()
+}
+
+fn format_rule(scope: &str, settings: &str) -> String {
+    format!("[[rule]]\nwhen.path = [{}]\n{settings}", quote_text(&format!("{scope}*")))
+}
+
+/// A table for the whole site, because a plain key at the end of a file would join its last rule.
+fn format_query(scope: &str, query: &Query) -> String {
+    let format_list = |key: &str, names: &[String]| {
+        let names: Vec<String> = names.iter().map(|name| quote_text(name)).collect();
+        format!("{key} = [{}]", names.join(", "))
+    };
+    let mut keys = Vec::from_iter(query.keep.as_deref().map(|keep| format_list("keep", keep)));
+    keys.push(format_list("drop", &query.drop));
+    keys.extend(query.sort.then(|| "sort = true".to_owned()));
+    if scope == ROOT {
+        format!("[query]\n{}", keys.join("\n"))
+    } else {
+        format_rule(scope, &format!("query.{}", keys.join("\nquery.")))
+    }
+}
+
+/// The rule for a cookie, a header or `Set-Cookie`.
+fn format_input_rule(input: &str, scope: &str) -> Option<String> {
+    let setting = if let Some(name) = input.strip_prefix(COOKIE) {
+        format!("cookies.remove = [{}]", quote_text(name))
+    } else if let Some(name) = input.strip_prefix(HEADER) {
+        format!("request_remove = [{}]", quote_text(name))
+    } else if input.starts_with(SET_COOKIE) {
+        format!("{ANONYMOUS_ONLY}set_cookie = \"strip\"")
+    } else {
+        return None;
+    };
+    Some(format_rule(scope, &format!("{READS_ONLY}{setting}")))
+}

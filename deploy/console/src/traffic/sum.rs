@@ -1,0 +1,109 @@
+//! Adds up the answers of several edges.
+
+use std::cmp::Reverse;
+use std::collections::BTreeMap;
+
+use meridian_control_wire::traffic::{
+    Detail, EdgeTraffic, Evidence, Minute, TopList, TopRow, Totals,
+};
+
+/// The traffic of `edges` as if they were one.
+pub(super) fn add_edges(edges: &[EdgeTraffic]) -> EdgeTraffic {
+    let mut all = EdgeTraffic {
+        since: edges.iter().map(|edge| edge.since).min().unwrap_or_default(),
+        details: add_details(edges),
+        evidence: add_evidence(edges),
+        differing: edges.iter().flat_map(|edge| edge.differing.iter().cloned()).collect(),
+        differing_is_full: edges.iter().any(|edge| edge.differing_is_full),
+        query: find_common_query(edges),
+        memory_gain: average_memory_gain(edges),
+        top: TopList::ALL.into_iter().map(|list| (list, add_top_rows(edges, list))).collect(),
+        minutes: add_minutes(edges),
+        ..EdgeTraffic::default()
+    };
+    for edge in edges {
+        add_totals(&mut all.totals, &edge.totals);
+        for (site, requests) in &edge.sites {
+            *all.sites.entry(site.clone()).or_default() += requests;
+        }
+    }
+    all
+}
+
+fn add_totals(sum: &mut Totals, more: &Totals) {
+    sum.requests += more.requests;
+    sum.hits += more.hits;
+    sum.local += more.local;
+    sum.errors += more.errors;
+    sum.miss_micros += more.miss_micros;
+    for (cause, requests) in &more.causes {
+        *sum.causes.entry(*cause).or_default() += requests;
+    }
+}
+
+fn shorten_to_common(prefix: &mut String, other: &str) {
+    let common = prefix.chars().zip(other.chars()).take_while(|(own, other)| own == other);
+    let length = common.map(|(own, _)| own.len_utf8()).sum();
+    prefix.truncate(length);
+}
+
+fn add_details(edges: &[EdgeTraffic]) -> Vec<Detail> {
+    let mut sums = BTreeMap::new();
+    for one in edges.iter().flat_map(|edge| &edge.details) {
+        let empty = || Detail { requests: 0, ..one.clone() };
+        let sum = sums.entry((one.cause, &one.detail)).or_insert_with(empty);
+        sum.requests += one.requests;
+        shorten_to_common(&mut sum.prefix, &one.prefix);
+    }
+    sums.into_values().collect()
+}
+
+fn add_evidence(edges: &[EdgeTraffic]) -> Vec<Evidence> {
+    let mut sums = BTreeMap::new();
+    // A row without pairs must not widen the prefix.
+    for one in edges.iter().flat_map(|edge| &edge.evidence).filter(|one| one.equal > 0) {
+        let sum = sums.entry(&one.input).or_insert_with(|| Evidence { equal: 0, ..one.clone() });
+        sum.equal += one.equal;
+        shorten_to_common(&mut sum.prefix, &one.prefix);
+    }
+    sums.into_values().collect()
+}
+
+/// The `query` setting, if all edges with requests for the site have the same.
+fn find_common_query(edges: &[EdgeTraffic]) -> Option<serde_json::Value> {
+    let mut settings = edges.iter().filter(|edge| edge.totals.requests > 0).map(|edge| &edge.query);
+    let first = settings.next()?;
+    first.clone().filter(|_| settings.all(|other| other == first))
+}
+
+/// Weighted by requests. An edge that does not know its gain counts as gaining nothing.
+fn average_memory_gain(edges: &[EdgeTraffic]) -> Option<f64> {
+    let requests: u64 = edges.iter().map(|edge| edge.totals.requests).sum();
+    let gains =
+        edges.iter().filter_map(|edge| Some(edge.memory_gain? * edge.totals.requests as f64));
+    Some(gains.reduce(|sum, gain| sum + gain)? / requests.max(1) as f64)
+}
+
+/// As many rows as the longest list of an edge has.
+fn add_top_rows(edges: &[EdgeTraffic], list: TopList) -> Vec<TopRow> {
+    let lists = || edges.iter().filter_map(|edge| edge.top.get(&list));
+    let mut sums = BTreeMap::new();
+    for row in lists().flatten() {
+        let empty = || TopRow { name: row.name.clone(), value: 0, error: 0 };
+        let sum = sums.entry(&row.name).or_insert_with(empty);
+        sum.value += row.value;
+        sum.error += row.error;
+    }
+    let mut rows: Vec<TopRow> = sums.into_values().collect();
+    rows.sort_by_key(|row| Reverse(row.value));
+    rows.truncate(lists().map(Vec::len).max().unwrap_or_default());
+    rows
+}
+
+fn add_minutes(edges: &[EdgeTraffic]) -> Vec<Minute> {
+    let mut sums = BTreeMap::<u64, Totals>::new();
+    for minute in edges.iter().flat_map(|edge| &edge.minutes) {
+        add_totals(sums.entry(minute.at).or_default(), &minute.totals);
+    }
+    sums.into_iter().map(|(at, totals)| Minute { at, totals }).collect()
+}

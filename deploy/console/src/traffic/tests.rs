@@ -1,0 +1,240 @@
+//! Sums and advice. Each case without advice has a control that gets some.
+
+use std::path::Path;
+
+use meridian_config::edge::Site;
+use meridian_config::load::parse_site;
+use meridian_config::site_rule::SetCookie;
+use meridian_control_wire::traffic::{
+    Cause, Detail, EdgeTraffic, Evidence, Minute, TopList, TopRow, Totals, UNCHANGED,
+};
+use serde_json::json;
+
+use crate::traffic::{CauseRow, Report, merge};
+
+fn add_misses(edge: &mut EdgeTraffic, cause: Cause, detail: &str, requests: u64, prefix: &str) {
+    edge.totals.requests += requests;
+    *edge.totals.causes.entry(cause).or_default() += requests;
+    if !detail.is_empty() {
+        let (detail, prefix) = (detail.to_owned(), prefix.to_owned());
+        edge.details.push(Detail { cause, detail, requests, prefix });
+    }
+}
+
+/// An edge with 100 misses for each input, given with its equal pairs and its prefix.
+fn make_edge(inputs: &[(&str, u64, &str)]) -> EdgeTraffic {
+    let mut edge = EdgeTraffic { query: Some(json!({})), ..EdgeTraffic::default() };
+    for &(input, equal, prefix) in inputs {
+        let cause = match input.as_bytes()[0] {
+            b'?' => Cause::Query,
+            b's' => Cause::NotStored,
+            _ => Cause::Variant,
+        };
+        add_misses(&mut edge, cause, input, 100, prefix);
+        edge.evidence.push(Evidence { input: input.to_owned(), equal, prefix: prefix.to_owned() });
+    }
+    edge
+}
+
+fn parse_advice(advice: &str) -> Site {
+    let text = format!("origin = 'http://127.0.0.1:8000'\n[[rule]]\nttl = '1m'\n{advice}");
+    let parsed = parse_site(&text, Path::new("site.toml"));
+    assert!(parsed.is_ok(), "{advice}: {parsed:?}");
+    parsed.unwrap().site
+}
+
+/// Also asserts that each advice is valid at the end of a site file.
+fn merge_edges(edges: &[&EdgeTraffic]) -> Report {
+    let answers = edges.iter().map(|&edge| ("fra-1".to_owned(), Ok(edge.clone())));
+    let report = merge(answers.collect(), Some("shop"));
+    for advice in report.causes.iter().filter_map(|row| row.advice.as_deref()) {
+        parse_advice(advice);
+    }
+    report
+}
+
+fn find_row(edges: &[&EdgeTraffic], detail: &str) -> CauseRow {
+    merge_edges(edges).causes.into_iter().find(|row| row.detail == detail).unwrap()
+}
+
+fn find_advice(edge: &EdgeTraffic, detail: &str) -> Option<String> {
+    find_row(&[edge], detail).advice
+}
+
+fn with_differing(mut edge: EdgeTraffic, sets: &[&str]) -> EdgeTraffic {
+    edge.differing = sets.iter().map(|set| set.split(' ').map(str::to_owned).collect()).collect();
+    edge
+}
+
+#[test]
+fn shares_add_up_and_failed_edges_are_named() {
+    let mut edge = make_edge(&[("?a", 0, "/")]);
+    add_misses(&mut edge, Cause::Query, "", 30, "");
+    add_misses(&mut edge, Cause::Method, "POST", 50, "/");
+    edge.details[1].requests += 5; // counted after the totals were read
+    edge.totals = Totals { requests: 400, hits: 200, local: 20, ..edge.totals };
+    let answers = [("a", Ok(edge.clone())), ("b", Err("down".to_owned())), ("c", Ok(edge))];
+    let report = merge(answers.map(|(name, answer)| (name.to_owned(), answer)).into(), None);
+    let rows: Vec<_> = report.causes.iter().map(|row| (&*row.detail, row.requests)).collect();
+    assert_eq!(rows, [("?a", 200), ("POST", 100), ("", 60)]);
+    let shares: f64 = report.causes.iter().map(|row| row.share).sum();
+    assert!((shares + report.hit_ratio + 0.05 - 1.0).abs() < 1e-9);
+    assert_eq!((report.edges, &*report.unreachable[0].edge), (2, "b"));
+    assert_eq!(merge(Vec::new(), None).hit_ratio, 0.0);
+}
+
+#[test]
+fn adds_top_lists_and_minutes() {
+    let row = |name: &str, value, error| TopRow { name: name.to_owned(), value, error };
+    let minute = |at, requests| Minute { at, totals: Totals { requests, ..Totals::default() } };
+    let [one, other] =
+        [([row("a", 9, 1), row("b", 6, 0)], 60), ([row("c", 7, 0), row("b", 6, 2)], 0)].map(
+            |(rows, at)| EdgeTraffic {
+                top: [(TopList::Misses, rows.into())].into(),
+                minutes: vec![minute(at, 1), minute(120, 2)],
+                ..EdgeTraffic::default()
+            },
+        );
+    let report = merge_edges(&[&one, &other]);
+    assert_eq!(report.top[&TopList::Misses], [row("b", 12, 2), row("a", 9, 1)]);
+    assert_eq!(report.minutes, [minute(0, 1), minute(60, 1), minute(120, 4)]);
+}
+
+#[test]
+fn advice_needs_a_site_and_twenty_pairs_over_all_edges() {
+    for input in ["?a", "cookie:a", "header:x-a", "set-cookie:a"] {
+        let [nine, ten] = [9, 10].map(|pairs| make_edge(&[(input, pairs, "/")]));
+        let short = find_row(&[&nine, &ten], input);
+        assert!(short.advice.is_none() && short.hint.unwrap().contains("only 19 of"), "{input}");
+        assert!(find_row(&[&ten, &ten], input).advice.is_some(), "{input}");
+        let all_sites = merge(vec![(String::new(), Ok(make_edge(&[(input, 20, "/")])))], None);
+        assert_eq!(all_sites.causes[0].advice, None);
+    }
+}
+
+#[test]
+fn a_difference_at_any_edge_withholds_advice() {
+    let edge = make_edge(&[("?a", 500, "/")]);
+    let row = find_row(&[&edge, &with_differing(make_edge(&[]), &["?a"])], "?a");
+    assert!(row.advice.is_none() && row.hint.unwrap().contains("responses differed"));
+    let full = EdgeTraffic { differing_is_full: true, ..EdgeTraffic::default() };
+    assert_eq!(find_row(&[&edge, &full], "?a").advice, None);
+    assert!(find_row(&[&edge, &with_differing(make_edge(&[]), &["?b"])], "?a").advice.is_some());
+}
+
+#[test]
+fn never_ignores_all_inputs_of_a_differing_set() {
+    let edge = make_edge(&[("?a", 20, "/"), ("?b", 20, "/"), ("cookie:c", 20, "/")]);
+    let cases: [(&[&str], Option<&[&str]>); 5] = [
+        (&["?a ?id"], Some(&["a", "b"])),
+        (&["?a ?b"], None),
+        (&["?a cookie:c"], None),
+        (&["?b cookie:c"], Some(&["a"])),
+        (&["?a ?b", "?b"], Some(&["a"])),
+    ];
+    for (sets, want) in cases {
+        let advice = find_advice(&with_differing(edge.clone(), sets), "?a");
+        let dropped = advice.map(|advice| parse_advice(&advice).query.drop.join(" "));
+        assert_eq!(dropped, want.map(|names| names.join(" ")), "{sets:?}");
+    }
+    let mut edge = with_differing(edge, &["?a ?id"]);
+    edge.query = Some(json!({"drop": ["i*"]}));
+    assert_eq!(find_advice(&edge, "?a"), None);
+}
+
+#[test]
+fn never_advises_on_wildcards_credentials_or_reserved_names() {
+    let inputs = "?* ?a* ?a|b ?é cookie:* header:* set-cookie:* header:cookie \
+                  header:authorization header:accept-encoding header:host";
+    for input in inputs.split(' ') {
+        assert_eq!(find_advice(&make_edge(&[(input, 500, "/")]), input), None, "{input}");
+    }
+    for reason in ["no-store", "private", "authorization", "cookie"] {
+        let mut edge = make_edge(&[]);
+        add_misses(&mut edge, Cause::NotStored, reason, 500, "/");
+        assert_eq!(find_advice(&edge, reason), None, "{reason}");
+    }
+}
+
+#[test]
+fn query_advice_keeps_the_current_setting() {
+    let mut edge = make_edge(&[("?a", 20, "/x"), ("?b", 20, "/"), ("?utm_id", 20, "/")]);
+    edge.query = Some(json!({"keep": ["a", "b", "id"], "drop": ["utm_*"], "sort": true}));
+    let want =
+        "[query]\nkeep = [\"a\", \"b\", \"id\"]\ndrop = [\"utm_*\", \"a\", \"b\"]\nsort = true";
+    assert_eq!(find_advice(&edge, "?a").as_deref(), Some(want));
+    assert_eq!(find_advice(&edge, "?b").as_deref(), Some(want));
+    assert_eq!(find_advice(&edge, "?utm_id"), None);
+
+    let unknown = EdgeTraffic { query: None, ..edge.clone() };
+    for edges in [&[&unknown][..], &[&edge, &unknown]] {
+        let row = find_row(edges, "?a");
+        assert!(row.advice.is_none() && row.hint.unwrap().contains("several query settings"));
+    }
+}
+
+#[test]
+fn each_parameter_is_dropped_only_where_it_was_compared() {
+    let edge = make_edge(&[("?a", 20, "/"), ("?page", 20, "/blog/po")]);
+    let want = "[query]\ndrop = [\"a\"]\n\n\
+                [[rule]]\nwhen.path = [\"/blog/*\"]\nquery.drop = [\"a\", \"page\"]";
+    assert_eq!(find_advice(&edge, "?page").as_deref(), Some(want));
+}
+
+#[test]
+fn a_scope_is_matched_literally() {
+    let advise = |prefix| find_advice(&make_edge(&[("?a\"b", 20, prefix)]), "?a\"b");
+    let rule = parse_advice(&advise("/x\"]#/y").unwrap()).rule.pop().unwrap();
+    assert_eq!(rule.when.path[0].as_str(), "/x\"]#/*");
+    assert_eq!(rule.query.unwrap().drop, ["a\"b"]);
+    for prefix in ["/*/y", "/{a,b}/y", "/x\n/y", "/\u{202e}/y"] {
+        assert_eq!(advise(prefix), None, "{prefix:?}");
+    }
+}
+
+#[test]
+fn uncached_responses_in_the_scope_withhold_rules_for_cookies_and_headers() {
+    for input in ["cookie:lang", "header:user-agent", "set-cookie:lang"] {
+        let advise = |cause, detail, prefix| {
+            let mut edge = make_edge(&[(input, 20, "/blog/a")]);
+            add_misses(&mut edge, cause, detail, 1, prefix);
+            find_advice(&edge, input)
+        };
+        assert!(advise(Cause::NotStored, "private", "/cart").is_some(), "{input}");
+        assert_eq!(advise(Cause::NotStored, "private", "/blog/admin"), None, "{input}");
+        assert_eq!(advise(Cause::NotStored, "set-cookie:session", "/"), None, "{input}");
+        assert_eq!(advise(Cause::NotStored, "", ""), None, "{input}");
+        assert_eq!(advise(Cause::Rule, "bypass", "/b"), None, "{input}");
+    }
+}
+
+#[test]
+fn strips_cookies_only_for_anonymous_reads() {
+    let advice = find_advice(&make_edge(&[("set-cookie:lang", 20, "/")]), "set-cookie:lang");
+    let rule = parse_advice(&advice.unwrap()).rule.pop().unwrap();
+    assert_eq!(rule.set_cookie, Some(SetCookie::Strip));
+    assert_eq!(rule.when.method, ["GET", "HEAD"]);
+    let tests = rule.when.header.iter().map(|test| (&*test.name, test.present));
+    assert!(tests.eq([("Cookie", Some(false)), ("Authorization", Some(false))]));
+}
+
+#[test]
+fn serves_stale_only_what_rarely_changes() {
+    for (unchanged, changed, is_advised) in [(95, 5, true), (94, 6, false), (19, 0, false)] {
+        let mut edge = make_edge(&[]);
+        add_misses(&mut edge, Cause::Expired, UNCHANGED, unchanged, "/news/1");
+        add_misses(&mut edge, Cause::Expired, "", changed, "");
+        let want = "[[rule]]\nwhen.path = [\"/news/*\"]\nstale_while_revalidate = \"1m\"";
+        assert_eq!(find_advice(&edge, UNCHANGED).as_deref(), is_advised.then_some(want));
+    }
+}
+
+#[test]
+fn weights_the_gain_from_more_memory_by_requests() {
+    let [busy, quiet] = [(300, 0.2), (100, 0.0)].map(|(requests, gain)| {
+        let mut edge = EdgeTraffic { memory_gain: Some(gain), ..EdgeTraffic::default() };
+        add_misses(&mut edge, Cause::Evicted, "", requests, "");
+        edge
+    });
+    assert!(find_row(&[&busy, &quiet], "").hint.unwrap().contains("15.0 points"));
+}

@@ -1,0 +1,111 @@
+//! The causes in plain sentences.
+
+use meridian_control_wire::traffic::{
+    COOKIE, Cause, Detail, HEADER, OTHER_NAME, PARAMETER, SERVER_ERROR, SET_COOKIE, UNCHANGED,
+};
+
+/// A smaller gain from more memory is not worth suggesting.
+const MIN_MEMORY_GAIN: f64 = 0.005;
+
+/// One sentence about the requests of `row`.
+pub(super) fn summarize_cause(row: &Detail) -> String {
+    let detail = row.detail.as_str();
+    let text = match (row.cause, detail) {
+        (Cause::First, _) => "The URL was requested for the first time".to_owned(),
+        (Cause::Expired, UNCHANGED) => {
+            "The TTL had ended, but the response was the same".to_owned()
+        }
+        (Cause::Expired, _) => "The TTL had ended".to_owned(),
+        (Cause::Evicted, _) => "The response had been evicted to make room".to_owned(),
+        (Cause::Purged, _) => "The response had been purged".to_owned(),
+        (Cause::Query, "") => "The path was cached with other query parameters".to_owned(),
+        (Cause::Variant, "") => "The URL was cached for other headers or cookies".to_owned(),
+        (Cause::Query | Cause::Variant, _) => {
+            format!("The request differed from a cached one in {}", describe_inputs(detail))
+        }
+        (Cause::Rule, "") => "A rule or a request header bypassed the cache".to_owned(),
+        (Cause::Rule, _) => format!("The request bypassed the cache ({detail})"),
+        (Cause::Method, "") => "The request method is not cached".to_owned(),
+        (Cause::Method, _) => format!("{detail} requests are not cached"),
+        (Cause::NotStored, "") => "The response could not be cached".to_owned(),
+        (Cause::NotStored, _) => format!("The response was not cached: {}", explain_reason(detail)),
+    };
+    if row.prefix.len() > 1 {
+        format!("{text} (paths starting with {}).", row.prefix)
+    } else {
+        format!("{text}.")
+    }
+}
+
+fn describe_inputs(detail: &str) -> String {
+    detail.split(' ').map(describe_input).collect::<Vec<_>>().join(" and ")
+}
+
+/// `?id` as "the parameter id".
+pub(super) fn describe_input(input: &str) -> String {
+    let kinds =
+        [(PARAMETER, "parameter"), (COOKIE, "cookie"), (HEADER, "header"), (SET_COOKIE, "cookie")];
+    let found = kinds.iter().find_map(|(prefix, kind)| Some((input.strip_prefix(prefix)?, kind)));
+    match found {
+        Some((OTHER_NAME, kind)) => format!("an unrecorded {kind}"),
+        Some((name, kind)) => format!("the {kind} {name}"),
+        None if input == OTHER_NAME => "unrecorded inputs".to_owned(),
+        None => input.to_owned(),
+    }
+}
+
+fn explain_reason(reason: &str) -> String {
+    if reason.starts_with(SET_COOKIE) {
+        return format!("it sets {}", describe_inputs(reason));
+    }
+    let text = match reason {
+        "rule" => "a rule forbids it",
+        "method" => "the request was not a GET",
+        "status" => "its status needs an explicit TTL",
+        "partial" => "it is partial (206)",
+        "no-store" => "it has Cache-Control: no-store",
+        "request-no-store" => "the request had Cache-Control: no-store",
+        "private" => "it has Cache-Control: private",
+        "authorization" => "the request had an Authorization header",
+        "cookie" => "the request had a cookie that may make it personal",
+        "provoked" => "it is an error that this request caused",
+        "set-cookie" => "it sets a cookie",
+        "vary-any" => "it has Vary: *",
+        "no-lifetime" => "it has no TTL",
+        "no-validator" => "it must be revalidated but has no ETag or Last-Modified",
+        "max-body" => "its body is too large",
+        "no-room" => "there was no memory for it",
+        "incomplete" => "its body was cut off",
+        SERVER_ERROR => "it is a server error",
+        other => other,
+    };
+    text.to_owned()
+}
+
+/// What may help where no setting can be advised.
+pub(super) fn suggest_remedy(row: &Detail, memory_gain: Option<f64>) -> Option<String> {
+    let text = match (row.cause, row.detail.as_str()) {
+        (Cause::Evicted, _) => match memory_gain {
+            Some(gain) if gain >= MIN_MEMORY_GAIN => {
+                let points = gain * 100.0;
+                return Some(format!(
+                    "Twice the cache memory would raise the hit ratio by about {points:.1} points."
+                ));
+            }
+            Some(_) => "Twice the cache memory would hardly raise the hit ratio.",
+            None => "More cache memory or a disk cache would keep more responses.",
+        },
+        (Cause::Expired, UNCHANGED) => "A longer TTL would avoid these requests.",
+        (Cause::Purged, _) => "Purge fewer URLs at a time, or purge less often.",
+        (Cause::NotStored, "no-lifetime") => {
+            "If these responses are public, send Cache-Control with max-age from the origin."
+        }
+        (Cause::NotStored, "cookie") => {
+            "List cookies that do not change responses in harmless_cookies."
+        }
+        (Cause::NotStored, "max-body") => "cache.max_body of the edge is the limit.",
+        (Cause::NotStored, SERVER_ERROR) => "The top list of errors has the URLs.",
+        _ => return None,
+    };
+    Some(text.to_owned())
+}

@@ -1,0 +1,77 @@
+//! Output of text that clients and origins control, such as URLs and user agents.
+
+use serde::Serialize;
+
+use crate::error::CommandError;
+use crate::output::{Format, write_text};
+
+/// Whether a terminal would act on `character`, or reorder or hide text because of it.
+fn is_unsafe(character: char) -> bool {
+    character.is_control()
+        || matches!(character,
+            '\u{61c}' | '\u{200b}'..='\u{200f}' | '\u{2028}'..='\u{202e}' | '\u{2060}'..='\u{206f}' | '\u{feff}')
+}
+
+/// `text` on one line, with unsafe characters written as in JSON: `\u001b`.
+pub(crate) fn escape_text(text: &str) -> String {
+    let mut escaped = String::with_capacity(text.len());
+    for character in text.chars() {
+        if is_unsafe(character) {
+            escaped.push_str(&format!("\\u{:04x}", u32::from(character)));
+        } else {
+            escaped.push(character);
+        }
+    }
+    escaped
+}
+
+/// The same value in JSON that is safe to show: `serde_json` only escapes characters below U+0020.
+pub(super) fn escape_json(json: &str) -> String {
+    json.split('\n').map(escape_text).collect::<Vec<_>>().join("\n")
+}
+
+/// Prints `result` as safe JSON, or as `text`, which must escape the values in it.
+pub(crate) fn write_escaped<T: Serialize>(
+    result: &T,
+    format: Format,
+    text: impl FnOnce(&T) -> String,
+) -> Result<(), CommandError> {
+    match format {
+        Format::Text => write_text(&text(result)),
+        Format::Json => {
+            let json = serde_json::to_string_pretty(result);
+            write_text(&escape_json(&json.map_err(|error| CommandError::Output(error.into()))?))
+        }
+    }
+}
+
+pub(crate) fn format_percent(share: f64) -> String {
+    format!("{:.1} %", share * 100.0)
+}
+
+pub(super) fn format_micros(micros: u64) -> String {
+    let millis = micros as f64 / 1_000.0;
+    if millis < 1_000.0 { format!("{millis:.1} ms") } else { format!("{:.1} s", millis / 1_000.0) }
+}
+
+/// `1 edge`, `2 edges`.
+pub(crate) fn format_count(count: u64, noun: &str) -> String {
+    format!("{count} {noun}{}", if count == 1 { "" } else { "s" })
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::{Value, json};
+
+    use super::*;
+
+    #[test]
+    fn escapes_controls_and_bidi_overrides() {
+        let text = "/<img>é\u{1b}[2J\r\n\u{7f}\u{9b}\u{202e}\u{2066}";
+        assert_eq!(escape_text(text), r"/<img>é\u001b[2J\u000d\u000a\u007f\u009b\u202e\u2066");
+        let value = json!({ "name": text, "after a backslash": "\\\u{9b}" });
+        let escaped = escape_json(&format!("{value:#}"));
+        assert!(!escaped.replace('\n', "").contains(is_unsafe), "{escaped:?}");
+        assert_eq!(serde_json::from_str::<Value>(&escaped).unwrap(), value);
+    }
+}

@@ -1,0 +1,187 @@
+//! `meridian traffic` and `meridian site try`: from a cause to its advice, a trial and the result.
+
+use std::fs;
+
+use bytes::Bytes;
+use http::{HeaderValue, Request};
+use meridian_tests::client::Client;
+use meridian_tests::cluster::Cluster;
+use meridian_tests::edge::EdgeProcess;
+use meridian_tests::origin::{ScriptedOrigin, ok};
+use meridian_tests::process::{Ended, Process, Signal};
+use meridian_tests::wait::{PATIENCE, eventually};
+use serde_json::Value;
+use tempfile::TempDir;
+
+const HOST: &str = "shop.example";
+
+/// Requests of one workload.
+const REQUESTS: usize = 200;
+
+/// A cluster of two edges with the site `shop`.
+struct Shop {
+    cluster: Cluster,
+    origin: ScriptedOrigin,
+    folder: TempDir,
+}
+
+impl Shop {
+    async fn start() -> Self {
+        let origin = ScriptedOrigin::start().await;
+        origin.otherwise(ok("page").header("cache-control", "max-age=3600"));
+        let cluster = Cluster::start(&["--regions", "fra,iad", "--replicas", "1"]).await;
+        let shop = Self { cluster, origin, folder: tempfile::tempdir().unwrap() };
+        shop.run_json(&["site", "put", "shop", &shop.write_file("")]).await;
+        shop
+    }
+
+    /// Writes the site file with `advice` at its end, and returns its path.
+    fn write_file(&self, advice: &str) -> String {
+        let file = self.folder.path().join("shop.toml");
+        let text = format!("hosts = ['{HOST}']\norigin = '{}'\n{advice}\n", self.origin.url());
+        fs::write(&file, text).unwrap();
+        file.to_str().unwrap().to_owned()
+    }
+
+    async fn run(&self, words: &[&str]) -> Ended {
+        Process::run(&[words, &["--dir", self.cluster.dir().to_str().unwrap()]].concat()).await
+    }
+
+    async fn run_json(&self, words: &[&str]) -> Value {
+        let ended = self.run(&[words, &["--json"]].concat()).await;
+        assert!(ended.status.success(), "{words:?}: {ended:?}");
+        serde_json::from_str(&ended.stdout).unwrap()
+    }
+
+    /// Sends a workload, half to each edge, and returns its hit ratio.
+    async fn send_requests(&self, make_path: impl Fn(usize) -> String) -> f64 {
+        let (edges, mut hits) = (["fra", "iad"].map(|region| self.cluster.edge(region).url), 0);
+        for number in 0..REQUESTS {
+            let url = format!("{}{}", edges[number * 2 / REQUESTS], make_path(number));
+            let reply = Client::get_with(&url, &[("host", HOST)]).await;
+            hits += usize::from(reply.cache_status().contains("; hit"));
+        }
+        hits as f64 / REQUESTS as f64
+    }
+
+    /// The row with `detail`, once the edges have counted a whole workload.
+    async fn find_cause(&self, detail: &str) -> Value {
+        let report = eventually("all requests are counted", PATIENCE, async || {
+            let report = self.run_json(&["traffic", "misses", "shop"]).await;
+            (report["requests"] == REQUESTS).then_some(report)
+        })
+        .await;
+        let row = report["causes"].as_array().unwrap().iter().find(|row| row["detail"] == detail);
+        assert!(row.is_some(), "{report:#}");
+        row.unwrap().clone()
+    }
+
+    /// Returns when all edges run the trial.
+    async fn start_trial(&self, file: &str) -> Process {
+        let (dir, requests) = (self.cluster.dir().to_str().unwrap(), REQUESTS.to_string());
+        let words = ["site", "try", "shop", file, "--requests", &requests, "--json", "--dir", dir];
+        let trial = Process::start(self.folder.path(), &words);
+        wait_for_notice(&trial, "on live traffic at 2 edges").await;
+        trial
+    }
+}
+
+async fn wait_for_notice(process: &Process, text: &str) {
+    eventually(text, PATIENCE, async || process.stderr().contains(text).then_some(())).await;
+}
+
+/// Five pages; three requests in five have a unique click id.
+fn make_clicked_path(round: usize, number: usize) -> String {
+    let page = format!("/page-{}", number / 5 % 5);
+    if number % 5 < 2 { page } else { format!("{page}?click=secret{round}x{number}") }
+}
+
+#[tokio::test]
+async fn advice_gives_the_hit_ratio_that_the_trial_predicts() {
+    let shop = Shop::start().await;
+    let before = shop.send_requests(|number| make_clicked_path(0, number)).await;
+    let cause = shop.find_cause("?click").await;
+    assert_eq!((cause["cause"].as_str(), cause["share"].as_f64()), (Some("query"), Some(0.6)));
+    let advice = cause["advice"].as_str().unwrap_or_default();
+    assert_eq!(advice, "[query]\ndrop = [\"click\"]", "{cause:#}");
+    let text = shop.run(&["traffic", "misses"]).await.stdout;
+    assert!(text.contains(advice) && !text.contains("secret"), "{text}");
+
+    let file = shop.write_file(advice);
+    let mut trial = shop.start_trial(&file).await;
+    shop.send_requests(|number| make_clicked_path(1, number)).await;
+    let ended = trial.end().await;
+    assert!(ended.status.success(), "{ended:?}");
+    let predicted: Value = serde_json::from_str(&ended.stdout).unwrap();
+
+    shop.run_json(&["site", "put", "shop", &file, "--purge"]).await;
+    let after = shop.send_requests(|number| make_clicked_path(2, number)).await;
+    assert!(after > before + 0.5, "{before} {after}");
+    for (version, actual) in [("current", before), ("proposed", after)] {
+        let ratio = predicted[version]["hit_ratio"].as_f64().unwrap();
+        assert!((ratio - actual).abs() <= 0.02, "{version}: {actual}, but {predicted:#}");
+    }
+}
+
+#[tokio::test]
+async fn a_parameter_that_rarely_matters_gets_no_advice_and_fails_the_trial() {
+    let shop = Shop::start().await;
+    shop.origin.script_fn("/item", |seen| {
+        let number: usize = seen.path.rsplit('=').next().unwrap().parse().unwrap();
+        ok(if number % 50 == 25 { "rare" } else { "item" }).header("cache-control", "max-age=3600")
+    });
+    shop.send_requests(|number| format!("/item?v={number}")).await;
+    let cause = shop.find_cause("?v").await;
+    assert!(cause["advice"].is_null(), "{cause:#}");
+    assert!(cause["hint"].as_str().unwrap().contains("responses differed"), "{cause:#}");
+
+    // An interrupted trial has seen nothing, and makes way for the next.
+    let file = shop.write_file("query.drop = ['v']");
+    let mut interrupted = shop.start_trial(&file).await;
+    let second = shop.run(&["site", "try", "shop", &file]).await;
+    assert!(second.status.code() == Some(1) && second.stderr.contains("409"), "{second:?}");
+    interrupted.signal(Signal::INT);
+    let ended = interrupted.end().await;
+    assert!(ended.status.code() == Some(1) && ended.stderr.contains("no request"), "{ended:?}");
+
+    let mut trial = shop.start_trial(&file).await;
+    shop.send_requests(|number| format!("/item?v={}", REQUESTS + number)).await;
+    let ended = trial.end().await;
+    assert_eq!(ended.status.code(), Some(1), "{ended:?}");
+    let result: Value = serde_json::from_str(&ended.stdout).unwrap();
+    assert_eq!(result["conflicts"], REQUESTS / 50, "{result:#}");
+    assert_eq!(result["examples"][0]["inputs"][0], "?v", "{result:#}");
+}
+
+#[tokio::test]
+async fn urls_and_user_agents_stay_text() {
+    const PATH: &str = "/%3Cimg%20onerror=alert(1)%3E";
+    let origin = ScriptedOrigin::start().await;
+    origin.otherwise(ok("page").header("cache-control", "max-age=3600"));
+    let (edge, logs) = (EdgeProcess::start(&origin, |_| {}).await, tempfile::tempdir().unwrap());
+    let words = ["traffic", "tail", "--path", "/%3C", "--lines", "1", "--edge", edge.admin()];
+    let mut tail = Process::start(logs.path(), &words);
+    wait_for_notice(&tail, "following the requests of 1 edge").await;
+
+    // HTTP forbids ESC in a header, but not its one-character form CSI.
+    let agent = HeaderValue::from_bytes("bot\u{9b}2J\u{202e}".as_bytes()).unwrap();
+    let mut client = Client::http1(edge.url()).await.unwrap();
+    for path in ["/other", &format!("{PATH}?token=secret")] {
+        let request = Request::get(path).header("host", HOST).header("user-agent", &agent);
+        client.send(request.body(Bytes::new()).unwrap()).await.unwrap();
+    }
+    let ended = tail.end().await;
+    assert!(ended.stdout.ends_with(&format!("GET {HOST}{PATH}?token\n")), "{ended:?}");
+
+    for (list, want) in [("misses", PATH), ("user-agents", "bot")] {
+        for format in [&[][..], &["--json"]] {
+            let words =
+                [&["traffic", "top", "--by", list, "--edge", edge.admin()], format].concat();
+            let text = eventually(want, PATIENCE, async || {
+                Some(Process::run(&words).await.stdout).filter(|text| text.contains(want))
+            })
+            .await;
+            assert!(!text.contains(['\u{1b}', '\u{9b}', '\u{202e}']), "{text:?}");
+        }
+    }
+}
