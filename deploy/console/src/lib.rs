@@ -20,6 +20,7 @@ pub mod cluster;
 pub mod error;
 pub mod figures;
 pub mod loads;
+pub mod traffic;
 pub mod view;
 pub mod watch;
 
