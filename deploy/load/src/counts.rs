@@ -237,6 +237,30 @@ pub(crate) async fn purges(options: &Options) -> u64 {
     most
 }
 
+/// The requests that all edges have sent upstream, by cause; `None` if one of them does not answer.
+pub(crate) async fn read_miss_causes(options: &Options) -> Option<BTreeMap<String, u64>> {
+    let mut causes = BTreeMap::new();
+    for edge in options.regions.iter().flat_map(|region| &region.edges) {
+        for (cause, count) in edge_status(edge.admin.as_ref()?).await.ok()?.requests.by_cause {
+            *causes.entry(cause).or_default() += count;
+        }
+    }
+    Some(causes)
+}
+
+/// The causes that have grown; `None` if a restart has reset the counters.
+pub(crate) fn subtract_causes(
+    mut after: BTreeMap<String, u64>,
+    before: &BTreeMap<String, u64>,
+) -> Option<BTreeMap<String, u64>> {
+    for (cause, earlier) in before {
+        let count = after.entry(cause.clone()).or_default();
+        *count = count.checked_sub(*earlier)?;
+    }
+    after.retain(|_, count| *count > 0);
+    Some(after)
+}
+
 async fn edge_counters(admin: &Endpoint) -> Result<Count, LoadError> {
     let EdgeStatus { origins, .. } = edge_status(admin).await?;
     let (attempts, bytes) = (
@@ -257,7 +281,20 @@ pub(crate) async fn edge_status(admin: &Endpoint) -> Result<EdgeStatus, LoadErro
 
 #[cfg(test)]
 mod tests {
-    use super::{Count, OriginRequests, Reading, stub_status};
+    use std::collections::BTreeMap;
+
+    use super::{Count, OriginRequests, Reading, stub_status, subtract_causes};
+
+    #[test]
+    fn causes_count_from_the_start_of_the_run() {
+        let causes = |rows: &[(&str, u64)]| -> BTreeMap<String, u64> {
+            rows.iter().map(|(cause, count)| ((*cause).to_owned(), *count)).collect()
+        };
+        let before = causes(&[("first", 5), ("rule", 2)]);
+        let after = causes(&[("first", 8), ("rule", 2), ("expired", 1)]);
+        assert_eq!(subtract_causes(after, &before), Some(causes(&[("first", 3), ("expired", 1)])));
+        assert_eq!(subtract_causes(causes(&[("first", 9)]), &before), None, "a restart");
+    }
 
     fn reading(json: &str) -> Reading {
         let counted: OriginRequests = serde_json::from_str(json).unwrap();

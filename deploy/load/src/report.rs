@@ -58,6 +58,9 @@ pub struct Report {
     pub estimated_by_disk: Option<Estimate>,
     /// Causes of the requests to the origin; their sum is the total.
     pub causes: Vec<Part>,
+    /// Misses during the run by the cause that the edges report, including those of other clients.
+    #[serde(default)]
+    pub misses_by_cause: Option<BTreeMap<String, u64>>,
     /// Since when the hit ratio, claimed or else measured, stayed at its final value, in seconds.
     pub steady_since_seconds: Option<f64>,
     /// The course of the run.

@@ -72,6 +72,7 @@ async fn whole(
 
     let tallies = Tallies::new(&options.regions);
     let purges = counts::purges(&options).await;
+    let causes = counts::read_miss_causes(&options).await;
     let (started, worked, waited) = (Instant::now(), processor_time(), machine::waited());
     let driving = drive(crew, &feed, &tallies, (progress, planned - warm_up), &stop);
     let (driven, growth) = Growth::during(driving, &counter, &before).await;
@@ -82,6 +83,7 @@ async fn whole(
         return Err(error);
     }
     let counted = Counted::after(counter, before, duration, growth).await;
+    let causes = counts::read_miss_causes(&options).await.zip(causes);
     let sent = warm_up + tallies.so_far().0;
     let stores = options.stores.or(reported.map(|(stores, _)| stores));
     let simulated = match stores {
@@ -105,6 +107,8 @@ async fn whole(
         was_filled: warm_up == 0 && reported.is_some_and(|(_, filled)| filled),
     };
     let mut report = report(&options, &measured, counted, simulated);
+    report.misses_by_cause =
+        causes.and_then(|(after, before)| counts::subtract_causes(after, &before));
     report.notes.extend(left_out.notes());
     Ok(report)
 }

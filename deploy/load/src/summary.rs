@@ -146,6 +146,7 @@ pub(crate) fn report(
         estimated,
         estimated_by_disk,
         causes: causes.unwrap_or_default(),
+        misses_by_cause: None,
         steady_since_seconds: steady_since(&timeline),
         timeline,
         latency: Distribution::all(&total.tally),

@@ -66,6 +66,13 @@ pub(crate) fn remarks(report: &Report) -> Vec<String> {
         let parts: Vec<String> = report.causes.iter().map(part).collect();
         lines.push(format!("requests to the origin: {}", parts.join(", ")));
     }
+    if let Some(causes) = report.misses_by_cause.as_ref().filter(|causes| !causes.is_empty()) {
+        let mut causes: Vec<_> = causes.iter().collect();
+        causes.sort_by(|(_, one), (_, other)| other.cmp(one));
+        let parts: Vec<_> =
+            causes.iter().map(|(cause, count)| format!("{count} {cause}")).collect();
+        lines.push(format!("causes of misses, as the edges report them: {}", parts.join(", ")));
+    }
     if figures.failed() > 0 {
         let kinds: Vec<String> =
             figures.errors.iter().map(|(kind, count)| format!("{count} {kind}")).collect();
