@@ -1,5 +1,6 @@
 //! `meridian load`: builds a run of the load generator from the command line and the cluster.
 
+mod paths;
 mod plan;
 
 use std::fs::Metadata;
@@ -36,7 +37,9 @@ use crate::cli::load::{
     ForeignArgs, ForeignTarget, LoadArgs, LoadCommand, LoadObjectsArgs, LoadPlanArgs, LoadRunArgs,
     MixArgs, PaceArgs, region_shares,
 };
+use crate::client::Client;
 use crate::error::CommandError;
+use crate::load::paths::{HostPaths, discover_paths, read_sitemap};
 use crate::output::{Format, notice, write_file, write_result, write_text};
 use crate::run::{Signals, follow_stdin, runtime};
 use crate::target::{EdgeAddress, Target};
@@ -150,7 +153,7 @@ fn judge(report: &Report) -> Result<(), CommandError> {
 async fn options(args: &LoadRunArgs) -> Result<Options, CommandError> {
     let foreign = &args.foreign;
     let is_foreign = !foreign.target.is_empty();
-    let (regions, origins, listing) = if is_foreign {
+    let (regions, origins, listing, admins) = if is_foreign {
         let (mut regions, mut origins) = (targets(&foreign.target)?, foreign.origin_stats.clone());
         if let Some(ca) = &foreign.ca {
             let edges = regions.iter_mut().flat_map(|region| &mut region.edges);
@@ -159,26 +162,28 @@ async fn options(args: &LoadRunArgs) -> Result<Options, CommandError> {
                 *server = server.clone().trusting(ca).map_err(CommandError::Usage)?;
             }
         }
-        (regions, origins.into_iter().collect(), None)
+        (regions, origins.into_iter().collect(), None, Vec::new())
     } else {
         let target = Target::find(&args.target)?;
         let origins = target.cluster.iter().flat_map(|cluster| &cluster.origins);
         let origins = origins.filter_map(|origin| origin.admin.as_deref());
         let origins: Vec<Endpoint> = origins.map(endpoint).collect::<Result<_, _>>()?;
         let token = target.read_token();
-        let regions =
-            regions(target.edges_in(None).await?, args.regions.as_deref(), token.as_deref())?;
+        let edges = target.edges_in(None).await?;
+        let admins = edges.iter().map(|edge| target.edge_reader(edge)).collect::<Result<_, _>>()?;
+        let regions = regions(edges, args.regions.as_deref(), token.as_deref())?;
         let listing = origins.first().cloned();
-        (regions, origins.into_iter().map(Counts::of_origin).collect(), listing)
+        (regions, origins.into_iter().map(Counts::of_origin).collect(), listing, admins)
     };
     let shares = args.regions.as_deref().map(region_shares).transpose();
+    let (workload, host) = build_workload(args, listing.as_ref(), &admins, &regions).await?;
     Ok(Options {
         regions,
-        workload: workload(args, listing.as_ref()).await?,
+        workload,
         origins,
         is_foreign,
         stores: stores(foreign),
-        host: foreign.host.clone(),
+        host: foreign.host.clone().or(host),
         mix: mix(&args.mix),
         requests: args.requests,
         warm_up: args.warm_up,
@@ -271,7 +276,13 @@ fn regions(
     }
 }
 
-async fn workload(args: &LoadRunArgs, origin: Option<&Endpoint>) -> Result<Workload, CommandError> {
+/// What to request, and the host if the source of the paths names one.
+async fn build_workload(
+    args: &LoadRunArgs,
+    origin: Option<&Endpoint>,
+    admins: &[Client],
+    regions: &[RegionTarget],
+) -> Result<(Workload, Option<String>), CommandError> {
     if let Some(file) = &args.trace {
         let is_pipe = |found: Metadata| !found.is_file() && !found.is_dir();
         if file == Path::new("-") || file.metadata().is_ok_and(is_pipe) {
@@ -279,22 +290,25 @@ async fn workload(args: &LoadRunArgs, origin: Option<&Endpoint>) -> Result<Workl
             let text = format!("--trace {file} is read several times: save it to a file first");
             return Err(CommandError::Usage(text));
         }
-        return Ok(Workload::Trace { file: file.clone() });
+        return Ok((Workload::Trace { file: file.clone() }, None));
     }
-    let objects = match (args.objects, &args.paths) {
-        (Some(count), _) => Objects::Numbered { count, sizes: args.sizes.clone() },
-        (None, Some(file)) => Objects::Listed(read_paths(file)?),
-        (None, None) => Objects::Listed(listed(origin).await?),
+    let with_host = |found: HostPaths| (Objects::Listed(found.paths), found.host);
+    let (objects, host) = match (args.objects, &args.paths, &args.sitemap, origin) {
+        (Some(count), ..) => (Objects::Numbered { count, sizes: args.sizes.clone() }, None),
+        (_, Some(file), ..) => (Objects::Listed(read_paths(file)?), None),
+        (_, _, Some(place), _) => with_host(read_sitemap(args, place).await?),
+        (.., Some(origin)) => (Objects::Listed(listed(origin).await?), None),
+        (None, None, None, None) => {
+            let edge = regions.iter().flat_map(|region| &region.edges).next();
+            let edge = edge.ok_or_else(|| CommandError::Failed("there is no edge".to_owned()))?;
+            with_host(discover_paths(args, admins, &edge.url.to_string()).await?)
+        }
     };
-    Ok(Workload::Zipf { objects, alpha: args.alpha.unwrap_or_default() })
+    Ok((Workload::Zipf { objects, alpha: args.alpha.unwrap_or_default() }, host))
 }
 
 /// The paths that the origin lists.
-async fn listed(origin: Option<&Endpoint>) -> Result<Vec<Listed>, CommandError> {
-    let Some(origin) = origin else {
-        let text = "the paths of this origin are unknown: use --paths, --objects or --trace";
-        return Err(CommandError::Usage(text.to_owned()));
-    };
+async fn listed(origin: &Endpoint) -> Result<Vec<Listed>, CommandError> {
     let list = list_origin(origin).await.inspect_err(|_error| {
         notice("use --paths, --objects or --trace instead");
     })?;

@@ -7,7 +7,7 @@ mod manifest;
 mod orders;
 pub(crate) mod patience;
 mod push;
-mod sitemap;
+pub(crate) mod sitemap;
 
 use std::io;
 use std::path::Path;

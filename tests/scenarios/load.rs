@@ -11,7 +11,7 @@ use meridian_tests::binary::meridian;
 use meridian_tests::client::Client;
 use meridian_tests::cluster::Cluster;
 use meridian_tests::edge::EdgeProcess;
-use meridian_tests::origin::{ScriptedOrigin, ok};
+use meridian_tests::origin::{ScriptedOrigin, ok, status};
 use meridian_tests::process::{Process, Signal};
 use meridian_tests::wait::{PATIENCE, eventually};
 
@@ -253,4 +253,60 @@ async fn plans_with_the_rules_of_a_site_file() {
     let refused = plan(&["--memory", "12,500"]).await;
     assert_eq!(refused.status.code(), Some(2), "{refused:?}");
     assert!(refused.stderr.contains("may be one size or two"), "{refused:?}");
+}
+
+/// A cluster in front of a server that has two pages and lists no paths. `more` goes into its site file.
+async fn start_own_server(more: &str) -> (ScriptedOrigin, Cluster, tempfile::TempDir) {
+    let origin = ScriptedOrigin::start().await;
+    origin.otherwise(status(404).header("cache-control", "no-store"));
+    for path in ["/a", "/b?page=2"] {
+        origin.script(path, ok("page").header("cache-control", "max-age=3600"));
+    }
+    let home = tempfile::tempdir().unwrap();
+    let site = home.path().join("site.toml");
+    std::fs::write(&site, format!("origin = \"{}\"\n{more}", origin.url())).unwrap();
+    let cluster = Cluster::start(&[site.to_str().unwrap(), "--regions", "fra"]).await;
+    (origin, cluster, home)
+}
+
+#[tokio::test]
+async fn requests_cached_urls_with_their_host() {
+    let (origin, cluster, _home) = start_own_server("hosts = [\"shop.example\"]").await;
+    for path in ["/a", "/b?page=2"] {
+        let url = format!("{}{path}", cluster.edge("fra").url);
+        let host = [("host", "shop.example")];
+        assert_eq!(
+            Client::request(http::Method::GET, &url, &host, bytes::Bytes::new()).await.status,
+            200
+        );
+    }
+    let report = load(&cluster, &["--requests", "200"]).await;
+    assert_eq!((report.total.served, report.total.distinct), (200, 2), "{report:?}");
+    // The host is in the key, so any other would have missed.
+    assert_eq!((origin.count("/a"), origin.count("/b?page=2")), (1, 1));
+}
+
+#[tokio::test]
+async fn requests_the_sitemap_if_nothing_is_cached() {
+    let (origin, cluster, _home) = start_own_server("hosts = [\"shop.example\"]").await;
+    let dir = cluster.dir().to_str().unwrap();
+    let refused = Process::run(&["load", "--dir", dir]).await;
+    assert_eq!(refused.status.code(), Some(2), "{refused:?}");
+    for cause in ["the edges list no cached URL", "/sitemap.xml: 404", "use --sitemap, --paths"] {
+        assert!(refused.stderr.contains(cause), "{cause}: {refused:?}");
+    }
+
+    let url = |path: &str| format!("<loc>http://shop.example{path}</loc>");
+    let index = format!("<sitemapindex><sitemap>{}</sitemap></sitemapindex>", url("/pages.xml"));
+    let pages = format!("<urlset><url>{}</url><url>{}</url></urlset>", url("/a"), url("/b?page=2"));
+    origin.script("/robots.txt", ok("Sitemap: https://shop.example/maps.xml\n"));
+    origin.script("/maps.xml", ok(index));
+    origin.script("/pages.xml", ok(pages));
+    let report = load(&cluster, &["--requests", "200"]).await;
+    assert_eq!((report.total.served, report.total.distinct), (200, 2), "{report:?}");
+    assert_eq!(origin.requests("/a")[0].header("host"), Some("shop.example"));
+
+    let sitemap = format!("{}/pages.xml", origin.url());
+    let report = load(&cluster, &["--requests", "200", "--sitemap", &sitemap]).await;
+    assert_eq!((report.total.served, report.total.origin_requests), (200, Some(0)), "{report:?}");
 }

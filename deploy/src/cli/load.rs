@@ -32,7 +32,9 @@ const RUN_HELP: &str = "\
 The hit ratio is measured by comparing the responses that clients received with those that the origin
 sent. The report checks it against the Cache-Status headers and a simulation of the same requests.
 
-Without --trace, --objects or --paths, the command requests all files that the origin lists.
+Without --trace, --objects, --paths or --sitemap, the command requests all files that a Meridian
+origin lists. In front of another server it requests the URLs that the edges have cached, or else the
+pages of the site's sitemap.
 
 By default, each connection waits for a response before it sends the next request (closed loop),
 which measures maximum throughput. With --rate or --speed, requests start on schedule and latency is
@@ -77,6 +79,9 @@ pub(crate) struct LoadRunArgs {
     /// Request the paths in this file, one per line, with Zipf-distributed popularity
     #[arg(long, value_name = "FILE")]
     pub(crate) paths: Option<PathBuf>,
+    /// Request the pages of this sitemap, with Zipf-distributed popularity
+    #[arg(long, value_name = "URL|FILE", conflicts_with_all = ["trace", "objects", "paths"])]
+    pub(crate) sitemap: Option<String>,
     /// Skew of the popularity: 0 for equal, 0.6 to 1.2 for typical web traffic [default: 0.9]
     #[arg(long, value_name = "A", allow_negative_numbers = true)]
     pub(crate) alpha: Option<Alpha>,
@@ -184,7 +189,8 @@ pub(crate) struct ForeignArgs {
     /// nginx's `stub_status`
     #[arg(long, value_name = "URL", requires = "target")]
     pub(crate) origin_stats: Option<Counts>,
-    /// Host header to send [default: the address of the target]
+    /// Host header to send [default: the host of the cached URLs or the sitemap, or else the address
+    /// of the target]
     #[arg(long, value_name = "HOST")]
     pub(crate) host: Option<String>,
     /// Memory cache size to assume in the prediction [default: that of the edges]

@@ -49,7 +49,25 @@ struct Place {
 }
 
 /// The pages of the sitemap at `place`: a file, or a URL. `ca`: a file with the authorities of `https` servers.
-pub(super) async fn pages(place: &str, ca: Option<&Path>) -> Result<Vec<SeedUrl>, CommandError> {
+pub(crate) async fn pages(place: &str, ca: Option<&Path>) -> Result<Vec<SeedUrl>, CommandError> {
+    collect_pages(place, None, ca).await
+}
+
+/// The pages of the sitemap at `path` of `server`. Nested sitemaps come from that server too, whatever host they name.
+pub(crate) async fn read_pages_at(
+    server: &Client,
+    path: &str,
+) -> Result<Vec<SeedUrl>, CommandError> {
+    let server =
+        server.clone().within(PATIENCE).up_to(usize::try_from(LONGEST_LIST).unwrap_or(usize::MAX));
+    collect_pages(path, Some(&server), None).await
+}
+
+async fn collect_pages(
+    place: &str,
+    only_server: Option<&Client>,
+    ca: Option<&Path>,
+) -> Result<Vec<SeedUrl>, CommandError> {
     let (mut pages, mut seen) = (Vec::new(), BTreeSet::new());
     let mut next = VecDeque::from([Place { name: place.to_owned(), server: None }]);
     while let Some(Place { name, server }) = next.pop_front() {
@@ -57,7 +75,10 @@ pub(super) async fn pages(place: &str, ca: Option<&Path>) -> Result<Vec<SeedUrl>
             continue;
         }
         let named = |rule: String| CommandError::Usage(format!("--sitemap {name}: {rule}"));
-        let (text, server) = fetched(&name, server, ca).await?;
+        let (text, server) = match only_server {
+            Some(server) => (fetch_from(server, &name).await?, Some(server.clone())),
+            None => fetched(&name, server, ca).await?,
+        };
         let map = read(&text).map_err(named)?;
         map.remarks.iter().for_each(|remark| notice(&format!("--sitemap {name}: {remark}")));
         pages.extend(map.pages);
@@ -80,6 +101,16 @@ pub(super) async fn pages(place: &str, ca: Option<&Path>) -> Result<Vec<SeedUrl>
         return Err(CommandError::Usage(format!("--sitemap {place}: lists no page")));
     }
     Ok(pages)
+}
+
+/// The text that `server` has for the path of `place`.
+async fn fetch_from(server: &Client, place: &str) -> Result<String, CommandError> {
+    let path = place.split_once("://").map_or(place, |(_, rest)| {
+        rest.find('/').and_then(|start| rest.get(start..)).unwrap_or("/")
+    });
+    let bytes = server.bytes(path).await?;
+    text(&*bytes, LONGEST_LIST)
+        .map_err(|error| CommandError::Usage(format!("--sitemap {place}: {error}")))
 }
 
 /// The text at `place`, and its server, if it has one. An `https://` sitemap that one over `http` names is read
