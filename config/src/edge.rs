@@ -19,6 +19,7 @@ use crate::edge::password_checks::PasswordChecks;
 use crate::edge::purge::Purge;
 use crate::edge::seeding::Seeding;
 use crate::edge::shield::Shield;
+use crate::edge::traffic::Traffic;
 use crate::identity::Identity;
 use crate::places::place;
 use crate::shared::traces::Traces;
@@ -55,6 +56,7 @@ mod site_preset;
 pub mod site_value;
 mod site_warnings;
 pub mod statuses;
+pub mod traffic;
 mod upstream;
 
 pub use crate::edge::accept::{Accept, MAX_RANGES};
@@ -208,6 +210,9 @@ pub struct Edge {
     /// See [`Metrics`].
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub metrics: Option<Metrics>,
+    /// See [`Traffic`].
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub traffic: Option<Traffic>,
     /// See [`Traces`].
     #[serde(default)]
     pub telemetry: Traces,

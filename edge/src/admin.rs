@@ -2,6 +2,7 @@
 //!
 //! - [`routes`] the table of all endpoints · [`handlers`] what they do
 //! - [`status`], [`metrics`] the same counters as JSON and for Prometheus · [`explain`] one URL
+//! - [`traffic`] why requests miss, top lists, the tail, and trials
 //!
 //! # Invariants
 //! - Changes need a token, except over loopback: the scope `operate` for breakers, `publish` for
@@ -28,6 +29,7 @@ mod signatures;
 mod sites;
 mod status;
 mod tls_metrics;
+mod traffic;
 
 use std::net::SocketAddr;
 use std::sync::Arc;

@@ -22,7 +22,7 @@ pub(crate) mod resume;
 mod sealed_values;
 pub(crate) mod seed_orders;
 mod selector_hosts;
-mod site_building;
+pub(crate) mod site_building;
 pub(crate) mod site_updates;
 mod stored_code;
 mod stored_sites;

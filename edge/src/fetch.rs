@@ -6,6 +6,7 @@
 mod affinity;
 pub(crate) mod attempts;
 pub(crate) mod body;
+pub(crate) mod diagnosis;
 mod not_storable;
 mod origin_path;
 pub(crate) mod priority;
@@ -90,7 +91,7 @@ pub(crate) async fn receive(task: &Fetch, received: Received<'_>) {
     if let Some(fill) = fill {
         lead.flight.fill(fill.stamp());
     }
-    let (head, body) = response.into_parts();
+    let (head, mut body) = response.into_parts();
 
     if head.status == StatusCode::NOT_MODIFIED {
         let Some(stored) = validated else {
@@ -107,6 +108,7 @@ pub(crate) async fn receive(task: &Fetch, received: Received<'_>) {
             fill,
         };
         let stored = confirmed(core, site, key, stored, &update);
+        diagnosis::note_unchanged(context, forward.why);
         return lead.flight.land(FetchResult::Validated(stored));
     }
     let refuse = head.status.is_server_error() && forward.stale.is_some();
@@ -126,13 +128,15 @@ pub(crate) async fn receive(task: &Fetch, received: Received<'_>) {
                 supersede(core, key, &request, &view, times);
             }
             let why = not_storable::reason(unstored.err(), refuse, too_large);
-            let response = Response::from_parts(head, body);
+            let mut response = Response::from_parts(head, body);
+            diagnosis::examine_unstored(context, key, why, &mut response, times);
             return not_storable::leave(task, &upstream, response, why, times.received);
         }
     };
     if let Some(fill) = fill {
         fill.limit(&mut storable);
     }
+    diagnosis::compare_stored(context, key, forward.why, &storable, &mut body);
     let stored = task.store_body(&upstream, storable, body, times).await;
     negotiate::prepare(core, site, &client.headers, stored.as_ref());
 }

@@ -4,9 +4,11 @@
 //! - [`extra_fields`] fields that the edge adds to a response · [`withheld`] client headers that no origin gets
 //! - [`proxy_headers`] port, path prefix and client address from a trusted proxy
 //! - [`request_body`], [`request_body_memory`], [`least_rate`] request bodies
+//! - [`digest`] hashes that compare responses
 //! - [`header_value_cache`] formatted header values · [`header_kinds`] which headers a message has
 
 pub(crate) mod cookies;
+pub(crate) mod digest;
 pub(crate) mod event_stream;
 pub(crate) mod extra_fields;
 pub(crate) mod header_kinds;

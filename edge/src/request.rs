@@ -6,7 +6,7 @@
 //! - [`https`] which clients have to use HTTPS, or another connection
 //! - [`fast_path`] writes hits without hyper · [`serve`] answers everything else · [`forward`] misses
 //! - [`unchanged_request`] requests that go upstream unchanged · [`revalidate`] in the background
-//! - [`upgrade`](mod@upgrade) requests for a tunnel
+//! - [`upgrade`](mod@upgrade) requests for a tunnel · [`trial`] copies for `site try`
 //! - [`side_effects`] changes of the store by uncached responses · [`span`] what traces record
 
 mod admit;
@@ -20,5 +20,6 @@ mod revalidate;
 pub(crate) mod serve;
 mod side_effects;
 mod span;
+mod trial;
 mod unchanged_request;
 mod upgrade;

@@ -9,10 +9,9 @@ use std::thread;
 use std::time::Duration;
 
 use arc_swap::ArcSwap;
+use meridian_config::edge::Edge as EdgeConfig;
 use meridian_config::edge::shield::default_max_cursors;
-use meridian_config::edge::{Edge as EdgeConfig, Follow};
 use meridian_config::loopback::Guard;
-use meridian_config::shared::Location;
 use meridian_control_node::http3::Server;
 use meridian_control_node::http3::strays::Strays;
 use meridian_control_node::identity::Identity;
@@ -20,8 +19,6 @@ use meridian_control_node::open_files::fit;
 use meridian_control_node::reload::Reloads;
 use meridian_control_node::sys::{self, Reserved, handover};
 use meridian_control_tls::node_role::NodeRole;
-use meridian_control_wire::Registration;
-use meridian_control_wire::base_url::BaseUrl;
 use parking_lot::Mutex;
 use tokio::runtime::Handle;
 use tokio::sync::{Semaphore, oneshot};
@@ -35,9 +32,8 @@ use crate::admin::handlers::Admin;
 use crate::collapse::Collapse;
 use crate::control_plane::purge_stream::Stream;
 use crate::control_plane::registration::Registrar;
-use crate::control_plane::replica_connection::Replica;
 use crate::control_plane::resume::resume;
-use crate::control_plane::seed_orders::{self, Seeder};
+use crate::control_plane::seed_orders;
 use crate::control_plane::site_updates::SiteBook;
 use crate::disk;
 use crate::downstream::accept::{Listener, listen};
@@ -59,9 +55,11 @@ use crate::purge::epochs::Limits;
 use crate::purge::staleness::Staleness;
 use crate::request::handler::Clients;
 use crate::run::names::{authorities, https_port};
+use crate::run::registrar::build_registrar;
 use crate::run::test_bench::TestBench;
 use crate::site::purge_selectors::Purges;
 use crate::site::settings::Settings;
+use crate::site::traffic::Traffic;
 use crate::state::limit_log::LimitLog;
 use crate::state::password_checks::PasswordChecks;
 use crate::state::seed_queue::Pulls;
@@ -84,6 +82,7 @@ mod certificates;
 mod last_lines;
 mod names;
 pub(crate) mod preflight;
+mod registrar;
 pub(crate) mod reload;
 pub(crate) mod site_model;
 mod succession;
@@ -181,7 +180,7 @@ pub fn bind(config: &EdgeConfig) -> Result<Bound, RunError> {
         Some(follow) => {
             let (pause, patience) = (follow.ack_pause.get(), follow.lag_timeout.get());
             let stream = Stream::new(Arc::clone(&edge), Arc::clone(&book), pause, patience);
-            Some(registrar(config, follow, &edge, stream, addresses)?)
+            Some(build_registrar(config, follow, &edge, stream, config.listen, config.admin)?)
         }
         None => None,
     };
@@ -242,6 +241,7 @@ pub(crate) fn build(
     let max_cursors = shield.map_or_else(default_max_cursors, |shield| shield.max_cursors);
     let memory = Memory::new(config.cache.in_flight.get());
     let site_host = config.site_url.as_deref().and_then(|url| url.split('/').nth(2));
+    let traffic = config.traffic.clone().unwrap_or_default();
     Ok(Arc::new(Edge {
         via: via(&name)?,
         own_loop: OwnLoop::new(&name, rand::random()),
@@ -256,7 +256,8 @@ pub(crate) fn build(
         nodes: shield.map(|shield| Nodes::new(config.name.as_str(), shield)).transpose()?,
         cursors: Cursors::new(at_most(max_cursors)),
         store: Store::new(&config.cache, settings.pinned, Arc::clone(&epochs))
-            .before(disk.as_ref()),
+            .before(disk.as_ref())
+            .remember_keys(traffic.remembered),
         disk,
         ghosts: Ghosts::new(room(config)),
         pulls: Pulls::default(),
@@ -270,6 +271,7 @@ pub(crate) fn build(
         journal,
         disk_validity,
         not_stored: NotStored::default(),
+        traffic: Traffic::new(&traffic, cores),
         memory_files: MemoryFiles::new(config.cache.memory_files),
         body_memory: BodyMemory::new(config.accept.body_memory.get()),
         background: Arc::new(Semaphore::new(at_most(config.cache.max_background))),
@@ -303,47 +305,6 @@ fn room(config: &EdgeConfig) -> Room {
         disk: disk.map_or(0, |disk| disk.capacity.get()),
         min_uses: disk.map_or(1, |disk| disk.min_uses.get()),
     }
-}
-
-fn registrar(
-    config: &EdgeConfig,
-    follow: &Follow,
-    edge: &Arc<Edge>,
-    stream: Stream,
-    addresses: Addresses,
-) -> Result<Registrar, RunError> {
-    let violates =
-        |key: &str, value: String, rule| RunError::Config { key: key.to_owned(), value, rule };
-    let url = |key: &str, configured: &Option<String>, address: SocketAddr| {
-        let url = configured.clone().unwrap_or_else(|| format!("http://{address}"));
-        url.parse::<BaseUrl>()
-            .map_err(|_rule| violates(key, url, "must be scheme://host, without a path"))
-    };
-    let replicas = follow.replicas.iter().map(|name| {
-        let address = config.peers.get(name).ok_or_else(|| {
-            violates("control.replicas", name.to_string(), "must be a name in [peers]")
-        })?;
-        let (name, address) = (name.to_string(), address.to_string());
-        Ok::<_, RunError>(Replica { name, address, certificate: edge.certificate.clone() })
-    });
-    let public = url("public_url", &config.public_url, addresses.listen)?;
-    let has_https = config.tls.is_some() && !public.is_https();
-    let https = has_https.then(|| format!("https://{}:{}", public.host(), https_port(config)));
-    let registration = Registration {
-        name: config.name.clone(),
-        region: config.region.clone(),
-        city: config.effective_city().unwrap_or_default().to_owned(),
-        location: config.effective_location().unwrap_or(Location(0.0, 0.0)),
-        https: https.and_then(|url| url.parse().ok()),
-        url: public,
-        admin: url("admin_url", &config.admin_url, addresses.admin)?,
-        disk: None,
-        catching_up: false,
-    };
-    let replicas = replicas.collect::<Result<_, _>>()?;
-    let seeder = Seeder::new(Arc::clone(edge), &config.seeding);
-    let (edge, beat) = (Arc::clone(edge), follow.heartbeat_interval.get());
-    Registrar::new(edge, stream, seeder, registration, replicas, &follow.token_file, beat)
 }
 
 impl Bound {

@@ -15,6 +15,7 @@ pub(crate) mod routes;
 pub(crate) mod rules;
 pub(crate) mod settings;
 pub(crate) mod signatures;
+pub(crate) mod traffic;
 pub(crate) mod visitor;
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
@@ -22,8 +23,8 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use foldhash::fast::FixedState;
-use http::HeaderValue;
 use http::header::{HeaderName, STRICT_TRANSPORT_SECURITY};
+use http::{HeaderValue, StatusCode};
 use meridian_config::control_loss::ControlLoss;
 use meridian_config::edge::{Profile, RangeFill, Site as SiteConfig};
 use meridian_config::host_pattern::list_parents;
@@ -34,6 +35,7 @@ use meridian_control_tls::client_roots::ClientRoots;
 use meridian_edge_access::layers::Layers;
 use meridian_edge_access::limit::decide::{self, Limits};
 use meridian_edge_access::rewrite::Rewrite;
+use meridian_edge_access::target::Asked;
 use meridian_edge_rules::cache_status::CacheStatus;
 use meridian_edge_rules::policy::{Negative, Policy};
 
@@ -46,6 +48,7 @@ use crate::site::languages::SiteLanguages;
 use crate::site::resilience::Resilience;
 use crate::site::routes::{Route, spell_paths};
 use crate::site::rules::{Matched, SiteRules};
+use crate::site::traffic::of_site::SiteTraffic;
 use crate::store::encoder::Plan as Coding;
 use crate::store::key::spelled;
 use crate::upstream::Upstream;
@@ -102,6 +105,7 @@ pub(crate) struct Site {
     pub(crate) resilience: Resilience,
     /// One per core. A record of a request keeps those of its core.
     pub(crate) counters: Arc<[Arc<SiteCounters>]>,
+    pub(crate) traffic: Arc<SiteTraffic>,
 }
 
 /// What a site does while purges may be missing.
@@ -210,6 +214,24 @@ impl Site {
             .rev()
             .find_map(|place| self.access_rules.get(place)?.rewrite.as_ref())?
             .as_ref()
+    }
+
+    /// Where the last of these rules that has a redirect for the request sends its client.
+    pub(crate) fn find_redirect(
+        &self,
+        matched: Matched,
+        asked: &Asked<'_>,
+    ) -> Option<(StatusCode, HeaderValue)> {
+        for layers in matched.places().rev().filter_map(|place| self.access_rules.get(place)) {
+            let table = layers.redirects.as_ref();
+            if let Some(found) = table.and_then(|table| table.find_redirect(asked)) {
+                return Some(found);
+            }
+            if let Some(rule) = &layers.redirect {
+                return rule.as_ref().and_then(|rule| Some((rule.status, rule.location(asked)?)));
+            }
+        }
+        None
     }
 
     /// The security headers for a request that matches these rules.
@@ -467,7 +489,7 @@ mod tests {
             ruled: _, // set by rules for each response
         } = policy.clone();
         let time = |time: Duration| Some(HumanDuration::from(time));
-        let codes = (200..600_u16).map(|code| http::StatusCode::from_u16(code).unwrap());
+        let codes = (200..600_u16).map(|code| StatusCode::from_u16(code).unwrap());
         let negative = codes.filter_map(|code| {
             let lifetime = negative.lifetime(code)?;
             Some((code.as_str().parse().unwrap(), lifetime.into()))
@@ -497,7 +519,7 @@ mod tests {
     /// With one lifetime per status.
     fn comparable(mut policy: Policy) -> (Policy, Vec<Option<Duration>>) {
         let negative = std::mem::take(&mut policy.negative);
-        let codes = (200..600_u16).map(|code| http::StatusCode::from_u16(code).unwrap());
+        let codes = (200..600_u16).map(|code| StatusCode::from_u16(code).unwrap());
         (policy, codes.map(|code| negative.lifetime(code)).collect())
     }
 

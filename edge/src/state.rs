@@ -1,6 +1,7 @@
 //! The state that all cores share ([`Edge`]) and the state of each core ([`Core`]).
 
 pub(crate) mod limit_log;
+pub(crate) mod miss_count;
 pub(crate) mod password_checks;
 pub(crate) mod problems;
 pub(crate) mod purge_relay;
@@ -51,6 +52,7 @@ use crate::site::counters::{Lagging, SiteCounters};
 use crate::site::outcome::Outcome;
 use crate::site::purge_selectors::Purges;
 use crate::site::settings::{Settings, SharedSettings};
+use crate::site::traffic::Traffic;
 use crate::site::{Site, Sites};
 use crate::state::limit_log::LimitLog;
 use crate::state::password_checks::PasswordChecks;
@@ -118,6 +120,7 @@ pub(crate) struct Edge {
     pub(crate) collapse: Arc<Collapse>,
     /// Recent reasons why responses were not stored.
     pub(crate) not_stored: NotStored,
+    pub(crate) traffic: Arc<Traffic>,
     /// URLs to fetch before clients request them.
     pub(crate) pulls: Pulls,
     pub(crate) memory: Arc<Memory>,
@@ -339,7 +342,7 @@ impl Core {
     }
 
     /// The counters of `site`, if they count its requests.
-    fn counters<'s>(&self, site: &'s Site) -> Option<&'s SiteCounters> {
+    pub(crate) fn counters<'s>(&self, site: &'s Site) -> Option<&'s SiteCounters> {
         site.counters.get(self.index).filter(|_| self.asker == Asker::Client).map(Arc::as_ref)
     }
 

@@ -24,11 +24,13 @@ pub(crate) mod header_lines;
 pub(crate) mod hit_estimate;
 mod interner;
 pub(crate) mod key;
+pub(crate) mod key_history;
 pub(crate) mod memory;
 pub(crate) mod not_stored;
 mod pins;
 #[cfg(test)]
 mod seen_as_laws;
+mod stored;
 mod table;
 #[cfg(test)]
 mod table_traces;
@@ -37,193 +39,25 @@ mod tests;
 mod tier;
 
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU8, AtomicU64, Ordering};
-use std::time::{Duration, Instant};
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::Instant;
 
-use http::header::{CONTENT_LENGTH, HeaderMap};
+use http::HeaderMap;
 use meridian_config::edge::Cache as CacheConfig;
 use meridian_edge_rules::decide::Lookup;
 use meridian_edge_rules::partial::may_combine;
 use meridian_edge_rules::reusable;
-use meridian_edge_rules::stored::StoredHead;
 use meridian_edge_rules::time::Now;
 
-use crate::purge::epochs::{Epochs, Mark, PurgeState};
+use crate::purge::epochs::{Epochs, PurgeState};
 use crate::store::behind::{Behind, Copied};
 use crate::store::body::StoredBody;
-use crate::store::encodings::{Bodies, Forms};
-use crate::store::header_lines::{HeaderLines, share};
+use crate::store::encodings::Bodies;
 use crate::store::key::CacheKey;
+use crate::store::key_history::KeyHistory;
 use crate::store::pins::Pins;
+pub(crate) use crate::store::stored::Stored;
 use crate::store::table::{Change, Event, Table, TableValue};
-
-/// Memory of a stored response in addition to its bytes: the structures here and those of the
-/// table.
-const OVERHEAD: usize = 340;
-
-/// A response that replaces a popular one goes to the tier behind at once if it is fresh for longer than
-/// this, or small. The others follow when they are evicted, which spares writes.
-const LASTING: Duration = Duration::from_secs(60);
-const SMALL: u32 = 64 << 10;
-
-/// A stored response. Cheap to clone.
-#[derive(Debug, Clone)]
-pub(crate) struct Stored(Arc<Parts>);
-
-#[derive(Debug)]
-struct Parts {
-    head: StoredHead<HeaderLines>,
-    body: StoredBody,
-    mark: Mark,
-    /// Coded forms, if the response may be compressed.
-    forms: Option<Box<Forms<StoredBody>>>,
-    /// Whether its fields state the length.
-    has_content_length: bool,
-    /// A [`Copied`].
-    copied: AtomicU8,
-    weight: u32,
-}
-
-impl AsRef<StoredHead<HeaderLines>> for Stored {
-    fn as_ref(&self) -> &StoredHead<HeaderLines> {
-        &self.0.head
-    }
-}
-
-impl Stored {
-    /// `surrogate` holds the fields `Surrogate-Key`, `Cache-Tag` and `Surrogate-Control`, which
-    /// clients do not get.
-    pub(crate) fn new(
-        key: &CacheKey,
-        head: &StoredHead,
-        surrogate: &HeaderMap,
-        body: StoredBody,
-        mark: Mark,
-    ) -> Self {
-        let head = head.keeping(|fields| HeaderLines::stored(key.as_str(), fields, surrogate));
-        Self::of(head, body, mark)
-    }
-
-    pub(crate) fn of(mut head: StoredHead<HeaderLines>, body: StoredBody, mark: Mark) -> Self {
-        let has_content_length = head.headers.has(&CONTENT_LENGTH);
-        let fields = share(&mut head) + mark.tags().weight();
-        let bytes = OVERHEAD + fields + usize::try_from(body.weight()).unwrap_or(usize::MAX);
-        let weight = u32::try_from(bytes).unwrap_or(u32::MAX);
-        let copied = AtomicU8::new(Copied::No as u8);
-        Self(Arc::new(Parts { head, body, mark, forms: None, has_content_length, copied, weight }))
-    }
-
-    /// Adds coded forms. Call it before the response is shared.
-    pub(crate) fn with_forms(mut self, forms: Option<Forms<StoredBody>>) -> Self {
-        if let Some(parts) = Arc::get_mut(&mut self.0) {
-            parts.forms = forms.map(Box::new);
-        }
-        self
-    }
-
-    /// The response as if it had arrived `by` earlier.
-    pub(crate) fn aged(&self, by: Duration) -> Self {
-        let mut head = self.head().clone();
-        head.initial_age = head.initial_age.get().saturating_add(by).into();
-        let mark = Mark::new(self.mark().stamp(), self.mark().tags().clone());
-        Self::of(head, self.body().clone(), mark).with_forms(self.forms().map(Forms::renewed))
-    }
-
-    /// The response after a soft purge: its lifetime is over, but stale use is still allowed.
-    pub(crate) fn outdated(&self, now: Now) -> Self {
-        let mut head = self.head().clone();
-        head.lifetime = head.lifetime.min(head.current_age(now).into());
-        let mark = Mark::new(self.mark().stamp(), self.mark().tags().clone());
-        let outdated = Self::of(head, self.body().clone(), mark);
-        if self.copied() != Copied::No {
-            outdated.set_copied(Copied::Older);
-        }
-        outdated.with_forms(self.forms().map(Forms::renewed))
-    }
-
-    /// The response after a newer one that is not stored: stale. Copies elsewhere would be fresh, so they go.
-    pub(crate) fn superseded(&self, now: Now) -> Self {
-        let superseded = self.outdated(now);
-        superseded.set_copied(Copied::No);
-        superseded
-    }
-
-    /// The same response as `before`, with a new head. A copy of the old one can stay where it is if it is
-    /// stale by now, and is selected, purged and used stale no more than this one.
-    pub(crate) fn renewing(self, before: &Self, now: Now) -> Self {
-        let (old, new) = (before.head(), self.head());
-        let is_alike = old.vary == new.vary
-            && before.mark().tags() == self.mark().tags()
-            && old.stale_while_revalidate <= new.stale_while_revalidate
-            && old.stale_if_error <= new.stale_if_error
-            && old.stale_if_disconnected <= new.stale_if_disconnected;
-        if before.copied() != Copied::No && old.ttl(now) <= 0 && is_alike {
-            self.set_copied(Copied::Older);
-        }
-        self
-    }
-
-    /// What the tier behind the store has of it.
-    pub(crate) fn copied(&self) -> Copied {
-        self.0.copied.load(Ordering::Relaxed).into()
-    }
-
-    pub(crate) fn set_copied(&self, copied: Copied) {
-        self.0.copied.store(copied as u8, Ordering::Relaxed);
-    }
-
-    fn is_lasting(&self) -> bool {
-        let (head, lasting) = (self.head(), LASTING);
-        self.weight() <= SMALL
-            || head.lifetime.get().saturating_sub(head.initial_age.get()) > lasting
-    }
-
-    /// Its key.
-    pub(crate) fn key(&self) -> &str {
-        str::from_utf8(self.head().headers.key()).unwrap_or_default()
-    }
-
-    /// Its state in regard to purges.
-    pub(crate) fn mark(&self) -> &Mark {
-        &self.0.mark
-    }
-
-    pub(crate) fn head(&self) -> &StoredHead<HeaderLines> {
-        &self.0.head
-    }
-
-    /// Whether its fields state the length.
-    pub(crate) fn has_content_length(&self) -> bool {
-        self.0.has_content_length
-    }
-
-    pub(crate) fn surrogate(&self) -> HeaderMap {
-        self.head().headers.apart()
-    }
-
-    pub(crate) fn body(&self) -> &StoredBody {
-        &self.0.body
-    }
-
-    pub(crate) fn forms(&self) -> Option<&Forms<StoredBody>> {
-        self.0.forms.as_deref()
-    }
-
-    /// Its current weight, with coded forms.
-    pub(crate) fn weight(&self) -> u32 {
-        let Some(forms) = &self.0.forms else { return self.0.weight };
-        let heads = self.head().headers.length() + OVERHEAD;
-        let made = forms.bodies().all().map(|(_, coded)| {
-            let bytes = usize::try_from(coded.length).unwrap_or(usize::MAX);
-            u32::try_from(bytes.saturating_add(heads)).unwrap_or(u32::MAX)
-        });
-        made.fold(self.0.weight, u32::saturating_add)
-    }
-
-    fn has(&self, bodies: &Arc<Bodies<StoredBody>>) -> bool {
-        self.forms().is_some_and(|forms| Arc::ptr_eq(forms.bodies(), bodies))
-    }
-}
 
 /// All variants of one URL. Cheap to clone.
 #[derive(Debug, Clone)]
@@ -299,6 +133,8 @@ pub(crate) struct Store {
     popular_from: u8,
     /// Purged responses that newer ones have replaced before a sweep.
     pub(crate) replaced: AtomicU64,
+    /// What became of keys that were stored.
+    history: KeyHistory,
 }
 
 impl Store {
@@ -307,7 +143,13 @@ impl Store {
         let slots = Table::new(config.capacity.get());
         let (pins, max_variants) = (Pins::new(pinned), usize::from(config.max_variants.get()));
         let (behind, popular_from, replaced) = (None, u8::MAX, AtomicU64::new(0));
-        Self { slots, pins, max_variants, epochs, behind, popular_from, replaced }
+        let history = KeyHistory::new(0);
+        Self { slots, pins, max_variants, epochs, behind, popular_from, replaced, history }
+    }
+
+    /// Remembers for this many keys why they are no longer stored.
+    pub(crate) fn remember_keys(self, count: u32) -> Self {
+        Self { history: KeyHistory::new(count), ..self }
     }
 
     /// With a tier behind it, if there is one.

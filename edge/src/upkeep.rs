@@ -5,6 +5,7 @@
 pub(crate) mod memory;
 mod origin_checks;
 pub(crate) mod sweep;
+mod traffic;
 
 use std::convert::Infallible;
 use std::sync::Arc;
@@ -42,6 +43,8 @@ pub(crate) async fn upkeep(edge: Arc<Edge>, stop: CancellationToken) -> Result<(
     checks.spawn(stop.clone().run_until_cancelled_owned(renewing));
     let keeping = error_pages::keep(Arc::clone(&edge));
     checks.spawn(stop.clone().run_until_cancelled_owned(keeping));
+    let maintaining = traffic::maintain_traffic(Arc::clone(&edge));
+    checks.spawn(stop.clone().run_until_cancelled_owned(maintaining));
     // With a journal the folder is its own: trying to get it again would note there that it went on without it.
     let has_folder = edge.journal.is_kept();
     if !has_folder && edge.disk.as_ref().is_some_and(|disk| disk.is_waiting()) {

@@ -106,6 +106,9 @@ impl Role for Edge {
         if let Some(metrics) = &self.metrics {
             metrics.check(&at.key("metrics"), found);
         }
+        if let Some(traffic) = &self.traffic {
+            traffic.check(&at.key("traffic"), found);
+        }
         self.check_sites(at, found);
         self.telemetry.check(&at.key("telemetry"), found);
     }

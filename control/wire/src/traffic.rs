@@ -66,17 +66,17 @@ impl Cause {
 
     /// Its name in JSON, in filters and in the label `cause`.
     pub const fn name(self) -> &'static str {
-        [
-            "first",
-            "expired",
-            "evicted",
-            "purged",
-            "query",
-            "variant",
-            "rule",
-            "method",
-            "not-stored",
-        ][self as usize]
+        match self {
+            Self::First => "first",
+            Self::Expired => "expired",
+            Self::Evicted => "evicted",
+            Self::Purged => "purged",
+            Self::Query => "query",
+            Self::Variant => "variant",
+            Self::Rule => "rule",
+            Self::Method => "method",
+            Self::NotStored => "not-stored",
+        }
     }
 }
 
@@ -93,7 +93,7 @@ pub struct Totals {
     pub causes: BTreeMap<Cause, u64>,
     /// Responses with a status of 500 or more.
     pub errors: u64,
-    /// Time that the requests in `causes` took, in microseconds.
+    /// Time that the requests in `causes` waited for their response headers, in microseconds.
     pub miss_micros: u64,
 }
 

@@ -2,9 +2,8 @@
 
 use std::sync::Arc;
 
-use http::{HeaderValue, Request, StatusCode, header};
+use http::{Request, StatusCode, header};
 use meridian_control_node::client_body::ClientBody;
-use meridian_edge_access::target::Asked;
 
 use crate::access_rules::passage::Passage;
 use crate::downstream::client_request::Peer;
@@ -14,24 +13,6 @@ use crate::site::rules::Matched;
 use crate::site::{Site, evaluate};
 use crate::state::Core;
 use crate::store::key::spelled;
-
-/// Where the last of these rules sends a client that has a redirect for it.
-pub(crate) fn find_redirect(
-    site: &Site,
-    matched: Matched,
-    asked: &Asked<'_>,
-) -> Option<(StatusCode, HeaderValue)> {
-    for layers in matched.places().rev().filter_map(|place| site.access_rules.get(place)) {
-        if let Some(found) = layers.redirects.as_ref().and_then(|table| table.find_redirect(asked))
-        {
-            return Some(found);
-        }
-        if let Some(rule) = &layers.redirect {
-            return rule.as_ref().and_then(|rule| Some((rule.status, rule.location(asked)?)));
-        }
-    }
-    None
-}
 
 pub(crate) fn redirect(
     core: &Arc<Core>,
@@ -43,7 +24,7 @@ pub(crate) fn redirect(
     let (target, fields) = (request.uri(), request.headers());
     let path = spelled(target.path());
     let (status, location) =
-        find_redirect(site, matched, &evaluate::asked(peer.scheme(fields), target, &path, fields))?;
+        site.find_redirect(matched, &evaluate::asked(peer.scheme(fields), target, &path, fields))?;
     let detail = "a rule of this site redirects to another URL";
     let mut response = respond::problem(request.method(), status, "redirected", detail);
     let fields = response.headers_mut();

@@ -25,7 +25,6 @@ use serde_json::json;
 
 use crate::access_rules::in_words::in_words;
 use crate::access_rules::limits;
-use crate::access_rules::redirect::find_redirect;
 use crate::disk::{Back, Disk};
 use crate::functions::last_fetches::Fetched;
 use crate::http::host;
@@ -209,7 +208,7 @@ fn redirected(site: &Site, matched: Matched, scheme: &str, question: &Question) 
     let Question { target, headers, .. } = question;
     let path = spelled(target.path());
     let asked = evaluate::asked(scheme, target, &path, headers);
-    let (_, location) = find_redirect(site, matched, &asked)?;
+    let (_, location) = site.find_redirect(matched, &asked)?;
     location.to_str().ok().map(str::to_owned)
 }
 

@@ -292,7 +292,7 @@ impl Admin {
 }
 
 /// The names and values of a query in form encoding.
-fn parameters(query: &str) -> Result<Vec<(String, String)>, String> {
+pub(super) fn parameters(query: &str) -> Result<Vec<(String, String)>, String> {
     let pairs = query.split('&').filter(|pair| !pair.is_empty()).map(|pair| {
         let (name, value) = pair.split_once('=').unwrap_or((pair, ""));
         let value = value.replace('+', " ");

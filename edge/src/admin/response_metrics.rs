@@ -5,6 +5,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
+use meridian_control_wire::traffic::Cause;
 use prometheus_client::encoding::{DescriptorEncoder, EncodeMetric, NoLabelSet};
 use prometheus_client::metrics::MetricType;
 use prometheus_client::metrics::counter::ConstCounter;
@@ -22,6 +23,7 @@ pub(super) fn encode(
     encoder: &mut DescriptorEncoder<'_>,
 ) -> fmt::Result {
     responses(sites, limit, encoder)?;
+    encode_misses(sites, limit, encoder)?;
     durations(sites, limit, encoder)?;
     let metric = encoder.encode_descriptor(
         "edge_access_log_lost",
@@ -70,6 +72,27 @@ fn responses(
         (Labels::new(&site.name), sent)
     });
     limit.encode_counters("edge_sent", metric, rows)
+}
+
+fn encode_misses(
+    sites: &Sites,
+    limit: &mut SeriesLimit,
+    encoder: &mut DescriptorEncoder<'_>,
+) -> fmt::Result {
+    let metric = encoder.encode_descriptor(
+        "edge_misses",
+        "Requests that went upstream, by site and cause. A rise: meridian traffic misses has \
+         details and advice",
+        None,
+        MetricType::Counter,
+    )?;
+    let rows = sites.all().iter().flat_map(|site| {
+        Cause::ALL.map(|cause| {
+            let count = site.counters.iter().map(|core| core.read_cause(cause)).sum::<u64>();
+            (Labels::new(&site.name).with_kind("cause", cause.name()), count)
+        })
+    });
+    limit.encode_counters("edge_misses", metric, rows)
 }
 
 fn durations(

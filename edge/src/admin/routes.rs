@@ -16,6 +16,8 @@ use meridian_control_wire::openapi;
 use meridian_control_wire::purge::PurgeOrder;
 use meridian_control_wire::reload::ReloadReceipt;
 use meridian_control_wire::seed::SeedUrl;
+use meridian_control_wire::traffic::{EdgeTraffic, TailPage};
+use meridian_control_wire::trial::{TrialOrder, TrialReport};
 use meridian_control_wire::uncounted::UncountedMark;
 use meridian_control_wire::upgrade::UpgradeReceipt;
 use serde_json::Value;
@@ -104,6 +106,54 @@ pub(super) static ROUTES: &[Route] = &[
             .parameters(&[Parameter::query("secrets", "`stored`: no placeholders for secrets")])
             .returns::<Value>(),
         handler: Handler::Read(Admin::site),
+    },
+    Route {
+        endpoint: Endpoint::get("/v1/traffic", "Shows why requests miss, top lists and history")
+            .access(OPERATE)
+            .parameters(&[
+                Parameter::query("site", "The name of a site; default: all sites"),
+                Parameter::query("top", "Rows of each top list; default 20"),
+                Parameter::query("minutes", "Minutes of history; default: a day"),
+            ])
+            .returns::<EdgeTraffic>(),
+        handler: Handler::Read(Admin::traffic),
+    },
+    Route {
+        endpoint: Endpoint::get("/v1/traffic/tail", "Lists the requests since the last poll")
+            .access(OPERATE)
+            .parameters(&[
+                Parameter::query("from", "`next` of the last response; default: from now on"),
+                Parameter::query("site", "The name of a site"),
+                Parameter::query("outcome", "An outcome, such as `hit`"),
+                Parameter::query("cause", "The cause of a miss, such as `expired`"),
+                Parameter::query("status", "A status such as `404`, or a class such as `5xx`"),
+                Parameter::query("path", "A prefix of the path"),
+                Parameter::query("client", "A client address"),
+            ])
+            .returns::<TailPage>(),
+        handler: Handler::Read(Admin::tail),
+    },
+    Route {
+        endpoint: Endpoint::get("/v1/trials/{name}", "Shows the trial of a site")
+            .access(OPERATE)
+            .returns::<TrialReport>(),
+        handler: Handler::Change(|admin, change| Box::pin(admin.trial(change))),
+    },
+    Route {
+        endpoint: Endpoint::change(
+            "PUT",
+            "/v1/trials/{name}",
+            OPERATE,
+            "Evaluates a proposed site in the shadow of live traffic",
+        )
+        .takes::<TrialOrder>()
+        .returns::<TrialReport>(),
+        handler: Handler::Change(|admin, change| Box::pin(admin.trial(change))),
+    },
+    Route {
+        endpoint: Endpoint::change("DELETE", "/v1/trials/{name}", OPERATE, "Ends a trial")
+            .returns::<TrialReport>(),
+        handler: Handler::Change(|admin, change| Box::pin(admin.trial(change))),
     },
     Route {
         endpoint: Endpoint::get("/v1/functions/{name}", "Shows the function of a site")

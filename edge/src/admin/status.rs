@@ -7,6 +7,7 @@ use meridian_control_wire::edge_status::{
     RequestCounts, SiteStatus,
 };
 use meridian_control_wire::seed::Moment;
+use meridian_control_wire::traffic::Cause;
 
 use crate::admin::disk_metrics;
 use crate::admin::metrics::estimate::Estimates;
@@ -67,6 +68,10 @@ fn of_site(site: &Site) -> SiteStatus {
         requests.total += count;
         requests.hits += if outcome.is_hit() { count } else { 0 };
     }
+    for cause in Cause::ALL {
+        let count: u64 = site.counters.iter().map(|core| core.read_cause(cause)).sum();
+        requests.by_cause.extend((count > 0).then(|| (cause.name().to_owned(), count)));
+    }
     requests.server_errors = site.counters.iter().map(|core| load(&core.server_errors)).sum();
     requests.hit_ratio = ratio(&requests);
     SiteStatus { name: site.name.clone(), requests }
@@ -81,6 +86,9 @@ fn of_all(sites: &[SiteStatus]) -> RequestCounts {
         all.server_errors += requests.server_errors;
         for (outcome, count) in &requests.by_outcome {
             *all.by_outcome.entry(outcome.clone()).or_default() += count;
+        }
+        for (cause, count) in &requests.by_cause {
+            *all.by_cause.entry(cause.clone()).or_default() += count;
         }
     }
     all.hit_ratio = ratio(&all);

@@ -4,9 +4,12 @@ use std::collections::HashMap;
 use std::sync::Arc;
 
 use http::HeaderName;
+use meridian_config::edge::site_value::stored_site_from_json;
 use meridian_config::edge::{Edge as EdgeConfig, Profile, Site as SiteConfig};
+use meridian_config::load;
 use meridian_config::violation::KeyPath;
 use meridian_control_wire::dialect::TAG_HEADERS;
+use serde_json::Value;
 use tracing::warn;
 
 use crate::error::RunError;
@@ -19,11 +22,13 @@ use crate::site::languages::SiteLanguages;
 use crate::site::resilience::Resilience;
 use crate::site::routes::build_routes;
 use crate::site::rules::SiteRules;
+use crate::site::traffic::of_site::SiteTraffic;
 use crate::site::{self, RangeRules, Site, SiteControl, Sites};
+use crate::state::Edge;
 use crate::store::encoder::Plan;
 use crate::store::key::spelled;
 use crate::sys::clock::SharedClock;
-use crate::tls::read_client_roots;
+use crate::tls::{read_client_roots, since_1970};
 use crate::upstream::Upstream;
 use crate::upstream::networks::AllowedNetworks;
 
@@ -156,8 +161,32 @@ impl Builder<'_> {
             origins,
             resilience: Resilience::of(site),
             counters,
+            traffic: same.map_or_else(
+                || Arc::new(SiteTraffic::new(since_1970(self.clock.now().wall).as_secs())),
+                |known| Arc::clone(&known.traffic),
+            ),
         })
     }
+}
+
+/// Validates and builds a site for a trial. It shares no state with the running one, and never
+/// serves a request. Blocks.
+pub(crate) fn build_proposed_site(
+    edge: &Edge,
+    mut file: EdgeConfig,
+    name: &str,
+    value: &Value,
+) -> Result<Arc<Site>, String> {
+    let mut site = stored_site_from_json(name, value).map_err(|found| found.to_string())?;
+    site.function = None;
+    file.site.retain(|other| other.name != site.name && !(other.default && site.default));
+    file.site.push(site.clone());
+    load::check_with_stored_sites(&file, name).map_err(|found| found.to_string())?;
+    let (settings, shelf) = (edge.settings(), &edge.functions.shelf);
+    let (file, upstreams, clock) = (&file, &*settings.upstreams, &edge.clock);
+    let builder = Builder { file, upstreams, cores: 1, clock, control: None, before: None, shelf };
+    let sites = builder.build_sites([(&site, false)].into_iter()).map_err(|it| it.to_string())?;
+    sites.named(name).cloned().ok_or_else(|| format!("the site must be named {name}"))
 }
 
 fn log_warnings(site: &SiteConfig) {

@@ -15,6 +15,7 @@ pub(crate) mod line;
 mod mask;
 mod output;
 mod queue;
+mod watched;
 mod writer;
 
 use std::collections::BTreeSet;
@@ -143,7 +144,7 @@ impl AccessLog {
         }
         let is_chosen = share > 0.0 && (share >= 1.0 || rand::random::<f64>() < share);
         let lane = self.desk.lanes.get(core).filter(|_| is_chosen).cloned();
-        (is_traced || lane.is_some()).then_some(Wanted { is_traced, lane })
+        (is_traced || lane.is_some()).then_some(Wanted { is_traced, lane, watch: None })
     }
 
     /// Lines that were not written.

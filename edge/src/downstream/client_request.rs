@@ -13,6 +13,7 @@ use meridian_control_node::trailers::accepts_trailers;
 use meridian_edge_rules::authority::is_authority;
 use meridian_edge_rules::hop_by_hop::remove_hop_by_hop;
 use meridian_edge_rules::target::write_target;
+use parking_lot::Mutex;
 
 use crate::downstream::connection::Connection;
 use crate::downstream::inner::Inner;
@@ -25,6 +26,8 @@ use crate::http::unkeyed_input::is_override;
 use crate::purge::seen_as::SeenAs;
 use crate::site::Site;
 use crate::site::rules::{Matched, Values};
+use crate::site::traffic::findings::Miss;
+use crate::site::traffic::shadow::Shadow;
 use crate::site::visitor::Visitor;
 use crate::upstream::peer_edges::Child;
 
@@ -250,11 +253,15 @@ pub(crate) struct ClientRequest {
     pub(crate) said: Option<Arc<str>>,
     /// See [`Peer::is_logged_in`].
     pub(crate) login: Option<Login>,
+    /// Why it goes upstream, if its fetch has found out more than its outcome says.
+    pub(crate) miss: Mutex<Option<Miss>>,
+    /// Set during a trial of its site.
+    pub(crate) shadow: Option<Arc<Shadow>>,
 }
 
 impl ClientRequest {
     pub(crate) fn new(head: Parts, peer: Peer<'_>) -> Self {
-        let Parts { method, uri, version, mut headers, .. } = head;
+        let Parts { method, uri, version, mut headers, mut extensions, .. } = head;
         let authority = host::authority(&uri, &headers).map(str::to_owned);
         let scheme = peer.scheme(&headers);
         // Read as for the cache key, before `Connection` can remove a header.
@@ -288,6 +295,8 @@ impl ClientRequest {
             seen_as: peer.seen_as.cloned(),
             said: peer.said().cloned(),
             login,
+            miss: Mutex::default(),
+            shadow: extensions.remove(),
         }
     }
 

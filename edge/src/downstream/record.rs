@@ -11,6 +11,7 @@ use std::time::{Duration, Instant};
 
 use http::StatusCode;
 use meridian_control_node::traces::span::Span;
+use meridian_control_wire::traffic::Cause;
 
 use crate::downstream::access_log::line::{Ended, Line};
 use crate::http::least_rate::Paced;
@@ -29,6 +30,8 @@ pub(crate) struct Record {
     /// They have counted it already, except for its bytes.
     is_done: bool,
     pub(crate) outcome: Option<Outcome>,
+    /// Why it went upstream.
+    cause: Option<Cause>,
     /// 0: the client left before there was a response.
     status: u16,
     /// How long the request waited for an origin or a shield.
@@ -39,6 +42,14 @@ pub(crate) struct Record {
     line: Option<Box<Line>>,
     /// Set if its trace is recorded.
     pub(crate) span: Option<Span>,
+}
+
+/// How a response came about.
+#[derive(Debug, Clone, Copy, Default)]
+pub(crate) struct Course {
+    pub(crate) outcome: Option<Outcome>,
+    pub(crate) cause: Option<Cause>,
+    pub(crate) waited: Option<Duration>,
 }
 
 #[derive(Debug)]
@@ -59,6 +70,7 @@ impl Record {
             is_counted: false,
             is_done: false,
             outcome,
+            cause: None,
             status: 0,
             waited: None,
             begun: Some(begun),
@@ -79,6 +91,7 @@ impl Record {
             is_counted,
             is_done: false,
             outcome: Some(outcome),
+            cause: None,
             status: 0,
             waited: None,
             begun: None,
@@ -109,13 +122,13 @@ impl Record {
     }
 
     /// How the response came about: what a function returns counts as what it has fetched last.
-    pub(crate) const fn course(&self) -> (Option<Outcome>, Option<Duration>) {
-        (self.outcome, self.waited)
+    pub(crate) const fn course(&self) -> Course {
+        Course { outcome: self.outcome, cause: self.cause, waited: self.waited }
     }
 
-    /// Notes how long the request has waited for an origin or a shield.
-    pub(crate) const fn waited(&mut self, time: Duration) {
-        self.waited = Some(time);
+    /// Notes why and how long the request has waited for an origin or a shield.
+    pub(crate) const fn set_upstream(&mut self, cause: Option<Cause>, waited: Option<Duration>) {
+        (self.cause, self.waited) = (cause, waited);
     }
 
     /// Counts the response before its end: tunnels and event streams last as long as their clients want.
@@ -166,6 +179,7 @@ impl Drop for Record {
             line.end(&Ended {
                 site: self.site.as_ref().map_or("", |counters| &counters.site),
                 outcome: self.outcome,
+                cause: self.cause,
                 status: self.status,
                 sent: self.sent,
                 took,

@@ -7,6 +7,7 @@ use meridian_edge_rules::storable::NotStorable;
 use meridian_edge_rules::time::Now;
 
 use crate::collapse::flight::FetchResult;
+use crate::fetch::diagnosis::note_not_stored;
 use crate::fetch::task::Fetch;
 use crate::store::not_stored::Reason;
 use crate::upstream::Upstream;
@@ -27,6 +28,7 @@ pub(crate) fn reason(by: Option<NotStorable>, refused: bool, too_large: Option<R
 pub(crate) fn leave_unknown(task: &Fetch, response: Response<UpstreamBody>, received: Now) {
     let Fetch { context, key, lead, .. } = task;
     context.core.edge.not_stored.note(key, Reason::UNKNOWN_AGE, received.mono);
+    note_not_stored(context, Reason::UNKNOWN_AGE);
     let _first = lead.flight.not_stored.set(Reason::UNKNOWN_AGE);
     lead.flight.leave(response);
     lead.flight.land(FetchResult::Private);

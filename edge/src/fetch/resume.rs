@@ -27,6 +27,9 @@ pub(crate) async fn send_upstream(
     let has_body = !matches!(body, RequestBody::Empty);
     let mut answered = try_upstreams(context, body, purpose, priority).await?;
     let (client, response) = (&context.client, &mut answered.response);
+    if let Some(shadow) = &client.shadow {
+        shadow.set_fetched(response);
+    }
     if matches!(response.body(), UpstreamBody::Arriving(transfer) if transfer.is_watched())
         && client.method == Method::GET
         && !has_body

@@ -11,6 +11,7 @@ use crate::collapse::Lead;
 use crate::collapse::flight::FetchResult;
 use crate::error::FetchError;
 use crate::fetch::attempts::Answered;
+use crate::fetch::diagnosis::note_loss;
 use crate::fetch::priority::Priority;
 use crate::fetch::request_head::Purpose;
 use crate::fetch::resume::send_upstream;
@@ -47,6 +48,7 @@ impl Fetch {
     ) -> Option<Received<'t>> {
         let RequestContext { core, site, client, .. } = &self.context;
         self.lead.flight.leads_with(&self.forward);
+        note_loss(&self.context, &self.key, &self.forward);
         // Read after the flight has taken its stamp.
         let sent = core.now();
         let mut validated = self.forward.validate.as_ref().filter(|stored| {

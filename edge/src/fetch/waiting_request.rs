@@ -240,6 +240,9 @@ impl Waiter<'_> {
             return None;
         }
         let reader = partial.flow.read()?;
+        if let Some(shadow) = &self.context.client.shadow {
+            shadow.set_shared(&partial.head, &partial.surrogate);
+        }
         let now = self.context.core.now();
         let status = CacheStatus {
             fwd_status: Some(match partial.part {
@@ -272,6 +275,9 @@ impl Waiter<'_> {
             || !self.may_share(flight, stored.mark().tags())
         {
             return None;
+        }
+        if let Some(shadow) = &client.shadow {
+            shadow.set_stored(stored);
         }
         let age = head.current_age(core.now());
         let ttl = Some(head.ttl_at(age));

@@ -44,7 +44,7 @@ use crate::http::unkeyed_input::is_ambiguous;
 use crate::http::withheld::{Withheld, remove_connection_options};
 use crate::request::serve::{self, Admitted, Answer, Answered};
 use crate::request::upgrade::{self, Obstacle};
-use crate::request::{https, purge_method, reject};
+use crate::request::{https, purge_method, reject, trial};
 use crate::respond;
 use crate::site::outcome::Outcome;
 use crate::site::rules::{Matched, Values};
@@ -143,6 +143,9 @@ fn at_site<R: Answered>(
     if !peer.is_plain {
         let is_country = |name: &HeaderName| core.edge.settings().countries.is_header(name);
         remove_connection_options(request.headers_mut(), is_country);
+    }
+    if core.edge.traffic.trials.is_active() {
+        trial::attach_shadow(core, site, request, peer);
     }
     site.languages.negotiate(request.headers_mut());
     // A function may fetch from a site that needs it, after changing the headers that it comes from.
@@ -329,6 +332,7 @@ fn at_cache<R: Answered>(
             (recalled, anew) = recall::for_request(core, site, key, fields, among);
             decision = anew.unwrap_or(decision);
         }
+        trial::note_decision(request, &decision);
         answer(Admitted { site, request, withheld, peer, extra, key, decision, recalled, now })
     })
 }

@@ -2,10 +2,11 @@
 
 use std::pin::pin;
 
-use http::{Method, Response, StatusCode};
+use http::{Method, Response, StatusCode, header};
 use meridian_edge_rules::cache_status::CacheStatus;
 use meridian_edge_rules::decide::{Forward, Fwd};
 use meridian_edge_rules::invalidate::invalidates;
+use meridian_edge_rules::storable::NotStorable;
 use parking_lot::Mutex;
 
 use crate::collapse::flight::WaiterGuard;
@@ -15,6 +16,7 @@ use crate::collapse::{Lead, Role};
 use crate::downstream::body::Body;
 use crate::error::FetchError;
 use crate::fetch;
+use crate::fetch::diagnosis::note_not_stored;
 use crate::fetch::priority::{Priority, is_covered};
 use crate::fetch::request_head::Purpose;
 use crate::fetch::resume::send_upstream;
@@ -35,6 +37,7 @@ use crate::state::Core;
 use crate::state::request_context::RequestContext;
 use crate::store::Stored;
 use crate::store::key::CacheKey;
+use crate::store::not_stored::Reason;
 
 /// The request body exceeds the limit for requests that match these rules.
 pub(super) fn too_large(
@@ -169,7 +172,18 @@ impl<'a> WholeFetch<'a> {
     /// Asks upstream for this client alone. Boxed, because thousands of requests wait at a time,
     /// and few need this.
     pub(super) async fn pass(&self) -> Response<Body> {
-        let RequestContext { core, site, .. } = self.context;
+        let RequestContext { core, site, client, .. } = self.context;
+        if client.method == Method::GET {
+            let last = || core.edge.not_stored.last(self.key).map(|(why, _)| why);
+            let why = if client.has_credentials() {
+                Reason(NotStorable::Authorization.token())
+            } else if client.headers.contains_key(header::RANGE) {
+                Reason(NotStorable::Partial.token())
+            } else {
+                last().unwrap_or(Reason::NOT_SHARED)
+            };
+            note_not_stored(self.context, why);
+        }
         let (body, why, waiter) = (RequestBody::Empty, self.forward.why, self.waiter(true));
         let stale = is_covered(core, site, &self.forward).then_some(&waiter);
         Box::pin(forward_to(self.context, body, Purpose::Pass, why, stale)).await

@@ -85,7 +85,7 @@ impl Clients {
         finished(answer, peer.connection, busy, record)
     }
 
-    /// The start of the request's line, if a log wants one.
+    /// The start of the request's line, if a log, the top lists or a tail want one.
     fn line(
         &self,
         settings: &Settings,
@@ -93,7 +93,12 @@ impl Clients {
         peer: Peer<'_>,
     ) -> Option<Box<Line>> {
         let edge = &self.0.edge;
-        let wanted = edge.access.wanted(self.0.index)?;
+        let (logged, watch) = (edge.access.wanted(self.0.index), edge.traffic.watch(self.0.index));
+        if logged.is_none() && watch.is_none() {
+            return None;
+        }
+        let mut wanted = logged.unwrap_or_default();
+        wanted.watch = watch.filter(|_| !edge.leaves_out(request.headers()));
         let peer = Peer { trusted: peer.trusted || settings.trusts(peer.address.ip()), ..peer };
         let sender = Sender {
             peer: peer.address.ip(),

@@ -34,7 +34,7 @@ use crate::range::slices;
 use crate::request::forward::{WholeFetch, forward_to, serve_miss, too_large};
 use crate::request::revalidate::in_background;
 use crate::request::unchanged_request::{goes_alone, learn};
-use crate::request::{purge_method, reject};
+use crate::request::{purge_method, reject, trial};
 use crate::respond;
 use crate::respond::from_store::{StoredAnswer, hit, missing, unsatisfiable};
 use crate::site::origin_links::restore_query;
@@ -242,6 +242,7 @@ fn after_recall(core: &Arc<Core>, admitted: Admitted<'_>, unread: Option<Unread>
             };
             let view = RequestView { method: request.method(), headers: fields };
             let decision = evaluate::decision(&site, matched, &view, lookup, now);
+            trial::note_decision(&request, &decision);
             let is_back = found.is_some() && matches!(decision, Decision::Serve { .. });
             let (site, key, request) = (&site, key.as_str(), &mut request);
             let (peer, extra) = (peer.peer(), ExtraFields::default());

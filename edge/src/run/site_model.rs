@@ -121,6 +121,7 @@ fn build_offline_site(config: &SiteConfig) -> Site {
         origins: Vec::new(),
         resilience: Resilience::of(config),
         counters: Arc::default(),
+        traffic: Arc::default(),
     }
 }
 

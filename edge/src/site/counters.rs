@@ -5,6 +5,8 @@
 
 use std::sync::atomic::{AtomicU64, Ordering};
 
+use meridian_control_wire::traffic::Cause;
+
 use crate::site::outcome::Outcome;
 use crate::site::response_counters::ResponseCounters;
 
@@ -43,6 +45,10 @@ impl Lagging {
 pub(crate) struct SiteCounters {
     outcomes: [AtomicU64; Outcome::ALL.len()],
     pub(crate) server_errors: AtomicU64,
+    /// Forwarded requests, in the order of [`Cause::ALL`].
+    causes: [AtomicU64; Cause::ALL.len()],
+    /// How long those waited for their response headers.
+    pub(crate) miss_micros: AtomicU64,
     /// Stale responses in place of an error: their outcome says that the origin was asked.
     pub(crate) stale_for_errors: AtomicU64,
     /// In the order of [`Lagging::ALL`].
@@ -77,6 +83,17 @@ impl SiteCounters {
         if is_server_error {
             self.server_errors.fetch_add(1, Ordering::Relaxed);
         }
+    }
+
+    pub(crate) fn count_miss(&self, cause: Cause, micros: u64) {
+        if let Some(counter) = self.causes.get(cause as usize) {
+            counter.fetch_add(1, Ordering::Relaxed);
+        }
+        self.miss_micros.fetch_add(micros, Ordering::Relaxed);
+    }
+
+    pub(crate) fn read_cause(&self, cause: Cause) -> u64 {
+        self.causes.get(cause as usize).map_or(0, |counter| counter.load(Ordering::Relaxed))
     }
 
     /// The count of `outcome`.

@@ -258,6 +258,7 @@ mod tests {
             origins: Vec::new(),
             resilience: Resilience::of(&config),
             counters: Arc::default(),
+            traffic: Arc::default(),
         };
         Arc::new(site)
     }

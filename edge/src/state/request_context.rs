@@ -13,6 +13,7 @@ use crate::site::outcome::Outcome;
 use crate::site::rules::Matched;
 use crate::site::{Site, evaluate};
 use crate::state::Core;
+use crate::state::miss_count::count_miss;
 use crate::store::key::counted;
 
 /// Cheap to clone: a fetch keeps one, and may run longer than its client stays.
@@ -71,8 +72,15 @@ impl RequestContext {
     pub(crate) fn counted(&self, outcome: Outcome, response: Response<Body>) -> Response<Body> {
         let Self { core, site, client, .. } = self;
         let mut response = core.counted(site, outcome, response);
+        let waited = core.mono().saturating_duration_since(client.since);
+        let cause = match outcome {
+            Outcome::Forwarded(why) => {
+                count_miss(core, site, client, why, response.status(), waited)
+            }
+            _ => None,
+        };
         if let Some(record) = &mut response.body_mut().record {
-            record.waited(core.mono().saturating_duration_since(client.since));
+            record.set_upstream(cause, Some(waited));
         }
         response
     }

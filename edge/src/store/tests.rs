@@ -5,9 +5,10 @@ use std::sync::Mutex;
 use bytes::Bytes;
 use meridian_edge_rules::exchange::{Exchange, RequestView, ResponseView};
 use meridian_edge_rules::policy::Policy;
+use meridian_edge_rules::stored::StoredHead;
 
 use super::*;
-use crate::purge::epochs::Limits;
+use crate::purge::epochs::{Limits, Mark};
 use crate::purge::selector::{Selector, Strength};
 use crate::sys::clock::{Clock, SystemClock};
 

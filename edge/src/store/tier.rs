@@ -2,15 +2,29 @@
 
 use crate::store::behind::Copied;
 use crate::store::key::CacheKey;
+use crate::store::key_history::Loss;
+use crate::store::stored::SMALL;
 use crate::store::table::{Change, Event, TableValue};
-use crate::store::{SMALL, Slot, Store, Stored};
+use crate::store::{Slot, Store, Stored};
 
 impl Store {
     pub(super) fn changed(&self, event: Event, slot: &Slot, uses: u8) {
         if event == Event::Evicted {
             self.pins.evicted(slot.name(), slot, Slot::weight);
         }
+        match event {
+            Event::Placed => self.history.record(slot.key(), Loss::Purged),
+            Event::Evicted => self.history.record(slot.key(), Loss::Evicted),
+            Event::Popular | Event::Removed => {}
+        }
         self.tell(event, slot, uses);
+    }
+
+    /// Why nothing usable is stored under `key`; `None`: it never was, or that is forgotten.
+    pub(crate) fn find_loss(&self, key: &str) -> Option<Loss> {
+        let loss = self.history.find(key.as_bytes())?;
+        let has_left_disk = || self.slots.peek(key).is_some_and(|slot| !slot.is_there());
+        Some(if loss == Loss::Purged && has_left_disk() { Loss::Evicted } else { loss })
     }
 
     /// Changes its size, and that of pinned responses in addition.

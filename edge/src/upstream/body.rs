@@ -21,6 +21,7 @@ use meridian_edge_rules::trailers::remove_forbidden;
 use tokio::time::{Sleep, sleep};
 
 use crate::error::BodyError;
+use crate::http::digest::{BodyTap, Digest, HeadDigest};
 use crate::http::event_stream::is_event_stream;
 use crate::upstream::Upstream;
 use crate::upstream::exchange::Lease;
@@ -53,6 +54,8 @@ pub(crate) struct Transfer {
     silence: Option<Pin<Box<Sleep>>>,
     /// Set if it comes from a shield, which may hang.
     watch: Option<Box<BodyWatch<UpstreamBody>>>,
+    /// Set if a traffic report wants its digest.
+    tap: Option<Box<BodyTap>>,
 }
 
 impl UpstreamBody {
@@ -82,6 +85,7 @@ impl UpstreamBody {
             drip: None,
             silence: None,
             watch: None,
+            tap: None,
         });
         if has_length {
             transfer.apply_file_limits(upstream);
@@ -92,6 +96,27 @@ impl UpstreamBody {
     /// Whether it is a stream, which may be silent for long.
     pub(crate) fn is_stream(&self) -> bool {
         matches!(self, Self::Arriving(transfer) if transfer.is_stream)
+    }
+
+    /// Passes the digest of the response to `done`, now or once the body is complete. Call it before
+    /// any of the body is read.
+    pub(crate) fn hash(
+        &mut self,
+        head: HeadDigest,
+        done: impl FnOnce(Digest) + Send + Sync + 'static,
+    ) {
+        match self {
+            Self::Complete(bytes) => {
+                let digest = head.add_body(std::slice::from_ref(bytes), bytes.len() as u64);
+                if let Some(digest) = digest {
+                    done(digest);
+                }
+            }
+            Self::Arriving(transfer) => {
+                let tap = transfer.tap.get_or_insert_with(|| Box::new(BodyTap::new(head)));
+                tap.add_callback(Box::new(done));
+            }
+        }
     }
 
     /// Reports the progress to `call`, now or at the end.
@@ -156,6 +181,9 @@ impl Transfer {
             let now = lease.now();
             lease.release(now);
         }
+        if let Some(tap) = self.tap.take() {
+            tap.finish();
+        }
     }
 
     /// The body ended incomplete.
@@ -196,6 +224,9 @@ impl HttpBody for UpstreamBody {
                 let bytes = frame.data_ref().map_or(0, Bytes::len);
                 lease.count_bytes(bytes as u64);
                 this.silence = None;
+                if let (Some(tap), Some(data)) = (&mut this.tap, frame.data_ref()) {
+                    tap.add_data(data);
+                }
                 if let Some(watch) = &mut this.watch {
                     watch.record_data(bytes);
                 }

@@ -16,6 +16,7 @@ use meridian_config::edge::purge::Purge;
 use meridian_config::edge::resilience::{self, Adaptive, Breaker, FirstByte, Retry};
 use meridian_config::edge::seeding::Seeding;
 use meridian_config::edge::shield::Shield;
+use meridian_config::edge::traffic::Traffic;
 use meridian_config::edge::{Accept, Cache, Edge, Follow, Profile, RangeFill, Site, Upstream};
 use meridian_config::identity::Identity;
 use meridian_config::network::ProxyProtocol;
@@ -69,6 +70,7 @@ pub(crate) fn full_edge() -> Edge {
         watch: true,
         include: vec!["i".into()],
         metrics: Some(Metrics::default()),
+        traffic: Some(Traffic::default()),
         memory: Memory { limit: Some(ByteSize::mib(100)) },
         city: Some("F".to_owned()),
         location: Some(Location(1.5, 2.0)),

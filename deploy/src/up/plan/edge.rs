@@ -48,6 +48,7 @@ impl Planner<'_> {
             watch: false,
             include: Vec::new(),
             metrics: None,
+            traffic: None,
             memory: Memory::default(),
             city: Some(edge.place.city.to_owned()),
             location: Some(edge.place.location),

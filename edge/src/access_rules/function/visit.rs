@@ -1,7 +1,6 @@
 //! One request at a function: what it asks for while it runs.
 
 use std::sync::Arc;
-use std::time::Duration;
 
 use bytes::Bytes;
 use http::header::{HOST, HeaderMap, HeaderValue};
@@ -19,6 +18,7 @@ use crate::access_rules::progress::{AccessCheck, Clearance};
 use crate::downstream::body::Body;
 use crate::downstream::client_request::{KeptPeer, Peer};
 use crate::downstream::inner::Inner;
+use crate::downstream::record::Course;
 use crate::functions::last_fetches::Fetched;
 use crate::functions::record::masked;
 use crate::functions::runtime::MAX_FETCHES;
@@ -64,7 +64,7 @@ pub(super) struct Got {
     /// Whether it has asked for anything.
     has_asked: bool,
     /// How its last request was answered, and how long that waited for an upstream.
-    course: (Option<Outcome>, Option<Duration>),
+    course: Course,
     originals: Originals,
     fetched: Vec<Fetched>,
 }
@@ -105,9 +105,9 @@ impl Visit {
         if !self.has_asked() {
             return self.core.counted(&self.site, Outcome::Function, response);
         }
-        let (outcome, waited) = self.got().course;
+        let Course { outcome, cause, waited } = self.got().course;
         let mut record = self.core.record(&self.site, outcome.unwrap_or(Outcome::Function));
-        waited.into_iter().for_each(|time| record.waited(time));
+        record.set_upstream(cause, waited);
         response.body_mut().record = Some(Box::new(record));
         response
     }

@@ -5,6 +5,7 @@ use std::time::{Duration, SystemTime};
 
 use http::Version;
 use meridian_control_node::trace_context::TraceId;
+use meridian_control_wire::traffic::Cause;
 
 /// What has no fixed size. It is kept one after the other, in this order.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -33,6 +34,7 @@ pub(super) struct Entry {
     pub(super) trace: Option<TraceId>,
     pub(super) status: u16,
     pub(super) outcome: &'static str,
+    pub(super) cause: Option<Cause>,
     pub(super) sent: u64,
     pub(super) took: Duration,
     pub(super) first_byte: Option<Duration>,
@@ -52,6 +54,7 @@ impl Default for Entry {
             trace: None,
             status: 0,
             outcome: "",
+            cause: None,
             sent: 0,
             took: Duration::ZERO,
             first_byte: None,

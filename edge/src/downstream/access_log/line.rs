@@ -7,12 +7,15 @@ use std::time::{Duration, SystemTime};
 
 use http::{HeaderName, Request, header};
 use meridian_control_node::trace_context::trace_id;
+use meridian_control_wire::traffic::Cause;
 use tracing::info;
 
 use crate::downstream::access_log::entry::{Entry, Text, Whole};
 use crate::downstream::access_log::queue::Lane;
+use crate::downstream::access_log::watched::report_request;
 use crate::http::host;
 use crate::site::outcome::Outcome;
+use crate::site::traffic::Watch;
 
 /// The status of a request whose client left before there was a response. nginx has introduced it, and tools
 /// know it.
@@ -25,17 +28,19 @@ const LONGEST: usize = 4 << 10;
 const MAX_KEPT: usize = 64 << 10;
 
 thread_local! {
-    /// The buffer of the last line, for the next one.
-    static TEXTS: Cell<Vec<u8>> = const { Cell::new(Vec::new()) };
+    /// The memory of the last line, for the next one.
+    static SPARE: Cell<Option<Box<Line>>> = const { Cell::new(None) };
 }
 
 /// The logs that want a line of a request.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub(crate) struct Wanted {
     /// `log.access`.
     pub(super) is_traced: bool,
     /// `[access_log]`.
     pub(super) lane: Option<Arc<Lane>>,
+    /// The top lists and tails.
+    pub(crate) watch: Option<Watch>,
 }
 
 /// Who sent a request, and how.
@@ -55,6 +60,7 @@ pub(crate) struct Ended<'e> {
     /// Empty if no site answered.
     pub(crate) site: &'e str,
     pub(crate) outcome: Option<Outcome>,
+    pub(crate) cause: Option<Cause>,
     /// 0: the client left before there was a response.
     pub(crate) status: u16,
     pub(crate) sent: u64,
@@ -88,9 +94,15 @@ impl Line {
             trace: trace_id(fields),
             ..Entry::default()
         };
-        let mut texts = TEXTS.try_with(Cell::take).unwrap_or_default();
-        texts.clear();
-        let mut line = Box::new(Self { wanted, peer: sender.peer, entry, texts });
+        let peer = sender.peer;
+        let mut line = match SPARE.try_with(Cell::take).ok().flatten() {
+            Some(mut line) => {
+                (line.wanted, line.peer, line.entry) = (wanted, peer, entry);
+                line.texts.clear();
+                line
+            }
+            None => Box::new(Self { wanted, peer, entry, texts: Vec::new() }),
+        };
         let field = |name: HeaderName| {
             let value = fields.get(name).map_or(&[][..], |value| value.as_bytes());
             value.get(..LONGEST).unwrap_or(value)
@@ -122,24 +134,27 @@ impl Line {
         if self.wanted.is_traced {
             self.trace(ended);
         }
+        self.add(Text::Site, ended.site.as_bytes());
+        let is_gone = ended.status == 0;
+        let entry = Entry {
+            status: if is_gone { CLIENT_GONE } else { ended.status },
+            outcome: ended.outcome.map_or("", Outcome::token),
+            cause: ended.cause,
+            sent: ended.sent,
+            took: ended.took,
+            first_byte: self.entry.first_byte.or((!is_gone).then_some(ended.took)),
+            waited: ended.waited,
+            ..self.entry
+        };
+        if let Some(watch) = self.wanted.watch.take() {
+            report_request(&watch, &Whole { entry: &entry, texts: &self.texts });
+        }
         if let Some(lane) = self.wanted.lane.take() {
-            self.add(Text::Site, ended.site.as_bytes());
-            let is_gone = ended.status == 0;
-            let entry = Entry {
-                status: if is_gone { CLIENT_GONE } else { ended.status },
-                outcome: ended.outcome.map_or("", Outcome::token),
-                sent: ended.sent,
-                took: ended.took,
-                first_byte: self.entry.first_byte.or((!is_gone).then_some(ended.took)),
-                waited: ended.waited,
-                ..self.entry
-            };
             lane.push(entry, &self.texts);
         }
-        let texts = std::mem::take(&mut self.texts);
-        if texts.capacity() <= MAX_KEPT {
+        if self.texts.capacity() <= MAX_KEPT {
             // At the end of a thread there is no next one.
-            let _kept = TEXTS.try_with(|kept| kept.set(texts));
+            let _kept = SPARE.try_with(|spare| spare.set(Some(self)));
         }
     }
 

@@ -36,7 +36,7 @@ fn request(log: &AccessLog, number: usize, target: &str) -> bool {
     let sender = Sender { peer: client, client, scheme: "http", tls: None };
     let line = Line::begin(wanted, &request, &sender, SystemTime::UNIX_EPOCH);
     let (outcome, took, waited) = (None, Duration::ZERO, None);
-    line.end(&Ended { site: "s", outcome, status: 200, sent: 1, took, waited });
+    line.end(&Ended { site: "s", outcome, cause: None, status: 200, sent: 1, took, waited });
     true
 }
 

@@ -24,13 +24,14 @@ fn line(format: &str, queries: bool, target: &str, fields: &[(&str, &[u8])]) -> 
     let shared = std::sync::Arc::new(Shared::default());
     shared.room.store(1 << 20, std::sync::atomic::Ordering::Relaxed);
     let lane = Lane::new(&shared);
-    let wanted = Wanted { is_traced: false, lane: Some(std::sync::Arc::clone(&lane)) };
+    let wanted = Wanted { lane: Some(std::sync::Arc::clone(&lane)), ..Wanted::default() };
     let came = SystemTime::UNIX_EPOCH + Duration::from_micros(1_769_860_800_000_042);
     let mut line = Line::begin(wanted, &request.body(()).unwrap(), &sender, came);
     line.sends(|| Duration::from_micros(900));
     line.end(&Ended {
         site: "shop",
         outcome: Some(Outcome::Hit),
+        cause: None,
         status: 200,
         sent: 1_234,
         took: Duration::from_micros(1_500_001),

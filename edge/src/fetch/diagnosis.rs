@@ -1,0 +1,183 @@
+//! Finds out why a fetch was needed, and compares its response with the last one for the same path.
+//!
+//! The result is a note on the request, which [`crate::state::miss_count`] reads.
+
+use std::sync::Arc;
+
+use http::{HeaderMap, Response, header};
+use meridian_control_wire::traffic::{Cause, OTHER_NAME, PARAMETER, SET_COOKIE, UNCHANGED};
+use meridian_edge_rules::decide::{Forward, Fwd};
+use meridian_edge_rules::exchange::{Exchange, ResponseView};
+use meridian_edge_rules::storable::NotStorable;
+use meridian_edge_rules::stored::StoredHead;
+
+use crate::http::digest::{Digest, HeadDigest};
+use crate::purge::epochs::PurgeState;
+use crate::site::evaluate;
+use crate::site::traffic::findings::Miss;
+use crate::site::traffic::inputs::{Inputs, filter_name};
+use crate::site::traffic::recent_paths::Entry;
+use crate::state::miss_count::strip_query;
+use crate::state::request_context::RequestContext;
+use crate::store::Stored;
+use crate::store::key::CacheKey;
+use crate::store::key_history::Loss;
+use crate::store::not_stored::Reason;
+use crate::upstream::body::UpstreamBody;
+
+/// Cookies of one response that are named in a detail.
+const MAX_COOKIES: usize = 4;
+
+/// Notes what became of the last response for `key`. Call it before the new one is stored.
+pub(super) fn note_loss(context: &RequestContext, key: &CacheKey, forward: &Forward<Stored>) {
+    let store = &context.core.edge.store;
+    let miss = match (forward.why, forward.validate.as_ref().or(forward.stale.as_ref())) {
+        (Fwd::UriMiss | Fwd::Miss, _) => match store.find_loss(key.as_str()) {
+            Some(Loss::Evicted) => Miss::new(Cause::Evicted, ""),
+            Some(Loss::Purged) => Miss::new(Cause::Purged, ""),
+            None => return,
+        },
+        (Fwd::Stale, Some(old)) if store.purge_state(key.as_str(), old) != PurgeState::Current => {
+            Miss::new(Cause::Purged, "soft")
+        }
+        (Fwd::Stale, Some(old)) if old.head().no_cache || old.head().lifetime.get().is_zero() => {
+            Miss::new(Cause::Expired, "no-ttl")
+        }
+        _ => return,
+    };
+    *context.client.miss.lock() = Some(miss);
+}
+
+/// The expired response was still right.
+pub(super) fn note_unchanged(context: &RequestContext, why: Fwd) {
+    if why == Fwd::Stale {
+        context.client.miss.lock().get_or_insert_with(|| Miss::new(Cause::Expired, UNCHANGED));
+    }
+}
+
+pub(crate) fn note_not_stored(context: &RequestContext, why: Reason) {
+    *context.client.miss.lock() = Some(Miss::new(Cause::NotStored, why.0));
+}
+
+/// Compares a response that will be stored with the last one for its path.
+pub(super) fn compare_stored(
+    context: &RequestContext,
+    key: &CacheKey,
+    why: Fwd,
+    head: &StoredHead,
+    body: &mut UpstreamBody,
+) {
+    let digest = HeadDigest::new(head.status, &head.headers);
+    let Some((entry, before)) = record_fetch(context, key, head, digest) else { return };
+    let names = before.map(|it| it.inputs.describe_difference(&entry.inputs)).unwrap_or_default();
+    let cause = match why {
+        _ if names.is_empty() => None,
+        Fwd::UriMiss | Fwd::Miss if names.contains(PARAMETER) || names == OTHER_NAME => {
+            Some(Cause::Query)
+        }
+        Fwd::UriMiss | Fwd::Miss | Fwd::VaryMiss => Some(Cause::Variant),
+        _ => None,
+    };
+    if let Some(cause) = cause {
+        context.client.miss.lock().get_or_insert_with(|| Miss::new(cause, names.clone()));
+    }
+    let earlier = before.and_then(|before| before.digest);
+    compare_bodies(context, body, digest, entry, earlier, move |context, is_equal| {
+        if !names.is_empty() {
+            add_pair(context, &names, is_equal);
+        } else if is_equal {
+            note_unchanged(context, why);
+        }
+    });
+}
+
+/// Notes why a response is not stored. If only `Set-Cookie` prevents that, it is compared with the
+/// last one, too.
+pub(super) fn examine_unstored(
+    context: &RequestContext,
+    key: &CacheKey,
+    why: Reason,
+    response: &mut Response<UpstreamBody>,
+    times: &Exchange,
+) {
+    if why.0 != NotStorable::SetCookie.token() {
+        return note_not_stored(context, why);
+    }
+    let RequestContext { site, client, .. } = context;
+    let names = list_set_cookies(response.headers());
+    *client.miss.lock() = Some(Miss::new(Cause::NotStored, names.clone()));
+    if client.has_credentials() || client.headers.contains_key(header::COOKIE) {
+        return;
+    }
+    let mut headers = response.headers().clone();
+    headers.remove(header::SET_COOKIE);
+    let view = ResponseView { status: response.status(), headers: &headers };
+    let head = evaluate::stored_head(site, client.matched, &context.view(), &view, times);
+    let Some(head) = head.ok().filter(|head| head.ttl(times.received) > 0) else { return };
+    let digest = HeadDigest::new(head.status, &head.headers);
+    let Some((entry, before)) = record_fetch(context, key, &head, digest) else { return };
+    let earlier = before.filter(|it| it.inputs == entry.inputs).and_then(|it| it.digest);
+    compare_bodies(context, response.body_mut(), digest, entry, earlier, move |context, equal| {
+        names.split(' ').for_each(|name| add_pair(context, name, equal));
+    });
+}
+
+fn list_set_cookies(headers: &HeaderMap) -> String {
+    let names = headers.get_all(header::SET_COOKIE).iter().map(|line| {
+        let at = line.as_bytes().iter().position(|byte| *byte == b'=');
+        let name = at.and_then(|at| filter_name(line.as_bytes().get(..at)?.trim_ascii()));
+        format!("{SET_COOKIE}{}", name.unwrap_or(OTHER_NAME))
+    });
+    let mut names: Vec<String> = names.collect();
+    names.sort_unstable();
+    names.dedup();
+    if names.len() > MAX_COOKIES {
+        names.truncate(MAX_COOKIES);
+        names.push(format!("{SET_COOKIE}{OTHER_NAME}"));
+    }
+    names.join(" ")
+}
+
+/// Makes this the last fetch of its path, and returns it with the one before.
+fn record_fetch(
+    context: &RequestContext,
+    key: &CacheKey,
+    head: &StoredHead,
+    digest: HeadDigest,
+) -> Option<(Entry, Option<Entry>)> {
+    let RequestContext { core, site, client, .. } = context;
+    let paths = &core.edge.traffic.recent_paths;
+    // Responses for a signed-in user are no evidence for what everyone may share.
+    if paths.is_off() || client.has_credentials() || site.auth.has_identity(&client.headers) {
+        return None;
+    }
+    let (path, mut inputs) = Inputs::split_key(key.as_str());
+    inputs.add_headers(head.vary.names(), &client.headers);
+    let entry = Entry { path: path ^ digest.coding, inputs, digest: None };
+    Some((entry, paths.replace(&entry)))
+}
+
+/// Once the body is complete, records its digest and reports whether it equals the `earlier` one.
+fn compare_bodies(
+    context: &RequestContext,
+    body: &mut UpstreamBody,
+    head: HeadDigest,
+    entry: Entry,
+    earlier: Option<Digest>,
+    report: impl FnOnce(&RequestContext, bool) + Send + Sync + 'static,
+) {
+    let RequestContext { core, site, client, .. } = context;
+    let (core, site, client) = (Arc::clone(core), Arc::clone(site), Arc::clone(client));
+    let context = RequestContext { core, site, client, withheld: Default::default() };
+    body.hash(head, move |digest| {
+        context.core.edge.traffic.recent_paths.set_digest(&entry, digest);
+        if let Some(is_equal) = earlier.and_then(|earlier| earlier.is_equal(digest)) {
+            report(&context, is_equal);
+        }
+    });
+}
+
+fn add_pair(context: &RequestContext, inputs: &str, is_equal: bool) {
+    let path = strip_query(&context.client.target);
+    context.site.traffic.findings.lock().add_pair(inputs, is_equal, path);
+}

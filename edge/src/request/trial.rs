@@ -1,0 +1,44 @@
+//! Gives requests a [`Shadow`] while a trial of their site is running.
+
+use std::sync::Arc;
+
+use http::Request;
+use meridian_control_node::client_body::ClientBody;
+use meridian_edge_rules::decide::Decision;
+
+use crate::access_rules::passage::find_visitor;
+use crate::downstream::client_request::Peer;
+use crate::site::Site;
+use crate::site::traffic::shadow::{self, Shadow};
+use crate::state::{Asker, Core};
+use crate::store::Stored;
+
+/// Call it before any rule has changed the request. One from another edge has a shadow there.
+#[cold]
+pub(super) fn attach_shadow(
+    core: &Core,
+    site: &Site,
+    request: &mut Request<ClientBody>,
+    peer: Peer<'_>,
+) {
+    let at = core.now();
+    let queue = core.edge.traffic.trials.find_queue(&site.name, at.mono);
+    let Some(queue) = queue.filter(|_| peer.child.is_none() && core.asker == Asker::Client) else {
+        return;
+    };
+    let copy = shadow::Request {
+        method: request.method().clone(),
+        target: request.uri().clone(),
+        headers: request.headers().clone(),
+        scheme: peer.scheme(request.headers()),
+        visitor: find_visitor(core, request.headers(), peer),
+        at,
+    };
+    request.extensions_mut().insert(Shadow::new(copy, queue));
+}
+
+pub(super) fn note_decision(request: &Request<ClientBody>, decision: &Decision<Stored>) {
+    if let Some(shadow) = request.extensions().get::<Arc<Shadow>>() {
+        shadow.set_decision(decision);
+    }
+}

@@ -1,0 +1,59 @@
+//! Builds the connection to the control plane from the configuration.
+
+use std::net::SocketAddr;
+use std::sync::Arc;
+
+use meridian_config::edge::{Edge as EdgeConfig, Follow};
+use meridian_config::shared::Location;
+use meridian_control_wire::Registration;
+use meridian_control_wire::base_url::BaseUrl;
+
+use crate::control_plane::purge_stream::Stream;
+use crate::control_plane::registration::Registrar;
+use crate::control_plane::replica_connection::Replica;
+use crate::control_plane::seed_orders::Seeder;
+use crate::error::RunError;
+use crate::run::names::https_port;
+use crate::state::Edge;
+
+pub(super) fn build_registrar(
+    config: &EdgeConfig,
+    follow: &Follow,
+    edge: &Arc<Edge>,
+    stream: Stream,
+    listen: SocketAddr,
+    admin: SocketAddr,
+) -> Result<Registrar, RunError> {
+    let violates =
+        |key: &str, value: String, rule| RunError::Config { key: key.to_owned(), value, rule };
+    let url = |key: &str, configured: &Option<String>, address: SocketAddr| {
+        let url = configured.clone().unwrap_or_else(|| format!("http://{address}"));
+        url.parse::<BaseUrl>()
+            .map_err(|_rule| violates(key, url, "must be scheme://host, without a path"))
+    };
+    let replicas = follow.replicas.iter().map(|name| {
+        let address = config.peers.get(name).ok_or_else(|| {
+            violates("control.replicas", name.to_string(), "must be a name in [peers]")
+        })?;
+        let (name, address) = (name.to_string(), address.to_string());
+        Ok::<_, RunError>(Replica { name, address, certificate: edge.certificate.clone() })
+    });
+    let public = url("public_url", &config.public_url, listen)?;
+    let has_https = config.tls.is_some() && !public.is_https();
+    let https = has_https.then(|| format!("https://{}:{}", public.host(), https_port(config)));
+    let registration = Registration {
+        name: config.name.clone(),
+        region: config.region.clone(),
+        city: config.effective_city().unwrap_or_default().to_owned(),
+        location: config.effective_location().unwrap_or(Location(0.0, 0.0)),
+        https: https.and_then(|url| url.parse().ok()),
+        url: public,
+        admin: url("admin_url", &config.admin_url, admin)?,
+        disk: None,
+        catching_up: false,
+    };
+    let replicas = replicas.collect::<Result<_, _>>()?;
+    let seeder = Seeder::new(Arc::clone(edge), &config.seeding);
+    let (edge, beat) = (Arc::clone(edge), follow.heartbeat_interval.get());
+    Registrar::new(edge, stream, seeder, registration, replicas, &follow.token_file, beat)
+}

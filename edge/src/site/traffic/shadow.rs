@@ -1,0 +1,149 @@
+//! A copy of one request and of what the origin answered, on its way to a trial.
+
+use std::collections::VecDeque;
+use std::sync::{Arc, OnceLock};
+
+use http::{HeaderMap, Method, StatusCode, Uri};
+use meridian_edge_rules::decide::{Decision, Forward};
+use meridian_edge_rules::stored::StoredHead;
+use meridian_edge_rules::time::Now;
+use parking_lot::Mutex;
+
+use crate::http::digest::{Digest, HeadDigest};
+use crate::site::visitor::Visitor;
+use crate::store::Stored;
+use crate::store::header_lines::opened;
+use crate::upstream::body::UpstreamBody;
+
+/// Memory for requests that wait for a trial. Further ones are counted as skipped.
+const MAX_QUEUED_BYTES: usize = 16 << 20;
+/// The assumed size of a copy without its target and request headers.
+const OVERHEAD: usize = 1_500;
+
+/// A request as it reached its site, before any rule.
+#[derive(Debug)]
+pub(crate) struct Request {
+    pub(crate) method: Method,
+    pub(crate) target: Uri,
+    pub(crate) headers: HeaderMap,
+    pub(crate) scheme: &'static str,
+    pub(crate) visitor: Visitor,
+    pub(crate) at: Now,
+}
+
+/// A response as the origin sent it.
+#[derive(Debug)]
+pub(crate) struct Response {
+    pub(crate) status: StatusCode,
+    pub(crate) headers: HeaderMap,
+    pub(crate) digest: Option<Digest>,
+}
+
+#[derive(Debug)]
+pub(crate) enum Source {
+    Cache(Stored),
+    Origin(Response),
+}
+
+impl Source {
+    /// Hashes a cached body, so it does not belong on a thread that serves clients.
+    pub(crate) fn into_response(self) -> Response {
+        match self {
+            Self::Origin(response) => response,
+            Self::Cache(stored) => {
+                let (head, body) = (opened(stored.head()), stored.body());
+                let mut response = restore_response(&head, stored.surrogate());
+                let head = HeadDigest::new(response.status, &response.headers);
+                response.digest = head.add_body(body.pieces(), body.len());
+                response
+            }
+        }
+    }
+}
+
+fn restore_response(head: &StoredHead, surrogate: HeaderMap) -> Response {
+    let mut headers = head.original_headers();
+    headers.extend(surrogate);
+    Response { status: head.status, headers, digest: None }
+}
+
+/// The finished requests of one trial.
+#[derive(Debug, Default)]
+pub(crate) struct Queue {
+    pub(crate) requests: VecDeque<(Request, Option<Source>)>,
+    pub(crate) skipped: u64,
+    bytes: usize,
+}
+
+/// Shared by all that work on the request. It joins the queue when the last of them is done.
+#[derive(Debug)]
+pub(crate) struct Shadow {
+    request: Option<Request>,
+    source: Mutex<Option<Source>>,
+    digest: OnceLock<Digest>,
+    queue: Arc<Mutex<Queue>>,
+}
+
+impl Shadow {
+    pub(crate) fn new(request: Request, queue: Arc<Mutex<Queue>>) -> Arc<Self> {
+        let (source, digest) = (Mutex::default(), OnceLock::new());
+        Arc::new(Self { request: Some(request), source, digest, queue })
+    }
+
+    pub(crate) fn set_stored(&self, stored: &Stored) {
+        *self.source.lock() = Some(Source::Cache(stored.clone()));
+    }
+
+    /// The request has joined the fetch of another one.
+    pub(crate) fn set_shared(&self, head: &StoredHead, surrogate: &HeaderMap) {
+        let restore = || Source::Origin(restore_response(head, surrogate.clone()));
+        self.source.lock().get_or_insert_with(restore);
+    }
+
+    /// Keeps the cached response that the decision serves or validates.
+    pub(crate) fn set_decision(&self, decision: &Decision<Stored>) {
+        match decision {
+            Decision::Serve { stored, .. }
+            | Decision::Forward(Forward { validate: Some(stored), .. }) => self.set_stored(stored),
+            Decision::Forward(_) | Decision::Unsatisfiable => {}
+        }
+    }
+
+    pub(crate) fn set_fetched(self: &Arc<Self>, response: &mut http::Response<UpstreamBody>) {
+        let status = response.status();
+        if [StatusCode::NOT_MODIFIED, StatusCode::PARTIAL_CONTENT].contains(&status) {
+            return; // it is not the whole response
+        }
+        let headers = response.headers().clone();
+        let (head, shadow) = (HeadDigest::new(status, &headers), Arc::clone(self));
+        *self.source.lock() = Some(Source::Origin(Response { status, headers, digest: None }));
+        // A passing failure says nothing about the content of the URL.
+        let is_failure = status.is_server_error() || status == StatusCode::TOO_MANY_REQUESTS;
+        if is_failure || self.request.as_ref().is_none_or(|it| it.method != Method::GET) {
+            return;
+        }
+        response.body_mut().hash(head, move |digest| {
+            shadow.digest.get_or_init(|| digest);
+        });
+    }
+}
+
+impl Drop for Shadow {
+    fn drop(&mut self) {
+        let Some(request) = self.request.take() else { return };
+        let mut source = self.source.get_mut().take();
+        if let Some(Source::Origin(response)) = &mut source {
+            response.digest = self.digest.get().copied();
+        }
+        let headers = request.headers.iter().map(|(name, value)| name.as_str().len() + value.len());
+        let target = request.target.path_and_query().map_or(0, |target| target.as_str().len());
+        let size = OVERHEAD + target + headers.sum::<usize>();
+        let mut queue = self.queue.lock();
+        if queue.bytes + size > MAX_QUEUED_BYTES {
+            queue.skipped += 1;
+        } else {
+            queue.bytes += size;
+            queue.requests.push_back((request, source));
+        }
+    }
+}

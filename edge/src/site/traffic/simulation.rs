@@ -1,0 +1,266 @@
+//! Replays requests against one version of a site, with a cache that holds no bodies.
+//!
+//! It calls the functions that real requests use. It does not model evictions, purges, rate limits or
+//! functions.
+
+use std::collections::HashMap;
+use std::hash::BuildHasher;
+use std::sync::Arc;
+
+use http::{HeaderMap, Method, Uri, header};
+use meridian_edge_access::layers::Layers;
+use meridian_edge_rules::decide::{Decision, Lookup, decide};
+use meridian_edge_rules::exchange::{Exchange, RequestView, ResponseView};
+use meridian_edge_rules::reusable;
+use meridian_edge_rules::stored::StoredHead;
+use meridian_edge_rules::time::Now;
+use meridian_edge_rules::validate::Validators;
+
+use crate::http::digest::Digest;
+use crate::http::host;
+use crate::site::rules::{Matched, Values};
+use crate::site::signatures::without_signature;
+use crate::site::traffic::inputs::Inputs;
+use crate::site::traffic::shadow::{Request, Response};
+use crate::site::{Site, evaluate};
+use crate::store::key::{add_seen, spelled};
+
+/// Responses that a simulated cache holds. Beyond that it drops half of them.
+const MAX_RESPONSES: usize = 50_000;
+const MAX_VARIANTS: usize = 16;
+
+/// A cached response.
+#[derive(Debug)]
+pub(super) struct Entry {
+    head: StoredHead<()>,
+    pub(super) digest: Option<Digest>,
+    pub(super) inputs: Inputs,
+    /// [`Cached::id`] of its request under the current site.
+    pub(super) current_id: Option<u64>,
+}
+
+#[derive(Debug, Clone)]
+struct Shared(Arc<Entry>);
+
+impl AsRef<StoredHead<()>> for Shared {
+    fn as_ref(&self) -> &StoredHead<()> {
+        &self.0.head
+    }
+}
+
+/// What a site does with a request.
+#[derive(Debug)]
+pub(super) enum Handling {
+    Refused,
+    Redirected,
+    /// A rule answers it, or it bypasses the cache.
+    Uncached,
+    Cached(Cached),
+}
+
+#[derive(Debug)]
+pub(super) struct Cached {
+    /// The response that it would get from the cache.
+    pub(super) hit: Option<Arc<Entry>>,
+    /// Equal for requests that share a response; `None`: its response is not stored.
+    pub(super) id: Option<u64>,
+    pub(super) inputs: Inputs,
+}
+
+/// A request after rewrites and header rules.
+struct Effective {
+    key: String,
+    headers: HeaderMap,
+    matched: Matched,
+}
+
+pub(super) struct Simulation {
+    pub(super) site: Arc<Site>,
+    cache: HashMap<u64, Vec<Shared>>,
+    responses: usize,
+}
+
+impl Simulation {
+    pub(super) fn new(site: Arc<Site>) -> Self {
+        Self { site, cache: HashMap::new(), responses: 0 }
+    }
+
+    /// `current`: for the proposed site, the current one and its [`Cached::id`] for this request.
+    pub(super) fn replay(
+        &mut self,
+        request: &Request,
+        response: Option<&Response>,
+        current: Option<(&Site, Option<u64>)>,
+    ) -> Handling {
+        let site = Arc::clone(&self.site);
+        let mut headers = request.headers.clone();
+        site.auth.remove_identity(&mut headers);
+        site.languages.negotiate(&mut headers);
+        let matched = match_rules(&site, request, &request.target, &headers);
+        let current_site = current.map(|(site, _)| site);
+        if let Some(handling) = apply_access_rules(&site, matched, request, current_site) {
+            return handling;
+        }
+        let effective = make_effective(&site, request, headers, matched);
+        match response.filter(|_| !site.rules.bypasses(effective.matched)) {
+            Some(response) => {
+                let current_id = current.and_then(|(_, id)| id);
+                Handling::Cached(self.use_cache(request, &effective, response, current_id))
+            }
+            None => Handling::Uncached,
+        }
+    }
+
+    fn use_cache(
+        &mut self,
+        request: &Request,
+        effective: &Effective,
+        response: &Response,
+        current_id: Option<u64>,
+    ) -> Cached {
+        let Effective { key, headers, matched } = effective;
+        let (view, hash) =
+            (RequestView { method: &request.method, headers }, self.cache.hasher().hash_one(key));
+        let variants = self.cache.get(&hash).map_or(&[][..], Vec::as_slice);
+        let found = reusable::select(variants, headers).and_then(|at| variants.get(at));
+        let lookup = found.cloned().map_or(Lookup::UriMiss, Lookup::Found);
+        let (hit, fetches) = match decide(&view, lookup, &self.site.policy, request.at) {
+            Decision::Serve { stored, revalidate, .. } => (Some(stored.0), revalidate.is_some()),
+            Decision::Forward(forward) => (None, forward.store),
+            Decision::Unsatisfiable => (None, false),
+        };
+        let get = RequestView { method: &Method::GET, headers };
+        let head = build_head(&self.site, *matched, &get, response, request.at);
+        let id = head.as_ref().map(|head| {
+            let values = head.vary.names().filter(|name| **name != header::ACCEPT_ENCODING);
+            let values: Vec<_> = values.flat_map(|name| headers.get_all(name)).collect();
+            self.cache.hasher().hash_one((hash, values))
+        });
+        let inputs = collect_inputs(request, response);
+        if let Some(head) = head.filter(|_| fetches && request.method == Method::GET) {
+            self.insert(hash, Entry { head, digest: response.digest, inputs, current_id }, headers);
+        }
+        Cached { hit, id, inputs }
+    }
+
+    fn insert(&mut self, hash: u64, entry: Entry, headers: &HeaderMap) {
+        if self.responses >= MAX_RESPONSES {
+            let bit = 1 << rand::random_range(0..u64::BITS);
+            self.cache.retain(|hash, _| hash & bit == 0);
+            self.responses = self.cache.values().map(Vec::len).sum();
+        }
+        let variants = self.cache.entry(hash).or_default();
+        self.responses -= variants.len();
+        variants.retain(|old| !old.0.head.vary.matches(headers));
+        if variants.len() == MAX_VARIANTS {
+            variants.remove(0);
+        }
+        variants.push(Shared(Arc::new(entry)));
+        self.responses += variants.len();
+    }
+}
+
+fn match_rules(site: &Site, request: &Request, target: &Uri, headers: &HeaderMap) -> Matched {
+    evaluate::matched(site, &request.method, target, headers, &request.visitor)
+}
+
+/// The setting of the last matching rule that has one.
+fn find_layer<T>(
+    site: &Site,
+    matched: Matched,
+    select: fn(&Layers) -> &Option<Option<T>>,
+) -> Option<&T> {
+    matched
+        .places()
+        .rev()
+        .find_map(|place| select(site.access_rules.get(place)?).as_ref())?
+        .as_ref()
+}
+
+fn list_required_credentials(site: &Site, matched: Matched) -> [bool; 3] {
+    [
+        find_layer(site, matched, |layers| &layers.signed).is_some(),
+        find_layer(site, matched, |layers| &layers.passwords).is_some(),
+        find_layer(site, matched, |layers| &layers.auth).is_some(),
+    ]
+}
+
+/// Credentials are not checked. A request counts as refused if it needs a kind that the `current`
+/// site does not ask for.
+fn apply_access_rules(
+    site: &Site,
+    matched: Matched,
+    request: &Request,
+    current: Option<&Site>,
+) -> Option<Handling> {
+    let Request { target, headers, scheme, visitor, .. } = request;
+    let networks = find_layer(site, matched, |layers| &layers.networks).zip(visitor.address);
+    let is_denied =
+        networks.is_some_and(|(rule, address)| rule.denial(address, || visitor.country).is_some());
+    let needs_more = current.is_some_and(|current| {
+        let before =
+            list_required_credentials(current, match_rules(current, request, target, headers));
+        list_required_credentials(site, matched)
+            .into_iter()
+            .zip(before)
+            .any(|(now, was)| now && !was)
+    });
+    if is_denied || needs_more || find_layer(site, matched, |layers| &layers.block).is_some() {
+        return Some(Handling::Refused);
+    }
+    let path = spelled(target.path());
+    if site.find_redirect(matched, &evaluate::asked(scheme, target, &path, headers)).is_some() {
+        return Some(Handling::Redirected);
+    }
+    find_layer(site, matched, |layers| &layers.respond).map(|_| Handling::Uncached)
+}
+
+fn make_effective(
+    site: &Site,
+    request: &Request,
+    mut headers: HeaderMap,
+    matched: Matched,
+) -> Effective {
+    let Request { scheme, visitor, .. } = request;
+    let unsigned = without_signature(site, &request.target);
+    let target = unsigned.as_ref().unwrap_or(&request.target);
+    let rewritten = evaluate::rewritten(site, matched, scheme, target, &headers, None);
+    let (target, matched) = match &rewritten {
+        Some((target, _)) => (target, match_rules(site, request, target, &headers)),
+        None => (target, matched),
+    };
+    let values = Values { visitor, scheme, host: host::authority(target, &request.headers) };
+    site.rules.withhold_headers(matched, &mut headers, Some(&values));
+    let mut key = String::new();
+    evaluate::write_key(&mut key, site, scheme, target, &headers, matched);
+    add_seen(&mut key, rewritten.as_ref().map(|(_, seen)| &**seen));
+    Effective { key, headers, matched }
+}
+
+/// What the site would store if it fetched `response` at this time.
+fn build_head(
+    site: &Site,
+    matched: Matched,
+    request: &RequestView<'_>,
+    response: &Response,
+    at: Now,
+) -> Option<StoredHead<()>> {
+    // A copy from the real cache has an old `Date`, which a new fetch would not have.
+    let date = Validators::of(&response.headers).date;
+    let now = Now { wall: date.map_or(at.wall, |date| date.get()), mono: at.mono };
+    let times = Exchange { sent: now, received: now, is_age_sure: true };
+    let view = ResponseView { status: response.status, headers: &response.headers };
+    let head = evaluate::stored_head(site, matched, request, &view, &times).ok()?;
+    Some(head.keeping(|_| ()))
+}
+
+/// What may have made the origin answer differently.
+fn collect_inputs(request: &Request, response: &Response) -> Inputs {
+    let mut inputs = Inputs::NONE;
+    inputs.add_query(request.target.query().unwrap_or_default());
+    let lines = response.headers.get_all(header::VARY).iter().filter_map(|line| line.to_str().ok());
+    let varied = lines.flat_map(|line| line.split(',')).filter_map(|name| name.trim().parse().ok());
+    let names: Vec<_> = varied.chain([header::AUTHORIZATION, header::COOKIE]).collect();
+    inputs.add_headers(names.iter(), &request.headers);
+    inputs
+}

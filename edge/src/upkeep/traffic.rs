@@ -1,0 +1,44 @@
+//! Closes the minutes of the traffic history, ends idle tails, and replays trials.
+
+use std::convert::Infallible;
+use std::sync::Arc;
+use std::time::Duration;
+
+use meridian_control_node::sys;
+use tokio::time::sleep;
+
+use crate::site::traffic::history::{Counts, MAX_MINUTES};
+use crate::state::Edge;
+use crate::tls::since_1970;
+
+/// Minutes of history for all sites together, 112 bytes each: a day for 100 sites with traffic.
+const MAX_ROWS: usize = 100 * MAX_MINUTES;
+
+pub(super) async fn maintain_traffic(edge: Arc<Edge>) -> Option<Infallible> {
+    let mut minute = 0;
+    loop {
+        sleep(Duration::from_secs(1)).await;
+        let (now, traffic) = (edge.clock.now(), Arc::clone(&edge.traffic));
+        traffic.refill_samplers();
+        traffic.tails.expire(now.mono);
+        let seconds = since_1970(now.wall).as_secs();
+        if std::mem::replace(&mut minute, seconds / 60) != seconds / 60 {
+            close_minute(&edge, seconds);
+        }
+        if traffic.trials.is_active()
+            && let Err(error) = sys::blocking(move || traffic.trials.catch_up(now.mono)).await
+        {
+            tracing::error!(%error, "cannot replay a trial");
+        }
+    }
+}
+
+fn close_minute(edge: &Edge, now: u64) {
+    let sites = edge.sites.load();
+    let counts: Vec<Counts> = sites.all().iter().map(|site| Counts::read(&site.counters)).collect();
+    let active = counts.iter().filter(|counts| counts.requests() > 0).count();
+    let max = (MAX_ROWS / active.max(1)).clamp(1, MAX_MINUTES);
+    for (site, counts) in sites.all().iter().zip(counts) {
+        site.traffic.history.lock().advance(now, counts, max);
+    }
+}
