@@ -25,7 +25,7 @@
 //! - [`site_rules`] exceptions for some requests · [`site_rules::limits`] how often clients may ask ·
 //!   [`leading`] redirects and rewritten paths · [`guarding`] who may ask, and what responses say
 //! - [`functions`] code that handles requests
-//! - [`explaining`] predictions of `explain` · [`access_log`] lines for tools
+//! - [`explaining`] predictions of `explain` · [`access_log`] lines for tools · [`traffic`] causes of misses, and trials
 //! - [`limits`], [`idle`], [`least_rate`], [`uploading`] limits for clients · [`limit_keys`] how they are reported
 //! - [`resilience`], [`resilience::patience`], [`covered`] slow, failing, flapping and dead origins ·
 //!   [`dripping`] their bodies · [`adaptive`] the adaptive limit
@@ -72,6 +72,7 @@ mod slicing;
 mod storing;
 mod switches;
 mod tags;
+mod traffic;
 mod tunnel;
 mod unchanged;
 mod updating;

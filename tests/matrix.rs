@@ -93,7 +93,11 @@ async fn run_matrix(
             }
         }
     }
-    cells.join_all().await.into_iter().flatten().collect()
+    let differences: Vec<_> = cells.join_all().await.into_iter().flatten().collect();
+    for (_, nodes, _) in running.iter().filter(|_| differences.is_empty()) {
+        nodes.check_traffic().await;
+    }
+    differences
 }
 
 async fn run_cell(

@@ -29,6 +29,7 @@
     reason = "whatever fails in here fails the test that called it, with its backtrace"
 )]
 
+pub mod traffic;
 pub mod wait;
 
 pub mod binary;

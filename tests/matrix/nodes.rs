@@ -10,6 +10,7 @@ use meridian_tests::edge::{EdgeProcess, bound, port};
 use meridian_tests::origin::{ScriptedOrigin, ok, status};
 use meridian_tests::process::Process;
 use meridian_tests::tls;
+use meridian_tests::traffic::{check_causes, read_trial, start_trial};
 use meridian_tests::wait::{PATIENCE, eventually};
 use serde_json::json;
 use socket2::Socket;
@@ -161,9 +162,21 @@ impl Nodes {
             edge.shield = Some(toml::from_str(&table).unwrap());
         })
         .await;
+        // A trial must not change any exchange. Only one edge has it, so both ways are compared.
+        let proposed = json!({ "default": true, "origins": ["origin-1"], "default_ttl": "1h" });
+        start_trial(child.admin(), "default", &proposed).await;
         let fronts =
             [FrontDoor::start(&shield, &secret).await, FrontDoor::start(&child, &secret).await];
         Self { fronts, edges: [shield, child], _auth: auth, _closed: closed, _home: home }
+    }
+
+    /// Checks that the edges have found one cause for each request that they forwarded.
+    pub(super) async fn check_traffic(&self) {
+        for edge in &self.edges {
+            assert!(check_causes(edge.admin()).await > 0);
+        }
+        let trial = read_trial(self.edges[1].admin(), "default").await;
+        assert!(trial["requests"].as_u64() > Some(0), "{trial}");
     }
 
     pub(super) fn find_url(&self, route: Route, has_tls: bool) -> &str {

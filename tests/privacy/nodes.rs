@@ -7,6 +7,7 @@ use meridian_tests::client::{Client, metric};
 use meridian_tests::edge::{bound, port};
 use meridian_tests::process::{Frozen, Process, Signal, freeze};
 use meridian_tests::raw_origin::RawOrigin;
+use meridian_tests::traffic::{check_causes, read_traffic};
 use meridian_tests::wait::{PATIENCE, eventually};
 use socket2::Socket;
 use tempfile::TempDir;
@@ -98,6 +99,8 @@ impl Nodes {
 
     /// Leaves the edge with only what is on its disk.
     pub(super) async fn restart_edge(&mut self) {
+        self.edge.check_traffic().await;
+        self.shield.check_traffic().await;
         self.edge.process.signal(Signal::TERM);
         let ended = self.edge.process.end().await;
         assert!(ended.status.success() && !ended.stderr.contains("panicked"), "{ended:?}");
@@ -157,6 +160,15 @@ impl Node {
             Client::try_get(&url).await.ok().filter(|reply| reply.status == 200)
         })
         .await;
+    }
+
+    /// Each miss has one cause, and the report has no value of a cookie or a parameter.
+    async fn check_traffic(&self) {
+        check_causes(&self.admin_url()).await;
+        let report = read_traffic(&self.admin_url(), "top=1024").await.to_string();
+        for value in ["anna", "dark", "signature=", "view=", "phone"] {
+            assert!(!report.contains(value), "{value} is in {report}");
+        }
     }
 
     async fn wait_for_disk(&self) {
