@@ -248,8 +248,16 @@ pub(crate) async fn read_miss_causes(options: &Options) -> Option<BTreeMap<Strin
     Some(causes)
 }
 
+/// The misses since the reading `before`, by cause.
+pub(crate) async fn count_causes_since(
+    options: &Options,
+    before: Option<BTreeMap<String, u64>>,
+) -> Option<BTreeMap<String, u64>> {
+    subtract_causes(read_miss_causes(options).await?, &before?)
+}
+
 /// The causes that have grown; `None` if a restart has reset the counters.
-pub(crate) fn subtract_causes(
+fn subtract_causes(
     mut after: BTreeMap<String, u64>,
     before: &BTreeMap<String, u64>,
 ) -> Option<BTreeMap<String, u64>> {

@@ -83,7 +83,6 @@ async fn whole(
         return Err(error);
     }
     let counted = Counted::after(counter, before, duration, growth).await;
-    let causes = counts::read_miss_causes(&options).await.zip(causes);
     let sent = warm_up + tallies.so_far().0;
     let stores = options.stores.or(reported.map(|(stores, _)| stores));
     let simulated = match stores {
@@ -93,9 +92,8 @@ async fn whole(
         }
         None => None,
     };
-    let estimated = estimates(&options).await;
     let measured = Measured {
-        estimated,
+        estimated: estimates(&options).await,
         tallies: &tallies,
         duration,
         timeline,
@@ -107,8 +105,7 @@ async fn whole(
         was_filled: warm_up == 0 && reported.is_some_and(|(_, filled)| filled),
     };
     let mut report = report(&options, &measured, counted, simulated);
-    report.misses_by_cause =
-        causes.and_then(|(after, before)| counts::subtract_causes(after, &before));
+    report.misses_by_cause = counts::count_causes_since(&options, causes).await;
     report.notes.extend(left_out.notes());
     Ok(report)
 }
