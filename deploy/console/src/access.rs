@@ -75,11 +75,11 @@ impl Access {
 }
 
 impl Caller {
-    /// Refuses a change without the key.
+    /// Refuses a change, or a read of private data, without the key.
     pub(crate) fn must_change(self) -> Result<(), Problem> {
         match self {
             Self::Changes => Ok(()),
-            Self::Reads => Err(no_key("changes require the current console key")),
+            Self::Reads => Err(no_key("this request requires the current console key")),
         }
     }
 }

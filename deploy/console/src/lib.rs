@@ -8,6 +8,7 @@
 //! - `feed` the live stream · `answers` what it repeats of the API · `ask` a request as a client · `nodes` hands
 //!   requests on to nodes · `edges` what they say together · `cuts` the links between regions · [`loads`] load
 //!   tests · `lab` experiments · `calls` connections to nodes
+//! - `edge_traffic` fetches the traffic reports and the tails of all edges
 //!
 //! # Invariants
 //! - Every change needs the key of this start. Without it only a browser on this machine may read.
@@ -29,6 +30,7 @@ mod answers;
 mod ask;
 mod calls;
 mod cuts;
+mod edge_traffic;
 mod edges;
 mod feed;
 mod files;

@@ -6,10 +6,12 @@ use serde_json::Value;
 
 use crate::ask::{Asked, Question};
 use crate::cuts::{ChangedLinks, CutOrder};
+use crate::edge_traffic::Tail;
 use crate::edges::{OriginsView, StoresView};
 use crate::lab::record::LabView;
 use crate::lab::{LabOrder, StepOrder};
 use crate::loads::{LoadList, LoadOrder, LoadView};
+use crate::traffic::Report;
 
 /// An endpoint, and what it does.
 pub(crate) struct Route {
@@ -35,6 +37,8 @@ pub(crate) enum Does {
     MakeStep,
     ShowOrigins,
     ShowStores,
+    ShowTraffic,
+    PollTail,
     HandOn,
     Describe,
 }
@@ -154,6 +158,35 @@ pub(crate) static ROUTES: &[Route] = &[
     Route {
         endpoint: get("/v1/stores", "Shows the cache usage of each edge").returns::<StoresView>(),
         does: Does::ShowStores,
+    },
+    Route {
+        endpoint: get(
+            "/v1/traffic",
+            "Shows the causes of misses, top lists and history of all edges",
+        )
+        .access(KEY)
+        .parameters(&[
+            Parameter::query("site", "Default: the only site with traffic, or else all sites"),
+            Parameter::query("top", "The number of rows of each top list from each edge"),
+            Parameter::query("minutes", "The length of the history, up to 1440"),
+        ])
+        .returns::<Report>(),
+        does: Does::ShowTraffic,
+    },
+    Route {
+        endpoint: get("/v1/traffic/tail", "Lists the requests at all edges since the last poll")
+            .access(KEY)
+            .parameters(&[
+                Parameter::query("from", "The `next` of the last response. Default: from now on"),
+                Parameter::query("site", "Only this site"),
+                Parameter::query("outcome", "Only this outcome, such as `hit` or `uri-miss`"),
+                Parameter::query("cause", "Only misses with this cause, such as `expired`"),
+                Parameter::query("status", "Only this status or class: `404`, `5xx`"),
+                Parameter::query("path", "Only paths with this prefix"),
+                Parameter::query("client", "Only this client address"),
+            ])
+            .returns::<Tail>(),
+        does: Does::PollTail,
     },
     Route {
         endpoint: get(

@@ -31,7 +31,7 @@ use crate::ask::ask;
 use crate::feed::Viewer;
 use crate::routes::{Does, ROUTES, Route};
 use crate::state::Console;
-use crate::{cuts, edges, routes};
+use crate::{cuts, edge_traffic, edges, routes};
 
 /// What the page may do: load its own files, and ask the console.
 const POLICY: HeaderValue = HeaderValue::from_static(
@@ -108,6 +108,7 @@ impl Console {
         caller: Caller,
     ) -> Result<Answer, Problem> {
         let (done, lab) = (StatusCode::OK, &self.lab);
+        let query = head.uri.query().unwrap_or_default();
         Ok(match does {
             Does::Live => return Err(nothing(head)), // it has no end
             Does::Ask => json(done, &ask(&self.nodes, &order(&body)?).await?),
@@ -128,6 +129,15 @@ impl Console {
             Does::MakeStep => json(done, &lab.step(name, order(&body)?).await?),
             Does::ShowOrigins => json(done, &edges::origins(&self.nodes).await),
             Does::ShowStores => json(done, &edges::stores(&self.nodes)),
+            // These check the key again because `watch=` gets here without the check of the route.
+            Does::ShowTraffic => {
+                caller.must_change()?;
+                json(done, &edge_traffic::fetch_report(&self.nodes, query).await?)
+            }
+            Does::PollTail => {
+                caller.must_change()?;
+                json(done, &edge_traffic::poll_tail(&self.nodes, query).await?)
+            }
             Does::HandOn => self.nodes.hand_on(name, head, body, caller).await?,
             Does::Describe => json(done, &routes::document()),
         })

@@ -1,0 +1,271 @@
+//! `GET /v1/traffic` and `GET /v1/traffic/tail`: asks all edges at once and merges their responses.
+//!
+//! # Invariants
+//! - An edge that fails is listed with its error, and delays the others by at most [`TIMEOUT`].
+//! - The console keeps nothing between polls: the client holds the tail position of each edge.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use bytes::Bytes;
+use http::header::{ACCEPT, AUTHORIZATION};
+use http::{Request, Response};
+use meridian_control_node::problem::{Code, Problem};
+use meridian_control_node::tokens::bearer_of;
+use meridian_control_wire::traffic::{EdgeTraffic, TailLine, TailPage};
+use percent_encoding::{NON_ALPHANUMERIC, percent_decode_str, utf8_percent_encode};
+use schemars::JsonSchema;
+use serde::Serialize;
+use serde::de::DeserializeOwned;
+use serde_json::Value;
+use tokio::task::JoinSet;
+
+use crate::cluster::Role;
+use crate::nodes::Nodes;
+use crate::traffic::{Report, Unreachable, merge};
+
+/// Well below the five seconds after which an edge stops recording its tail.
+const TIMEOUT: Duration = Duration::from_secs(2);
+
+/// The largest response of one edge, in bytes.
+const MAX_RESPONSE: usize = 8 << 20;
+
+/// Lines in one response of the tail. Older ones count as lost.
+const MAX_LINES: usize = 500;
+
+const FILTERS: [&str; 6] = ["site", "outcome", "cause", "status", "path", "client"];
+
+/// The response or the error of each edge, by name.
+type Responses<T> = Vec<(String, Result<T, String>)>;
+
+/// The requests that all edges have answered since the last poll.
+#[derive(Debug, Default, Serialize, JsonSchema)]
+pub(crate) struct Tail {
+    /// The matching lines, oldest first; at most 500.
+    lines: Vec<EdgeLine>,
+    /// The position of each edge. Send it as `from` within five seconds.
+    next: String,
+    /// Matching lines that are left out because there were too many.
+    lost: u64,
+    /// The edges that did not answer.
+    unreachable: Vec<Unreachable>,
+}
+
+/// One request, with the edge that answered it.
+#[derive(Debug, Serialize, JsonSchema)]
+struct EdgeLine {
+    edge: String,
+    #[serde(flatten)]
+    line: TailLine,
+}
+
+/// The report for the site in `query`. Without one, for the only site with traffic, or else for all.
+pub(crate) async fn fetch_report(nodes: &Nodes, query: &str) -> Result<Report, Problem> {
+    let mut parameters = parse_query(query, &["site", "top", "minutes"])?;
+    for (name, value) in parameters.iter().filter(|(name, _)| **name != "site") {
+        value.parse::<u16>().map_err(|error| refuse_query(format!("{name}={value}: {error}")))?;
+    }
+    let mut responses = ask_edges(nodes, |_| build_target("/v1/traffic", &parameters)).await;
+    // Edges report the evidence that advice needs only for a named site.
+    if !parameters.contains_key("site")
+        && let Some(site) = find_only_site(&responses)
+    {
+        parameters.insert("site", site);
+        responses = ask_edges(nodes, |_| build_target("/v1/traffic", &parameters)).await;
+    }
+    Ok(merge(responses, parameters.get("site").map(String::as_str)))
+}
+
+/// The lines since the positions in `from`. An edge without a position starts now.
+pub(crate) async fn poll_tail(nodes: &Nodes, query: &str) -> Result<Tail, Problem> {
+    let mut filters = parse_query(query, &[FILTERS.as_slice(), &["from"]].concat())?;
+    let positions = parse_positions(&filters.remove("from").unwrap_or_default())?;
+    let responses = ask_edges(nodes, |edge| {
+        let mut parameters = filters.clone();
+        parameters.extend(positions.get(edge).map(|position| ("from", position.to_string())));
+        build_target("/v1/traffic/tail", &parameters)
+    });
+    Ok(merge_tails(responses.await, &positions))
+}
+
+/// Unknown names are refused, as a misspelt filter would silently match everything.
+fn parse_query<'n>(query: &str, names: &[&'n str]) -> Result<BTreeMap<&'n str, String>, Problem> {
+    let mut parameters = BTreeMap::new();
+    for pair in query.split('&').filter(|pair| !pair.is_empty()) {
+        let (name, value) = pair.split_once('=').unwrap_or((pair, ""));
+        let name = names.iter().find(|known| **known == name).ok_or_else(|| {
+            refuse_query(format!("unknown parameter {name:?}: use {}", names.join(", ")))
+        })?;
+        if !value.is_empty() {
+            let value = value.replace('+', " ");
+            parameters.insert(*name, percent_decode_str(&value).decode_utf8_lossy().into_owned());
+        }
+    }
+    Ok(parameters)
+}
+
+/// Reads `fra-1:12,iad-1:40`.
+fn parse_positions(from: &str) -> Result<BTreeMap<String, u64>, Problem> {
+    let parse = |pair: &str| {
+        let (edge, position) = pair.rsplit_once(':')?;
+        Some((edge.to_owned(), position.parse().ok()?))
+    };
+    let positions: Option<_> = from.split_terminator(',').map(parse).collect();
+    positions.ok_or_else(|| refuse_query("from must be the `next` of the last response".to_owned()))
+}
+
+fn refuse_query(detail: String) -> Problem {
+    Problem::new(Code::BadRequest, detail)
+}
+
+fn build_target(path: &str, parameters: &BTreeMap<&str, String>) -> String {
+    let pairs = parameters
+        .iter()
+        .map(|(name, value)| format!("{name}={}", utf8_percent_encode(value, NON_ALPHANUMERIC)));
+    let query = pairs.collect::<Vec<_>>().join("&");
+    if query.is_empty() { path.to_owned() } else { format!("{path}?{query}") }
+}
+
+async fn ask_edges<T>(nodes: &Nodes, target_for: impl Fn(&str) -> String) -> Responses<T>
+where
+    T: DeserializeOwned + Send + 'static,
+{
+    let cluster = nodes.cluster();
+    let token = cluster.edge_token.as_deref().and_then(bearer_of);
+    let mut tasks = JoinSet::new();
+    for edge in cluster.nodes.iter().filter(|node| node.role == Role::Edge) {
+        let mut request = Request::get(target_for(&edge.name)).header(ACCEPT, "application/json");
+        if let Some(token) = &token {
+            request = request.header(AUTHORIZATION, token);
+        }
+        let request = request.body(Bytes::new());
+        let (calls, name, api) = (nodes.calls.clone(), edge.name.clone(), edge.api.clone());
+        tasks.spawn(async move {
+            let ask = async {
+                let api = api.ok_or_else(|| "it has no admin listener".to_owned())?;
+                let request = request.map_err(|error| error.to_string())?;
+                let response = calls.send(Role::Edge, &api, request, MAX_RESPONSE, TIMEOUT).await;
+                parse_response(&response.map_err(|failure| failure.to_string())?)
+            };
+            (name, ask.await)
+        });
+    }
+    let mut responses: Responses<T> = tasks.join_all().await;
+    responses.sort_by(|(one, _), (other, _)| one.cmp(other));
+    responses
+}
+
+fn parse_response<T: DeserializeOwned>(response: &Response<Bytes>) -> Result<T, String> {
+    let (status, body) = (response.status(), response.body());
+    if status.is_success() {
+        return serde_json::from_slice(body)
+            .map_err(|error| format!("cannot read the response: {error}"));
+    }
+    let problem: Value = serde_json::from_slice(body).unwrap_or_default();
+    Err(match problem.get("detail").and_then(Value::as_str) {
+        Some(detail) => format!("{status}: {detail}"),
+        None => status.to_string(),
+    })
+}
+
+fn find_only_site(responses: &Responses<EdgeTraffic>) -> Option<String> {
+    let edges = responses.iter().filter_map(|(_, response)| response.as_ref().ok());
+    let mut sites = edges.flat_map(|edge| &edge.sites).filter(|(_, requests)| **requests > 0);
+    let (first, _) = sites.next()?;
+    sites.all(|(site, _)| site == first).then(|| first.clone())
+}
+
+fn merge_tails(responses: Responses<TailPage>, positions: &BTreeMap<String, u64>) -> Tail {
+    let (mut tail, mut next) = (Tail::default(), Vec::new());
+    for (edge, response) in responses {
+        match response {
+            Ok(page) => {
+                next.push(format!("{edge}:{}", page.next));
+                tail.lost = tail.lost.saturating_add(page.lost);
+                let lines = page.lines.into_iter();
+                tail.lines.extend(lines.map(|line| EdgeLine { edge: edge.clone(), line }));
+            }
+            Err(error) => {
+                // With its old position, one timeout loses no lines.
+                next.extend(positions.get(&edge).map(|position| format!("{edge}:{position}")));
+                tail.unreachable.push(Unreachable { edge, error });
+            }
+        }
+    }
+    tail.lines.sort_by_key(|one| one.line.at_ms);
+    let excess = tail.lines.len().saturating_sub(MAX_LINES);
+    tail.lines.drain(..excess);
+    tail.lost = tail.lost.saturating_add(excess as u64);
+    tail.next = next.join(",");
+    tail
+}
+
+#[cfg(test)]
+mod tests {
+    use std::ops::Range;
+
+    use super::*;
+
+    fn build_page(times: Range<u64>, next: u64, lost: u64) -> TailPage {
+        let lines = times.map(|at_ms| TailLine { at_ms, ..TailLine::default() }).collect();
+        TailPage { lines, next, lost }
+    }
+
+    #[test]
+    fn merges_lines_by_time_and_keeps_the_position_of_a_silent_edge() {
+        let responses = vec![
+            ("fra-1".to_owned(), Ok(build_page(5..7, 12, 1))),
+            ("iad-1".to_owned(), Ok(build_page(4..5, 3, 2))),
+            ("nrt-1".to_owned(), Err("timeout".to_owned())),
+        ];
+        let tail = merge_tails(responses, &parse_positions("fra-1:9,gone-1:1,nrt-1:8").unwrap());
+        let lines: Vec<_> = tail.lines.iter().map(|one| (&*one.edge, one.line.at_ms)).collect();
+        assert_eq!(lines, [("iad-1", 4), ("fra-1", 5), ("fra-1", 6)]);
+        assert_eq!((&*tail.next, tail.lost), ("fra-1:12,iad-1:3,nrt-1:8", 3));
+        assert_eq!(tail.unreachable.iter().map(|one| &*one.edge).collect::<Vec<_>>(), ["nrt-1"]);
+    }
+
+    #[test]
+    fn keeps_the_newest_lines_and_counts_the_rest() {
+        let responses = vec![("fra-1".to_owned(), Ok(build_page(0..600, 600, 0)))];
+        let tail = merge_tails(responses, &BTreeMap::new());
+        let oldest = tail.lines.first().map(|one| one.line.at_ms);
+        assert_eq!((tail.lines.len(), oldest, tail.lost), (MAX_LINES, Some(100), 100));
+    }
+
+    #[test]
+    fn picks_a_site_only_if_no_other_has_traffic() {
+        let build_edge = |shop, blog| {
+            let sites = [("shop".to_owned(), shop), ("blog".to_owned(), blog)].into();
+            (String::new(), Ok(EdgeTraffic { sites, ..EdgeTraffic::default() }))
+        };
+        let rows =
+            [([(3, 0), (1, 0)], Some("shop")), ([(3, 0), (0, 1)], None), ([(0, 0); 2], None)];
+        for (edges, want) in rows {
+            let responses = edges.map(|(shop, blog)| build_edge(shop, blog)).to_vec();
+            assert_eq!(find_only_site(&responses).as_deref(), want, "{edges:?}");
+        }
+    }
+
+    #[test]
+    fn a_filter_cannot_add_parameters() {
+        let filters = parse_query("path=%2Fa+b%26from%3D0&status=", &FILTERS).unwrap();
+        assert_eq!(build_target("/tail", &filters), "/tail?path=%2Fa%20b%26from%3D0");
+    }
+
+    #[test]
+    fn refuses_unknown_parameters_and_positions() {
+        assert!(parse_query("staus=500", &FILTERS).unwrap_err().detail.contains("\"staus\""));
+        for from in ["12", "fra-1:x", "fra-1:1,,"] {
+            assert_eq!(parse_positions(from).unwrap_err().code, Code::BadRequest, "{from}");
+        }
+    }
+
+    #[test]
+    fn reports_why_an_edge_refused() {
+        let body = Bytes::from_static(br#"{"detail":"the token lacks the scope operate"}"#);
+        let response = Response::builder().status(403).body(body).unwrap();
+        let error = parse_response::<TailPage>(&response).unwrap_err();
+        assert_eq!(error, "403 Forbidden: the token lacks the scope operate");
+    }
+}
