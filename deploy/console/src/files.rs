@@ -26,6 +26,13 @@ static FILES: &[(&str, &str, &[u8])] = &[
     ("origins.js", SCRIPT, include_bytes!("../web/origins.js")),
     ("parts.js", SCRIPT, include_bytes!("../web/parts.js")),
     ("purges.js", SCRIPT, include_bytes!("../web/purges.js")),
+    ("traffic-causes.js", SCRIPT, include_bytes!("../web/traffic-causes.js")),
+    ("traffic-charts.js", SCRIPT, include_bytes!("../web/traffic-charts.js")),
+    ("traffic-common.js", SCRIPT, include_bytes!("../web/traffic-common.js")),
+    ("traffic-tail.js", SCRIPT, include_bytes!("../web/traffic-tail.js")),
+    ("traffic-top.js", SCRIPT, include_bytes!("../web/traffic-top.js")),
+    ("traffic.css", STYLE, include_bytes!("../web/traffic.css")),
+    ("traffic.js", SCRIPT, include_bytes!("../web/traffic.js")),
 ];
 
 const HTML: &str = "text/html; charset=utf-8";

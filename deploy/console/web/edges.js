@@ -12,8 +12,8 @@ const [ASKED, OPEN] = [12, 4]; // edges that are asked about a URL, one of each 
 const cityOf = (code) => live.cluster.regions.find(({ region }) => region === code)?.city || code;
 
 /// "What happens to this URL?", asked at one edge of each region.
-function question(signal, only, place) {
-  const url = h("input", { name: "url", value: "/", required: true, autocomplete: "off", autocapitalize: "none", spellcheck: "false", "aria-label": "URL or path" });
+function question(signal, only, place, initial) {
+  const url = h("input", { name: "url", value: initial || "/", required: true, autocomplete: "off", autocapitalize: "none", spellcheck: "false", "aria-label": "URL or path" });
   const told = h("p", { class: "told", role: "status" });
   const command = () => `meridian explain ${quoted(url.value.trim() || "/")}${only ? ` --region ${only}` : ""}`;
   const click = async () => {
@@ -84,7 +84,7 @@ function row(node, signal) {
   } };
 }
 
-export function edgesPage(page, { path: [only], signal }) {
+export function edgesPage(page, { path: [only, url], signal }) {
   const title = h("h2", { class: "title" }), place = h("div", { class: "answers" }), more = h("button", { type: "button", hidden: true, click: () => { most += PAGE; show(); } });
   const table = h("table", { class: "edges" }, h("thead", {}, h("tr", {}, ["Edge", "State", "Hits", "Per second", "Cached"].map((name) => h("th", { scope: "col" }, name)))));
   const fill = keep(table, ({ name }) => name, (node) => row(node, signal));
@@ -99,7 +99,7 @@ export function edgesPage(page, { path: [only], signal }) {
     more.hidden = nodes.length <= most;
     more.textContent = `Show ${Math.min(PAGE, nodes.length - most)} more of ${nodes.length}`;
   };
-  page.replaceChildren(h("div", { class: "split" }, question(signal, only, place), h("div", { class: "stage" }, place, title, h("div", { class: "wide" }, table), more)));
+  page.replaceChildren(h("div", { class: "split" }, question(signal, only, place, url), h("div", { class: "stage" }, place, title, h("div", { class: "wide" }, table), more)));
   on("cluster second", signal, show);
   watch(signal, "/v1/stores", (told) => { stores = told.stores; show(); });
   show();

@@ -10,11 +10,13 @@ import { mapPage } from "./map.js";
 import { originsPage } from "./origins.js";
 import { action, refresh } from "./parts.js";
 import { purgesPage } from "./purges.js";
+import { trafficPage } from "./traffic.js";
 
 /// By what the address says behind `#`. A page is a function of its element, and of `{ path, signal }`:
 /// the rest of the address, and what aborts when the page is left.
 const PAGES = {
   map: ["Map", mapPage],
+  traffic: ["Traffic", trafficPage],
   edges: ["Edges", edgesPage],
   origins: ["Origins", originsPage],
   purges: ["Purges", purgesPage],

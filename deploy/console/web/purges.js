@@ -17,9 +17,9 @@ export const word = (selector) => (selector.all ? "everything" : Object.entries(
 const selected = ({ selectors, soft }) => `${selectors.slice(0, 3).map(word).join(", ")}${selectors.length > 3 ? ` and ${selectors.length - 3} more` : ""}${soft ? " (soft)" : ""}`;
 
 /// The form: what to purge, and the same as a command.
-function order(ordered) {
+function order(ordered, url) {
   let kind = "url";
-  const text = h("input", { name: "what", value: "/", required: true, autocomplete: "off", autocapitalize: "none", spellcheck: "false", "aria-label": "What to purge" });
+  const text = h("input", { name: "what", value: url || "/", required: true, autocomplete: "off", autocapitalize: "none", spellcheck: "false", "aria-label": "What to purge" });
   const soft = h("input", { type: "checkbox", name: "soft" }), told = h("p", { class: "told", role: "status" });
   const command = () => `meridian purge ${kind === "all" ? "--all" : `--${kind} ${quoted(text.value.trim())}`}${soft.checked ? " --soft" : ""} --wait effective`;
   const turn = (to) => {
@@ -63,7 +63,7 @@ function arrivals({ delivery }) {
   open.length > 0 && h("p", { class: "fail" }, `Pending: ${open.slice(0, 10).map(({ edge }) => edge).join(", ")}${open.length > 10 ? ` and ${open.length - 10} more` : ""}`));
 }
 
-export function purgesPage(page, { signal }) {
+export function purgesPage(page, { path: [url], signal }) {
   const title = h("h2", { class: "title" }, "The newest purge"), drawn = h("div", { class: "drawn" });
   const table = h("table", { class: "purges" }, h("thead", {}, h("tr", {}, ["Purged", "At edges", "When", "By"].map((name) => h("th", { scope: "col" }, name)))));
   let chosen = null, newest = null, shown = null, leave = () => {};
@@ -101,7 +101,7 @@ export function purgesPage(page, { signal }) {
   page.replaceChildren(h("div", { class: "split" },
     h("div", { class: "guide" }, h("h1", {}, "Purge, and watch it arrive"),
       h("p", {}, "Each edge stops serving the purged responses, and reports when it did. An edge that is cut off catches up later."),
-      order(look)),
+      order(look, url)),
     h("div", { class: "stage" }, title, drawn, h("div", { class: "wide" }, table))));
   if (edgesOf().length === 0) drawn.replaceChildren();
 }
