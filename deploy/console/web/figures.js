@@ -4,14 +4,16 @@ import { live } from "./live.js";
 
 const NONE = { requests: 0, hits: 0, stale: 0, errors: 0, attempts: 0, misses: 0 };
 
-/// The sum of counts. What was neither answered by the edge nor an error came from the origin.
+/// The sum of counts. `misses` excludes errors, so that the bars add up; `attempts` is what reached the origin.
 function sum(counts) {
   const all = { ...NONE };
   for (const one of counts) for (const what in one) all[what] += one[what];
   all.misses = Math.max(0, all.requests - all.hits - all.errors);
   return all;
 }
-const of = (second, edges) => sum(edges.map((edge) => second.edges[edge]).filter(Boolean));
+/// For an edge that does not report its attempts, each request that was not a hit counts as one.
+const addAttempts = (counts) => ({ attempts: counts.requests - (counts.hits ?? 0), ...counts });
+const of = (second, edges) => sum(edges.map((edge) => second.edges[edge]).filter(Boolean).map(addAttempts));
 
 /// Each of the last so many seconds, the newest last; before the cluster was there nothing was asked.
 export function course(edges, length = 60) {

@@ -106,6 +106,9 @@ function column(region, roomy, ask) {
   } };
 }
 
+/// Low rates keep a decimal, so that a few requests do not read as none.
+const formatRate = (rate) => (rate < 10 ? String(Math.round(rate * 10) / 10) : count(rate));
+
 /// What is said above the map.
 function headline() {
   const title = h("h1"), line = h("p", { class: "quiet" });
@@ -120,12 +123,13 @@ function headline() {
       return line.replaceChildren("The first figures come with the cluster's first answer.");
     }
     const seconds = course(names(edgesOf())), ratio = share(total(seconds)), last = total(seconds.slice(-10));
-    const replicas = cluster.replicas ?? [];
+    const replicas = cluster.replicas ?? [], { errors } = total(seconds);
     title.replaceChildren(...(ratio === null ? ["No requests in the last minute"]
       : [h("span", { class: "hit" }, percent(ratio)), " of requests are answered at the edge"]));
     line.replaceChildren(...(ratio === null
       ? [...(cluster.site ? [h("a", { href: cluster.site }, "Open the site"), ", request"] : ["Request"]), " a page below, or ", h("a", { href: "#load" }, "start a load test"), ". "]
-      : [`${count(last.requests / 10)} a second in all, ${count(last.misses / 10)} reach the origin. `]),
+      : [`${formatRate(last.requests / 10)} a second in all, ${formatRate(last.attempts / 10)} reach the origin. `]),
+    ...(errors ? [h("a", { href: "#traffic//errors", class: "fail" }, `${many(errors, "error")} in the last minute`), ". "] : []),
     ...(ratio === null || !cluster.origins?.length ? [] : [...breakers(cluster.origins), ", and "]), h("a", { href: "#control" }, `${agree().length} of ${replicas.length}`), " control replicas agree.");
   } };
 }
@@ -203,10 +207,10 @@ export function mapPage(page, { signal }) {
     }
     const all = total(course(names(edgesOf()), 10));
     counts.hit = unit(all.hits / 10, counts.hit);
-    counts.miss = unit(all.misses / 10, counts.miss);
+    counts.miss = unit(all.attempts / 10, counts.miss);
     counts.fail = unit(all.errors / 10, counts.fail);
     hitText.textContent = `${many(counts.hit, "hit")}, from the edge's cache`;
-    missText.textContent = `${many(counts.miss, "miss", "misses")}, from the origin`;
+    missText.textContent = `${many(counts.miss, "fetch", "fetches")} from the origin`;
     failText.textContent = many(counts.fail, "error");
     failText.hidden = all.errors === 0;
   };
@@ -216,7 +220,7 @@ export function mapPage(page, { signal }) {
     const now = performance.now() / 1000;
     for (const region of regions) {
       const [last] = course(names(edgesOf(region.code)), 1);
-      for (const [kind, number] of [["hit", last.hits], ["miss", last.misses], ["fail", last.errors]]) {
+      for (const [kind, number] of [["hit", last.hits], ["miss", last.attempts], ["fail", last.errors]]) {
         // What is less than a dot waits for the next second: each dot counts requests.
         const due = (left[region.code + kind] ?? 0) + number / counts[kind], whole = Math.min(Math.floor(due), 4 * MOST);
         left[region.code + kind] = due % 1;
