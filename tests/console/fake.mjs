@@ -8,6 +8,8 @@ import http from 'node:http'
 import path from 'node:path'
 import { parseArgs } from 'node:util'
 
+import { FakeTraffic } from './fake-traffic.mjs'
+
 const WEB = path.join(import.meta.dirname, '../../deploy/console/web')
 const TYPES = { html: 'text/html; charset=utf-8', js: 'text/javascript', css: 'text/css', svg: 'image/svg+xml' }
 export const POLICY = "default-src 'none'; script-src 'self'; style-src 'self'; img-src 'self'; " +
@@ -45,6 +47,7 @@ export class Fake {
   cut = new Set()
   drained = new Set()
   breakers = new Map()
+  traffic = new FakeTraffic()
   #streams = new Map() // the paths that each watches, with what it was told
   #number = 0
 
@@ -270,6 +273,7 @@ export class Fake {
       this.loads.unshift({ id: String(++this.#number), running: true, sent: 0, of: body.requests, rate: body.rate, timeline: [], report: null })
       return [201, this.loads[0]]
     }
+    if (url.pathname.startsWith('/v1/traffic')) return this.traffic.answer(url)
     if (url.pathname === '/v1/lab') return [200, null] // none was begun
     const edges = this.nodes.filter(({ role }) => role === 'edge')
     if (url.pathname === '/v1/stores') return [200, { stores: Object.fromEntries(edges.map(({ name }) => [name, 12_345_678])) }]

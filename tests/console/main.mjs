@@ -13,6 +13,7 @@ import { CLUSTER, conflicts } from './cluster.mjs'
 import { AVAILABLE, LAB } from './lab.mjs'
 import { objects, pictures } from './pictures.mjs'
 import { STATES } from './states.mjs'
+import { TRAFFIC_STATES, checkRealTraffic } from './traffic.mjs'
 
 const LIMIT = 900_000 // milliseconds for all of it, which takes some minutes on two busy cores
 
@@ -53,7 +54,9 @@ await bounded(LIMIT, async () => {
     ran++
   }
   const states = async () => {
-    for (const [name, check] of STATES) await carryOut(name, (claim, chromium) => check({ chromium, claim }))
+    for (const [name, check] of [...STATES, ...TRAFFIC_STATES]) await carryOut(name, (claim, chromium) => check({ chromium, claim }))
+    await started
+    await carryOut('real requests', (claim, chromium) => checkRealTraffic({ chromium, claim, meridian: options.meridian }))
   }
   let started = Promise.resolve() // one after the other: `up` gives up on a node that takes too long
   const cluster = async (checks, ...size) => {

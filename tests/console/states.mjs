@@ -3,12 +3,12 @@
 import { Fake, KEY } from './fake.mjs'
 import { Screen } from './screen.mjs'
 
-export const PAGES = ['map', 'edges', 'origins', 'purges', 'control', 'load', 'lab']
+export const PAGES = ['map', 'traffic', 'edges', 'origins', 'purges', 'control', 'load', 'lab']
 const WIDTHS = [320, 390, 768, 901, 1100, 1440, 1920, 2560]
 const HERE = "document.documentElement.dataset.state === 'live'"
 
 // Runs `check` before a stand-in, and ends it whatever happens.
-const before = (options, check) => async ({ chromium, claim }) => {
+export const before = (options, check) => async ({ chromium, claim }) => {
   const fake = new Fake(options)
   const url = await fake.listen(0)
   const open = async (page, view) => {
