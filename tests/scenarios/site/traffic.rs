@@ -126,10 +126,10 @@ async fn advice_gives_the_hit_ratio_that_the_trial_predicts() {
 #[tokio::test]
 async fn a_parameter_that_rarely_matters_gets_no_advice_and_fails_the_trial() {
     let shop = Shop::start().await;
-    shop.origin.script_fn("/item", |seen| {
-        let number: usize = seen.path.rsplit('=').next().unwrap().parse().unwrap();
-        ok(if number % 50 == 25 { "rare" } else { "item" }).header("cache-control", "max-age=3600")
-    });
+    for number in (25..2 * REQUESTS).step_by(50) {
+        let rare = ok("rare").header("cache-control", "max-age=3600");
+        shop.origin.script(&format!("/item?v={number}"), rare);
+    }
     shop.send_requests(|number| format!("/item?v={number}")).await;
     let cause = shop.find_cause("?v").await;
     assert!(cause["advice"].is_null(), "{cause:#}");
