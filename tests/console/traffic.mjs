@@ -33,8 +33,8 @@ async function checkMap ({ fake, open, claim }) {
   claim('without attempts, all but the hits reach the origin', await showsText(old, '.head', ', 10 reach the origin'), await old.text())
   fill({ requests: 20, hits: 10, stale: 0, errors: 10, attempts: 12 })
   const screen = await open('map', {})
-  claim('errors and retries reach the origin', await showsText(screen, '.head', '20 a second in all, 12 reach the origin. 600 errors in the last minute'), await screen.text())
-  await followLink(screen, '600 errors')
+  claim('errors and retries reach the origin', await showsText(screen, '.head', '20 a second in all, 12 reach the origin'), await screen.text())
+  claim('errors have a number', await followLink(screen, '600 errors in the last minute'), await screen.text())
   claim('the errors link to their URLs', await showsText(screen, '.top-lists', 'status 5xx') && await showsText(screen, '.top-lists', '/cart'), await screen.text())
 }
 
@@ -180,8 +180,8 @@ async function checkRequests ({ chromium, claim, link, site }) {
   for (let n = 0; n < 10; n++) {
     for (const path of ['/good', '/bad?token=secret']) await requestPath(site, path, { 'user-agent': MARKUP })
   }
-  claim('the tail has each request once', await screen.becomes(`${ROWS}.length === 20`), await screen.text())
   claim('the totals are exact', await showsText(screen, '.overview', '20 requests at 1 edge') && await showsText(screen, 'h1', '45.0 %'), await screen.text())
+  claim('the tail has each request once', await screen.becomes(`${ROWS}.length === 20`), await screen.text())
   claim('the causes are shown', await showsText(screen, '.causes', 'First request'), await screen.text())
   claim('no parameter value is shown', !(await screen.text()).includes('secret'), await screen.text())
   await screen.press('Agents')
@@ -206,7 +206,7 @@ async function checkRequests ({ chromium, claim, link, site }) {
 // A cluster of its own, so that the counts are exact.
 export async function checkRealTraffic ({ chromium, claim, meridian }) {
   const origin = http.createServer(({ url }, response) =>
-    response.writeHead(...url.startsWith('/bad') ? [500] : [200, { 'cache-control': 'max-age=600' }]).end('text'))
+    response.writeHead(...url.startsWith('/bad') ? [500, { 'cache-control': 'no-store' }] : [200, { 'cache-control': 'max-age=600' }]).end('text'))
   await new Promise(resolve => origin.listen(0, '127.0.0.1', resolve))
   const stage = new Stage(meridian)
   try {

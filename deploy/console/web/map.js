@@ -129,8 +129,8 @@ function headline() {
     line.replaceChildren(...(ratio === null
       ? [...(cluster.site ? [h("a", { href: cluster.site }, "Open the site"), ", request"] : ["Request"]), " a page below, or ", h("a", { href: "#load" }, "start a load test"), ". "]
       : [`${formatRate(last.requests / 10)} a second in all, ${formatRate(last.attempts / 10)} reach the origin. `]),
-    ...(errors ? [h("a", { href: "#traffic//errors", class: "fail" }, `${many(errors, "error")} in the last minute`), ". "] : []),
-    ...(ratio === null || !cluster.origins?.length ? [] : [...breakers(cluster.origins), ", and "]), h("a", { href: "#control" }, `${agree().length} of ${replicas.length}`), " control replicas agree.");
+    ...(ratio === null || !cluster.origins?.length ? [] : [...breakers(cluster.origins), ", and "]), h("a", { href: "#control" }, `${agree().length} of ${replicas.length}`), " control replicas agree.",
+    ...(errors ? [" ", h("a", { href: "#traffic//errors", class: "fail" }, `${many(errors, "error")} in the last minute`), "."] : []));
   } };
 }
 

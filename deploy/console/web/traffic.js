@@ -104,7 +104,7 @@ export function trafficPage(page, { path: [firstSite = "", firstList], signal })
     charts.show(report.minutes);
     causes.show(report, siteArgument);
     top.show(report.top, siteArgument);
-    tail.setSite(report.edges ? report.site ?? "" : null);
+    tail.setSite(report.edges ? site : null); // not `report.site`, whose change with the first request would clear the list
     setText(problem, describeUnreachable(report.unreachable));
     figures.hidden = report.requests === 0;
     tail.element.hidden = report.edges === 0;
