@@ -26,6 +26,7 @@ fn answer(seen: &Seen) -> Script {
         "vary" => page(path.to_owned(), FRESH).header("vary", "x-device"),
         "rare" => page(format!("{}", query.ends_with("=49")), FRESH),
         "error" => status(500),
+        "post" if query == "preview=valid" => page("draft".to_owned(), "private"),
         "streamed" => {
             let gate = Gate::closed();
             gate.open();
@@ -167,6 +168,16 @@ async fn one_different_body_in_fifty_is_found() {
             (&trial["current"]["hits"], &trial["proposed"]["hits"]),
             (&json!(0), &json!(49))
         );
+    }
+}
+
+#[tokio::test]
+async fn a_parameter_that_makes_a_page_private_counts_as_a_difference() {
+    let (_origin, edge) = start(|_| {}).await;
+    for (token, differing) in [("a", json!([])), ("b", json!([])), ("valid", json!([["?preview"]]))]
+    {
+        edge.get(&format!("/post/1?preview={token}")).await;
+        assert_eq!(read_traffic(edge.admin(), "site=default").await["differing"], differing);
     }
 }
 

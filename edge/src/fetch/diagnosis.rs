@@ -100,13 +100,17 @@ pub(super) fn examine_unstored(
     response: &mut Response<UpstreamBody>,
     times: &Exchange,
 ) {
+    let RequestContext { site, client, .. } = context;
+    let is_anonymous = || !client.has_credentials() && !client.headers.contains_key(header::COOKIE);
     if why.0 != NotStorable::SetCookie.token() {
+        if client.query().is_some() && response.status().is_success() && is_anonymous() {
+            blame_parameters(context, key, response);
+        }
         return note_not_stored(context, why);
     }
-    let RequestContext { site, client, .. } = context;
     let names = list_set_cookies(response.headers());
     *client.miss.lock() = Some(Miss::new(Cause::NotStored, names.clone()));
-    if client.has_credentials() || client.headers.contains_key(header::COOKIE) {
+    if !is_anonymous() {
         return;
     }
     let mut headers = response.headers().clone();
@@ -120,6 +124,19 @@ pub(super) fn examine_unstored(
     compare_bodies(context, response.body_mut(), digest, entry, earlier, move |context, equal| {
         names.split(' ').for_each(|name| add_pair(context, name, equal));
     });
+}
+
+/// A parameter such as `?preview=TOKEN` can turn a stored page into a private one. That is a
+/// difference, although the two bodies are not compared.
+fn blame_parameters(context: &RequestContext, key: &CacheKey, response: &Response<UpstreamBody>) {
+    let (path, inputs) = Inputs::split_key(key.as_str());
+    let coding = HeadDigest::new(response.status(), response.headers()).coding;
+    let stored = context.core.edge.traffic.recent_paths.find_inputs(path ^ coding);
+    let names = stored.map(|stored| stored.describe_difference(&inputs)).unwrap_or_default();
+    let parameters: Vec<_> = names.split(' ').filter(|name| name.starts_with(PARAMETER)).collect();
+    if !parameters.is_empty() {
+        add_pair(context, &parameters.join(" "), false);
+    }
 }
 
 fn list_set_cookies(headers: &HeaderMap) -> String {

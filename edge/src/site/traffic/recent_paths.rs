@@ -61,6 +61,11 @@ impl RecentPaths {
         before
     }
 
+    /// The inputs of the last fetch of `path`.
+    pub(crate) fn find_inputs(&self, path: u64) -> Option<Inputs> {
+        self.find_bucket(path)?.lock().iter().find(|old| old.path == path).map(|old| old.inputs)
+    }
+
     /// Adds the digest of a fetch, unless a later one has replaced it.
     pub(crate) fn set_digest(&self, entry: &Entry, digest: Digest) {
         let Some(mut bucket) = self.find_bucket(entry.path).map(Mutex::lock) else { return };
