@@ -100,15 +100,7 @@ impl Role for Edge {
         if let Some(identity) = &self.identity {
             identity.check(&at.key("identity"), found);
         }
-        if let Some(log) = &self.access_log {
-            log.check(&at.key("access_log"), found);
-        }
-        if let Some(metrics) = &self.metrics {
-            metrics.check(&at.key("metrics"), found);
-        }
-        if let Some(traffic) = &self.traffic {
-            traffic.check(&at.key("traffic"), found);
-        }
+        self.check_reports(at, found);
         self.check_sites(at, found);
         self.telemetry.check(&at.key("telemetry"), found);
     }
@@ -181,6 +173,18 @@ impl Role for Edge {
 }
 
 impl Edge {
+    fn check_reports(&self, at: &KeyPath<'_>, found: &mut Vec<Violation>) {
+        if let Some(log) = &self.access_log {
+            log.check(&at.key("access_log"), found);
+        }
+        if let Some(metrics) = &self.metrics {
+            metrics.check(&at.key("metrics"), found);
+        }
+        if let Some(traffic) = &self.traffic {
+            traffic.check(&at.key("traffic"), found);
+        }
+    }
+
     fn check_place(&self, at: &KeyPath<'_>, found: &mut Vec<Violation>) {
         if let Some(location) = self.location {
             if !location.is_on_earth() {

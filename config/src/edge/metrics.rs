@@ -19,7 +19,7 @@ pub struct Metrics {
 
 impl Default for Metrics {
     fn default() -> Self {
-        // A site has about 45 series, or 3 kB.
+        // A site has about 55 series, or 4 kB.
         Self { max_label_values: NonZeroU32::new(1_000).unwrap_or(NonZeroU32::MIN) }
     }
 }

@@ -125,13 +125,14 @@ pub(crate) fn full_edge() -> Edge {
         site: vec![full_site()],
         token: tokens(),
         log: Log::default(),
-        access_log: Some(AccessLog {
-            to: "a/b".parse().unwrap(),
-            format: "{client} {{{path}".parse().unwrap(),
-            ..AccessLog::default()
-        }),
+        access_log: Some(full_access_log()),
         telemetry: full_traces(),
     }
+}
+
+fn full_access_log() -> AccessLog {
+    let (to, format) = ("a/b".parse().unwrap(), "{client} {{{path}".parse().unwrap());
+    AccessLog { to, format, ..AccessLog::default() }
 }
 
 pub(crate) fn full_upstream() -> Upstream {
