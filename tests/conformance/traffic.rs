@@ -1,6 +1,11 @@
 //! Causes of misses, top lists, the tail and trials at one edge.
 
-#![expect(clippy::unwrap_used, clippy::indexing_slicing, reason = "a panic is a test's verdict")]
+#![expect(
+    clippy::unwrap_used,
+    clippy::indexing_slicing,
+    clippy::panic,
+    reason = "a panic is a test's verdict"
+)]
 
 use bytes::Bytes;
 use http::Method;
@@ -103,12 +108,32 @@ async fn planted_causes_are_counted_exactly() {
         assert_eq!(find_row(&report["evidence"], "input", input)["equal"], pairs, "{input}");
     }
     assert_eq!(find_row(&report["top"]["errors"], "name", "127.0.0.1/error/a")["value"], 30);
-    assert_eq!(find_row(&report["top"]["misses"], "name", "127.0.0.1/old/a")["value"], 30);
     let minutes = report["minutes"].as_array().unwrap().iter();
     assert_eq!(minutes.map(|it| it["totals"]["requests"].as_u64().unwrap()).sum::<u64>(), 330);
     assert!(!report.to_string().contains("secret"), "{report:#}");
     assert_eq!(check_causes(edge.admin()).await, 301);
     assert_eq!(edge.metric("edge_misses_total{site=\"default\",cause=\"purged\"}").await, 29.0);
+}
+
+#[tokio::test]
+async fn top_lists_of_a_quiet_edge_are_exact_and_name_the_url_of_the_client() {
+    let (_origin, edge) = start(|_| {}).await;
+    for index in 0..12 {
+        let url = format!("{}/old/a?page={}", edge.url(), index % 4);
+        Client::get_with(&url, &[("user-agent", "reader/1")]).await;
+    }
+    let top = eventually("all responses have ended", PATIENCE, async || {
+        let top = read_traffic(edge.admin(), "").await["top"].take();
+        let is_complete = |list: &str| top[list][0]["value"] == 12;
+        ["requests", "user-agents", "clients"].into_iter().all(is_complete).then_some(top)
+    })
+    .await;
+    let url = "127.0.0.1/old/a";
+    let rows = [("requests", url, 12), ("bytes", url, 72), ("misses", url, 4)];
+    for (list, name, value) in rows.into_iter().chain([("user-agents", "reader/1", 12)]) {
+        assert_eq!(top[list], json!([{ "name": name, "value": value, "error": 0 }]), "{list}");
+    }
+    assert_eq!(top["clients"][0]["name"], "127.0.0.1");
 }
 
 /// The broken variant: an edge that remembers nothing takes evictions for first requests.

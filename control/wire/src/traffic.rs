@@ -186,7 +186,7 @@ impl TopList {
     ];
 }
 
-/// A row of a top list. Hits are sampled, so lists that include them are estimates.
+/// A row of a top list. A busy edge samples requests, so its values are estimates.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct TopRow {
     /// Host and path without the query (`shop.example/cart`), an address, or a user agent.

@@ -35,7 +35,7 @@ use crate::site::traffic::trials::Trials;
 /// are exact.
 const UNSAMPLED: u32 = 64;
 /// Beyond these, one request in this many counts.
-const SAMPLE_RATE: u32 = 16;
+const SAMPLE_RATE: u32 = 32;
 
 /// The part that all sites of an edge share.
 #[derive(Debug)]
@@ -44,7 +44,8 @@ pub(crate) struct Traffic {
     pub(crate) top_lists: TopLists,
     pub(crate) tails: Tails,
     pub(crate) trials: Trials,
-    samplers: Box<[Sampler]>,
+    /// For each core, one for all requests and one for misses.
+    samplers: Box<[[Sampler; 2]]>,
 }
 
 /// Only its core counts it down.
@@ -65,25 +66,33 @@ pub(crate) struct Watch {
 
 impl Traffic {
     pub(crate) fn new(config: &Config, cores: usize) -> Arc<Self> {
-        let sampler = |_| Sampler { unsampled: UNSAMPLED.into(), to_skip: 0.into() };
+        let sampler = |()| Sampler { unsampled: UNSAMPLED.into(), to_skip: 0.into() };
         Arc::new(Self {
             recent_paths: RecentPaths::new(config.remembered),
             top_lists: TopLists::new(config.top),
             tails: Tails::new(config.max_tails),
             trials: Trials::new(config.max_trial.get()),
-            samplers: (0..cores).map(sampler).collect(),
+            samplers: (0..cores).map(|_| [(); 2].map(sampler)).collect(),
         })
     }
 
     /// Decides whether the next request of `core` is wanted.
     pub(crate) fn watch(self: &Arc<Self>, core: usize) -> Option<Watch> {
-        let weight = self.samplers.get(core).map_or(0, Sampler::draw_weight);
+        let weight = self.samplers.get(core).map_or(0, |[all, _]| all.draw_weight());
         (weight > 0 || self.tails.is_active()).then(|| Watch { traffic: Arc::clone(self), weight })
+    }
+
+    /// The number of misses that the next one of `core` represents in the top lists; may be 0.
+    pub(crate) fn sample_miss(&self, core: usize) -> u32 {
+        self.samplers.get(core).map_or(0, |[_, misses]| misses.draw_weight())
     }
 
     /// Call it once a second.
     pub(crate) fn refill_samplers(&self) {
-        self.samplers.iter().for_each(|core| core.unsampled.store(UNSAMPLED, Ordering::Relaxed));
+        self.samplers
+            .iter()
+            .flatten()
+            .for_each(|one| one.unsampled.store(UNSAMPLED, Ordering::Relaxed));
     }
 }
 
@@ -114,6 +123,6 @@ mod tests {
         let add = |count| (0..count).filter_map(|_| traffic.watch(0)).map(|one| one.weight).sum();
         let (exact, sampled): (u32, u32) = (add(UNSAMPLED), add(1_000_000));
         assert_eq!(exact, UNSAMPLED);
-        assert!(sampled.abs_diff(1_000_000) < 30_000, "{sampled}"); // 13 standard deviations
+        assert!(sampled.abs_diff(1_000_000) < 30_000, "{sampled}"); // 9 standard deviations
     }
 }

@@ -29,12 +29,20 @@ pub(super) fn count_miss(
     if !miss.detail.is_empty() {
         site.traffic.findings.lock().add_miss(&miss, strip_query(&client.target));
     }
+    let weight = u64::from(core.edge.traffic.sample_miss(core.index));
+    let errors = u64::from(status.is_server_error());
+    if weight + errors == 0 {
+        return Some(miss.cause);
+    }
     // Like the other lists, these name the URL of the client rather than that after a rewrite.
     let seen = client.seen_as.as_ref().and_then(|seen| seen.as_str().rsplit(BETWEEN).next());
     let host = client.authority.as_deref().and_then(without_port).unwrap_or_default();
     let name = [host, strip_query(seen.unwrap_or(&client.target))].map(str::as_bytes);
-    let errors = u64::from(status.is_server_error());
-    let amounts = [(TopList::Misses, 1), (TopList::OriginTime, micros), (TopList::Errors, errors)];
+    let amounts = [
+        (TopList::Misses, weight),
+        (TopList::OriginTime, weight * micros),
+        (TopList::Errors, errors),
+    ];
     core.edge.traffic.top_lists.add(&site.name, name, &amounts);
     Some(miss.cause)
 }

@@ -1,7 +1,5 @@
 //! Passes a finished request on to the top lists and the tails.
 
-use std::io::Write as _;
-
 use meridian_control_wire::traffic::{OTHER_NAME, TailLine, TopList};
 
 use crate::downstream::access_log::entry::{Text, Whole};
@@ -11,8 +9,6 @@ use crate::tls::since_1970;
 
 /// Longer URLs are cut in a tail.
 const MAX_URL: usize = 512;
-/// The longest text of an IPv6 address.
-const MAX_ADDRESS: usize = 45;
 
 pub(super) fn report_request(watch: &Watch, whole: &Whole<'_>) {
     if watch.weight > 0 {
@@ -36,13 +32,7 @@ fn add_to_top_lists(watch: &Watch, whole: &Whole<'_>) {
     lists.add(site, [whole.text(Text::Host), whole.text(Text::Path)], &amounts);
     let agent = Some(whole.text(Text::UserAgent)).filter(|agent| !agent.is_empty());
     lists.add(site, [agent.unwrap_or(b"-"), b""], &[(TopList::UserAgents, weight)]);
-    let mut address = [0; MAX_ADDRESS];
-    let mut rest = &mut address[..];
-    if write!(rest, "{}", entry.client).is_ok() {
-        let length = MAX_ADDRESS - rest.len();
-        let address = address.get(..length).unwrap_or_default();
-        lists.add(site, [address, b""], &[(TopList::Clients, weight)]);
-    }
+    lists.add_client(site, entry.client, weight);
 }
 
 fn build_tail_line(whole: &Whole<'_>) -> TailLine {

@@ -6,6 +6,7 @@ use std::sync::LazyLock;
 
 use foldhash::quality::RandomState;
 use http::{HeaderMap, HeaderName, header};
+use memchr::{memchr, memchr2};
 use meridian_control_wire::traffic::{COOKIE, HEADER, OTHER_NAME, PARAMETER};
 
 use crate::http::cookies::list_cookies;
@@ -62,16 +63,16 @@ impl Inputs {
     /// Splits a cache key into its inputs and a hash of everything else.
     pub(crate) fn split_key(key: &str) -> (u64, Self) {
         let mut inputs = Self::NONE;
-        let resource = resource(key);
-        let mut rest = HASHER.hash_one((resource.site, resource.host));
-        for (index, place) in resource.target.split(BETWEEN).enumerate() {
-            let (path, query) = place.split_once('?').unwrap_or((place, ""));
-            rest = HASHER.hash_one((rest, path));
-            // After a rewrite, the later places repeat the query.
-            if index == 0 {
-                inputs.add_query(query);
+        if memchr2(b';', b'\n', key.as_bytes()).is_none() {
+            let (rest, query) = key.split_at(memchr(b'?', key.as_bytes()).unwrap_or(key.len()));
+            if !query.contains(BETWEEN) {
+                // Most keys are one piece of text followed by the query.
+                inputs.add_query(query.get(1..).unwrap_or_default());
+                return (HASHER.hash_one(rest), inputs);
             }
         }
+        let resource = resource(key);
+        let mut rest = resource.site.to_owned();
         for part in key.split(' ').nth(1).unwrap_or_default().split(';') {
             let (label, input) = part.split_once('=').unwrap_or((part, ""));
             let (name, values) = input.split_at(input.find('=').unwrap_or(input.len()));
@@ -79,10 +80,21 @@ impl Inputs {
                 "field" => inputs.add(Kind::Header, filter_name(name.as_bytes()), hash(input)),
                 "cookie" if values.is_empty() => {}
                 "cookie" => inputs.add(Kind::Cookie, filter_name(name.as_bytes()), hash(input)),
-                _ => rest = HASHER.hash_one((rest, part)),
+                _ => rest.extend([" ", part]),
             }
         }
-        (rest, inputs)
+        rest.extend([" ", resource.host, " "]);
+        for (index, place) in resource.target.split(BETWEEN).enumerate() {
+            let (path, query) = place.split_once('?').unwrap_or((place, ""));
+            // After a rewrite, the later places repeat the query.
+            if index == 0 {
+                inputs.add_query(query);
+            } else {
+                rest.push(BETWEEN);
+            }
+            rest.push_str(path);
+        }
+        (HASHER.hash_one(rest.as_str()), inputs)
     }
 
     pub(crate) fn add_query(&mut self, query: &str) {
@@ -178,6 +190,12 @@ mod tests {
             (&format!("s http  /a?{many}z=1"), &format!("s http  /a?{many}z=2"), Some("*")),
             ("s http;cookie=lang=de  /a", "s http;cookie=lang  /a", Some("cookie:lang")),
             ("s http;field=x-a=1  /a?b=1", "s http;field=x-a=2  /a", Some("?b header:x-a")),
+            ("s http h /a?a=1", "s http h /a?a=1;b=2", Some("* ?a")),
+            (
+                &format!("s http  /a{BETWEEN}/b"),
+                &format!("s http  /a?c=1{BETWEEN}/b?c=1"),
+                Some("?c"),
+            ),
             ("s http  /a", "s http  /b", None),
             ("s http  /a", "s https  /a", None),
             ("s http one /a", "s http two /a", None),

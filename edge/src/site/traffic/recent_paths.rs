@@ -1,7 +1,5 @@
 //! The last fetch of each path, in fixed memory, to compare the next one with.
 
-use std::sync::OnceLock;
-
 use parking_lot::Mutex;
 
 use crate::http::digest::Digest;
@@ -10,54 +8,45 @@ use crate::site::traffic::inputs::Inputs;
 const WAYS: usize = 4;
 /// One path is remembered for this many keys of `traffic.remembered`.
 const KEYS_PER_PATH: usize = 32;
-/// Buckets are allocated in groups, so that a small site needs little memory.
-const GROUP: usize = 8;
 
-type Group = [Mutex<[Entry; WAYS]>; GROUP];
-
+/// Buckets with their newest entry first. Each is allocated on first use, so that a small site needs
+/// little memory.
 #[derive(Debug)]
-pub(crate) struct RecentPaths(Box<[OnceLock<Box<Group>>]>);
+pub(crate) struct RecentPaths(Box<[Mutex<Vec<Entry>>]>);
 
 /// One fetch.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Entry {
-    /// The hash of its key without the inputs; 0 marks a free entry.
+    /// The hash of its key without the inputs.
     pub(crate) path: u64,
     pub(crate) inputs: Inputs,
     /// `None` while the body arrives, or if it cannot be hashed.
     pub(crate) digest: Option<Digest>,
 }
 
-impl Default for Entry {
-    fn default() -> Self {
-        Self { path: 0, inputs: Inputs::NONE, digest: None }
-    }
-}
-
 impl RecentPaths {
     pub(crate) fn new(keys: u32) -> Self {
-        let groups = (keys as usize).div_ceil(KEYS_PER_PATH * WAYS * GROUP);
-        Self((0..groups).map(|_| OnceLock::new()).collect())
+        let buckets = (keys as usize).div_ceil(KEYS_PER_PATH * WAYS);
+        Self((0..buckets).map(|_| Mutex::default()).collect())
     }
 
     pub(crate) const fn is_off(&self) -> bool {
         self.0.is_empty()
     }
 
-    fn find_bucket(&self, path: u64) -> Option<&Mutex<[Entry; WAYS]>> {
-        let index = usize::try_from(path >> 32).ok()?;
-        let group = self.0.get((index / GROUP).checked_rem(self.0.len())?)?;
-        group.get_or_init(Box::default).get(index % GROUP)
+    fn find_bucket(&self, path: u64) -> Option<&Mutex<Vec<Entry>>> {
+        self.0.get(usize::try_from(path >> 32).ok()?.checked_rem(self.0.len())?)
     }
 
     /// Records a fetch, and returns the one before it.
     pub(crate) fn replace(&self, entry: &Entry) -> Option<Entry> {
         let mut bucket = self.find_bucket(entry.path)?.lock();
-        // The newest entry is first, so the least recently fetched path is dropped.
-        let at = bucket.iter().position(|old| old.path == entry.path).unwrap_or(WAYS - 1);
-        let before = bucket.get(at).filter(|old| old.path == entry.path).copied();
-        bucket.copy_within(..at, 1);
-        *bucket.first_mut()? = *entry;
+        let known = bucket.iter().position(|old| old.path == entry.path);
+        let before = known.map(|at| bucket.remove(at));
+        bucket.truncate(WAYS - 1);
+        let room = WAYS - bucket.len();
+        bucket.reserve_exact(room);
+        bucket.insert(0, *entry);
         before
     }
 

@@ -5,6 +5,7 @@
 
 use std::collections::BTreeMap;
 use std::hash::BuildHasher;
+use std::net::IpAddr;
 use std::sync::OnceLock;
 
 use foldhash::quality::RandomState;
@@ -40,6 +41,14 @@ impl TopLists {
         Self { lists: Default::default(), bucket_count, hasher: RandomState::default() }
     }
 
+    pub(crate) fn add_client(&self, site: &str, client: IpAddr, requests: u64) {
+        let address = match client {
+            IpAddr::V4(address) => address.to_ipv6_mapped(),
+            IpAddr::V6(address) => address,
+        };
+        self.add(site, [&address.octets(), b""], &[(TopList::Clients, requests)]);
+    }
+
     /// Adds to the rows of one name, which is given in two parts.
     pub(crate) fn add(&self, site: &str, name: [&[u8]; 2], amounts: &[(TopList, u64)]) {
         let hash = self.hasher.hash_one((site, name));
@@ -55,6 +64,8 @@ impl TopLists {
             } else if let Some(row) = bucket.iter_mut().min_by_key(|row| row.value) {
                 (row.hash, row.error, row.value) = (hash, row.value, row.value + amount);
                 row.text.clear();
+                let length = site.len() + 1 + name.iter().map(|part| part.len()).sum::<usize>();
+                row.text.reserve(length.min(MAX_NAME));
                 row.text.extend_from_slice(site.as_bytes());
                 row.text.push(b' ');
                 for part in name {
@@ -69,20 +80,34 @@ impl TopLists {
     pub(crate) fn read(&self, site: Option<&str>, count: usize) -> BTreeMap<TopList, Vec<TopRow>> {
         let lists = TopList::ALL.into_iter().zip(&self.lists).map(|(list, buckets)| {
             let buckets = buckets.get().map_or(&[][..], |buckets| buckets);
-            (list, read_list(buckets, site, count))
+            (list, read_list(list, buckets, site, count))
         });
         lists.collect()
     }
 }
 
-fn read_list(buckets: &[Mutex<Bucket>], site: Option<&str>, count: usize) -> Vec<TopRow> {
+/// Clients are kept as the 16 bytes of an IPv6 address, because formatting one costs more than the
+/// rest of a sample.
+fn format_name(list: TopList, name: &[u8]) -> String {
+    match <[u8; 16]>::try_from(name) {
+        Ok(address) if list == TopList::Clients => IpAddr::from(address).to_canonical().to_string(),
+        _ => String::from_utf8_lossy(name).into_owned(),
+    }
+}
+
+fn read_list(
+    list: TopList,
+    buckets: &[Mutex<Bucket>],
+    site: Option<&str>,
+    count: usize,
+) -> Vec<TopRow> {
     let mut sums = BTreeMap::<String, (u64, u64)>::new();
     for bucket in buckets {
         for row in bucket.lock().iter().filter(|row| row.value > 0) {
-            let text = String::from_utf8_lossy(&row.text);
-            let (of_site, name) = text.split_once(' ').unwrap_or_default();
-            if site.is_none_or(|site| site == of_site) {
-                let sum = sums.entry(name.to_owned()).or_default();
+            let mut parts = row.text.splitn(2, |byte| *byte == b' ');
+            let (of_site, name) = (parts.next(), parts.next().unwrap_or_default());
+            if site.is_none_or(|site| Some(site.as_bytes()) == of_site) {
+                let sum = sums.entry(format_name(list, name)).or_default();
                 *sum = (sum.0 + row.value, sum.1 + row.error);
             }
         }
@@ -117,8 +142,9 @@ mod tests {
     #[test]
     fn sites_are_separate_and_add_up() {
         let lists = TopLists::new(8);
-        lists.add("a", [b"10.0.0.1", b""], &[(TopList::Clients, 2)]);
-        lists.add("b", [b"10.0.0.1", b""], &[(TopList::Clients, 3)]);
+        lists.add_client("a", [10, 0, 0, 32].into(), 2);
+        lists.add_client("b", [10, 0, 0, 32].into(), 3);
+        assert_eq!(lists.read(None, 5)[&TopList::Clients][0].name, "10.0.0.32");
         let read = |site| lists.read(site, 5)[&TopList::Clients][0].value;
         assert_eq!([read(Some("a")), read(Some("b")), read(None)], [2, 3, 5]);
     }
