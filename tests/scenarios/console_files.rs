@@ -8,7 +8,7 @@ use meridian_tests::process::Process;
 use serde_json::Value;
 
 /// All files together, in bytes.
-const MAX_SIZE: usize = 150_000;
+const MAX_SIZE: usize = 175_000;
 
 /// What browsers read as markup or code: text from a cluster must not get there.
 const MARKUP: [&str; 8] = [

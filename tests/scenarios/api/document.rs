@@ -31,7 +31,8 @@ const EDGE: &str = "\
     GET /v1/functions/{name}, GET /v1/functions/{name}/log, \
     GET /v1/origins/{name}/breaker, PUT /v1/origins/{name}/breaker, POST /v1/purges, \
     POST /v1/reload, POST /v1/signatures, GET /v1/sites/{name}, GET /v1/status, GET /v1/store, GET /v1/stored, \
-    PUT /v1/stored, POST /v1/sweeps, GET /v1/uncounted, POST /v1/upgrade";
+    PUT /v1/stored, POST /v1/sweeps, GET /v1/traffic, GET /v1/traffic/tail, GET /v1/trials/{name}, \
+    PUT /v1/trials/{name}, DELETE /v1/trials/{name}, GET /v1/uncounted, POST /v1/upgrade";
 
 /// Every endpoint of a console.
 const CONSOLE: &str = "\
@@ -189,7 +190,12 @@ async fn edges_match_their_document() {
     edge.check(Method::PUT, "/v1/origins/{name}/breaker", &breaker, order).await;
     edge.check(Method::POST, "/v1/sweeps", "/v1/sweeps", None).await;
     edge.check(Method::POST, "/v1/reload", "/v1/reload", None).await;
+    let (trials, trial) = ("/v1/trials/{name}", "/v1/trials/default");
+    let site = json!({"default": true, "origins": [origin]});
+    edge.check(Method::PUT, trials, trial, Some(json!({"id": "a", "site": site, "seconds": 600})))
+        .await;
     let values = [
+        (trials, trial),
         ("/v1/explain", "/v1/explain?url=/"),
         ("/v1/origins/{name}/breaker", &breaker),
         ("/v1/functions/{name}", "/v1/functions/default"),
@@ -197,6 +203,7 @@ async fn edges_match_their_document() {
         ("/v1/sites/{name}", "/v1/sites/default"),
     ];
     edge.check_reads(&values).await;
+    edge.check(Method::DELETE, trials, trial, None).await;
 
     // Negative control: a renamed field is detected.
     let schema = edge.document.answer("get", "/v1/status").unwrap();
