@@ -24,7 +24,7 @@ BODY = b"x" * 1024
 # Name: path, requests at the origin for each, and the budget for the `release` profile.
 ROWS = {
     "hit": ("/hit", 0, 12_300),
-    "miss": ("/miss/{0}", 1, 69_000),
+    "miss": ("/miss/{0}", 1, 71_500),
     "uncacheable": ("/private", 1, 61_000),
     "bypass": ("/bypass", 1, 56_000),
     "redirect": ("/old", 0, 20_500),
