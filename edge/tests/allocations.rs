@@ -59,10 +59,12 @@ fn origin(fields: &str) -> SocketAddr {
     address
 }
 
+/// The tables of `[traffic]` are small, so that they reach their fixed size during a warm-up.
 fn edge(origin: SocketAddr) -> SocketAddr {
     let text = format!(
         "name = \"a\"\nregion = \"fra\"\nlisten = \"127.0.0.1:0\"\nadmin = \"127.0.0.1:0\"\n\
          cores = 1\n[accept]\nidle_timeout = \"600s\"\n[peers]\no = \"{origin}\"\n[[origin]]\nname = \"o\"\n\
+         [traffic]\nremembered = 1000\ntop = 8\n\
          [[site]]\nname = \"s\"\ndefault = true\norigins = [\"o\"]\n"
     );
     let config: Edge = parse(&text, Path::new("edge.toml")).unwrap();

@@ -19,7 +19,9 @@ async fn memory_matches_the_stores_count() {
         let answer = ok(vec![b'x'; 512]).header("cache-control", "max-age=600");
         origin.script(&format!("/{n}"), answer.header("content-type", "text/plain"));
     }
-    let mut edge = EdgeProcess::start(&origin, |_| {}).await;
+    // Small, so that these tables of fixed size are full after the first responses.
+    let traffic = toml::from_str("remembered = 1000\ntop = 8").unwrap();
+    let mut edge = EdgeProcess::start(&origin, |edge| edge.traffic = Some(traffic)).await;
     let mut client = Client::http1(edge.url()).await.unwrap();
     let pid = edge.process().pid();
     let resident = || {
