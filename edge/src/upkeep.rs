@@ -43,8 +43,6 @@ pub(crate) async fn upkeep(edge: Arc<Edge>, stop: CancellationToken) -> Result<(
     checks.spawn(stop.clone().run_until_cancelled_owned(renewing));
     let keeping = error_pages::keep(Arc::clone(&edge));
     checks.spawn(stop.clone().run_until_cancelled_owned(keeping));
-    let maintaining = traffic::maintain_traffic(Arc::clone(&edge));
-    checks.spawn(stop.clone().run_until_cancelled_owned(maintaining));
     // With a journal the folder is its own: trying to get it again would note there that it went on without it.
     let has_folder = edge.journal.is_kept();
     if !has_folder && edge.disk.as_ref().is_some_and(|disk| disk.is_waiting()) {
@@ -53,7 +51,7 @@ pub(crate) async fn upkeep(edge: Arc<Edge>, stop: CancellationToken) -> Result<(
     if edge.disk.is_some() {
         checks.spawn(stop.clone().run_until_cancelled_owned(keep_popular(Arc::clone(&edge))));
     }
-    let mut is_watching = false;
+    let (mut is_watching, mut minute) = (false, 0);
     of_origins.follow(&edge, &edge.list_upstreams());
     while stop.run_until_cancelled(sleep(PAUSE)).await.is_some() {
         let now = edge.clock.mono();
@@ -73,6 +71,7 @@ pub(crate) async fn upkeep(edge: Arc<Edge>, stop: CancellationToken) -> Result<(
         }
         of_origins.follow(&edge, &upstreams);
         problems::refresh(&edge);
+        traffic::maintain_traffic(&edge, &mut minute).await;
         let functions = &edge.functions;
         if !is_watching && !functions.shelf.files().is_empty() {
             let watching = watch(Arc::clone(&functions.shelf), Arc::clone(&functions.loading));

@@ -1,11 +1,8 @@
 //! Closes the minutes of the traffic history, ends idle tails, and replays trials.
 
-use std::convert::Infallible;
 use std::sync::Arc;
-use std::time::Duration;
 
 use meridian_control_node::sys;
-use tokio::time::sleep;
 
 use crate::site::traffic::history::{Counts, MAX_MINUTES};
 use crate::state::Edge;
@@ -14,22 +11,19 @@ use crate::tls::since_1970;
 /// Minutes of history for all sites together, 112 bytes each: a day for 100 sites with traffic.
 const MAX_ROWS: usize = 100 * MAX_MINUTES;
 
-pub(super) async fn maintain_traffic(edge: Arc<Edge>) -> Option<Infallible> {
-    let mut minute = 0;
-    loop {
-        sleep(Duration::from_secs(1)).await;
-        let (now, traffic) = (edge.clock.now(), Arc::clone(&edge.traffic));
-        traffic.refill_samplers();
-        traffic.tails.expire(now.mono);
-        let seconds = since_1970(now.wall).as_secs();
-        if std::mem::replace(&mut minute, seconds / 60) != seconds / 60 {
-            close_minute(&edge, seconds);
-        }
-        if traffic.trials.is_active()
-            && let Err(error) = sys::blocking(move || traffic.trials.catch_up(now.mono)).await
-        {
-            tracing::error!(%error, "cannot replay a trial");
-        }
+/// Call it once a second. `minute` is that of the last call.
+pub(super) async fn maintain_traffic(edge: &Edge, minute: &mut u64) {
+    let (now, traffic) = (edge.clock.now(), Arc::clone(&edge.traffic));
+    traffic.refill_samplers();
+    traffic.tails.expire(now.mono);
+    let seconds = since_1970(now.wall).as_secs();
+    if std::mem::replace(minute, seconds / 60) != seconds / 60 {
+        close_minute(edge, seconds);
+    }
+    if traffic.trials.is_active()
+        && let Err(error) = sys::blocking(move || traffic.trials.catch_up(now.mono)).await
+    {
+        tracing::error!(%error, "cannot replay a trial");
     }
 }
 
