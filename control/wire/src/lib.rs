@@ -12,6 +12,7 @@
 //!   resources of the control API
 //! - [`edge_status`], [`explain`], [`function`], [`edge_admin`]: the admin listener of an edge
 //! - [`traffic`]: why requests miss, top lists and the tail. [`trial`]: a proposed site in live traffic
+//! - [`outage`]: what survives an origin outage, and rehearsals of one
 //! - [`uncounted`]: what marks the requests of the console
 //! - [`endpoint`], [`openapi`]: the description of an API
 //! - [`base_url`], [`secret`]: values with their own rules
@@ -45,6 +46,7 @@ pub mod node_problem;
 pub mod observation;
 pub mod openapi;
 pub mod operation;
+pub mod outage;
 pub mod pacelc;
 pub mod pattern;
 pub mod problem;

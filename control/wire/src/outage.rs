@@ -1,0 +1,111 @@
+//! What an edge would answer if its origins failed now, and rehearsals of that.
+
+use schemars::JsonSchema;
+use serde::{Deserialize, Serialize};
+
+/// The max number of URLs in one [`OutageQuery`].
+pub const MAX_URLS: usize = 1_000;
+/// The name of the request header and of the cookie that carry a rehearsal mark.
+pub const MARK: &str = "meridian-outage";
+/// A site's URL that starts a rehearsal in a browser if a mark follows, and ends it if [`STOP`] does.
+pub const REHEARSAL_PATH: &str = "/.meridian/outage/";
+/// See [`REHEARSAL_PATH`].
+pub const STOP: &str = "stop";
+/// The default and max duration of a rehearsal.
+pub const MAX_REHEARSAL_SECONDS: u64 = 900;
+
+/// `POST /v1/outage`.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(default, deny_unknown_fields)]
+pub struct OutageQuery {
+    /// The site of all URLs. Default: the site of each URL's host.
+    pub site: Option<String>,
+    /// URLs or paths, at most 1000.
+    pub urls: Vec<String>,
+    /// Request headers, each as `Name: value`. Without any, the best cached variant is reported.
+    pub headers: Vec<String>,
+    /// The URLs have lost their queries, so one that is not cached is also looked up with any query.
+    pub any_query: bool,
+    /// List the styles and scripts of cached pages.
+    pub assets: bool,
+}
+
+/// The response to an [`OutageQuery`].
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub struct OutageVerdicts {
+    /// In the order of the query.
+    pub urls: Vec<Verdict>,
+}
+
+/// What a GET for one URL receives from this edge alone while the origins are unreachable.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(default)]
+pub struct Verdict {
+    /// As in the query.
+    pub url: String,
+    /// The name of its site.
+    pub site: Option<String>,
+    /// Whether it is answered now.
+    pub survives: bool,
+    /// For how long it is answered: 0 if it fails, `null` if there is no end.
+    pub seconds_left: Option<u64>,
+    /// If it survives: `fresh`, `stale`, `last-resort` or `rule`. Otherwise why not, such as
+    /// `not-cached`, `must-revalidate` or `private`.
+    pub reason: String,
+    /// What would make it survive, or survive longer.
+    pub fix: Option<Fix>,
+    /// The shield that is tried next. The URL also survives if it does there.
+    pub shield: Option<String>,
+    /// With `any_query`: the verdict is that of the same path with a query.
+    pub by_query: bool,
+    /// It survives, and is an HTML page.
+    pub is_page: bool,
+    /// With `assets`: the styles and scripts that the page loads from its own host, in the form of `url`.
+    pub assets: Vec<String>,
+}
+
+impl Verdict {
+    /// Whether it is still answered when the outage has lasted `seconds`.
+    pub fn survives_after(&self, seconds: u64) -> bool {
+        self.survives && self.seconds_left.is_none_or(|left| left > seconds)
+    }
+}
+
+/// What an operator can do for a URL.
+#[derive(
+    Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, JsonSchema,
+)]
+#[serde(rename_all = "snake_case")]
+pub enum Fix {
+    /// Set `last_resort` in a rule, or raise it.
+    LastResort,
+    /// Request it once without cookies, or seed it.
+    Seed,
+    /// Set `set_cookie = "strip"` in a rule, if the page is the same for all clients.
+    StripCookie,
+}
+
+/// `POST /v1/rehearsals`.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields)]
+pub struct RehearsalOrder {
+    /// A URL of the site, or a path of the default site.
+    pub url: String,
+    /// How long the mark is valid. Default and max: 900.
+    pub seconds: Option<u64>,
+}
+
+/// Requests with this mark are answered as if the site's origins were unreachable.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub struct Rehearsal {
+    /// The name of the site.
+    pub site: String,
+    /// The value for the header or cookie `meridian-outage`.
+    pub mark: String,
+    /// The path at the site that sets the cookie and redirects to the ordered URL.
+    pub path: String,
+    /// When the mark expires, in seconds since 1970.
+    pub expires: u64,
+    /// Whether all edges with the same `shield.secret_file` accept it. Otherwise only this edge does.
+    pub is_shared: bool,
+}
