@@ -213,13 +213,19 @@ impl Network {
             })
             .await;
         }
-        eventually("an edge asks its shield, and each listener is used", PATIENCE, async || {
-            let shielded = ask().await?.header("cache-status")?.contains("iad-1");
-            let is_used = |listener: &Listener| listener.relay.seen().connections() != [0, 0];
-            (shielded && self.listeners.values().all(is_used)).then_some(())
+        eventually("an edge uses its shield", PATIENCE, async || {
+            ask().await?.header("cache-status")?.contains("iad-1").then_some(())
         })
         .await;
-        self.listeners.iter().map(|(name, listener)| (*name, listener.relay.seen())).collect()
+        eventually("each listener is used", PATIENCE, async || {
+            let all = self.listeners.iter().map(|(name, listener)| (*name, listener.relay.seen()));
+            let (used, unused): (BTreeMap<_, _>, BTreeMap<_, _>) =
+                all.partition(|(_, seen)| seen.connections() != [0, 0]);
+            // Followers need no connection to the replication listener of their first leader.
+            (unused.len() <= 1 && unused.keys().all(|name| name.starts_with("raft-")))
+                .then_some(used)
+        })
+        .await
     }
 
     /// Certificates for all nodes, by the commands of operators.
