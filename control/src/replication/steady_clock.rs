@@ -6,17 +6,19 @@
 //!
 //! # Invariants
 //! - It never goes back.
-//! - No jump makes a key expire within [`KEPT_MS`] after its use, however often replicas restart after
-//!   it: the state has the date of its last change, and only what the wall clock shows beyond it
-//!   counts. Clocks that jump again, further ahead, add time again.
+//! - No jump makes a key expire within [`KEPT_MS`] after its use: the wall clock adds less than the
+//!   expiry at once, and a second leap waits for that long. A replica that restarts or takes over sees
+//!   from the state that there may have been a first one.
 
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use meridian_control_node::sys::millis;
 
 /// How long keys are remembered even if the wall clock jumps ahead: clients repeat requests within
 /// minutes. Half of the expiry if that is shorter.
 const KEPT_MS: u64 = 3_600_000;
+/// Two clocks differ by this much without a jump.
+const JITTER_MS: u64 = 1_000;
 
 /// See the module.
 #[derive(Debug)]
@@ -27,15 +29,23 @@ pub(crate) struct SteadyClock {
     read: Instant,
     /// The most that the wall clock may add at once.
     leap_ms: u64,
+    /// The min time between two leaps.
+    kept: Duration,
+    next_leap: Instant,
+    /// What the wall clock adds at the next leap.
+    owed_ms: u64,
 }
 
 impl SteadyClock {
     /// Continues from `known_ms`, the time of the state, and its date `date_ms`. Both are 0 if the
     /// state is new, and the date if an earlier version wrote it.
     pub(crate) fn after(known_ms: u64, date_ms: u64, key_expiry_ms: u64, now: Instant) -> Self {
-        let leap_ms = key_expiry_ms - KEPT_MS.min(key_expiry_ms / 2);
+        let kept_ms = KEPT_MS.min(key_expiry_ms / 2);
+        let (leap_ms, kept) = (key_expiry_ms - kept_ms, Duration::from_millis(kept_ms));
         let wall_ms = if date_ms == 0 { known_ms } else { date_ms };
-        Self { at_ms: known_ms, wall_ms, read: now, leap_ms }
+        let has_jumped = wall_ms.abs_diff(known_ms) >= kept_ms;
+        let next_leap = if has_jumped { now + kept } else { now };
+        Self { at_ms: known_ms, wall_ms, read: now, leap_ms, kept, next_leap, owed_ms: 0 }
     }
 
     /// The time now, in milliseconds since 1970. `known_ms` is that of the state, which another
@@ -48,15 +58,31 @@ impl SteadyClock {
             return wall_ms;
         }
         let passed = millis(now.saturating_duration_since(self.read));
-        let shown = wall_ms.saturating_sub(self.wall_ms);
         self.at_ms = if self.at_ms.max(known_ms) == 0 {
             wall_ms
         } else {
-            let step = shown.min(self.leap_ms).max(passed);
-            self.at_ms.saturating_add(step).max(known_ms)
+            let own = self.at_ms.saturating_add(self.take_step(passed, wall_ms, now));
+            if known_ms > own.saturating_add(JITTER_MS) {
+                self.next_leap = now + self.kept; // another replica has leapt
+            }
+            own.max(known_ms)
         };
         (self.wall_ms, self.read) = (wall_ms, now);
         self.at_ms
+    }
+
+    /// The time to add for `passed` milliseconds on the monotonic clock.
+    fn take_step(&mut self, passed: u64, wall_ms: u64, now: Instant) -> u64 {
+        let shown =
+            wall_ms.saturating_add(std::mem::take(&mut self.owed_ms)).saturating_sub(self.wall_ms);
+        if shown > passed.saturating_add(JITTER_MS) {
+            if now < self.next_leap {
+                self.owed_ms = shown - passed;
+                return passed;
+            }
+            self.next_leap = now + self.kept;
+        }
+        shown.min(self.leap_ms).max(passed)
     }
 }
 
@@ -106,6 +132,25 @@ mod tests {
         assert_eq!(restarted(ahead, far, far + 5), ahead + 5);
         // Negative control: without a date, each restart adds time.
         assert_eq!(restarted(ahead, 0, far + 5), ahead + DAY - HOUR);
+    }
+
+    #[test]
+    fn a_second_jump_waits_for_an_hour() {
+        let (now, far, farther) = (sys::now(), TODAY + 400 * DAY, TODAY + 800 * DAY);
+        let mut leader = SteadyClock::after(TODAY, TODAY, DAY, now);
+        let ahead = leader.read(TODAY, far, now);
+        let restarted = SteadyClock::after(ahead, far, DAY, now);
+        let mut successor = SteadyClock::after(TODAY, TODAY, DAY, now);
+        assert_eq!(successor.read(ahead, TODAY, now), ahead);
+        for mut clock in [leader, restarted, successor] {
+            assert_eq!(
+                clock.read(ahead, farther, now),
+                ahead,
+                "a key of a moment ago would expire"
+            );
+            let later = now + Duration::from_millis(HOUR);
+            assert_eq!(clock.read(ahead, farther + HOUR, later), ahead + DAY - HOUR);
+        }
     }
 
     #[test]
