@@ -25,7 +25,7 @@ use crate::places::place;
 use crate::shared::traces::Traces;
 use crate::shared::{Location, Log, Peers, Token};
 use crate::tls::{CertificateFiles, Tls};
-use crate::units::{ByteSize, Host, HumanDuration, NodeName, Region, listen_address};
+use crate::units::{ByteSize, Host, HumanDuration, NodeName, Ratio, Region, listen_address};
 
 mod accept;
 pub mod access_log;
@@ -273,6 +273,9 @@ pub struct Cache {
     /// long instead of being collapsed (hit-for-miss). With `"0s"` they are always collapsed.
     /// Range: 0s to 1d.
     pub uncacheable_for: HumanDuration,
+    /// The max share of a full cache for responses that are kept only for a rule's `last_resort`.
+    /// Range: 0 to 1.
+    pub last_resort: Ratio,
 }
 
 impl Cache {
@@ -302,6 +305,7 @@ impl Default for Cache {
             // A quarter of the default `max_requests` of an origin.
             max_background: NonZeroU32::new(64).unwrap_or(NonZeroU32::MIN),
             uncacheable_for: HumanDuration::secs(30), // a page that becomes cacheable is soon collapsed
+            last_resort: Ratio::new(0.1),
         }
     }
 }

@@ -148,6 +148,14 @@ pub struct SiteRule {
     /// Example: `"1d"`
     #[serde(default)]
     pub stale_if_error: Option<HumanDuration>,
+    /// Keeps the last good public response for this long after it expires, and serves it only when
+    /// the origin fails. It overrides `must-revalidate`, `no-cache`, `s-maxage` and `stale_max`, and
+    /// also applies to responses without caching headers. `"0s"` turns it off.
+    /// Range: 0s to 365d.
+    /// Default: off; `"1d"` with a preset.
+    /// Example: `"1d"`
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub last_resort: Option<HumanDuration>,
     /// How to use cached responses while the edge may have missed purges. `when` must not depend on
     /// the response.
     /// Default: `site.control_loss`.
@@ -318,6 +326,7 @@ impl fmt::Debug for SiteRule {
             browser_ttl,
             stale_while_revalidate,
             stale_if_error,
+            last_resort,
             control_loss,
             max_control_lag,
             disk,
@@ -360,6 +369,9 @@ impl fmt::Debug for SiteRule {
         let newer = (unless, variables, cookies, body_size, respond, redirects);
         if newer != (&None, &None, &None, &None, &None, &None) {
             fields.field("newer", &newer);
+        }
+        if last_resort.is_some() {
+            add!(last_resort);
         }
         fields.finish()
     }

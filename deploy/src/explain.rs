@@ -197,6 +197,7 @@ fn stale(stored: &StoredVariant) -> Option<String> {
         ("during revalidation", stored.stale_while_revalidate_ends_in_seconds),
         ("on errors", stored.stale_if_error_ends_in_seconds),
         ("if no origin is reachable", stored.stale_if_disconnected_ends_in_seconds),
+        ("as a last resort", stored.last_resort_ends_in_seconds),
     ];
     let ttl = u64::try_from(stored.ttl_seconds).unwrap_or(0);
     let parts = occasions.iter().filter(|(_, ends)| *ends > ttl);

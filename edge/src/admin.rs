@@ -3,6 +3,7 @@
 //! - [`routes`] the table of all endpoints · [`handlers`] what they do
 //! - [`status`], [`metrics`] the same counters as JSON and for Prometheus · [`explain`] one URL
 //! - [`traffic`] why requests miss, top lists, the tail, and trials
+//! - [`outage`] what survives an origin outage · [`resolve`] from a URL to its cache key
 //!
 //! # Invariants
 //! - Changes need a token, except over loopback: the scope `operate` for breakers, `publish` for
@@ -18,8 +19,10 @@ pub(crate) mod handlers;
 mod limit_metrics;
 mod memory_metrics;
 pub(crate) mod metrics;
+mod outage;
 mod purges;
 mod reload;
+mod resolve;
 mod response_metrics;
 pub(crate) mod routes;
 mod seed_metrics;

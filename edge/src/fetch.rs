@@ -7,6 +7,7 @@ mod affinity;
 pub(crate) mod attempts;
 pub(crate) mod body;
 pub(crate) mod diagnosis;
+pub(crate) mod last_resort;
 mod not_storable;
 mod origin_path;
 pub(crate) mod priority;
@@ -39,7 +40,7 @@ use crate::http::header_kinds::HeaderKinds;
 use crate::purge::epochs::Mark;
 use crate::purge::tags::labels;
 use crate::respond::negotiate::{self, first_forms, will_have_forms};
-use crate::respond::shield_headers;
+use crate::respond::{forbid_caching, shield_headers};
 use crate::site::Site;
 use crate::site::evaluate;
 use crate::site::rules::Matched;
@@ -90,6 +91,15 @@ pub(crate) async fn receive(task: &Fetch, received: Received<'_>) {
     let fill = Fill::of(&response);
     if let Some(fill) = fill {
         lead.flight.fill(fill.stamp());
+        if fill.is_last_resort {
+            return not_storable::leave(
+                task,
+                &upstream,
+                response,
+                Reason::LAST_RESORT,
+                times.received,
+            );
+        }
     }
     let (head, mut body) = response.into_parts();
 
@@ -111,11 +121,10 @@ pub(crate) async fn receive(task: &Fetch, received: Received<'_>) {
         diagnosis::note_unchanged(context, forward.why);
         return lead.flight.land(FetchResult::Validated(stored));
     }
-    let refuse = head.status.is_server_error() && forward.stale.is_some();
     let request = context.view();
     let view = ResponseView { status: head.status, headers: &head.headers };
     let is_unknown = fill.is_some_and(|fill| !fill.may_be_stored());
-    let refuse = refuse || (is_unknown && head.status.is_server_error());
+    let refuse = head.status.is_server_error() && (is_unknown || has_older_response(task));
     let too_large = check_size(core, &body).err();
     let mut storable = match evaluate::stored_head(site, client.matched, &request, &view, times) {
         Ok(_) if is_unknown && !refuse => {
@@ -127,8 +136,12 @@ pub(crate) async fn receive(task: &Fetch, received: Received<'_>) {
             if let Err(NotStorable::NoStore | NotStorable::Private) = unstored {
                 supersede(core, key, &request, &view, times);
             }
-            let why = not_storable::reason(unstored.err(), refuse, too_large);
             let mut response = Response::from_parts(head, body);
+            if !is_unknown && let Err(NotStorable::NoLifetime | NotStorable::NoValidator) = unstored
+            {
+                last_resort::take_copy(context, key, lead, &mut response, times);
+            }
+            let why = not_storable::reason(unstored.err(), refuse, too_large);
             diagnosis::examine_unstored(context, key, why, &mut response, times);
             return not_storable::leave(task, &upstream, response, why, times.received);
         }
@@ -139,6 +152,14 @@ pub(crate) async fn receive(task: &Fetch, received: Received<'_>) {
     diagnosis::compare_stored(context, key, forward.why, &storable, &mut body);
     let stored = task.store_body(&upstream, storable, body, times).await;
     negotiate::prepare(core, site, &client.headers, stored.as_ref());
+}
+
+/// Whether caching an error could replace a good response, also one that a slow or starting disk has not delivered.
+fn has_older_response(task: &Fetch) -> bool {
+    let RequestContext { core, site, .. } = &task.context;
+    task.forward.stale.is_some()
+        || recall::source(core, site, task.key.as_str()).is_some()
+        || core.edge.disk.as_ref().is_some_and(|disk| disk.is_loading())
 }
 
 /// A newer response that cannot be stored makes the stored one stale, unless it is an error.
@@ -228,6 +249,9 @@ pub(crate) fn freshened(
     update: &Update<'_>,
 ) -> Stored {
     let Update { request, response, times, matched, stamp, fill } = *update;
+    if stored.head().is_last_resort_only() {
+        return stored.clone(); // nothing shows that its body is still right
+    }
     // The original instructions for surrogates remain valid if the 304 has none.
     let mut before = opened(stored.head());
     before.unamend();
@@ -298,6 +322,9 @@ pub(crate) fn for_client(
         said.strip(response.headers_mut());
         let age = age_value(response.headers());
         said.amendment.apply(response.headers_mut(), age);
+        if Fill::of(&response).is_some_and(|fill| fill.is_last_resort) {
+            forbid_caching(response.headers_mut());
+        }
     }
     affinity::set_cookie(&mut response);
     let length = response.body().size_hint().exact();

@@ -3,6 +3,7 @@
 //! - [`handler`] takes requests from a connection
 //! - [`admit`] all steps before the lookup in the store: [`reject`], site,
 //!   rules, key
+//! - [`marks`] requests of the console and of outage rehearsals
 //! - [`https`] which clients have to use HTTPS, or another connection
 //! - [`fast_path`] writes hits without hyper · [`serve`] answers everything else · [`forward`] misses
 //! - [`unchanged_request`] requests that go upstream unchanged · [`revalidate`] in the background
@@ -14,6 +15,7 @@ pub(crate) mod fast_path;
 mod forward;
 pub(crate) mod handler;
 mod https;
+mod marks;
 mod purge_method;
 mod reject;
 mod revalidate;

@@ -351,6 +351,14 @@ pub(crate) fn add_cache_status(fields: &mut HeaderMap, status: &CacheStatus<'_>)
     }
 }
 
+/// Keeps browsers and other caches from storing a response.
+pub(crate) fn forbid_caching(headers: &mut HeaderMap) {
+    headers.insert(header::CACHE_CONTROL, HeaderValue::from_static("no-store"));
+    for name in ["cdn-cache-control", "surrogate-control", "expires"] {
+        headers.remove(name);
+    }
+}
+
 /// Adds to the member of this edge that the stored response came from its disk.
 pub(crate) fn add_disk(fields: &mut HeaderMap) {
     let Entry::Occupied(mut members) = fields.entry(CACHE_STATUS) else { return };

@@ -11,11 +11,11 @@ pub(crate) mod seed_queue;
 use std::collections::BTreeSet;
 use std::net::IpAddr;
 use std::sync::atomic::Ordering;
-use std::sync::{Arc, OnceLock};
+use std::sync::{Arc, LazyLock, OnceLock};
 use std::time::{Duration, Instant};
 
 use arc_swap::{ArcSwap, Guard};
-use http::{HeaderMap, Response, StatusCode, Uri};
+use http::{Response, StatusCode, Uri};
 use meridian_config::tls::{CertificateSource, ClearText};
 use meridian_control_node::identity::Identity;
 use meridian_control_node::sys;
@@ -36,7 +36,6 @@ use crate::downstream::connection::Load;
 use crate::downstream::counters::EdgeCounters;
 use crate::downstream::record::Record;
 use crate::downstream::tunnel::Tunnels;
-use crate::downstream::uncounted::UNCOUNTED;
 use crate::error::RunError;
 use crate::functions::of_edge::EdgeFunctions;
 use crate::http::host::{folded, without_port};
@@ -217,16 +216,10 @@ impl Edge {
         tls.shown.make_for(hosts);
     }
 
-    /// Whether a request is in no figure: the console has sent it, or another edge passes it on for the console.
-    pub(crate) fn leaves_out(&self, fields: &HeaderMap) -> bool {
-        // Cheaper than hashing this long name for every hit.
-        let is_marked = fields.keys().any(|name| *name == UNCOUNTED);
-        is_marked
-            && fields.get(UNCOUNTED).is_some_and(|mark| {
-                let is_of_edge =
-                    || self.nodes.as_ref().is_some_and(|nodes| nodes.child(fields).is_some());
-                self.counters.uncounted.is(mark) || is_of_edge()
-            })
+    /// The key of rehearsal marks: the same for all edges with one secret, or else that of this process.
+    pub(crate) fn rehearsal_key(&self) -> &[u8] {
+        static OWN: LazyLock<[u8; 32]> = LazyLock::new(rand::random);
+        self.nodes.as_ref().map_or_else(|| &*OWN, |nodes| &nodes.digest)
     }
 
     /// Applies a purge that only this edge receives.
@@ -283,6 +276,7 @@ impl Edge {
         self.access.mask(sites.all().iter().map(|site| &*site.config));
         self.cover_origins(&sites);
         self.sites.store(Arc::new(sites));
+        self.purges.changed.notify_one();
     }
 
     /// Lets clients wait as long as the origins of `sites` may take.
@@ -312,6 +306,8 @@ pub(crate) enum Asker {
     Seeding,
     /// The console, which is in no figure that it shows: those of origins omit it, too.
     Console,
+    /// A client that rehearses an outage: no origin and no metric sees it.
+    Rehearsal,
 }
 
 /// The state of one core: its index, and its tasks besides connections.
@@ -338,7 +334,11 @@ impl Core {
 
     /// Whether the metrics of origins count its requests.
     pub(crate) fn is_counted(&self) -> bool {
-        self.asker != Asker::Console
+        matches!(self.asker, Asker::Client | Asker::Seeding)
+    }
+
+    pub(crate) fn is_rehearsal(&self) -> bool {
+        self.asker == Asker::Rehearsal
     }
 
     /// The counters of `site`, if they count its requests.

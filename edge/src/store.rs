@@ -13,6 +13,7 @@
 
 pub(crate) mod behind;
 pub(crate) mod body;
+pub(crate) mod body_copy;
 pub(crate) mod compressor;
 pub(crate) mod disk_body;
 pub(crate) mod encoder;
@@ -53,10 +54,11 @@ use crate::purge::epochs::{Epochs, PurgeState};
 use crate::store::behind::{Behind, Copied};
 use crate::store::body::StoredBody;
 use crate::store::encodings::Bodies;
+use crate::store::eviction_queue::Kind;
 use crate::store::key::CacheKey;
 use crate::store::key_history::KeyHistory;
 use crate::store::pins::Pins;
-pub(crate) use crate::store::stored::Stored;
+pub(crate) use crate::store::stored::{MAX_COPY, Stored};
 use crate::store::table::{Change, Event, Table, TableValue};
 
 /// All variants of one URL. Cheap to clone.
@@ -76,8 +78,12 @@ impl TableValue for Slot {
         self.variants().iter().map(Stored::weight).fold(0, u32::saturating_add)
     }
 
-    fn is_error(&self) -> bool {
-        self.variants().iter().all(|stored| stored.head().status.as_u16() >= 400)
+    fn fixed_kind(&self) -> Option<Kind> {
+        let heads = || self.variants().iter().map(Stored::head);
+        if heads().all(|head| head.status.as_u16() >= 400) {
+            return Some(Kind::Error);
+        }
+        heads().all(|head| head.is_last_resort_only()).then_some(Kind::LastResort)
     }
 }
 
@@ -140,7 +146,7 @@ pub(crate) struct Store {
 impl Store {
     /// Pinned responses may take `pinned` bytes in addition.
     pub(crate) fn new(config: &CacheConfig, pinned: u64, epochs: Arc<Epochs>) -> Self {
-        let slots = Table::new(config.capacity.get());
+        let slots = Table::new(config.capacity.get()).limit_last_resort(config.last_resort.get());
         let (pins, max_variants) = (Pins::new(pinned), usize::from(config.max_variants.get()));
         let (behind, popular_from, replaced) = (None, u8::MAX, AtomicU64::new(0));
         let history = KeyHistory::new(0);
@@ -236,12 +242,13 @@ impl Store {
         }
     }
 
-    /// Up to `most` stored responses.
-    pub(crate) fn some(&self, most: usize) -> Vec<Stored> {
-        self.slots.all().filter_map(|slot| slot.first().cloned()).take(most).collect()
+    /// One response of each key.
+    pub(crate) fn list(&self) -> impl Iterator<Item = Stored> {
+        self.slots.all().filter_map(|slot| slot.first().cloned())
     }
 
-    fn usable(&self, key: &str, stored: &Stored, now: Now) -> Option<Stored> {
+    /// `stored` as a request sees it: absent after a hard purge, stale after a soft one.
+    pub(crate) fn usable(&self, key: &str, stored: &Stored, now: Now) -> Option<Stored> {
         if stored.body().is_gone() {
             return None;
         }
@@ -296,9 +303,10 @@ impl Store {
         });
     }
 
-    /// Every variant under `key`, for `explain`.
+    /// Every variant under `key`. It does not count as a use.
     pub(crate) fn variants(&self, key: &str) -> Vec<Stored> {
-        self.slot(key).map(|slot| slot.variants().to_vec()).unwrap_or_default()
+        let slot = self.slots.peek(key).or_else(|| self.pins.get(key));
+        slot.map(|slot| slot.variants().to_vec()).unwrap_or_default()
     }
 
     /// Stores the response to `request`. It replaces the variant with the same selecting fields,

@@ -2,6 +2,7 @@
 //! pins, takes over the folder of the disk, keeps error pages, and looks for renewed certificates and saved
 //! functions.
 
+mod error_pages;
 pub(crate) mod memory;
 mod origin_checks;
 pub(crate) mod sweep;
@@ -17,7 +18,6 @@ use tokio::task::JoinSet;
 use tokio::time::sleep;
 use tokio_util::sync::CancellationToken;
 
-use crate::access_rules::error_pages;
 use crate::error::RunError;
 use crate::functions::watch::watch;
 use crate::state::Edge;
@@ -41,7 +41,7 @@ pub(crate) async fn upkeep(edge: Arc<Edge>, stop: CancellationToken) -> Result<(
     let (mut checks, mut of_origins) = (JoinSet::new(), OriginChecks::default());
     let renewing = renew(Arc::clone(&edge));
     checks.spawn(stop.clone().run_until_cancelled_owned(renewing));
-    let keeping = error_pages::keep(Arc::clone(&edge));
+    let keeping = error_pages::keep_pages(Arc::clone(&edge));
     checks.spawn(stop.clone().run_until_cancelled_owned(keeping));
     // With a journal the folder is its own: trying to get it again would note there that it went on without it.
     let has_folder = edge.journal.is_kept();

@@ -109,6 +109,7 @@ fn check_actions(
         ("browser_ttl", rule.browser_ttl),
         ("stale_while_revalidate", rule.stale_while_revalidate),
         ("stale_if_error", rule.stale_if_error),
+        ("last_resort", rule.last_resort),
     ];
     for (key, lifetime) in lifetimes {
         if let Some(lifetime) = lifetime {
@@ -126,6 +127,7 @@ fn check_actions(
             ("ttl", rule.ttl.is_some()),
             ("stale_while_revalidate", rule.stale_while_revalidate.is_some()),
             ("stale_if_error", rule.stale_if_error.is_some()),
+            ("last_resort", rule.last_resort.is_some()),
             ("query", rule.query.is_some()),
             ("key_headers", !rule.key_headers.is_empty()),
             ("key_cookies", !rule.key_cookies.is_empty()),
@@ -172,7 +174,7 @@ fn layers(rule: &SiteRule) -> [(&'static str, bool); 13] {
 }
 
 /// What counts for the path under which a response is stored.
-fn of_store(rule: &SiteRule) -> [(&'static str, bool); 19] {
+fn of_store(rule: &SiteRule) -> [(&'static str, bool); 20] {
     [
         ("bypass", rule.bypass.is_some()),
         ("origin", rule.origin.is_some()),
@@ -181,6 +183,7 @@ fn of_store(rule: &SiteRule) -> [(&'static str, bool); 19] {
         ("browser_ttl", rule.browser_ttl.is_some()),
         ("stale_while_revalidate", rule.stale_while_revalidate.is_some()),
         ("stale_if_error", rule.stale_if_error.is_some()),
+        ("last_resort", rule.last_resort.is_some()),
         ("control_loss", rule.control_loss.is_some()),
         ("max_control_lag", rule.max_control_lag.is_some()),
         ("disk", rule.disk.is_some()),

@@ -153,6 +153,9 @@ pub struct StoredVariant {
     pub stale_while_revalidate_ends_in_seconds: u64,
     /// The same instead of an error.
     pub stale_if_error_ends_in_seconds: u64,
+    /// For how much longer it is served as a last-resort copy.
+    #[serde(default)]
+    pub last_resort_ends_in_seconds: u64,
     /// The same while no origin can be reached.
     pub stale_if_disconnected_ends_in_seconds: u64,
     /// The time of its arrival, since 1970.

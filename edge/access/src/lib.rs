@@ -10,6 +10,7 @@
 //! | [`passwords`] | whether a client may enter (Basic authentication) |
 //! | [`respond`] | which fixed response a client gets |
 //! | [`redirect`], [`redirect_table`], [`rewrite`] | where a request goes instead, by its [`target`] |
+//! | [`rehearsal`] | whether a request takes part in an outage rehearsal |
 //! | [`readings`], [`aliases`] | what origins may make of a path, for all that protects one |
 //!
 //! The modules of `edge/src/access_rules.rs` apply them, in this order.
@@ -27,6 +28,7 @@ pub mod passwords;
 pub mod readings;
 pub mod redirect;
 pub mod redirect_table;
+pub mod rehearsal;
 pub mod respond;
 pub mod rewrite;
 pub mod signature;

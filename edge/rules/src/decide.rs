@@ -5,7 +5,7 @@
 //!
 //! # Invariants
 //! - No response is served after its lifetime plus the longest stale use that [`crate::reusable`]
-//!   allows.
+//!   allows, except as a [`crate::last_resort`].
 //! - For a GET without `Cache-Control` and a fresh stored response, nothing is allocated.
 
 use std::time::Duration;
@@ -61,7 +61,8 @@ pub struct Forward<S> {
     pub validate: Option<S>,
     /// The stored response to use if the exchange fails: then ask
     /// [`may_serve_stale_on_error`](reusable::may_serve_stale_on_error) or
-    /// [`may_serve_when_disconnected`](reusable::may_serve_when_disconnected).
+    /// [`may_serve_when_disconnected`](reusable::may_serve_when_disconnected), and last
+    /// [`crate::last_resort`].
     pub stale: Option<S>,
     /// The answer may be stored, and the exchange shared with other requests.
     pub store: bool,
@@ -165,12 +166,14 @@ fn decide_by<F, S: AsRef<StoredHead<F>> + Clone>(
     let forward = |why| Forward {
         why,
         validate: (!head.validators.is_empty()).then(|| stored.clone()),
-        stale: (!head.no_cache && !wishes.received.no_cache).then(|| stored.clone()),
+        stale: ((!head.no_cache || head.has_last_resort()) && !wishes.received.no_cache)
+            .then(|| stored.clone()),
         store,
     };
     let revalidate = match reuse {
         Reuse::Yes => None,
         Reuse::WhileRevalidate => Some(forward(Fwd::Stale)),
+        Reuse::No(_) if head.is_last_resort_only() => return wishes.forward(forward(Fwd::UriMiss)),
         Reuse::No(why) => return wishes.forward(forward(why)),
     };
     let age = head.current_age(now);

@@ -82,11 +82,15 @@ impl KeptHead {
     /// `None`: the response must stay in memory.
     pub fn of<F>(head: &StoredHead<F>) -> Option<Self> {
         let of_one = [AUTHORIZATION, COOKIE, PROXY_AUTHORIZATION];
-        if head.memory_only || head.vary.names().any(|name| of_one.contains(name)) {
+        let (request, response) = head.vary.exchange();
+        // Applications send `Vary: Cookie` with public pages, whose last-resort copies must outlive a restart.
+        let is_personal = |name: &HeaderName| {
+            of_one.contains(name) && (!head.has_last_resort() || request.contains_key(name))
+        };
+        if head.memory_only || head.vary.names().any(is_personal) {
             return None;
         }
         let source = SOURCES.iter().position(|source| *source == head.lifetime_from)?;
-        let (request, response) = head.vary.exchange();
         let Validators { etag, last_modified, date } = &head.validators;
         Some(Self {
             status: head.status.as_u16(),
@@ -134,6 +138,7 @@ impl KeptHead {
             stale_while_revalidate: span(self.stale_while_revalidate),
             stale_if_error: span(self.stale_if_error),
             stale_if_disconnected: span(self.stale_if_disconnected),
+            last_resort: Span::default(), // callers keep it next to this struct
             amended,
             memory_only: false,
         };

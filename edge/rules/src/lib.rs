@@ -8,6 +8,7 @@
 //! | [`kept`] | what of it outlives a restart |
 //! | [`storable`] | may this response be stored (RFC 9111 §3), and if not, why |
 //! | [`reusable`] | may this stored response be used now, fresh or stale (§4, RFC 5861) |
+//! | [`last_resort`] | may this response be kept for an outage, although §4.2.4 forbids its use |
 //! | [`freshness`], [`age`] | for how long (§4.2.1-2), how old (§4.2.3) |
 //! | [`cache_control`], [`targeted`] | directives, and which field governs (RFC 9213) |
 //! | [`vary`], [`language`] | which of several stored responses (§4.1) |
@@ -53,6 +54,7 @@ pub mod derived;
 
 pub mod validate;
 
+pub mod last_resort;
 pub mod partial;
 pub mod ranges;
 

@@ -92,6 +92,8 @@ pub struct Ruled {
     pub stale_while_revalidate: Option<Duration>,
     /// How long after its lifetime it is served instead of an error.
     pub stale_if_error: Option<Duration>,
+    /// How long after its lifetime it is kept for [`crate::last_resort`].
+    pub last_resort: Option<Duration>,
     /// Keep it in memory alone, never on a disk.
     pub memory_only: bool,
 }

@@ -120,14 +120,31 @@ impl StoredHead {
         policy: &Policy,
         times: &Exchange,
     ) -> Result<Self, NotStorable> {
+        Self::build(request, response, policy, times, false)
+    }
+
+    /// Like [`Self::of`]. With `keeps_unusable`, a response that no request could reuse gets a head
+    /// that always needs validation.
+    pub fn build(
+        request: &RequestView<'_>,
+        response: &ResponseView<'_>,
+        policy: &Policy,
+        times: &Exchange,
+        keeps_unusable: bool,
+    ) -> Result<Self, NotStorable> {
         let governing = Governing::of(response.headers, policy);
         storable::permitted(request, response, &governing.directives, policy)?;
         let vary = Vary::of(request.headers, response.headers, policy.language)
             .map_err(|VaryAny| NotStorable::VaryAny)?;
         let from = Provenance { vary, authorized: request.headers.contains_key(AUTHORIZATION) };
 
-        let head = Self::from_response(response, &governing, from, policy, times);
-        head.worth_storing(&governing.directives)?;
+        let mut head = Self::from_response(response, &governing, from, policy, times);
+        match head.worth_storing(&governing.directives) {
+            Err(NotStorable::NoLifetime | NotStorable::NoValidator) if keeps_unusable => {
+                head.bind_to_validation()
+            }
+            worth => worth?,
+        }
         Ok(head)
     }
 
@@ -172,6 +189,7 @@ impl StoredHead {
             stale_while_revalidate: stale.while_revalidate.into(),
             stale_if_error: stale.if_error.into(),
             stale_if_disconnected: stale.if_disconnected.into(),
+            last_resort: Span::default(),
             amended: None,
             memory_only: policy.ruled.memory_only
                 || from.authorized

@@ -34,6 +34,8 @@ pub struct Terms {
     pub stale_if_error: Span,
     /// How long after its lifetime it is served if upstream is unreachable (§4.2.4).
     pub stale_if_disconnected: Span,
+    /// The rule's `last_resort` on arrival; zero if it must not be used as a last resort.
+    pub last_resort: Span,
     /// What site rules changed in the fields, if any matched.
     pub amended: Option<Box<Amended>>,
     /// Never on a disk: the site says so, or it may concern one client.
@@ -61,7 +63,7 @@ impl Hash for Terms {
         let Self { status, lifetime_from, authorized, must_revalidate, no_cache, .. } = self;
         (status, lifetime_from, authorized, must_revalidate, no_cache).hash(state);
         (self.stale_while_revalidate, self.stale_if_error, self.stale_if_disconnected).hash(state);
-        (self.immutable, self.memory_only).hash(state);
+        (self.immutable, self.memory_only, self.last_resort).hash(state);
         self.vary.names().for_each(|name| name.hash(state));
         self.amended.as_ref().map(|amended| (amended.set, &amended.original)).hash(state);
     }

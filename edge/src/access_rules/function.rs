@@ -14,7 +14,7 @@
 
 mod answer;
 mod bodies;
-mod decoded;
+pub(crate) mod decoded;
 mod fields;
 mod originals;
 pub(crate) mod subrequest;

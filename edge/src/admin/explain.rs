@@ -5,47 +5,41 @@
 
 use std::borrow::Cow;
 use std::collections::BTreeMap;
-use std::sync::Arc;
 use std::time::UNIX_EPOCH;
 
-use http::{HeaderMap, Method, Uri};
+use http::{HeaderMap, Method};
 use meridian_config::site_rule::SiteRule;
-use meridian_control_node::forwarded::client_before;
 use meridian_control_wire::explain::{
-    AppliedPurge, AppliedRules, ControlLoss, ExplainedBreaker, ExplainedFunction, ExplainedOrigin,
-    Explanation, KnownPurges, MatchingRule, MatchingSelector, NextRequest, NotStored, OnDisk,
-    RefusedTag, StoredVariant,
+    AppliedPurge, AppliedRules, ControlLoss, ExplainedBreaker, ExplainedOrigin, Explanation,
+    KnownPurges, MatchingRule, MatchingSelector, NextRequest, NotStored, OnDisk, RefusedTag,
+    StoredVariant,
 };
 use meridian_edge_rules::decide::{Decision, Forward, Lookup};
 use meridian_edge_rules::exchange::RequestView;
 use meridian_edge_rules::groups::{CACHE_GROUPS, groups};
-use meridian_edge_rules::target::write_target;
 use meridian_edge_rules::time::{Now, Span};
 use serde_json::json;
 
 use crate::access_rules::in_words::in_words;
 use crate::access_rules::limits;
-use crate::disk::{Back, Disk};
-use crate::functions::last_fetches::Fetched;
+use crate::admin::resolve::{Led, Question, Resolved, on_disk, resolve_url, shields};
 use crate::http::host;
-use crate::http::proxy_headers::PublicUrl;
 use crate::http::signed::is_signed;
 use crate::purge::epochs::PurgeState;
-use crate::purge::seen_as::SeenAs;
 use crate::purge::selector::{Group, Resource, Selector};
 use crate::purge::selector_table::Newest;
 use crate::purge::tags::{refused, tags};
 use crate::respond::from_store::missing;
 use crate::respond::suffices;
-use crate::site::rules::{Matched, Values};
-use crate::site::signatures::without_signature;
-use crate::site::visitor::Visitor;
-use crate::site::{Site, Sites, evaluate};
+use crate::seeding::error_page::ERROR_PAGE;
+use crate::site::Site;
+use crate::site::evaluate::{self, find_last_resort_time};
+use crate::site::rules::Matched;
 use crate::state::Edge;
 use crate::store::Stored;
 use crate::store::body::StoredBody;
 use crate::store::header_lines::Fields as _;
-use crate::store::key::{CacheKey, add_public_url, add_said, add_seen, resource, spelled};
+use crate::store::key::{CacheKey, resource};
 use crate::upstream::Upstream;
 
 /// Only this many characters are shown of an invalid tag.
@@ -54,32 +48,15 @@ const SHOWN: usize = 64;
 /// `Date` has whole seconds.
 const PRECISION: u64 = 1;
 
-/// The URL and the header fields of the request to explain.
-pub(crate) struct Question {
-    /// As the operator wrote it.
-    pub(crate) url: String,
-    pub(crate) target: Uri,
-    pub(crate) headers: HeaderMap,
-    /// What the key says of fields that a function has set or changed.
-    pub(crate) said: Option<Arc<str>>,
-}
-
 /// `None`: no site has this host.
 pub(crate) async fn explain(edge: &Edge, question: &mut Question) -> Option<Explanation> {
     let sites = edge.sites.load_full();
     let site = sites.route(|| host::host(&question.target, &question.headers))?;
-    site.languages.negotiate(&mut question.headers);
-    if let Some(target) = without_signature(site, &question.target) {
-        question.url = target.to_string();
-        question.target = target;
-    }
-    let client_target = question.target.clone();
-    let mut led = led(edge, site, question);
-    let (site, function) = follow_function(edge, &sites, site, &client_target, question, &mut led)?;
-    let Led { of_client, redirected_to, rewritten_to, seen_as } = led;
-    let matched = make_effective(edge, site, question);
+    let resolved = resolve_url(edge, &sites, site, question)?;
+    let decided_by_rule = resolved.find_rule_decision();
+    let Resolved { site, function, led, matched, key, mut variants } = resolved;
+    let Led { of_client, redirected_to, rewritten_to, .. } = led;
     let question = &*question;
-    let (key, mut variants) = stored(edge, site, question, matched, seen_as.as_deref());
     let back = on_disk(edge, site, &key).await;
     let now = edge.clock.now();
     let disk = back.as_ref().map(|back| OnDisk {
@@ -92,6 +69,7 @@ pub(crate) async fn explain(edge: &Edge, question: &mut Question) -> Option<Expl
     if variants.is_empty() {
         variants = back.map(|back| back.variants).unwrap_or_default();
     }
+    let error_page = edge.store.variants(CacheKey::from(key.as_str()).within(ERROR_PAGE).as_str());
     Some(Explanation {
         disk,
         edge: edge.name.clone(),
@@ -99,9 +77,9 @@ pub(crate) async fn explain(edge: &Edge, question: &mut Question) -> Option<Expl
         site: site.name.clone(),
         rules: rules(site, of_client, matched),
         function,
-        stored: variants
+        stored: (if variants.is_empty() { &error_page } else { &variants })
             .iter()
-            .map(|stored| variant(edge, site, &key, stored, question, now))
+            .map(|stored| variant(edge, site, matched, &key, stored, question, now))
             .collect(),
         purges: known_purges(edge, site, matched, now),
         not_stored: edge.not_stored.last(&CacheKey::from(key.as_str())).map(|(why, at)| {
@@ -116,44 +94,16 @@ pub(crate) async fn explain(edge: &Edge, question: &mut Question) -> Option<Expl
             .chain(site.origins_for(matched))
             .map(|upstream| origin(upstream, site, now))
             .collect(),
-        next: match redirected_to {
-            None if is_answered_by_rule(site, of_client.and(matched)) => {
-                NextRequest { decision: "respond".to_owned(), ..NextRequest::default() }
+        next: match decided_by_rule {
+            Some(decision) => {
+                NextRequest { decision: decision.to_owned(), ..NextRequest::default() }
             }
             None => next(edge, site, &key, &variants, question, matched, now),
-            Some(_) => NextRequest { decision: "redirect".to_owned(), ..NextRequest::default() },
         },
         redirected_to,
         rewritten_to,
         key,
     })
-}
-
-/// The client in `X-Forwarded-For`, if the question has that header.
-fn find_visitor(edge: &Edge, headers: &HeaderMap) -> Visitor {
-    let address = client_before(headers, |_| false);
-    let country = address.and_then(|address| edge.settings().countries.of(headers, true, address));
-    Visitor { address, country, ..Visitor::UNKNOWN }
-}
-
-fn match_rules(edge: &Edge, site: &Site, question: &Question) -> Matched {
-    let Question { target, headers, .. } = question;
-    evaluate::matched(site, &Method::GET, target, headers, &find_visitor(edge, headers))
-}
-
-/// Applies the matching rules to the headers of `question`, and returns them.
-fn make_effective(edge: &Edge, site: &Site, question: &mut Question) -> Matched {
-    let (matched, visitor) =
-        (match_rules(edge, site, question), find_visitor(edge, &question.headers));
-    let named = host::authority(&question.target, &question.headers);
-    let host = evaluate::meant_host(site, named, edge.site_host.as_deref()).map(str::to_owned);
-    let values = Values {
-        visitor: &visitor,
-        scheme: edge.meant_scheme(site, &question.target),
-        host: host.as_deref(),
-    };
-    site.rules.withhold_headers(matched, &mut question.headers, Some(&values));
-    matched
 }
 
 /// What the edge knows of purges, and what that means for a request.
@@ -172,148 +122,6 @@ fn known_purges(edge: &Edge, site: &Site, matched: Matched, now: Now) -> KnownPu
             }
         }),
     }
-}
-
-/// Where the rules for the client's URL lead.
-struct Led {
-    of_client: Matched,
-    redirected_to: Option<String>,
-    rewritten_to: Option<String>,
-    seen_as: Option<Arc<SeenAs>>,
-}
-
-/// Gives `question` the path under which the response is stored.
-fn led(edge: &Edge, site: &Site, question: &mut Question) -> Led {
-    let Question { target, headers, .. } = &*question;
-    let of_client = match_rules(edge, site, question);
-    let scheme = edge.meant_scheme(site, target);
-    let redirected_to = redirected(site, of_client, scheme, question);
-    let rewritten = evaluate::rewritten(site, of_client, scheme, target, headers, None);
-    let Some((to, seen_as)) = rewritten else {
-        return Led { of_client, redirected_to, rewritten_to: None, seen_as: None };
-    };
-    let rewritten_to = to.path_and_query().map(ToString::to_string);
-    question.target = to;
-    Led { of_client, redirected_to, rewritten_to, seen_as: Some(seen_as) }
-}
-
-fn is_answered_by_rule(site: &Site, matched: Matched) -> bool {
-    let last =
-        matched.places().rev().find_map(|place| site.config.rule.get(place)?.respond.as_ref());
-    last.is_some_and(|respond| respond.effective_status().is_some())
-}
-
-/// Where a rule sends the client.
-fn redirected(site: &Site, matched: Matched, scheme: &str, question: &Question) -> Option<String> {
-    let Question { target, headers, .. } = question;
-    let path = spelled(target.path());
-    let asked = evaluate::asked(scheme, target, &path, headers);
-    let (_, location) = site.find_redirect(matched, &asked)?;
-    location.to_str().ok().map(str::to_owned)
-}
-
-/// Gives `question` the URL that the site's function has fetched for it last time, if any. Returns the site that
-/// answered, and the function.
-fn follow_function<'s>(
-    edge: &Edge,
-    sites: &'s Sites,
-    site: &'s Site,
-    client_target: &Uri,
-    question: &mut Question,
-    led: &mut Led,
-) -> Option<(&'s Site, Option<ExplainedFunction>)> {
-    let after_rewrite = function(site, &question.target, &question.headers);
-    let is_rewrite_deferred = after_rewrite.is_none();
-    let found = after_rewrite.or_else(|| function(site, client_target, &question.headers));
-    let Some((function, fetched)) = found else { return Some((site, None)) };
-    let last = fetched.first().and_then(|last| Some((last, sites.named(&last.site)?)));
-    let Some((last, answers)) = last else { return Some((site, Some(function))) };
-    (question.target, question.said) = (last.url.parse().ok()?, last.said.clone());
-    led.seen_as = last.seen_as.clone();
-    if answers.name != site.name {
-        led.of_client = Matched::NONE;
-    } else if is_rewrite_deferred {
-        let Question { target, headers, .. } = &*question;
-        let matched = match_rules(edge, site, question);
-        let (scheme, seen_as) = (edge.meant_scheme(site, target), last.seen_as.as_deref());
-        if let Some((to, seen_as)) =
-            evaluate::rewritten(site, matched, scheme, target, headers, seen_as)
-        {
-            (question.target, led.seen_as) = (to, Some(seen_as));
-        }
-    }
-    Some((answers, Some(function)))
-}
-
-/// The function that gets such a request, if there is one, and what it has fetched last time.
-fn function(
-    site: &Site,
-    target: &Uri,
-    headers: &HeaderMap,
-) -> Option<(ExplainedFunction, Vec<Fetched>)> {
-    let function = site.function.as_deref()?;
-    if !function.is_for(&Method::GET, target, headers) {
-        return None;
-    }
-    let fetched = function.record.fetches.of(target.path_and_query()?.as_str());
-    let urls = fetched.as_ref().map(|all| all.iter().map(|one| one.url.clone()).collect());
-    let version = function.usual().map(|version| version.name.to_string());
-    Some((ExplainedFunction { version, fetched: urls }, fetched.unwrap_or_default()))
-}
-
-/// What the disk has for `key`, if it may be used.
-async fn on_disk(edge: &Edge, site: &Site, key: &str) -> Option<Back> {
-    let disk = edge.disk.as_ref().filter(|disk| may_have(disk, site, key))?;
-    let (key, reading) = (CacheKey::from(key), site.policy.language);
-    disk.read(&key, reading, &edge.disk_validity).await
-}
-
-fn may_have(disk: &Disk, site: &Site, key: &str) -> bool {
-    site.may_use_disk() && disk.may_have(key)
-}
-
-/// The key that the question means, and what is stored under it. Of several hosts and schemes, the first one
-/// counts that has something.
-fn stored(
-    edge: &Edge,
-    site: &Site,
-    question: &Question,
-    matched: Matched,
-    seen_as: Option<&SeenAs>,
-) -> (String, Vec<Stored>) {
-    let Question { target, headers, said, .. } = question;
-    let named = host::authority(target, headers);
-    let meant = evaluate::meant_host(site, named, edge.site_host.as_deref());
-    let scheme = edge.meant_scheme(site, target);
-    let other = if scheme == "https" { "http" } else { "https" };
-    let at = |scheme: &str, host: Option<&str>| {
-        let mut key = String::new();
-        evaluate::write_key_at(&mut key, site, scheme, host, target, headers, matched);
-        add_seen(&mut key, seen_as);
-        add_public_url(&mut key, &PublicUrl::read(headers, scheme));
-        if let Some(said) = said {
-            add_said(&mut key, said);
-        }
-        let variants = edge.store.variants(&key);
-        (key, variants)
-    };
-    let places = [(scheme, named), (scheme, meant), (other, named), (other, meant)];
-    let found = || places.into_iter().map(|(scheme, host)| at(scheme, host));
-    let is_on_disk = |key: &str| edge.disk.as_ref().is_some_and(|disk| may_have(disk, site, key));
-    let in_memory = found().find(|(_, variants)| !variants.is_empty());
-    let on_disk = || found().find(|(key, _)| is_on_disk(key));
-    in_memory.or_else(on_disk).unwrap_or_else(|| at(scheme, meant))
-}
-
-/// The shields that are asked before the origins.
-fn shields(edge: &Edge, site: &Site, question: &Question, now: Now) -> Vec<Arc<Upstream>> {
-    if !site.shielded {
-        return Vec::new();
-    }
-    let mut target = String::new();
-    write_target(&mut target, question.target.path(), question.target.query());
-    let settings = edge.settings();
-    settings.shields.in_order(&site.name, &target, now.mono).into_iter().cloned().collect()
 }
 
 fn next(
@@ -388,6 +196,7 @@ fn applied_rules(site: &Site, stored: &Stored) -> Option<AppliedRules> {
 fn variant(
     edge: &Edge,
     site: &Site,
+    matched: Matched,
     key: &str,
     stored: &Stored,
     question: &Question,
@@ -400,8 +209,7 @@ fn variant(
     let ttl = head.ttl(now);
     let ends_in = |limit: Span| {
         let limit = limit.get().min(site.policy.stale_max);
-        let ends = head.lifetime.get().saturating_add(limit).saturating_sub(head.current_age(now));
-        if head.no_cache { 0 } else { ends.as_secs() }
+        if head.no_cache { 0 } else { head.time_left(limit, now).as_secs() }
     };
     let resident = now.mono.saturating_duration_since(head.arrived);
     let arrived = now.wall.checked_sub(resident).unwrap_or(UNIX_EPOCH);
@@ -437,6 +245,7 @@ fn variant(
         stale_if_disconnected_ends_in_seconds: ends_in(
             head.stale_if_error.max(head.stale_if_disconnected),
         ),
+        last_resort_ends_in_seconds: find_last_resort_time(site, matched, stored, now).as_secs(),
         stale_while_revalidate_seconds: head.stale_while_revalidate.get().as_secs(),
         stale_if_error_seconds: head.stale_if_error.get().as_secs(),
         arrived_unix_seconds: since(UNIX_EPOCH),

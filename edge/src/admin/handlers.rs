@@ -22,8 +22,9 @@ use serde::Serialize;
 use tokio::time::timeout;
 use tokio_util::sync::CancellationToken;
 
-use crate::admin::explain::{Question, explain};
+use crate::admin::explain::explain;
 use crate::admin::metrics;
+use crate::admin::resolve::Question;
 use crate::admin::status::status;
 use crate::downstream::body::Body;
 use crate::http::least_rate::Paced;
@@ -272,7 +273,7 @@ impl Admin {
             let url = SeedUrl::new(format!("{host}{}", place.target)).ok().filter(|_| is_whole)?;
             Some(SeedUrl { size: Some(stored.body().len()), ..url })
         };
-        as_json(&self.edge.store.some(most).into_iter().filter_map(seed).collect::<Vec<_>>())
+        as_json(&self.edge.store.list().take(most).filter_map(seed).collect::<Vec<_>>())
     }
 
     /// `GET /v1/explain`. May ask the disk.
@@ -310,23 +311,26 @@ fn question(query: &str) -> Result<Question, String> {
     for (name, value) in parameters(query)? {
         match name.as_str() {
             "url" => url = Some(value),
-            "header" => {
-                let (field, value) = value
-                    .split_once(':')
-                    .ok_or_else(|| format!("header = {value:?}: must be \"Name: value\""))?;
-                let bad = |_| format!("header = {field:?}: must be a header name");
-                let field = header::HeaderName::try_from(field.trim()).map_err(bad)?;
-                let value = HeaderValue::from_str(value.trim()).map_err(|_invalid| {
-                    format!("header {field}: the value must not have control characters")
-                })?;
-                headers.append(field, value);
-            }
+            "header" => add_header(&mut headers, &value)?,
             _ => return Err(format!("{name:?} is unknown: use url and header")),
         }
     }
     let url = url.ok_or("url is missing: use /v1/explain?url=http://host/path")?;
     let target = target(&url)?;
     Ok(Question { url, target, headers, said: None })
+}
+
+/// Adds a header that is written as `Name: value`.
+pub(super) fn add_header(headers: &mut HeaderMap, value: &str) -> Result<(), String> {
+    let (field, value) = value
+        .split_once(':')
+        .ok_or_else(|| format!("header = {value:?}: must be \"Name: value\""))?;
+    let bad = |_| format!("header = {field:?}: must be a header name");
+    let field = header::HeaderName::try_from(field.trim()).map_err(bad)?;
+    let value = HeaderValue::from_str(value.trim()).map_err(|_invalid| {
+        format!("header {field}: the value must not have control characters")
+    })?;
+    headers.try_append(field, value).map(drop).map_err(|_full| "too many headers".to_owned())
 }
 
 /// A URL, or a path of the default site, as operators write it.

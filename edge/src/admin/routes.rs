@@ -13,6 +13,7 @@ use meridian_control_wire::endpoint::{Access, Endpoint, Parameter};
 use meridian_control_wire::explain::Explanation;
 use meridian_control_wire::function::{FunctionLog, FunctionView};
 use meridian_control_wire::openapi;
+use meridian_control_wire::outage::{OutageQuery, OutageVerdicts, Rehearsal, RehearsalOrder};
 use meridian_control_wire::purge::PurgeOrder;
 use meridian_control_wire::reload::ReloadReceipt;
 use meridian_control_wire::seed::SeedUrl;
@@ -154,6 +155,28 @@ pub(super) static ROUTES: &[Route] = &[
         endpoint: Endpoint::change("DELETE", "/v1/trials/{name}", OPERATE, "Ends a trial")
             .returns::<TrialReport>(),
         handler: Handler::Change(|admin, change| Box::pin(admin.trial(change))),
+    },
+    Route {
+        endpoint: Endpoint::change(
+            "POST",
+            "/v1/outage",
+            OPERATE,
+            "Reports which URLs this edge would answer without its origins",
+        )
+        .takes::<OutageQuery>()
+        .returns::<OutageVerdicts>(),
+        handler: Handler::Change(|admin, change| Box::pin(admin.report_outage(change))),
+    },
+    Route {
+        endpoint: Endpoint::change(
+            "POST",
+            "/v1/rehearsals",
+            OPERATE,
+            "Signs a mark whose requests are answered as in an origin outage",
+        )
+        .takes::<RehearsalOrder>()
+        .returns::<Rehearsal>(),
+        handler: Handler::Change(|admin, change| Box::pin(admin.start_rehearsal(change))),
     },
     Route {
         endpoint: Endpoint::get("/v1/functions/{name}", "Shows the function of a site")

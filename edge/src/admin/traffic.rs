@@ -26,20 +26,23 @@ use crate::tls::since_1970;
 const DEFAULT_ROWS: usize = 20;
 
 /// The status, code and text of an error response.
-type Failure = (StatusCode, &'static str, String);
+pub(super) type Failure = (StatusCode, &'static str, String);
 
-fn reject(detail: String) -> Failure {
+pub(super) fn reject(detail: String) -> Failure {
     (StatusCode::BAD_REQUEST, "bad_request", detail)
 }
 
-fn respond(method: &Method, result: Result<impl serde::Serialize, Failure>) -> Response<Body> {
+pub(super) fn respond(
+    method: &Method,
+    result: Result<impl serde::Serialize, Failure>,
+) -> Response<Body> {
     match result {
         Ok(value) => as_json(&value),
         Err((status, code, detail)) => problem(method, status, code, &detail),
     }
 }
 
-fn find_site(edge: &Edge, name: &str) -> Result<Arc<Site>, Failure> {
+pub(super) fn find_site(edge: &Edge, name: &str) -> Result<Arc<Site>, Failure> {
     let missing = || (StatusCode::NOT_FOUND, "not_found", format!("this edge has no site {name}"));
     edge.sites.load().named(name).cloned().ok_or_else(missing)
 }

@@ -21,6 +21,7 @@ use crate::control_plane::replica_connection::{
     CallError, Identity, Replica, ReplicaConnection, lossy,
 };
 use crate::control_plane::replica_rotation::{Pauses, Ring};
+use crate::seeding::error_page::PageRequest;
 use crate::seeding::pull;
 use crate::seeding::push;
 use crate::state::seed_queue::{SeedOrder, Work};
@@ -124,6 +125,11 @@ pub(crate) fn serve(core: &Arc<Core>) {
                 let outcome = match work {
                     Work::Fetch(task) => pull::pull(&core_, &task).await,
                     Work::Keep(push) => push::keep(&core_, *push).await,
+                    Work::ErrorPage(site, path) => {
+                        let refresh =
+                            async { PageRequest::new(&core_, &site, &path)?.refresh().await };
+                        refresh.await.unwrap_or_else(|failed| failed)
+                    }
                 };
                 drop(to.send(outcome)); // the order may have been cancelled
             }));

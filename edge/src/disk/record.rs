@@ -4,7 +4,7 @@
 //! life, and the selecting fields are read again.
 //!
 //! # Invariants
-//! - A record of [`VERSION`] is read for good: another format gets another number, and a fixture of
+//! - A record up to [`VERSION`] is read for good: another format gets another number, and a fixture of
 //!   this one stays in the tests. Zeros may follow it.
 //! - The age of a response goes on while it is on disk: by the boot clock, or by the time of day if
 //!   the machine was started again. If the time of day contradicts that, the response is stale.
@@ -36,8 +36,9 @@ use crate::store::header_lines::{Fields as _, HeaderLines};
 use crate::store::key::CacheKey;
 use crate::sys::memory_file::PIECE;
 
-/// The first byte of a record.
-const VERSION: u8 = 1;
+/// The first byte of a record. Version 2 is version 1 followed by each variant's `last_resort` in milliseconds. It is
+/// written only for last-resort copies, so that an earlier release still reads all other records.
+const VERSION: u8 = 2;
 
 /// Codings by their number. Add at the end, and remove none.
 const CODINGS: [Coding; 3] = [Coding::Gzip, Coding::Br, Coding::Zstd];
@@ -99,12 +100,14 @@ pub(super) type Written = (Vec<u8>, Vec<Vec<Bytes>>);
 
 /// Writes the variants of a URL. `None` if all of them have to stay in memory.
 pub(super) fn write(variants: &[Stored], moment: &Moment) -> Option<Written> {
-    let mut bodies = Vec::new();
+    let (mut bodies, mut last_resort) = (Vec::new(), Vec::new());
     let variants = variants.iter().filter_map(|stored| {
         let before = bodies.len();
         let kept = variant(stored, moment, &mut bodies);
         if kept.is_none() {
             bodies.truncate(before); // the next variant would get them
+        } else {
+            last_resort.push(millis(stored.head().last_resort.get()));
         }
         kept
     });
@@ -112,8 +115,12 @@ pub(super) fn write(variants: &[Stored], moment: &Moment) -> Option<Written> {
     if url.variants.is_empty() {
         return None;
     }
-    let text = postcard::to_allocvec(&url).ok()?;
-    Some(([&[VERSION], text.as_slice()].concat(), bodies))
+    let text = if last_resort.iter().all(|limit| *limit == 0) {
+        postcard::to_allocvec(&(1_u8, url))
+    } else {
+        postcard::to_allocvec(&(VERSION, url, last_resort))
+    };
+    Some((text.ok()?, bodies))
 }
 
 fn variant(
@@ -176,12 +183,16 @@ pub(super) async fn read(
     goal: &Goal<'_>,
 ) -> Option<Vec<Stored>> {
     let (version, text) = text.split_first()?;
-    let url: KeptUrl<'_> =
-        postcard::from_bytes(Some(text).filter(|_| *version == VERSION)?).ok()?;
+    let (url, last_resort): (KeptUrl<'_>, Vec<u64>) = match *version {
+        1 => (postcard::from_bytes(text).ok()?, Vec::new()),
+        VERSION => postcard::from_bytes(text).ok()?,
+        _ => return None,
+    };
+    let mut last_resort = last_resort.into_iter().map(Duration::from_millis);
     let mut bodies = bodies.into_iter();
     let mut variants = Vec::with_capacity(url.variants.len());
     for kept in &url.variants {
-        variants.push(goal.variant(kept, url.boot, &mut bodies).await?);
+        variants.push(goal.variant(kept, last_resort.next(), url.boot, &mut bodies).await?);
     }
     Some(variants)
 }
@@ -190,6 +201,7 @@ impl Goal<'_> {
     async fn variant(
         &self,
         kept: &KeptVariant<'_>,
+        last_resort: Option<Duration>,
         boot: [u8; 16],
         bodies: &mut impl Iterator<Item = KeptBody>,
     ) -> Option<Stored> {
@@ -202,7 +214,10 @@ impl Goal<'_> {
         } else {
             labels(self.epochs, &self.key.resource(), &lines.apart(), &lines.to_map())
         };
-        let head = kept.head.head(lines, self.reading, ago.unwrap_or_default(), now)?;
+        let mut head = kept.head.head(lines, self.reading, ago.unwrap_or_default(), now)?;
+        if let Some(limit) = last_resort {
+            head.last_resort = limit.into();
+        }
         let body = self.body(&kept.shape, bodies).await?;
         let mark = Mark::new(self.stamp, tags);
         let forms = kept.has_forms.then(|| Forms::new(self.key.clone(), body.clone()));

@@ -32,7 +32,7 @@ use crate::fetch::origin_path::OriginPath;
 use crate::fetch::priority::{Need, Priority};
 use crate::fetch::request_head::{Purpose, Sender, request_head};
 use crate::fetch::span;
-use crate::fetch::upstream_order::{order_upstreams, pin_key};
+use crate::fetch::upstream_order::{explain_empty_order, order_upstreams, pin_key};
 use crate::http::header_kinds::HeaderKinds;
 use crate::http::request_body::RequestBody;
 use crate::http::unkeyed_input::{is_override, vary_by_origin};
@@ -45,7 +45,7 @@ use crate::store::key::counted;
 use crate::upstream::Upstream;
 use crate::upstream::body::UpstreamBody;
 use crate::upstream::exchange::{Failed, Lease, exchange};
-use crate::upstream::peer_edges::{VISITOR, is_signed, remove_internal};
+use crate::upstream::peer_edges::{Counters, REHEARSAL, VISITOR, is_signed, remove_internal};
 use crate::upstream::repeat::is_repeatable;
 use crate::upstream::request::{OriginRequest, set};
 use crate::upstream::resilience::bulkhead::{Full, Rank};
@@ -112,9 +112,7 @@ pub(super) async fn try_upstreams(
     let mut attempts =
         Attempts { core, site, client, withheld, purpose, priority, is_timed, order };
     attempts.skip_disagreeing_shields();
-    let Some(first) = attempts.order.first() else {
-        return Err(FetchError::HttpRequestError { reason: "the site has no origin" });
-    };
+    let first = attempts.order.first().ok_or_else(|| explain_empty_order(site, client))?;
     // The time that a client needs to send its body does not count against the origin.
     let now = core.mono();
     let since = if had_body { now } else { priority.since };
@@ -246,6 +244,9 @@ impl Attempts<'_> {
             }
             let client = self.client.network(|address| self.core.edge.trusts(address));
             let asked = upstream.guard.asked(client, &self.client.target);
+            if self.core.is_rehearsal() {
+                return Ok(Turn { at, call: upstream.guard.admit_unreported(asked), since: now });
+            }
             match upstream.guard.admit(asked, self.site.resilience.is_on, self.is_timed, now) {
                 Ok(call) => return Ok(Turn { at, call, since: now }),
                 Err(error) => {
@@ -269,7 +270,7 @@ impl Attempts<'_> {
             retries,
             is_repeatable: is_repeatable(&self.client.method, names),
             has_others: at + 1 < self.order.len(),
-            is_needed: self.priority.need == Need::Client,
+            is_needed: self.priority.need == Need::Client && !self.core.is_rehearsal(),
         }
     }
 
@@ -396,7 +397,7 @@ impl Attempts<'_> {
         if let Some(upload) = upload.filter(|_| response.body().is_stream()) {
             upload.make_stream();
         }
-        Ok((response, is_timed.then_some(took), now))
+        Ok((response, (is_timed && !core.is_rehearsal()).then_some(took), now))
     }
 
     /// The response in the edge's own HTTP version.
@@ -472,7 +473,9 @@ impl Attempts<'_> {
         };
         if is_signed(answer) {
             let cursors = &self.core.edge.cursors;
-            return Ok(Some(Fill::of_answer(answer, need, cursors, &nodes.counters)));
+            let counters =
+                if self.core.is_rehearsal() { &Counters::default() } else { &nodes.counters };
+            return Ok(Some(Fill::of_answer(answer, need, cursors, counters)));
         }
         // It did not understand the required purges, so its response may be of any age.
         nodes.counters.refused.fetch_add(1, Ordering::Relaxed);
@@ -520,7 +523,8 @@ impl Attempts<'_> {
                 let visitor = client.visitor.format().and_then(|text| text.try_into().ok());
                 request.fields.extend(visitor.map(|visitor| (VISITOR, visitor)));
                 if !self.core.is_counted() {
-                    set(&mut request.fields, &UNCOUNTED, HeaderValue::from_static("yes"));
+                    let mark = if self.core.is_rehearsal() { REHEARSAL } else { UNCOUNTED };
+                    set(&mut request.fields, &mark, HeaderValue::from_static("yes"));
                 }
             }
             None => site.rules.amend_request(client.matched, &mut request.fields, &client.values()),

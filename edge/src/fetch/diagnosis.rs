@@ -32,7 +32,7 @@ const MAX_COOKIES: usize = 4;
 pub(super) fn note_loss(context: &RequestContext, key: &CacheKey, forward: &Forward<Stored>) {
     let store = &context.core.edge.store;
     let miss = match (forward.why, forward.validate.as_ref().or(forward.stale.as_ref())) {
-        (Fwd::UriMiss | Fwd::Miss, _) => match store.find_loss(key.as_str()) {
+        (Fwd::UriMiss | Fwd::Miss, None) => match store.find_loss(key.as_str()) {
             Some(Loss::Evicted) => Miss::new(Cause::Evicted, ""),
             Some(Loss::Purged) => Miss::new(Cause::Purged, ""),
             None => return,

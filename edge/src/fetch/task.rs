@@ -12,6 +12,7 @@ use crate::collapse::flight::FetchResult;
 use crate::error::FetchError;
 use crate::fetch::attempts::Answered;
 use crate::fetch::diagnosis::note_loss;
+use crate::fetch::last_resort::withdraw_copies;
 use crate::fetch::priority::Priority;
 use crate::fetch::request_head::Purpose;
 use crate::fetch::resume::send_upstream;
@@ -69,6 +70,7 @@ impl Fetch {
         }
         match answered {
             Ok(answered) => {
+                withdraw_copies(&self.context, &self.key, &answered.response);
                 let times = answered.times(sent, core.now());
                 Some(Received { answered, validated, times })
             }

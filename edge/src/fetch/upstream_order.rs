@@ -1,9 +1,11 @@
 //! The order in which a request tries shields and origins.
 
+use std::io;
 use std::sync::Arc;
 
 use crate::downstream::client_request::ClientRequest;
 use crate::downstream::login::Login;
+use crate::error::FetchError;
 use crate::fetch::affinity::is_chosen;
 use crate::fetch::request_head::Purpose;
 use crate::http::withheld::Withheld;
@@ -33,6 +35,12 @@ pub(super) fn order_upstreams<'a>(
     if let Some(key) = pin_key(site, client, purpose) {
         origins.sort_by_key(|origin| !origin.pinned.contains(&key));
     }
+    if core.is_rehearsal() {
+        origins.clear();
+        if purpose.is_shared() || !client.method.is_safe() {
+            return origins; // a shield's response would change the cache
+        }
+    }
     // A request from another edge only goes to origins; tunnels and logins do not use shields.
     let is_direct = client.login.is_some() || matches!(purpose, Purpose::Upgrade(_));
     if shields.is_empty() || !site.shielded || client.child.is_some() || is_direct {
@@ -41,6 +49,17 @@ pub(super) fn order_upstreams<'a>(
     let mut order = shields.in_order(&site.name, &client.target, core.mono());
     order.extend(origins);
     order
+}
+
+/// The error of a request without any upstream. If its site has an origin, it is a rehearsal.
+pub(super) fn explain_empty_order(site: &Site, client: &ClientRequest) -> FetchError {
+    match site.origins_for(client.matched).first() {
+        Some(origin) => FetchError::ConnectionRefused {
+            upstream: origin.name.clone(),
+            source: io::Error::other("outage rehearsal"),
+        },
+        None => FetchError::HttpRequestError { reason: "the site has no origin" },
+    }
 }
 
 /// The key of the client's pinned connections. A response that others may get never comes over one.

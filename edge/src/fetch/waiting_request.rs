@@ -21,6 +21,7 @@ use crate::collapse::own_fetch::OwnFetch;
 use crate::downstream::body::Body;
 use crate::error::FetchError;
 use crate::fetch;
+use crate::fetch::last_resort;
 use crate::purge::epochs::{Demand, PurgeState, Tags};
 use crate::respond;
 use crate::respond::control_lag_policy::ControlLagPolicy;
@@ -30,6 +31,7 @@ use crate::site::outcome::Outcome;
 use crate::state::request_context::RequestContext;
 use crate::store::Stored;
 use crate::store::key::CacheKey;
+use crate::store::not_stored::Reason;
 use crate::upstream::stale_patience::Silent;
 
 /// The reason for a stale response: the origin takes too long.
@@ -187,12 +189,25 @@ impl Waiter<'_> {
         let is_open = matches!(*error, FetchError::DestinationUnavailable { .. });
         let detail = if is_open { BREAKER_OPEN } else { error.token() };
         self.stale(Failure::Disconnected, None, Some(detail))
+            .or_else(|| self.serve_last_resort(None))
     }
 
     /// The stale response that may replace a response with this status.
     pub(crate) fn instead_of_answer(&self, status: StatusCode) -> Option<Response<Body>> {
-        let is_error = status.is_server_error();
-        is_error.then(|| self.stale(Failure::ServerError, Some(status), None))?
+        if !status.is_server_error() {
+            return None;
+        }
+        self.stale(Failure::ServerError, Some(status), None)
+            .or_else(|| self.serve_last_resort(Some(status)))
+    }
+
+    fn serve_last_resort(&self, fwd_status: Option<StatusCode>) -> Option<Response<Body>> {
+        let RequestContext { core, site, .. } = self.context;
+        let copy = last_resort::find_copy(self.context, self.key, self.forward)?;
+        let (ttl, detail) = (Some(copy.head().ttl(core.now()).min(0)), Some(Reason::LAST_RESORT.0));
+        let status = CacheStatus { fwd_status, ttl, detail, ..self.status() };
+        core.count_stale(site);
+        Some(self.counted(last_resort::serve_copy(self.context, copy, &status)))
     }
 
     /// The response for this request; `None` if the result is not for it.
@@ -219,7 +234,7 @@ impl Waiter<'_> {
             FetchResult::Stored | FetchResult::Changed => None,
             FetchResult::Private => self.own(flight),
             FetchResult::Refused { upstream, status } => {
-                if let Some(stale) = self.stale(Failure::ServerError, Some(status), None) {
+                if let Some(stale) = self.instead_of_answer(status) {
                     return Some(stale);
                 }
                 self.own(flight).or_else(|| {

@@ -87,9 +87,7 @@ impl SharedFetch for RangeRequest<'_> {
     }
 
     fn join(&self, tried: &[u64]) -> Option<Role> {
-        let RequestContext { core, client, .. } = self.context;
-        let (key, now) = (&self.flight_key, core.mono());
-        Some(core.edge.collapse.join(key, &client.headers, tried, self.demand, now))
+        Some(self.context.join_fetch(&self.flight_key, tried, self.demand))
     }
 
     fn look_again(&mut self) -> Found<RangeOutcome> {

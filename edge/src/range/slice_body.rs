@@ -152,9 +152,7 @@ impl SharedFetch for SliceRequest<'_> {
     }
 
     fn join(&self, tried: &[u64]) -> Option<Role> {
-        let Object { context: RequestContext { core, client, .. }, demand, .. } = self.object;
-        let (headers, now) = (&client.headers, core.mono());
-        Some(core.edge.collapse.join(&self.key, headers, tried, *demand, now))
+        Some(self.object.context.join_fetch(&self.key, tried, self.object.demand))
     }
 
     fn look_again(&mut self) -> Found<Self::Answer> {

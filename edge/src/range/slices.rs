@@ -42,8 +42,8 @@ use crate::respond::range_outcome::RangeOutcome;
 use crate::respond::shield_headers;
 use crate::site::evaluate;
 use crate::site::outcome::Outcome;
-use crate::state::Core;
 use crate::state::request_context::RequestContext;
+use crate::state::{Core, Edge};
 use crate::store::Stored;
 use crate::store::body::StoredBody;
 use crate::store::header_lines::HeaderLines;
@@ -151,10 +151,8 @@ impl SharedFetch for FirstSlice<'_> {
     }
 
     fn join(&self, tried: &[u64]) -> Option<Role> {
-        let SlicedRequest { context: RequestContext { core, client, .. }, key, demand } =
-            self.request;
-        let (key, now) = (self.slicing.key(key), core.mono());
-        Some(core.edge.collapse.join(&key, &client.headers, tried, demand, now))
+        let SlicedRequest { context, key, demand } = self.request;
+        Some(context.join_fetch(&self.slicing.key(key), tried, demand))
     }
 
     fn look_again(&mut self) -> Found<RangeOutcome> {
@@ -403,6 +401,23 @@ pub(crate) fn are_here(
                 matches!(found, Lookup::Found(slice)
                     if may_combine(&slice.head().validators, &stored.head().validators))
             })
+    })
+}
+
+/// Whether memory or the disk has every slice of `stored`. It counts no use, and reads nothing from the disk.
+pub(crate) fn has_all_slices(edge: &Edge, stored: &Stored) -> bool {
+    let StoredBody::Sliced { len, size } = *stored.body() else { return false };
+    let object = CacheKey::from(stored.key());
+    (0..len.div_ceil(size)).all(|index| {
+        let key = Slicing { size, index, of: None }.key(&object);
+        let is_usable = |slice: &Stored| {
+            may_combine(&slice.head().validators, &stored.head().validators)
+                && edge.store.purge_state(key.as_str(), slice) != PurgeState::Purged
+        };
+        match edge.store.variants(key.as_str()).as_slice() {
+            [] => edge.disk.as_ref().is_some_and(|disk| disk.may_have(key.as_str())),
+            slices => slices.iter().any(is_usable),
+        }
     })
 }
 

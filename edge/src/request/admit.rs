@@ -22,6 +22,7 @@ use http_body::Body as _;
 use meridian_control_node::client_body::ClientBody;
 use meridian_control_tls::node_role::NodeRole;
 use meridian_control_wire::cursor::Cursor;
+use meridian_control_wire::outage::REHEARSAL_PATH;
 use meridian_edge_access::limit::in_flight::Places;
 use meridian_edge_rules::decide::{Decision, Fwd};
 use meridian_edge_rules::exchange::RequestView;
@@ -44,7 +45,7 @@ use crate::http::unkeyed_input::is_ambiguous;
 use crate::http::withheld::{Withheld, remove_connection_options};
 use crate::request::serve::{self, Admitted, Answer, Answered};
 use crate::request::upgrade::{self, Obstacle};
-use crate::request::{https, purge_method, reject, trial};
+use crate::request::{https, marks, purge_method, reject, trial};
 use crate::respond;
 use crate::site::outcome::Outcome;
 use crate::site::rules::{Matched, Values};
@@ -119,6 +120,9 @@ fn route<R: Answered>(
     let Some(site) = site else { return misdirected(core, request.method()).into() };
     if let Some(refusal) = https::refusal(&core.edge, site, request, peer) {
         return Answer::ready(core.counted(site, Outcome::Refused, refusal)).into();
+    }
+    if request.uri().path().starts_with(REHEARSAL_PATH) && peer.child.is_none() {
+        return Answer::ready(marks::answer_link(&core.edge, site, request)).into();
     }
     let of_site = https::hsts(site, request.uri(), request.headers(), peer);
     let answered = at_site(core, site, request, peer, of_site, answer);
@@ -439,7 +443,7 @@ fn from_peer_edge(
     let late = |need: &&Cursor| is_cacheable(request.method()) && !core.edge.cursors.knows(need);
     let Some(need) = child.need.as_ref().filter(late).cloned() else {
         let count = if child.passes { &nodes.counters.bypassed } else { &nodes.counters.met };
-        count.fetch_add(1, Ordering::Relaxed);
+        count.fetch_add((!core.is_rehearsal()).into(), Ordering::Relaxed);
         return for_child(core, request, peer, &Arc::new(child));
     };
     let (core, connection, address) = (Arc::clone(core), Arc::clone(peer.connection), peer.address);
@@ -449,7 +453,7 @@ fn from_peer_edge(
         let has_caught_up = core.edge.cursors.reaches(&need, limit).await;
         if let Some(Nodes { counters, .. }) = &core.edge.nodes {
             let count = if has_caught_up { &counters.caught_up } else { &counters.bypassed };
-            count.fetch_add(1, Ordering::Relaxed);
+            count.fetch_add((!core.is_rehearsal()).into(), Ordering::Relaxed);
         }
         let child = Arc::new(if has_caught_up { child } else { child.passing() });
         for_child(&core, request, Peer::new(&connection, address), &child).await

@@ -17,6 +17,7 @@ use crate::downstream::body::Body;
 use crate::error::FetchError;
 use crate::fetch;
 use crate::fetch::diagnosis::note_not_stored;
+use crate::fetch::last_resort::withdraw_copies;
 use crate::fetch::priority::{Priority, is_covered};
 use crate::fetch::request_head::Purpose;
 use crate::fetch::resume::send_upstream;
@@ -53,8 +54,8 @@ pub(super) fn too_large(
     respond::own_error(&core.edge.name, error, method, status, "too_large", &detail)
 }
 
-/// Asks upstream for one client. `stale`: the same request, if a stale response may replace a
-/// failed or late one.
+/// Asks upstream for one client. `stale`: the same request, if it has a cache key, so that a cached
+/// response may replace a failed or late one.
 pub(super) async fn forward_to(
     context: &RequestContext,
     body: RequestBody,
@@ -66,15 +67,16 @@ pub(super) async fn forward_to(
     let by_rule = why == Fwd::Bypass && site.rules.bypasses(client.matched);
     let is_behind = client.child.as_ref().is_some_and(|child| child.passes);
     let closed = Closed::of(core, site, client, why);
-    let lag = stale.and_then(|waiter| waiter.lag_policy.detail());
+    let covered = stale.filter(|waiter| is_covered(core, site, waiter.forward));
+    let lag = covered.and_then(|waiter| waiter.lag_policy.detail());
     let behind = is_behind.then_some("purges-behind");
     let detail = by_rule.then_some("rule").or(behind).or(closed.detail()).or(lag);
     let status = site.cache_status(&core.edge.name, None);
     let mut status = CacheStatus { fwd: Some(why), detail, ..status };
     let before = Before::of(core, site, client);
-    let priority = Priority::of_client(client, stale.is_some());
+    let priority = Priority::of_client(client, covered.is_some());
     let mut sending = pin!(send_upstream(context, body, purpose, priority));
-    let answered = match stale {
+    let answered = match covered {
         None => sending.await,
         Some(waiter) => match waiter.patient(sending.as_mut()).await {
             Ok(answered) => answered,
@@ -91,6 +93,9 @@ pub(super) async fn forward_to(
     let mut response = match answered {
         Ok(answered) => {
             status.fwd_status = Some(answered.response.status());
+            if let Some(waiter) = stale {
+                withdraw_copies(context, waiter.key, &answered.response);
+            }
             let keep = side_effects::apply(context, before, &answered);
             if invalidates(&client.method, answered.response.status()) {
                 core.edge.journal.keep_own().await;
@@ -138,6 +143,22 @@ pub(super) async fn serve_miss(
     }
 }
 
+/// Answers a rehearsal from what this edge and its shield have cached. It shares no fetch.
+pub(super) async fn rehearse_miss(
+    context: &RequestContext,
+    key: &CacheKey,
+    forward: Forward<Stored>,
+) -> Response<Body> {
+    let has_parts = forward.why == Fwd::Partial
+        || forward.stale.as_ref().is_some_and(|old| !old.body().is_whole());
+    if has_parts
+        && let RangeOutcome::Done(response) = range::try_serve(context, key, &forward).await
+    {
+        return *response;
+    }
+    WholeFetch::new(context, key, forward).pass().await
+}
+
 /// A shared fetch from the view of one request.
 pub(super) struct WholeFetch<'a> {
     context: &'a RequestContext,
@@ -172,7 +193,7 @@ impl<'a> WholeFetch<'a> {
     /// Asks upstream for this client alone. Boxed, because thousands of requests wait at a time,
     /// and few need this.
     pub(super) async fn pass(&self) -> Response<Body> {
-        let RequestContext { core, site, client, .. } = self.context;
+        let RequestContext { core, client, .. } = self.context;
         if client.method == Method::GET {
             let last = || core.edge.not_stored.last(self.key).map(|(why, _)| why);
             let why = if client.has_credentials() {
@@ -185,8 +206,7 @@ impl<'a> WholeFetch<'a> {
             note_not_stored(self.context, why);
         }
         let (body, why, waiter) = (RequestBody::Empty, self.forward.why, self.waiter(true));
-        let stale = is_covered(core, site, &self.forward).then_some(&waiter);
-        Box::pin(forward_to(self.context, body, Purpose::Pass, why, stale)).await
+        Box::pin(forward_to(self.context, body, Purpose::Pass, why, Some(&waiter))).await
     }
 }
 
@@ -194,11 +214,9 @@ impl SharedFetch for WholeFetch<'_> {
     type Answer = Response<Body>;
 
     fn join(&self, tried: &[u64]) -> Option<Role> {
-        let RequestContext { core, client, .. } = self.context;
-        let (headers, now) = (&client.headers, core.mono());
-        let role = core.edge.collapse.join(self.key, headers, tried, self.demand, now);
+        let role = self.context.join_fetch(self.key, tried, self.demand);
         // The response is not shared, so the client's own range or condition may go upstream.
-        let is_for_client = matches!(role, Role::Apart(_)) && client.is_particular();
+        let is_for_client = matches!(role, Role::Apart(_)) && self.context.client.is_particular();
         (!is_for_client).then_some(role)
     }
 
@@ -212,8 +230,8 @@ impl SharedFetch for WholeFetch<'_> {
         let RequestContext { core, site, .. } = self.context;
         let fetch = Box::pin(fetch::run(task));
         // A client with a stale alternative also waits for the first bytes of the body.
-        let may_serve_stale =
-            self.forward.stale.is_some() && site.resilience.serve_stale_after.is_some();
+        let may_serve_stale = self.forward.stale.as_ref().is_some_and(|old| !old.head().no_cache)
+            && site.resilience.serve_stale_after.is_some();
         if self.may_own && !may_serve_stale {
             *self.own.get_mut() = Some(OwnFetch::new(fetch, &core.tasks));
         } else {

@@ -26,9 +26,9 @@ use crate::http::proxy_headers::remove_untrusted_real_ip;
 use crate::request::admit::admit;
 use crate::request::fast_path::{self, PlainAnswer};
 use crate::request::serve::{self, Admitted, Answer};
-use crate::request::span;
+use crate::request::{marks, span};
 use crate::site::settings::Settings;
-use crate::state::{Asker, Core};
+use crate::state::Core;
 
 /// Serves clients on one core.
 #[derive(Clone)]
@@ -60,49 +60,51 @@ impl Clients {
         }
     }
 
-    /// Takes the place of this core for a request of the console, which is in no figure.
-    fn uncounted(&self, request: &Request<ClientBody>) -> Option<Arc<Core>> {
-        self.0.edge.leaves_out(request.headers()).then(|| self.0.asked_by(Asker::Console))
+    /// Takes the place of this core for a request of the console or a rehearsal, which is in no figure.
+    fn take_mark(&self, request: &mut Request<ClientBody>) -> Option<Arc<Core>> {
+        marks::take_mark(&self.0.edge, request).map(|asker| self.0.asked_by(asker))
     }
 
     /// Takes a request through all steps. `span`: set if its trace is recorded.
     fn admitted(
-        &self,
+        core: &Arc<Core>,
         settings: &Settings,
         request: &mut Request<ClientBody>,
         peer: Peer<'_>,
         busy: Busy,
         span: Option<Span>,
     ) -> Answer {
-        let mut record = Record::begin(&peer.connection.paced, self.line(settings, request, peer));
-        let is_plain = span.is_none() && fast_path::is_plain_http2(request);
+        let mut record =
+            Record::begin(&peer.connection.paced, Self::line(core, settings, request, peer));
+        let is_plain = span.is_none() && !core.is_rehearsal() && fast_path::is_plain_http2(request);
         record.span = span;
-        let uncounted = self.uncounted(request);
-        let core = uncounted.as_ref().unwrap_or(&self.0);
         let answer = if is_plain { fast_path::over_http2 } else { serve::answer };
         let answer = |admitted: Admitted<'_>| answer(core, admitted);
-        let answer = admit(core, settings, request, Peer { is_plain, ..peer }, answer);
+        let mut answer = admit(core, settings, request, Peer { is_plain, ..peer }, answer);
+        if core.is_rehearsal() {
+            answer = answer.changed(marks::label_rehearsal);
+        }
         finished(answer, peer.connection, busy, record)
     }
 
     /// The start of the request's line, if a log, the top lists or a tail want one.
     fn line(
-        &self,
+        core: &Core,
         settings: &Settings,
         request: &Request<ClientBody>,
         peer: Peer<'_>,
     ) -> Option<Box<Line>> {
-        let edge = &self.0.edge;
-        let (logged, watch) = (edge.access.wanted(self.0.index), edge.traffic.watch(self.0.index));
+        let edge = &core.edge;
+        let (logged, watch) = (edge.access.wanted(core.index), edge.traffic.watch(core.index));
         if logged.is_none() && watch.is_none() {
             return None;
         }
         let mut wanted = logged.unwrap_or_default();
-        wanted.watch = watch.filter(|_| !edge.leaves_out(request.headers()));
+        wanted.watch = watch.filter(|_| core.is_counted());
         let peer = Peer { trusted: peer.trusted || settings.trusts(peer.address.ip()), ..peer };
         let sender = Sender {
             peer: peer.address.ip(),
-            client: client(&self.0, request.headers(), peer),
+            client: client(core, request.headers(), peer),
             scheme: peer.scheme(request.headers()),
             tls: peer.connection.tls(),
         };
@@ -123,7 +125,9 @@ impl Handler for Clients {
         let busy = connection.begin();
         let peer = Peer { interims, ..self.client(&mut request, connection, address) };
         let span = span::begin(&self.0.edge, &mut request, &peer);
-        self.admitted(&self.0.edge.settings(), &mut request, peer, busy, span)
+        let marked = self.take_mark(&mut request);
+        let core = marked.as_ref().unwrap_or(&self.0);
+        Self::admitted(core, &self.0.edge.settings(), &mut request, peer, busy, span)
     }
 
     fn at_once(
@@ -138,13 +142,13 @@ impl Handler for Clients {
         };
         let peer = self.client(&mut request, connection, address);
         let span = span::begin(&self.0.edge, &mut request, &peer);
-        if span.is_some() {
+        let marked = self.take_mark(&mut request);
+        let core = marked.as_ref().unwrap_or(&self.0);
+        if span.is_some() || core.is_rehearsal() {
             let busy = connection.begin();
-            return Reply::Later(self.admitted(&settings, &mut request, peer, busy, span));
+            return Reply::Later(Self::admitted(core, &settings, &mut request, peer, busy, span));
         }
-        let line = self.line(&settings, &request, peer);
-        let uncounted = self.uncounted(&request);
-        let core = uncounted.as_ref().unwrap_or(&self.0);
+        let line = Self::line(core, &settings, &request, peer);
         match fast_path::answer(core, &settings, &mut request, peer) {
             PlainAnswer::Hit(hit) => Reply::Written(hit.sent_to(connection, line)),
             PlainAnswer::Other(mut answer) => {

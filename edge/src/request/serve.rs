@@ -22,7 +22,6 @@ use crate::access_rules::link_map::LinkMap;
 use crate::access_rules::{forward_auth, limits};
 use crate::downstream::body::Body;
 use crate::downstream::client_request::{ClientRequest, Peer};
-use crate::fetch::priority::is_covered;
 use crate::fetch::recall::{self, Recalled, Unread};
 use crate::fetch::request_head::Purpose;
 use crate::http::extra_fields::{self, Extra, ExtraFields};
@@ -31,7 +30,7 @@ use crate::http::request_body::RequestBody;
 use crate::http::withheld::Withheld;
 use crate::range::after_disk;
 use crate::range::slices;
-use crate::request::forward::{WholeFetch, forward_to, serve_miss, too_large};
+use crate::request::forward::{WholeFetch, forward_to, rehearse_miss, serve_miss, too_large};
 use crate::request::revalidate::in_background;
 use crate::request::unchanged_request::{goes_alone, learn};
 use crate::request::{purge_method, reject, trial};
@@ -159,7 +158,7 @@ impl Answer {
     }
 
     /// Changes the response as soon as it is there.
-    fn changed(self, change: impl FnOnce(&mut Response<Body>) + Send + 'static) -> Self {
+    pub(super) fn changed(self, change: impl FnOnce(&mut Response<Body>) + Send + 'static) -> Self {
         match self {
             Self::Ready(mut response) => {
                 if let Some(response) = &mut response {
@@ -279,7 +278,7 @@ fn decided(core: &Arc<Core>, admitted: Admitted<'_>) -> Answer {
             {
                 response.body_mut().go_on_with(rest);
             }
-            if revalidate.is_some() {
+            if revalidate.is_some() && !core.is_rehearsal() {
                 in_background(core, site, CacheKey::from(key), request, peer);
             }
             Answer::ready(response)
@@ -299,7 +298,7 @@ fn decided(core: &Arc<Core>, admitted: Admitted<'_>) -> Answer {
         Decision::Forward(forward) if forward.store && *request.method() == Method::GET => {
             share(core, site, CacheKey::from(key), request, forward, peer)
         }
-        Decision::Forward(forward) if is_covered(core, site, &forward) => {
+        Decision::Forward(forward) if forward.stale.is_some() => {
             pass_or_stale(core, site, CacheKey::from(key), request, forward, peer)
         }
         Decision::Forward(forward) => pass(core, site, request, forward.why, peer),
@@ -456,6 +455,10 @@ fn share(
         && peer.inner.is_none()
         && site.function.is_none();
     let (context, _empty) = outbound(core, site, request, peer);
+    if core.is_rehearsal() {
+        return Answer::later(async move { rehearse_miss(&context, &key, forward).await })
+            .within(extra);
+    }
     Answer::later(async move {
         if !goes_alone(&context, &key, &forward) {
             return serve_miss(&context, &key, forward, may_own).await;

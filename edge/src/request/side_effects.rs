@@ -64,7 +64,7 @@ pub(crate) fn apply(
 ) -> Option<Cacheable> {
     let RequestContext { core, site, client, .. } = context;
     let status = answered.response.status();
-    if client.method == Method::HEAD {
+    if client.method == Method::HEAD && !core.is_rehearsal() {
         head(context, &answered.times(before.sent, core.now()), &answered.response);
     }
     if !invalidates(&client.method, status) {

@@ -49,7 +49,7 @@ impl TestBench {
 
     /// Makes all cached responses older.
     pub fn add_age(&self, age: Duration) {
-        for stored in self.edge.store.some(usize::MAX) {
+        for stored in self.edge.store.list() {
             self.edge
                 .store
                 .update(&CacheKey::from(stored.key()), |variant| Fate::Replace(variant.aged(age)));

@@ -19,7 +19,7 @@ use meridian_control_wire::seed::{Digest, SeedOutcome, SeedTask, SeedUrl};
 use meridian_edge_rules::decide::{Decision, Forward, Fwd, Lookup};
 use meridian_edge_rules::exchange::RequestView;
 use sha2::Digest as _;
-use tokio::time::sleep;
+use tokio::time::{sleep, timeout};
 
 use crate::collapse::flight::FetchResult;
 use crate::collapse::{Role, Wanted};
@@ -42,6 +42,7 @@ use crate::store::Stored;
 use crate::store::body::StoredBody;
 use crate::store::key::{CacheKey, add_public_url, add_seen};
 use crate::store::not_stored::Reason;
+use crate::upstream::body::UpstreamBody;
 
 /// Typical values of `Accept-Encoding`: tools that send none, old browsers, current ones. The hash
 /// of the first is verified.
@@ -273,7 +274,7 @@ impl Puller<'_> {
         client: &Arc<ClientRequest>,
         forward: Forward<Stored>,
     ) -> Result<bool, SeedOutcome> {
-        let Self { core, site, .. } = *self;
+        let core = self.core;
         let demand = core.edge.epochs.demand(&key.resource());
         let now = core.mono();
         let role = core.edge.collapse.join(key, &client.headers, &[], demand, now);
@@ -291,9 +292,7 @@ impl Puller<'_> {
         }
         lead.wanted = Wanted::ByStore;
         let guard = lead.add_waiter();
-        let (core_, site_, client) = (Arc::clone(core), Arc::clone(site), Arc::clone(client));
-        let context =
-            RequestContext { core: core_, site: site_, client, withheld: Withheld::default() };
+        let context = self.build_context(client);
         fetch::run(Fetch { context, key: key.clone(), forward, lead }).await;
         match guard.landed().await {
             FetchResult::Shared(_) | FetchResult::Complete(_) | FetchResult::Validated(_) => {
@@ -308,10 +307,38 @@ impl Puller<'_> {
             }
             FetchResult::Failed(error) => Err(later(error.to_string())),
             FetchResult::Private => {
+                if let Some(response) = guard.take()
+                    && self.finish_copy(key, response.into_body(), now).await
+                {
+                    return Ok(true);
+                }
                 let unknown = || never("the response may not be cached");
                 Err(self.unstored(key, now).unwrap_or_else(unknown))
             }
         }
+    }
+
+    pub(super) fn build_context(&self, client: &Arc<ClientRequest>) -> RequestContext {
+        let (core, site, client) =
+            (Arc::clone(self.core), Arc::clone(self.site), Arc::clone(client));
+        RequestContext { core, site, client, withheld: Withheld::default() }
+    }
+
+    /// Reads a body that may be copied for an outage. Returns whether `key` has got a response `since` then.
+    pub(super) async fn finish_copy(
+        &self,
+        key: &CacheKey,
+        body: UpstreamBody,
+        since: Instant,
+    ) -> bool {
+        timeout(PATIENCE, body.finish_copy()).await.is_ok()
+            && self
+                .core
+                .edge
+                .store
+                .variants(key.as_str())
+                .iter()
+                .any(|one| one.head().arrived >= since)
     }
 
     fn is_here(&self, key: &CacheKey, client: &ClientRequest) -> bool {
@@ -330,8 +357,13 @@ impl Puller<'_> {
     fn unstored(&self, key: &CacheKey, since: Instant) -> Option<SeedOutcome> {
         let last = self.core.edge.not_stored.last(key);
         let (reason, _) = last.filter(|(_, at)| *at >= since)?;
-        let passes =
-            [Reason::NO_ROOM, Reason::INCOMPLETE, Reason::UNKNOWN_AGE, Reason::SERVER_ERROR];
+        let passes = [
+            Reason::NO_ROOM,
+            Reason::INCOMPLETE,
+            Reason::UNKNOWN_AGE,
+            Reason::SERVER_ERROR,
+            Reason::LAST_RESORT,
+        ];
         let why = format!("the response was not cached: {}", reason.0);
         Some(if passes.contains(&reason) { later(why) } else { never(why) })
     }

@@ -2,6 +2,7 @@
 //! decision about the store. Requests and `explain` use the same functions.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use http::{HeaderMap, Method, Uri, header};
 use meridian_config::control_loss::ControlLoss;
@@ -12,6 +13,7 @@ use meridian_edge_rules::coding::is_told_apart;
 use meridian_edge_rules::decide::{Decision, Forward, Fwd, Lookup, decide, decide_doubting};
 use meridian_edge_rules::exchange::{Exchange, RequestView, ResponseView};
 use meridian_edge_rules::freshness::LifetimeSource;
+use meridian_edge_rules::last_resort;
 use meridian_edge_rules::storable::NotStorable;
 use meridian_edge_rules::stored::StoredHead;
 use meridian_edge_rules::time::Now;
@@ -25,7 +27,7 @@ use crate::site::rules::guards::Guards;
 use crate::site::rules::{Matched, OfResponse, Seen};
 use crate::site::visitor::Visitor;
 use crate::store::Stored;
-use crate::store::header_lines::{Fields as _, HeaderLines};
+use crate::store::header_lines::{Fields as _, HeaderLines, opened};
 use crate::store::key::{Parts, resource, spelled, write_key_with};
 
 /// The rules of `site` that match a request, before the response is known.
@@ -205,18 +207,41 @@ pub(crate) fn stored_head(
     response: &ResponseView<'_>,
     times: &Exchange,
 ) -> Result<StoredHead, NotStorable> {
+    build_head(site, matched, request, response, times, false)
+}
+
+/// Like [`stored_head`]. For `keeps_unusable`, see [`StoredHead::build`].
+pub(crate) fn build_head(
+    site: &Site,
+    matched: Matched,
+    request: &RequestView<'_>,
+    response: &ResponseView<'_>,
+    times: &Exchange,
+    keeps_unusable: bool,
+) -> Result<StoredHead, NotStorable> {
     // The request kept the client's own `Accept-Encoding`, but the response does not vary by it.
     if keeps_codings(request.headers) && !is_told_apart(request.headers, response.headers) {
         return Err(NotStorable::Coding);
     }
     let mut head = if matched.is_empty() {
-        StoredHead::of(request, response, &site.policy, times)?
+        StoredHead::build(request, response, &site.policy, times, keeps_unusable)?
     } else {
         let fields = response.headers;
         let said = site.rules.of_response(matched, &site.policy, response.status, fields);
         let kept = said.kept(fields);
         let view = ResponseView { status: response.status, headers: &kept };
-        let mut head = StoredHead::of(request, &view, &said.policy, times)?;
+        let mut head = StoredHead::build(request, &view, &said.policy, times, keeps_unusable)?;
+        if let Some(limit) = said.policy.ruled.last_resort.filter(|limit| !limit.is_zero())
+            && !site.auth.has_identity(request.headers)
+        {
+            let may_keep =
+                |is_anonymous| last_resort::may_keep(request.headers, is_anonymous, &view);
+            if may_keep(is_anonymous(site, matched, request.headers)) {
+                head.last_resort = limit.into();
+            } else if may_keep(true) && (head.no_cache || head.lifetime.get().is_zero()) {
+                return Err(NotStorable::Cookie); // it would replace the public copy, and never be a hit
+            }
+        }
         amend(&mut head, &said);
         head
     };
@@ -240,6 +265,30 @@ fn is_shared_by_default(head: &StoredHead) -> bool {
         && !head.vary.names().any(|name| *name == header::COOKIE);
     replaces_errors
         || matches!(head.lifetime_from, LifetimeSource::Default | LifetimeSource::Negative)
+}
+
+/// Whether nothing in a request identifies its client.
+pub(crate) fn is_anonymous(site: &Site, matched: Matched, headers: &HeaderMap) -> bool {
+    !has_personal_cookie(site, matched, headers) && !last_resort::has_identity_header(headers)
+}
+
+/// For how much longer `stored` is served as a last resort. The current rules decide, so that an operator can
+/// extend or end that during an outage.
+pub(crate) fn find_last_resort_time(
+    site: &Site,
+    matched: Matched,
+    stored: &Stored,
+    now: Now,
+) -> Duration {
+    let head = stored.head();
+    if !head.has_last_resort() || !stored.body().is_whole() {
+        return Duration::ZERO;
+    }
+    let mut headers = opened(head).original_headers();
+    headers.extend(stored.surrogate());
+    let ruled = site.rules.of_response(matched, &site.policy, head.status, &headers).policy.ruled;
+    let limit = ruled.last_resort.filter(|limit| !limit.is_zero());
+    limit.map_or(Duration::ZERO, |limit| head.time_left(limit, now))
 }
 
 /// Whether a request has a cookie that is neither in the key nor declared harmless.
@@ -274,11 +323,24 @@ pub(crate) fn freshened(
     said.strip(&mut before.headers);
     let head = before.freshened(response, &said.policy, times);
     let mut head = head.reselected(request, response, &said.policy);
+    if let Some(limit) = said.policy.ruled.last_resort {
+        // The body is public if an anonymous client got it before, or gets it now.
+        let is_public = before.has_last_resort() || is_anonymous(site, matched, request);
+        let view = ResponseView { status: head.status, headers: &head.headers };
+        let get = RequestView { method: &Method::GET, headers: request };
+        if !head.authorized
+            && !site.auth.has_identity(request)
+            && last_resort::may_keep(request, is_public, &view)
+            && StoredHead::of(&get, &view, &said.policy, times).is_ok()
+        {
+            head.last_resort = limit.into();
+        }
+    }
     amend(&mut head, &said);
     head
 }
 
-fn amend(head: &mut StoredHead, said: &OfResponse) {
+pub(crate) fn amend(head: &mut StoredHead, said: &OfResponse) {
     if !said.amendment.rules.is_empty() {
         head.headers = HeaderLines::of(&head.headers).to_map(); // stores the original fields
         head.amend(&said.amendment);

@@ -18,7 +18,7 @@ use meridian_control_wire::operation::Operation;
 use meridian_control_wire::purge::PurgeOrder;
 use meridian_control_wire::selector::Selector as WireSelector;
 use parking_lot::{Mutex, MutexGuard};
-use tokio::sync::Mutex as AsyncMutex;
+use tokio::sync::{Mutex as AsyncMutex, Notify};
 use tracing::warn;
 
 use crate::http::host;
@@ -37,6 +37,8 @@ pub(crate) struct Purges {
     pub(crate) counters: Counters,
     /// Held during a sweep: two at once would count the same responses.
     pub(crate) sweeping: Arc<AsyncMutex<()>>,
+    /// Notified after purges and changes of sites, which may have removed an error page.
+    pub(crate) changed: Notify,
 }
 
 /// Counters of purges.
@@ -84,7 +86,14 @@ impl Named {
 impl Purges {
     pub(crate) fn new(epochs: Arc<Epochs>, max_operations: usize) -> Self {
         let (known, counters) = (Mutex::default(), Counters::default());
-        Self { epochs, known, max_operations, counters, sweeping: Arc::default() }
+        Self {
+            epochs,
+            known,
+            max_operations,
+            counters,
+            sweeping: Arc::default(),
+            changed: Notify::new(),
+        }
     }
 
     fn known(&self) -> MutexGuard<'_, Known> {
@@ -139,18 +148,22 @@ impl Purges {
         });
         let named: Vec<Named> = named.collect();
         let strength = if soft { Strength::Soft } else { Strength::Hard };
-        self.epochs.apply(named.iter().map(Named::selector), strength)
+        let epoch = self.epochs.apply(named.iter().map(Named::selector), strength);
+        self.changed.notify_one();
+        epoch
     }
 
     /// Purges everything: no stored response can be trusted.
     pub(crate) fn purge_all(&self) {
         self.counters.dropped_all.fetch_add(1, Ordering::Relaxed);
         self.epochs.apply([Selector::All], Strength::Hard);
+        self.changed.notify_one();
     }
 
     /// Purges a site whose keys have changed: its stored responses are under the old keys.
     pub(crate) fn purge_site(&self, site: &str) {
         self.epochs.apply([Selector::Site(site)], Strength::Hard);
+        self.changed.notify_one();
     }
 
     /// Operations applied since the start.

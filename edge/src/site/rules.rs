@@ -160,6 +160,11 @@ impl SiteRules {
             && self.of_request(matched).rev().find_map(|rule| rule.bypass) == Some(true)
     }
 
+    /// Whether a response to the request may get a `last_resort`.
+    pub(crate) fn has_last_resort(&self, matched: Matched) -> bool {
+        self.of(matched).any(|rule| rule.ruled.last_resort.is_some_and(|limit| !limit.is_zero()))
+    }
+
     /// The query parameters in the key, if a rule sets them.
     pub(crate) fn query(&self, matched: Matched) -> Option<&Query> {
         self.of_request(matched).rev().find_map(|rule| rule.query.as_ref())

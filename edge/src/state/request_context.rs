@@ -5,16 +5,18 @@ use std::sync::Arc;
 use http::{Method, Response, Uri};
 use meridian_edge_rules::exchange::RequestView;
 
+use crate::collapse::Role;
 use crate::downstream::body::Body;
 use crate::downstream::client_request::ClientRequest;
 use crate::http::withheld::Withheld;
+use crate::purge::epochs::Demand;
 use crate::site::origin_links::{lead_back, restore_query};
 use crate::site::outcome::Outcome;
 use crate::site::rules::Matched;
 use crate::site::{Site, evaluate};
 use crate::state::Core;
 use crate::state::miss_count::count_miss;
-use crate::store::key::counted;
+use crate::store::key::{CacheKey, counted};
 
 /// Cheap to clone: a fetch keeps one, and may run longer than its client stays.
 #[derive(Clone)]
@@ -83,6 +85,15 @@ impl RequestContext {
             record.set_upstream(cause, Some(waited));
         }
         response
+    }
+
+    /// Joins or leads a fetch for `key`. No other request may share the failure of a rehearsal.
+    pub(crate) fn join_fetch(&self, key: &CacheKey, tried: &[u64], demand: Demand) -> Role {
+        let (collapse, now) = (&self.core.edge.collapse, self.core.mono());
+        if self.core.is_rehearsal() {
+            return Role::Apart(collapse.lead_alone(key, now));
+        }
+        collapse.join(key, &self.client.headers, tried, demand, now)
     }
 
     /// The rules that would match the client's request if it were a GET for `target`.

@@ -1,5 +1,6 @@
 //! The queue of URLs to fetch before clients request them, and its counters.
 
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
@@ -11,6 +12,7 @@ use parking_lot::Mutex;
 use tokio::sync::{mpsc, oneshot};
 
 use crate::purge::epochs::Stamp;
+use crate::site::Site;
 
 /// Orders that wait for the core that processes them.
 const QUEUE: usize = 64;
@@ -35,6 +37,8 @@ pub(crate) enum Work {
     Fetch(SeedTask),
     /// Store an upload.
     Keep(Box<Push>),
+    /// Fetch the error page of a site at this path.
+    ErrorPage(Arc<Site>, String),
 }
 
 /// One URL and the channel for its result.

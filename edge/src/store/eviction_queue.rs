@@ -3,7 +3,8 @@
 //! The entry with the lowest score leaves first. But entries that were requested only once together
 //! keep at most a fifth of a full store, and errors a 32nd: beyond that they evict each other. So
 //! requests for URLs that are new, or do not exist, cannot evict popular responses, however many
-//! there are. The small queue of S3-FIFO (Yang et al., 2023) does the same.
+//! there are. Last-resort copies have such a share, too. The small queue of S3-FIFO (Yang et al.,
+//! 2023) does the same.
 //!
 //! # Invariants
 //! - The floor of popular entries is never above those of new ones and errors.
@@ -18,6 +19,8 @@ use crate::store::eviction_score::{EvictionScore, Memory};
 pub(crate) enum Kind {
     /// The origin answered with an error, such as 404.
     Error,
+    /// Kept only for an outage.
+    LastResort,
     /// Requested once.
     New,
     Popular,
@@ -25,30 +28,22 @@ pub(crate) enum Kind {
 
 impl Kind {
     /// Those with a limit come first.
-    const ALL: [Self; 3] = [Self::Error, Self::New, Self::Popular];
+    const ALL: [Self; 4] = [Self::Error, Self::LastResort, Self::New, Self::Popular];
 
-    pub(crate) const fn of(uses: u8, is_error: bool) -> Self {
-        match (is_error, uses) {
-            (true, _) => Self::Error,
-            (false, ..=1) => Self::New,
-            (false, _) => Self::Popular,
+    /// `fixed`: the kind of a value whatever its uses, if it has one.
+    pub(crate) const fn of(uses: u8, fixed: Option<Self>) -> Self {
+        match (fixed, uses) {
+            (Some(kind), _) => kind,
+            (None, ..=1) => Self::New,
+            (None, _) => Self::Popular,
         }
     }
 
     /// The kind after another use.
     const fn used(self) -> Self {
         match self {
-            Self::Error => Self::Error,
+            Self::Error | Self::LastResort => self,
             Self::New | Self::Popular => Self::Popular,
-        }
-    }
-
-    /// The most that entries of this kind keep of a full store.
-    const fn limit(self, capacity: u64) -> u64 {
-        match self {
-            Self::Error => capacity / 32,
-            Self::New => capacity / 5,
-            Self::Popular => u64::MAX,
         }
     }
 }
@@ -57,6 +52,7 @@ impl Kind {
 #[derive(Debug, Default)]
 struct Each<T> {
     error: T,
+    last_resort: T,
     new: T,
     popular: T,
 }
@@ -65,6 +61,7 @@ impl<T> Each<T> {
     const fn of(&self, kind: Kind) -> &T {
         match kind {
             Kind::Error => &self.error,
+            Kind::LastResort => &self.last_resort,
             Kind::New => &self.new,
             Kind::Popular => &self.popular,
         }
@@ -73,6 +70,7 @@ impl<T> Each<T> {
     const fn of_mut(&mut self, kind: Kind) -> &mut T {
         match kind {
             Kind::Error => &mut self.error,
+            Kind::LastResort => &mut self.last_resort,
             Kind::New => &mut self.new,
             Kind::Popular => &mut self.popular,
         }
@@ -84,13 +82,20 @@ impl<T> Each<T> {
 #[derive(Debug)]
 pub(crate) struct Balance {
     capacity: AtomicU64,
+    /// `cache.last_resort`.
+    pub(crate) last_resort_share: f64,
     weights: Each<AtomicU64>,
     floors: Each<AtomicU64>,
 }
 
 impl Balance {
     pub(crate) fn new(capacity: u64) -> Self {
-        Self { capacity: capacity.into(), weights: Each::default(), floors: Each::default() }
+        Self {
+            capacity: capacity.into(),
+            last_resort_share: 1.0,
+            weights: Each::default(),
+            floors: Each::default(),
+        }
     }
 
     pub(crate) fn capacity(&self) -> u64 {
@@ -114,7 +119,13 @@ impl Balance {
     }
 
     fn is_above_limit(&self, kind: Kind) -> bool {
-        self.weights.of(kind).load(Ordering::Relaxed) > kind.limit(self.capacity())
+        let (weight, capacity) = (self.weights.of(kind).load(Ordering::Relaxed), self.capacity());
+        match kind {
+            Kind::Error => weight > capacity / 32,
+            Kind::LastResort => weight as f64 > capacity as f64 * self.last_resort_share,
+            Kind::New => weight > capacity / 5,
+            Kind::Popular => false,
+        }
     }
 
     /// The floor for a new entry.
@@ -226,8 +237,8 @@ mod tests {
             (1, true, Kind::Error),
             (63, true, Kind::Error),
         ] {
-            assert_eq!(Kind::of(uses, is_error), kind);
-            assert_eq!(kind.used(), Kind::of(uses + 1, is_error));
+            assert_eq!(Kind::of(uses, is_error.then_some(Kind::Error)), kind);
+            assert_eq!(kind.used(), Kind::of(uses + 1, is_error.then_some(Kind::Error)));
         }
     }
 }

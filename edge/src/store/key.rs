@@ -57,6 +57,11 @@ pub(crate) fn resource(key: &str) -> Resource<'_> {
     Resource { site, host, target }
 }
 
+/// Whether `key` was made by [`CacheKey::within`].
+pub(crate) fn is_within(key: &str) -> bool {
+    memchr(WITHIN, key.as_bytes()).is_some()
+}
+
 /// The scheme of the clients that get what is stored under a key.
 pub(crate) fn scheme(key: &str) -> &'static str {
     let (_site, rest) = cut(key);

@@ -27,6 +27,8 @@ impl Reason {
     pub(crate) const SERVER_ERROR: Self = Self("server-error");
     /// It came through a shield that did not say which purges it had applied.
     pub(crate) const UNKNOWN_AGE: Self = Self("unknown-fill");
+    /// It is a shield's last-resort copy.
+    pub(crate) const LAST_RESORT: Self = Self("last-resort");
     /// The request had to go upstream alone.
     pub(crate) const NOT_SHARED: Self = Self("not-shared");
     /// The body was cut off.

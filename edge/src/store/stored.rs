@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU8, Ordering};
-use std::time::Duration;
+use std::time::{Duration, UNIX_EPOCH};
 
 use http::header::{CONTENT_LENGTH, HeaderMap};
 use meridian_edge_rules::stored::StoredHead;
@@ -23,6 +23,8 @@ const OVERHEAD: usize = 340;
 /// this, or small. The others follow when they are evicted, which spares writes.
 const LASTING: Duration = Duration::from_secs(60);
 pub(super) const SMALL: u32 = 64 << 10;
+/// The largest body that is kept only for an outage, or is written to disk early for one.
+pub(crate) const MAX_COPY: u64 = 8 << 20;
 
 /// A stored response. Cheap to clone.
 #[derive(Debug, Clone)]
@@ -114,11 +116,33 @@ impl Stored {
             && before.mark().tags() == self.mark().tags()
             && old.stale_while_revalidate <= new.stale_while_revalidate
             && old.stale_if_error <= new.stale_if_error
-            && old.stale_if_disconnected <= new.stale_if_disconnected;
+            && old.stale_if_disconnected <= new.stale_if_disconnected
+            && old.has_last_resort() == new.has_last_resort()
+            && !before.is_due_for_disk(now);
         if before.copied() != Copied::No && old.ttl(now) <= 0 && is_alike {
             self.set_copied(Copied::Older);
         }
         self
+    }
+
+    /// A last-resort copy on disk ages although 304s confirm it, so it is rewritten in each tenth of its time.
+    fn is_due_for_disk(&self, now: Now) -> bool {
+        let period = self.head().last_resort.get().as_millis() / 10;
+        let wall = now.wall.duration_since(UNIX_EPOCH).unwrap_or_default().as_millis();
+        let resident = now.mono.saturating_duration_since(self.head().arrived).as_millis();
+        self.is_small_copy() && wall.checked_rem(period).is_none_or(|passed| passed < resident)
+    }
+
+    fn is_small_copy(&self) -> bool {
+        self.head().has_last_resort() && self.body().len() <= MAX_COPY
+    }
+
+    /// The same response, but no longer a last-resort copy.
+    pub(crate) fn without_last_resort(&self) -> Self {
+        let mut head = self.head().clone();
+        head.last_resort = Duration::ZERO.into();
+        let mark = Mark::new(self.mark().stamp(), self.mark().tags().clone());
+        Self::of(head, self.body().clone(), mark).with_forms(self.forms().map(Forms::renewed))
     }
 
     /// What the tier behind the store has of it.
@@ -133,6 +157,7 @@ impl Stored {
     pub(super) fn is_lasting(&self) -> bool {
         let (head, lasting) = (self.head(), LASTING);
         self.weight() <= SMALL
+            || self.is_small_copy()
             || head.lifetime.get().saturating_sub(head.initial_age.get()) > lasting
     }
 

@@ -29,8 +29,8 @@ pub(crate) trait TableValue: Clone {
 
     fn weight(&self) -> u32;
 
-    /// Whether the origin answered with an error, such as 404.
-    fn is_error(&self) -> bool;
+    /// Its kind, if that does not depend on its uses.
+    fn fixed_kind(&self) -> Option<Kind>;
 }
 
 /// How to change a value.
@@ -92,7 +92,7 @@ impl<V: TableValue> Entry<V> {
         let uses = self.uses.load(Ordering::Relaxed);
         let floor = EvictionScore::from_bits(self.floor.load(Ordering::Relaxed));
         let score = EvictionScore::new(uses, self.weight, capacity, floor);
-        (Kind::of(uses, self.value.is_error()), score)
+        (Kind::of(uses, self.value.fixed_kind()), score)
     }
 }
 
@@ -120,6 +120,12 @@ pub(crate) struct Table<V> {
 impl<V: TableValue> Table<V> {
     pub(crate) fn new(capacity: u64) -> Self {
         Self::hashing(capacity, SeedableRandomState::random())
+    }
+
+    /// Limits last-resort copies to this share of a full table.
+    pub(crate) fn limit_last_resort(mut self, share: f64) -> Self {
+        self.balance.last_resort_share = share;
+        self
     }
 
     /// A table with a fixed hash seed, for reproducible tests.
@@ -246,7 +252,7 @@ impl<V: TableValue> Table<V> {
         let mut queue = self.queue();
         let others = queue.len();
         let uses = queue.memory.comes(hash, others);
-        let kind = Kind::of(uses, value.is_error());
+        let kind = Kind::of(uses, value.fixed_kind());
         let floor = self.balance.floor(kind);
         let score = EvictionScore::new(
             uses,
@@ -352,8 +358,8 @@ mod tests {
             self.1
         }
 
-        fn is_error(&self) -> bool {
-            self.0.contains('?')
+        fn fixed_kind(&self) -> Option<Kind> {
+            (self.0.contains('?')).then_some(Kind::Error)
         }
     }
 

@@ -64,6 +64,21 @@ impl Store {
         }
     }
 
+    /// Offers `key` to the tier behind, however rarely it was used.
+    pub(crate) fn offer(&self, key: &str) {
+        self.slots.change_telling(
+            key,
+            |held| {
+                let pinned = self.pins.get(key);
+                if let Some(slot) = held.or(pinned.as_ref()) {
+                    self.tell(Event::Popular, slot, self.popular_from);
+                }
+                Change::Keep
+            },
+            |_, _, _| {},
+        );
+    }
+
     /// Whether a small response has to evict another one, or soon will.
     pub(crate) fn is_full(&self) -> bool {
         self.slots.room() < SMALL.into()

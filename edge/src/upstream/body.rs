@@ -13,6 +13,7 @@ use std::time::{Duration, Instant};
 use bytes::Bytes;
 use http::HeaderMap;
 use http_body::{Body as HttpBody, Frame, SizeHint};
+use http_body_util::BodyExt as _;
 use meridian_control_node::liveness::Liveness;
 use meridian_control_node::liveness::body::{BodyWatch, Refetch};
 use meridian_control_node::liveness::resume::Remainder;
@@ -23,6 +24,7 @@ use tokio::time::{Sleep, sleep};
 use crate::error::BodyError;
 use crate::http::digest::{BodyTap, Digest, HeadDigest};
 use crate::http::event_stream::is_event_stream;
+use crate::store::body_copy::BodyCopy;
 use crate::upstream::Upstream;
 use crate::upstream::exchange::Lease;
 use crate::upstream::resilience::body_rate::Drip;
@@ -56,6 +58,8 @@ pub(crate) struct Transfer {
     watch: Option<Box<BodyWatch<UpstreamBody>>>,
     /// Set if a traffic report wants its digest.
     tap: Option<Box<BodyTap>>,
+    /// Set while it is being copied for an outage.
+    copy: Option<Box<BodyCopy>>,
 }
 
 impl UpstreamBody {
@@ -86,6 +90,7 @@ impl UpstreamBody {
             silence: None,
             watch: None,
             tap: None,
+            copy: None,
         });
         if has_length {
             transfer.apply_file_limits(upstream);
@@ -117,6 +122,30 @@ impl UpstreamBody {
                 tap.add_callback(Box::new(done));
             }
         }
+    }
+
+    /// Adds the body to `copy`, now or as it is read. Call it before any of the body is read.
+    pub(crate) fn copy_to(&mut self, mut copy: BodyCopy) {
+        match self {
+            Self::Complete(bytes) => {
+                if copy.add_data(bytes) {
+                    copy.finish();
+                }
+            }
+            Self::Arriving(transfer)
+                if transfer.lease.as_ref().is_some_and(Lease::is_end_stream) =>
+            {
+                copy.finish()
+            }
+            Self::Arriving(transfer) => transfer.copy = Some(Box::new(copy)),
+        }
+    }
+
+    /// Reads a body that has no client until its copy is complete or has failed.
+    pub(crate) async fn finish_copy(mut self) {
+        while matches!(&self, Self::Arriving(transfer) if transfer.copy.is_some())
+            && let Some(Ok(_)) = self.frame().await
+        {}
     }
 
     /// Reports the progress to `call`, now or at the end.
@@ -184,6 +213,9 @@ impl Transfer {
         if let Some(tap) = self.tap.take() {
             tap.finish();
         }
+        if let Some(copy) = self.copy.take() {
+            copy.finish();
+        }
     }
 
     /// The body ended incomplete.
@@ -224,8 +256,9 @@ impl HttpBody for UpstreamBody {
                 let bytes = frame.data_ref().map_or(0, Bytes::len);
                 lease.count_bytes(bytes as u64);
                 this.silence = None;
-                if let (Some(tap), Some(data)) = (&mut this.tap, frame.data_ref()) {
-                    tap.add_data(data);
+                if let Some(data) = frame.data_ref() {
+                    this.tap.iter_mut().for_each(|tap| tap.add_data(data));
+                    this.copy.take_if(|copy| !copy.add_data(data));
                 }
                 if let Some(watch) = &mut this.watch {
                     watch.record_data(bytes);

@@ -48,6 +48,11 @@ const SEEN_AS: HeaderName = HeaderName::from_static("meridian-seen-as");
 pub(crate) const FILL: HeaderName = HeaderName::from_static("meridian-fill-cursor");
 /// The remaining lifetime at the shield, in seconds, counted like `Age`.
 pub(crate) const LIFETIME: HeaderName = HeaderName::from_static("meridian-lifetime");
+/// Marks a shield's last-resort copy, which the child must not cache.
+pub(crate) const LAST_RESORT: HeaderName = HeaderName::from_static("meridian-last-resort");
+/// The mark of an outage rehearsal. Between edges, any value is valid.
+pub(crate) const REHEARSAL: HeaderName =
+    HeaderName::from_static(meridian_control_wire::outage::MARK);
 
 /// The time limit of the child for the response head, in milliseconds.
 pub(crate) const TIME: HeaderName = HeaderName::from_static("meridian-time");
@@ -107,7 +112,7 @@ pub(crate) struct Counters {
 pub(crate) struct Nodes {
     name: HeaderValue,
     secret: HeaderValue,
-    digest: [u8; 32],
+    pub(crate) digest: [u8; 32],
     /// How long a child waits for missing purges.
     pub(crate) catch_up: Duration,
     pub(crate) counters: Counters,

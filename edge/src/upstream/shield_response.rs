@@ -17,7 +17,7 @@ use meridian_control_wire::cursor::Cursor;
 use meridian_edge_rules::stored::StoredHead;
 
 use crate::purge::cursors::Cursors;
-use crate::upstream::peer_edges::{Counters, FILL, LIFETIME};
+use crate::upstream::peer_edges::{Counters, FILL, LAST_RESORT, LIFETIME};
 
 /// See the module. A response from an origin has none.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -26,6 +26,8 @@ pub(crate) struct Fill {
     stamp: Option<u64>,
     /// The remaining lifetime at the shield.
     lifetime: Option<Duration>,
+    /// The shield's origin has failed.
+    pub(crate) is_last_resort: bool,
 }
 
 impl Fill {
@@ -36,6 +38,9 @@ impl Fill {
         cursors: &Cursors,
         counters: &Counters,
     ) -> Self {
+        if answer.contains_key(LAST_RESORT) {
+            return Self { stamp: None, lifetime: None, is_last_resort: true };
+        }
         let cursor = answer.get(FILL).and_then(|value| value.to_str().ok());
         let (stamp, counter) = match (cursor, need) {
             // An edge without a requirement knows no purge yet, and drops everything at its first
@@ -52,7 +57,7 @@ impl Fill {
         };
         counter.fetch_add(1, Ordering::Relaxed);
         let seconds = answer.get(LIFETIME).and_then(|value| value.to_str().ok()?.parse().ok());
-        Self { stamp, lifetime: seconds.map(Duration::from_secs) }
+        Self { stamp, lifetime: seconds.map(Duration::from_secs), is_last_resort: false }
     }
 
     /// The information from a shield, if the response came through one.

@@ -13,6 +13,7 @@ use meridian_control_node::client_body::expects_continue;
 use meridian_control_node::forwarded::X_FORWARDED_FOR;
 use meridian_control_node::http1::writer::parse_names;
 use meridian_control_node::trailers::{TE_PACKED, accepts_trailers};
+use meridian_control_wire::outage;
 use meridian_control_wire::problem::ErrorCode;
 
 use crate::refusal::Refusal;
@@ -138,7 +139,8 @@ fn drop_claims(fields: &mut HeaderMap, is_trusted: bool) {
         let name = name.as_str();
         let by_proxies =
             matches!(name, "forwarded" | "x-real-ip") || name.starts_with("x-forwarded");
-        name.starts_with("meridian-") || by_proxies && !is_trusted
+        // Edges verify the signature of a rehearsal mark themselves.
+        name.starts_with("meridian-") && name != outage::MARK || by_proxies && !is_trusted
     };
     let claims: Vec<HeaderName> = fields.keys().filter(is_claim).cloned().collect();
     for name in claims {

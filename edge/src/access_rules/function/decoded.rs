@@ -13,7 +13,7 @@ const BROTLI_BUFFER: usize = 4_096;
 ///
 /// # Errors
 /// For the function: its read fails.
-pub(super) fn decoded(body: &Bytes, fields: &HeaderMap, most: usize) -> Result<Bytes, String> {
+pub(crate) fn decoded(body: &Bytes, fields: &HeaderMap, most: usize) -> Result<Bytes, String> {
     let mut body = body.clone();
     let lines = fields.get_all(CONTENT_ENCODING).iter();
     let mut codings: Vec<&[u8]> = lines

@@ -134,6 +134,7 @@ impl Rule {
                 lift_restrictions: config.override_no_store,
                 stale_while_revalidate: config.stale_while_revalidate.map(|limit| limit.get()),
                 stale_if_error: config.stale_if_error.map(|limit| limit.get()),
+                last_resort: config.last_resort.map(|limit| limit.get()),
                 memory_only: false, // does not shape what clients get
             },
             browser_lifetime: config.browser_ttl.map(|lifetime| lifetime.get()),
@@ -212,6 +213,7 @@ impl Rule {
         ruled.stale_while_revalidate =
             self.ruled.stale_while_revalidate.or(ruled.stale_while_revalidate);
         ruled.stale_if_error = self.ruled.stale_if_error.or(ruled.stale_if_error);
+        ruled.last_resort = self.ruled.last_resort.or(ruled.last_resort);
         if is_meant && self.browser_lifetime.is_some() {
             said.amendment.browser_lifetime = self.browser_lifetime;
         }
@@ -252,6 +254,7 @@ impl Rule {
             seconds("browser_ttl", self.browser_lifetime),
             seconds("stale_while_revalidate", self.ruled.stale_while_revalidate),
             seconds("stale_if_error", self.ruled.stale_if_error),
+            seconds("last_resort", self.ruled.last_resort),
             self.control_loss.map(|loss| format!("control_loss {}", loss.token())),
             self.max_control_lag.map(|_| "its own max_control_lag".to_owned()),
             self.disk.map(|disk| if disk { "disk" } else { "no disk" }.to_owned()),

@@ -206,6 +206,13 @@ impl Guard {
         }
     }
 
+    /// A call whose result affects neither breaker nor health.
+    pub(crate) fn admit_unreported(self: &Arc<Self>, asked: Asked) -> Call {
+        let mut call = Call::new(self, asked, None);
+        call.ended = true;
+        call
+    }
+
     /// Whether the breaker applies to the calls of a site; `is_resilient`: the site's setting.
     pub(crate) fn has_breaker(&self, is_resilient: bool) -> bool {
         self.has_breaker.unwrap_or(is_resilient)
@@ -360,6 +367,9 @@ impl Call {
         took: Option<Duration>,
         now: Instant,
     ) -> Option<Self> {
+        if self.ended {
+            return None;
+        }
         if let Some(took) = took {
             self.guard.latency.lock().add(took, now);
         }
@@ -399,7 +409,10 @@ impl Call {
 
     /// Reports an end without a response.
     pub(crate) fn failed(mut self, error: &FetchError, now: Instant) {
-        if error.is_of_client() || matches!(error, FetchError::ConnectionLimitReached { .. }) {
+        if self.ended
+            || error.is_of_client()
+            || matches!(error, FetchError::ConnectionLimitReached { .. })
+        {
             return; // which says nothing about the origin
         }
         if let FetchError::HttpResponseTimeout { limit, .. } = error {

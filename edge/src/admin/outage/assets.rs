@@ -1,0 +1,102 @@
+//! The styles and scripts that a cached page loads from its own site.
+
+use std::collections::BTreeSet;
+
+use html5gum::{DefaultEmitter, Token, Tokenizer};
+use http::Uri;
+use meridian_control_node::sys;
+use url::{Position, Url};
+
+use crate::access_rules::function::decoded::decoded;
+use crate::site::Site;
+use crate::state::Edge;
+use crate::store::header_lines::Fields as _;
+use crate::store::key::resource;
+use crate::store::{MAX_COPY, Stored};
+
+const MAX_ASSETS: usize = 200;
+const MAX_URL_LENGTH: usize = 2_048;
+
+/// URLs if `target` is one, or else paths.
+pub(super) async fn list_assets(
+    edge: &Edge,
+    site: &Site,
+    target: &Uri,
+    page: Stored,
+) -> Vec<String> {
+    // With its port, which `target` may lack.
+    let cached_for = Some(resource(page.key()).host).filter(|host| !host.is_empty());
+    let authority = cached_for.or(target.authority().map(|authority| authority.as_str()));
+    let origin =
+        format!("{}://{}", target.scheme_str().unwrap_or("http"), authority.unwrap_or("localhost"));
+    let Ok(base) = Url::parse(&format!("{origin}{}", target.path())) else { return Vec::new() };
+    let own_host = base.host_str().map(str::to_owned);
+    let parse = move || {
+        let pieces = (page.body().len() <= MAX_COPY).then(|| page.body().load())??;
+        let max = usize::try_from(MAX_COPY).ok()?;
+        let html = decoded(&pieces.concat().into(), &page.head().headers.to_map(), max).ok()?;
+        Some(parse_assets(&html, base))
+    };
+    let urls = sys::blocking(parse).await.ok().flatten().unwrap_or_default();
+    let format = |url: &Url| {
+        let path = &url[Position::BeforePath..Position::AfterQuery];
+        let authority = &url[Position::BeforeHost..Position::AfterPort];
+        if url.host_str() == own_host.as_deref() {
+            return Some(if target.host().is_some() {
+                format!("{origin}{path}")
+            } else {
+                path.to_owned()
+            });
+        }
+        let is_of_site =
+            edge.knows(site, authority) || edge.site_host.as_deref() == Some(authority);
+        is_of_site.then(|| format!("{}://{authority}{path}", url.scheme()))
+    };
+    urls.iter().filter_map(format).collect()
+}
+
+fn parse_assets(html: &[u8], mut base: Url) -> BTreeSet<Url> {
+    let mut emitter = DefaultEmitter::default();
+    emitter.naively_switch_states(true);
+    let mut urls = BTreeSet::new();
+    for token in Tokenizer::new_with_emitter(html, emitter).flatten() {
+        let Token::StartTag(tag) = token else { continue };
+        let read = |name: &str| str::from_utf8(tag.attributes.get(name.as_bytes())?).ok();
+        let resolve = |name| base.join(read(name).filter(|url| !url.is_empty())?).ok();
+        let is_loaded = |rel: &str| {
+            ["stylesheet", "modulepreload"].iter().any(|known| rel.eq_ignore_ascii_case(known))
+        };
+        let url = match tag.name.as_slice() {
+            // No current browser loads a `nomodule` script, so it is never cached.
+            b"script" if read("nomodule").is_none() => resolve("src"),
+            b"link" if read("rel").is_some_and(|all| all.split_whitespace().any(is_loaded)) => {
+                resolve("href")
+            }
+            b"base" => {
+                base = resolve("href").unwrap_or(base);
+                None
+            }
+            _ => None,
+        };
+        urls.extend(url.filter(|url| url.as_str().len() <= MAX_URL_LENGTH));
+        if urls.len() == MAX_ASSETS {
+            break;
+        }
+    }
+    urls
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn finds_what_a_browser_loads() {
+        let html = br#"<LINK REL='Stylesheet' href=a.css?v=1&amp;w=2><link rel=icon href=/i.png>
+            <!-- <script src=/old.js></script> --><script nomodule src=/legacy.js></script>
+            <script>"<script src=/text.js>"</script><base href=/b/><script src=c.js></script>"#;
+        let found = parse_assets(html, Url::parse("http://h/x/page").unwrap());
+        let found: Vec<_> = found.iter().map(Url::as_str).collect();
+        assert_eq!(found, ["http://h/b/c.js", "http://h/x/a.css?v=1&w=2"]);
+    }
+}

@@ -1,0 +1,54 @@
+//! Finds cached responses for URLs from the top lists, which have neither query nor port.
+
+use std::collections::HashMap;
+use std::sync::Arc;
+
+use http::Uri;
+use meridian_control_node::sys;
+
+use crate::admin::handlers::target;
+use crate::http::host::without_port;
+use crate::purge::epochs::PurgeState;
+use crate::state::Edge;
+use crate::state::miss_count::strip_query;
+use crate::store::Stored;
+use crate::store::key::{is_within, resource, spelled};
+
+/// By path, then by site and host: the newest response in memory, preferably without a query.
+#[derive(Default)]
+pub(super) struct CachedPaths(HashMap<String, HashMap<(String, String), Stored>>);
+
+impl CachedPaths {
+    /// Reads the whole cache once, on a thread that serves no clients.
+    pub(super) async fn find(edge: &Arc<Edge>, urls: &[String]) -> Self {
+        let targets = urls.iter().filter_map(|url| target(url).ok());
+        let wanted = targets.map(|target| (spelled(target.path()).into_owned(), HashMap::new()));
+        let (mut paths, edge) = (Self(wanted.collect()), Arc::clone(edge));
+        let scan = move || {
+            edge.store.list().for_each(|stored| paths.add_response(&edge, &stored));
+            paths
+        };
+        sys::blocking(scan).await.unwrap_or_default()
+    }
+
+    fn add_response(&mut self, edge: &Edge, stored: &Stored) {
+        let key = stored.key();
+        let Some(seen) = resource(key).places().last() else { return };
+        let Some(found) = self.0.get_mut(strip_query(seen.target)) else { return };
+        if is_within(key) || edge.store.purge_state(key, stored) == PurgeState::Purged {
+            return;
+        }
+        let host = without_port(seen.host).unwrap_or_default().to_owned();
+        let best = found.entry((seen.site.to_owned(), host)).or_insert_with(|| stored.clone());
+        let rank = |one: &Stored| (!resource(one.key()).target.contains('?'), one.head().arrived);
+        if rank(stored) > rank(best) {
+            *best = stored.clone();
+        }
+    }
+
+    pub(super) fn find_key(&self, site: &str, target: &Uri) -> Option<&str> {
+        let found = self.0.get(&*spelled(target.path())).filter(|_| target.query().is_none())?;
+        let find = |host: &str| found.get(&(site.to_owned(), host.to_ascii_lowercase()));
+        target.host().and_then(find).or_else(|| find("")).map(Stored::key)
+    }
+}

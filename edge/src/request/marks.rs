@@ -1,0 +1,104 @@
+//! Requests that carry a mark: those of the console, and those of an outage rehearsal.
+//!
+//! # Invariants
+//! - A rehearsal mark, valid or not, is removed before rules, the cache key and the origin see the request.
+//! - No browser keeps a response of a rehearsal.
+
+use http::header::{self, HeaderMap, HeaderValue};
+use http::{Request, Response, StatusCode};
+use meridian_control_wire::outage::{MARK, REHEARSAL_PATH, STOP};
+use meridian_edge_access::rehearsal::verify_mark;
+
+use crate::downstream::body::Body;
+use crate::downstream::uncounted::UNCOUNTED;
+use crate::http::cookies::{find_cookies, list_cookies};
+use crate::http::host;
+use crate::respond::{forbid_caching, problem};
+use crate::site::Site;
+use crate::state::{Asker, Edge};
+use crate::tls::since_1970;
+use crate::upstream::peer_edges::REHEARSAL;
+
+/// Who sends a request, unless it is an ordinary client.
+pub(super) fn take_mark<B>(edge: &Edge, request: &mut Request<B>) -> Option<Asker> {
+    // One pass is cheaper for a hit than hashing these names.
+    let is_marked = request.headers().keys().any(|name| match *name {
+        header::COOKIE => has_mark_cookie(request.headers()),
+        _ => *name == UNCOUNTED || *name == REHEARSAL,
+    });
+    if is_marked { verify_marks(edge, request) } else { None }
+}
+
+fn has_mark_cookie(headers: &HeaderMap) -> bool {
+    let mut lines = headers.get_all(header::COOKIE).iter();
+    lines.any(|line| memchr::memmem::find(line.as_bytes(), MARK.as_bytes()).is_some())
+}
+
+#[cold]
+fn verify_marks<B>(edge: &Edge, request: &mut Request<B>) -> Option<Asker> {
+    let marks = [request.headers_mut().remove(REHEARSAL), take_cookie(request.headers_mut())];
+    let (headers, sites) = (request.headers(), edge.sites.load());
+    let is_from_edge = edge.nodes.as_ref().is_some_and(|nodes| nodes.child(headers).is_some());
+    let site = sites.route(|| host::host(request.uri(), headers));
+    let is_valid = |mark: &HeaderValue| {
+        site.is_some_and(|site| find_seconds_left(edge, site, mark.as_bytes()).is_some())
+    };
+    let [of_header, _] = &marks;
+    if (is_from_edge && of_header.is_some()) || marks.iter().flatten().any(is_valid) {
+        return Some(Asker::Rehearsal);
+    }
+    let mark = headers.get(UNCOUNTED)?;
+    (is_from_edge || edge.counters.uncounted.is(mark)).then_some(Asker::Console)
+}
+
+fn take_cookie(headers: &mut HeaderMap) -> Option<HeaderValue> {
+    let mark = HeaderValue::from_bytes(find_cookies(headers, MARK).next()?).ok();
+    let others = list_cookies(headers).filter(|cookie| cookie.name != MARK.as_bytes());
+    let others = others.map(|cookie| cookie.text).collect::<Vec<_>>().join(&b"; "[..]);
+    match HeaderValue::try_from(others) {
+        Ok(others) if !others.is_empty() => headers.insert(header::COOKIE, others),
+        _ => headers.remove(header::COOKIE),
+    };
+    mark
+}
+
+fn find_seconds_left(edge: &Edge, site: &Site, mark: &[u8]) -> Option<u64> {
+    verify_mark(edge.rehearsal_key(), &site.name, mark, since_1970(edge.clock.now().wall).as_secs())
+}
+
+pub(super) fn label_rehearsal(response: &mut Response<Body>) {
+    forbid_caching(response.headers_mut());
+    response.headers_mut().insert(REHEARSAL, HeaderValue::from_static("rehearsal"));
+}
+
+/// Answers a link below [`REHEARSAL_PATH`]: sets or removes the cookie, and redirects to the rest of the path.
+#[cold]
+pub(super) fn answer_link<B>(edge: &Edge, site: &Site, request: &Request<B>) -> Response<Body> {
+    let link =
+        request.uri().path_and_query().and_then(|all| all.as_str().strip_prefix(REHEARSAL_PATH));
+    let link = link.unwrap_or_default();
+    let (mark, target) = link.split_once('/').unwrap_or((link, ""));
+    let seconds =
+        if mark == STOP { Some(0) } else { find_seconds_left(edge, site, mark.as_bytes()) };
+    let Some(seconds) = seconds else {
+        let detail =
+            "this rehearsal link is invalid or has expired: run `meridian open --outage` again";
+        return problem(request.method(), StatusCode::FORBIDDEN, "invalid_rehearsal", detail);
+    };
+    let mut response = Response::new(Body::empty());
+    *response.status_mut() = StatusCode::SEE_OTHER;
+    let headers = response.headers_mut();
+    let cookie = format!("{MARK}={mark}; Max-Age={seconds}; Path=/; HttpOnly; SameSite=Lax");
+    // A second slash would name another host.
+    let location = format!("/{}", target.trim_start_matches(['/', '\\']));
+    for (name, value) in [(header::SET_COOKIE, cookie), (header::LOCATION, location)] {
+        headers.extend(HeaderValue::try_from(value).ok().map(|value| (name, value)));
+    }
+    if seconds > 0 {
+        // The browser's own cache would hide what the edge lacks.
+        headers.insert("clear-site-data", HeaderValue::from_static("\"cache\""));
+    }
+    headers.insert(header::CONTENT_LENGTH, HeaderValue::from(0));
+    forbid_caching(headers);
+    response
+}

@@ -1,0 +1,150 @@
+//! Fetches and finds one error page of a site.
+//!
+//! A page has a cache entry of its own, which the purges of its URL cover. So only a complete 200 to the edge's own
+//! request replaces it: neither the errors of a failing origin, nor a response that was made for a client.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use http::{HeaderMap, HeaderValue, StatusCode, Uri, header};
+use meridian_control_wire::seed::{SeedOutcome, SeedUrl};
+use meridian_edge_rules::decide::Lookup;
+use meridian_edge_rules::exchange::ResponseView;
+use meridian_edge_rules::reusable::{has_grant_when_disconnected, may_serve_fresh};
+use meridian_edge_rules::stored::StoredHead;
+
+use crate::downstream::client_request::ClientRequest;
+use crate::fetch::last_resort::store_when_read;
+use crate::fetch::priority::Priority;
+use crate::fetch::recall::{self, Recalled};
+use crate::fetch::request_head::Purpose;
+use crate::fetch::resume::send_upstream;
+use crate::http::request_body::RequestBody;
+use crate::purge::epochs::PurgeState;
+use crate::seeding::pull::{Puller, aimed, digest, later, never};
+use crate::site::{Site, evaluate};
+use crate::state::Core;
+use crate::store::Stored;
+use crate::store::key::CacheKey;
+use crate::upstream::shield_response::Fill;
+
+/// The name of the entry within the key of its URL.
+pub(crate) const ERROR_PAGE: &str = "error-page";
+/// How long a page stays pinned after its site has stopped using it.
+const PIN_TIME: Duration = Duration::from_secs(600);
+
+/// The request for a page, which is the same for all clients.
+pub(crate) struct PageRequest {
+    core: Arc<Core>,
+    site: Arc<Site>,
+    pub(crate) target: Uri,
+    pub(crate) headers: HeaderMap,
+    /// After the site's rules.
+    pub(crate) client: Arc<ClientRequest>,
+    /// That of clients which request the page's URL.
+    public_key: CacheKey,
+    key: CacheKey,
+}
+
+impl PageRequest {
+    pub(crate) fn new(core: &Arc<Core>, site: &Arc<Site>, path: &str) -> Result<Self, SeedOutcome> {
+        // A wildcard is no host, but any name below it leads to the site.
+        let any = || site.config.hosts.first().map(|host| host.as_str().replace('*', "www"));
+        let host = site.first_host().map(str::to_owned).or_else(any);
+        let url = host.map_or_else(|| path.to_owned(), |host| format!("http://{host}{path}"));
+        let (target, mut headers, _site) = aimed(core, &SeedUrl::new(url).map_err(never)?)?;
+        headers.insert(header::ACCEPT_ENCODING, HeaderValue::from_static("identity"));
+        let puller = Puller { core, site, target: &target, pin: None, anew: false };
+        let (client, public_key) = puller.placed(&headers)?;
+        let (core, site, key) = (Arc::clone(core), Arc::clone(site), public_key.within(ERROR_PAGE));
+        Ok(Self { core, site, target, headers, client, public_key, key })
+    }
+
+    /// The page. Uploads, and the disks of earlier releases, have it under its public key.
+    pub(crate) fn find_page(&self) -> Option<Stored> {
+        // One that always needs validation may have been made for one client.
+        let is_shared = |page: &Stored| {
+            let head = page.head();
+            !head.no_cache
+                && (!head.lifetime.get().is_zero()
+                    || has_grant_when_disconnected(head, &self.site.policy))
+        };
+        self.look_up(&self.key).or_else(|| self.look_up(&self.public_key).filter(is_shared))
+    }
+
+    fn look_up(&self, key: &CacheKey) -> Option<Stored> {
+        let Self { core, site, client, .. } = self;
+        let (store, key, now) = (&core.edge.store, key.as_str(), core.now());
+        let mut found = store.lookup(key, &client.headers, now);
+        if matches!(found, Lookup::UriMiss)
+            && let Recalled::Now(variants) = recall::begin(core, site, key)
+        {
+            found = store.select(key, &variants, &client.headers, now);
+        }
+        let Lookup::Found(page) = found else { return None };
+        (page.head().status == StatusCode::OK && page.body().is_whole()).then_some(page)
+    }
+
+    /// Whether the page is in memory, and no purge applies to it.
+    pub(crate) fn is_current(&self) -> bool {
+        let (store, key) = (&self.core.edge.store, self.key.as_str());
+        store.variants(key).iter().any(|page| store.purge_state(key, page) == PurgeState::Current)
+    }
+
+    /// Pins the page, and fetches it unless it is fresh.
+    pub(crate) async fn refresh(&self) -> Result<SeedOutcome, SeedOutcome> {
+        let Self { core, site, client, key, public_key, .. } = self;
+        for key in [key, public_key] {
+            core.edge.store.pin(key, core.mono() + PIN_TIME);
+            // After a restart the origin may be down, and only the disk has it.
+            recall::recall(core, site, client.matched, key).await;
+        }
+        let fetched =
+            !self.look_up(key).is_some_and(|page| may_serve_fresh(page.head(), core.now()));
+        if fetched {
+            self.fetch_page().await?;
+        }
+        core.edge.store.offer(key.as_str());
+        let body = self.look_up(key).ok_or_else(|| later("it was purged"))?.body().clone();
+        let (bytes, sha256) =
+            (body.len(), digest(body).await.map_err(|error| later(error.to_string()))?);
+        Ok(SeedOutcome::Stored { fetched, bytes, sha256 })
+    }
+
+    async fn fetch_page(&self) -> Result<(), SeedOutcome> {
+        let Self { core, site, target, client, key, .. } = self;
+        let puller = Puller { core, site, target, pin: None, anew: false };
+        let (context, sent) = (puller.build_context(client), core.now());
+        let lead = core.edge.collapse.lead_alone(key, sent.mono);
+        // Not in the background: after a purge of everything, the origin has no free slot for that.
+        let priority = Priority::of_client(client, true);
+        let answered = send_upstream(&context, RequestBody::Empty, Purpose::Store, priority).await;
+        let answered = answered.map_err(|error| later(error.to_string()))?;
+        let (times, fill) = (answered.times(sent, core.now()), Fill::of(&answered.response));
+        let (mut response, mut body) = answered.response.into_parts();
+        if response.status != StatusCode::OK {
+            return Err(later(format!("the origin answered {}", response.status)));
+        }
+        if let Some(fill) = fill {
+            if !fill.may_be_stored() {
+                return Err(later("the shield has no current copy"));
+            }
+            lead.flight.fill(fill.stamp());
+        }
+        // Clients get only the body and its type.
+        response.headers.remove(header::SET_COOKIE);
+        response.headers.remove(header::VARY);
+        let view = ResponseView { status: response.status, headers: &response.headers };
+        let mut rules =
+            site.rules.of_response(client.matched, &site.policy, view.status, view.headers);
+        rules.policy.ruled.bypass = false;
+        let head = StoredHead::build(&context.view(), &view, &rules.policy, &times, true);
+        let mut head = head.map_err(|why| never(format!("the response was not cached: {why}")))?;
+        evaluate::amend(&mut head, &rules);
+        store_when_read(&context, key, &lead, head, &mut body, &times);
+        let is_stored = puller.finish_copy(key, body, sent.mono).await;
+        is_stored
+            .then_some(())
+            .ok_or_else(|| later("it was incomplete, too large, or purged meanwhile"))
+    }
+}

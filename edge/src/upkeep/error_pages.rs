@@ -1,0 +1,144 @@
+//! Keeps the error pages of all sites in the cache.
+//!
+//! A purged page is never used, so it is fetched again at once: a purge is often the last thing before an outage.
+
+use std::collections::BTreeMap;
+use std::convert::Infallible;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use meridian_control_wire::seed::SeedOutcome;
+use tokio::select;
+use tokio::task::JoinSet;
+use tokio::time::sleep;
+use tracing::{info, warn};
+
+use crate::seeding::error_page::PageRequest;
+use crate::site::{Site, Sites};
+use crate::state::seed_queue::Work;
+use crate::state::{Asker, Core, Edge};
+
+/// How often stale pages are fetched, and the max pause after failures.
+const REFRESH_INTERVAL: Duration = Duration::from_secs(30);
+/// How often missing pages are looked for without a purge, and the first pause after a failure.
+const CHECK_INTERVAL: Duration = Duration::from_secs(1);
+/// More than one, so that a hung origin does not delay the pages of other sites.
+const MAX_FETCHES: usize = 32;
+/// The pause between two checks for each page, which bounds their cost under a flood of purges.
+const PAUSE_PER_PAGE: Duration = Duration::from_micros(20);
+
+/// The name of a site, and a path.
+type PageName = (String, String);
+
+struct Page {
+    site: Arc<Site>,
+    /// `None`: its URL is invalid, which its fetch reports.
+    request: Option<PageRequest>,
+    due: Instant,
+    /// Failed fetches in a row.
+    failures: u32,
+    /// Whether it was in the cache at the last check.
+    was_current: bool,
+    is_fetching: bool,
+}
+
+impl Page {
+    fn is_due(&mut self, now: Instant) -> bool {
+        let is_current = self.request.as_ref().is_some_and(PageRequest::is_current);
+        if std::mem::replace(&mut self.was_current, is_current) && !is_current {
+            self.due = now;
+        }
+        !self.is_fetching && self.due <= now
+    }
+
+    /// Logs once that a page cannot be fetched, and once that it is back.
+    fn record_outcome(&mut self, (site, path): &PageName, outcome: SeedOutcome, now: Instant) {
+        self.is_fetching = false;
+        let SeedOutcome::Failed { why, .. } = outcome else {
+            if std::mem::take(&mut self.failures) > 0 {
+                info!(site, path, "error page fetched again");
+            }
+            (self.due, self.was_current) = (now + REFRESH_INTERVAL, true);
+            return;
+        };
+        if self.failures == 0 {
+            warn!(site, path, why, has_previous = self.was_current, "cannot fetch an error page");
+        }
+        // The first retry is immediate, because a second purge may have overtaken the fetch.
+        let backoff = CHECK_INTERVAL.saturating_mul(2_u32.saturating_pow(self.failures) / 2);
+        self.due =
+            now + if self.was_current { REFRESH_INTERVAL } else { backoff.min(REFRESH_INTERVAL) };
+        self.failures = self.failures.saturating_add(1);
+    }
+}
+
+/// The pages of `sites`. Those of unchanged sites keep their state.
+fn list_pages(
+    core: &Arc<Core>,
+    sites: &Sites,
+    mut before: BTreeMap<PageName, Page>,
+) -> BTreeMap<PageName, Page> {
+    let mut pages = BTreeMap::new();
+    for site in sites.all() {
+        for path in site.all_error_pages() {
+            let name = (site.name.clone(), path.to_owned());
+            let unchanged = before.remove(&name).filter(|page| Arc::ptr_eq(&page.site, site));
+            let page = unchanged.unwrap_or_else(|| Page {
+                site: Arc::clone(site),
+                request: PageRequest::new(core, site, path).ok(),
+                due: core.mono(),
+                failures: 0,
+                was_current: false,
+                is_fetching: false,
+            });
+            pages.insert(name, page);
+        }
+    }
+    pages
+}
+
+pub(super) async fn keep_pages(edge: Arc<Edge>) -> Option<Infallible> {
+    let core = Core::new(&edge, 0).asked_by(Asker::Seeding);
+    let mut sites = edge.sites.load_full();
+    let mut pages = list_pages(&core, &sites, BTreeMap::new());
+    let (mut fetches, mut was_loading) = (JoinSet::new(), false);
+    loop {
+        if !Arc::ptr_eq(&edge.sites.load(), &sites) {
+            sites = edge.sites.load_full();
+            pages = list_pages(&core, &sites, pages);
+        }
+        // After a start, the disk needs a moment to know which of them it has.
+        let is_loading =
+            edge.disk.as_ref().is_some_and(|disk| disk.is_waiting() || disk.is_loading());
+        let (has_loaded, now) =
+            (std::mem::replace(&mut was_loading, is_loading) && !is_loading, core.mono());
+        for (name, page) in &mut pages {
+            if has_loaded {
+                page.due = now;
+            }
+            if page.is_due(now) && fetches.len() < MAX_FETCHES {
+                page.is_fetching = true;
+                let (edge, name) = (Arc::clone(&edge), name.clone());
+                let work = Work::ErrorPage(Arc::clone(&page.site), name.1.clone());
+                fetches.spawn(async move { (name, edge.pulls.order(work).await) });
+            }
+        }
+        if !pages.is_empty() {
+            sleep(PAUSE_PER_PAGE.saturating_mul(u32::try_from(pages.len()).unwrap_or(u32::MAX)))
+                .await;
+        }
+        let first = select! {
+            biased;
+            Some(done) = fetches.join_next() => Some(done),
+            () = edge.purges.changed.notified() => None,
+            () = sleep(CHECK_INTERVAL) => None,
+        };
+        for (name, outcome) in
+            first.into_iter().chain(std::iter::from_fn(|| fetches.try_join_next())).flatten()
+        {
+            if let Some(page) = pages.get_mut(&name) {
+                page.record_outcome(&name, outcome, core.mono());
+            }
+        }
+    }
+}
