@@ -29,6 +29,7 @@
 //! - [`limits`], [`idle`], [`least_rate`], [`uploading`] limits for clients · [`limit_keys`] how they are reported
 //! - [`resilience`], [`resilience::patience`], [`covered`] slow, failing, flapping and dead origins ·
 //!   [`dripping`] their bodies · [`adaptive`] the adaptive limit
+//! - [`outage`] last-resort copies, reports, rehearsals and error pages
 //!
 //! Tables of [`rows`], in both profiles if these agree:
 //! - [`rows::ageing`] RFC 9111 §4.2.3, §5.1 · [`rows::expiring`] §5.3 · [`rows::heuristic`] §4.2.2, §5.2.2.3
@@ -59,6 +60,7 @@ mod limit_keys;
 mod limits;
 mod message;
 mod naming;
+mod outage;
 mod purging;
 mod ranging;
 mod replica;

@@ -74,15 +74,23 @@ async fn lost_headers_are_caught() {
 async fn run_matrix(
     origins: &[OriginProtocol],
     extra_rules: [&str; 2],
-    rows: Vec<Row>,
+    mut rows: Vec<Row>,
 ) -> Vec<Difference> {
-    let (rows, scripts) = (Arc::new(rows), Scripts::default());
+    let scripts = Scripts::default();
     let mut running = Vec::new();
     for &protocol in origins {
         let origin = Origin::start(protocol, &scripts).await;
         running.push((protocol, Nodes::start(&origin, extra_rules).await, origin));
     }
-    let mut cells = JoinSet::new();
+    let mark = running[0].1.sign_mark().await;
+    for exchange in rows.iter_mut().flat_map(|row| &mut row.exchanges) {
+        exchange
+            .request
+            .headers
+            .iter_mut()
+            .for_each(|header| header.1 = header.1.replace("$MARK", &mark));
+    }
+    let (rows, mut cells) = (Arc::new(rows), JoinSet::new());
     for (origin, nodes, _) in &running {
         for route in ROUTES {
             for protocol in PROTOCOLS {

@@ -198,3 +198,21 @@ async fn the_oracle_catches_edges_that_ignore_rules() {
     let report = run_until(CASES / 8, sabotage, missing).await;
     assert!(missing(&report).is_empty(), "not caught: {:?}\n{report}", missing(&report));
 }
+
+/// The broken variant for last-resort copies: edges that take a session for anonymous.
+#[tokio::test]
+async fn the_oracle_catches_copies_of_personal_pages() {
+    let sabotage = |site: &mut Site| {
+        site.harmless_cookie = Some("session");
+        site.rules.retain(|rule| rule.action == Action::LastResort);
+        site.settings.clear();
+        (site.function, site.preset, site.backup) = (None, None, None);
+        (site.origin, site.disk, site.shielded) = ("main", false, false);
+    };
+    let missing = |report: &Report| {
+        let leak = (Leak::Private, "Cookie in a last-resort copy".to_owned());
+        if report.leaks.contains_key(&leak) { Vec::new() } else { vec![leak.1] }
+    };
+    let report = run_until(CASES / 2, sabotage, missing).await;
+    assert!(missing(&report).is_empty(), "not caught: {:?}\n{report}", missing(&report));
+}

@@ -78,6 +78,10 @@ when = { path = ['/guarded/*'] }
 forward_auth = { url = 'AUTH_URL', on = 'misses', timeout = '1m' }
 
 [[rule]]
+when = { path = ['*/outage'] }
+last_resort = '1d'
+
+[[rule]]
 redirects = '/moved,/new,308'
 
 [[rule]]
@@ -177,6 +181,17 @@ impl Nodes {
         }
         let trial = read_trial(self.edges[1].admin(), "default").await;
         assert!(trial["requests"].as_u64() > Some(0), "{trial}");
+    }
+
+    /// A rehearsal mark. All nodes of a run accept it, because they have one secret.
+    pub(super) async fn sign_mark(&self) -> String {
+        let (url, headers) = (
+            format!("{}/v1/rehearsals", self.edges[0].admin()),
+            [("content-type", "application/json")],
+        );
+        let reply =
+            Client::request(http::Method::POST, &url, &headers, r#"{"url":"/"}"#.into()).await;
+        reply.json()["mark"].as_str().unwrap().to_owned()
     }
 
     pub(super) fn find_url(&self, route: Route, has_tls: bool) -> &str {

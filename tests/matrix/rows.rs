@@ -17,6 +17,7 @@ pub(super) fn list_rows() -> Vec<Row> {
         list_bodies(),
         list_streams(),
         list_cached(),
+        list_outages(),
         list_function_calls(),
         list_refusals(),
     ];
@@ -101,6 +102,22 @@ fn list_rule_actions() -> Vec<Row> {
         Row::new("fixed response to an upload", [Exchange::refuse(fixed, "410")]),
         Row::new("redirect table", [Exchange::refuse(Message::new("GET /moved?$ID"), "308")]),
     ]
+}
+
+fn list_outages() -> Vec<Row> {
+    let cookie = "a=1; meridian-outage=$MARK";
+    let get = || Message::new("GET /$ID/outage");
+    let copy = || uncached("200").sized(make_body(30_000));
+    let rehearsed = || copy().header("meridian-outage", "rehearsal");
+    let exchanges = [
+        Exchange::refuse(get().header("meridian-outage", "$MARK"), "502"),
+        Exchange::forward(get(), Message::new("200").streamed(make_body(30_000))),
+        Exchange::forward(get().header("cookie", "user=anna"), Message::new("200").sized("anna")),
+        Exchange::forward(get(), uncached("500").sized("down")).client_gets(copy()),
+        Exchange::hit(get().header("cookie", cookie), rehearsed()),
+        Exchange::refuse(Message::new("GET /f/$ID/x").header("cookie", cookie), "502"),
+    ];
+    vec![Row::new("last-resort copy and rehearsal", exchanges)]
 }
 
 fn list_applications() -> Vec<Row> {

@@ -6,12 +6,15 @@
 //! a version before `n`.
 //!
 //! Absent on purpose: soft purges, which allow stale answers; several selectors, which only select
-//! purges; time; and lost messages, because a failed fetch answers no request.
+//! purges; time; and lost messages. A failed fetch answers no request, except with a last-resort
+//! copy ([`copies`]).
 
 #![expect(
     clippy::indexing_slicing,
     reason = "a step points at a flight of the world it is taken in"
 )]
+
+mod copies;
 
 use stateright::{Checker, Model, Property};
 

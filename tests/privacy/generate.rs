@@ -162,6 +162,7 @@ pub(super) const RULES: &[Feature] = {
         ),
         feature("send-country", 0.2, AREAS_OR_ALL, ANY, &[SendCountry("accept-language")]),
         feature("show-client", 0.25, AREAS_OR_ALL, ANY, &[ShowClient]),
+        feature("last-resort", 0.6, &["/*"], ALWAYS, &[LastResort]),
         feature("upload-limit", 0.1, AREAS_OR_ALL, ANY, &[LimitUploads]),
         feature(
             "by-client",
@@ -189,6 +190,9 @@ pub(super) const RULES: &[Feature] = {
         ),
     ]
 };
+
+/// These reach other clients only when the origin fails.
+const OUTAGE_PAGES: [&str; 4] = ["no-ttl", "bare", "no-cache", "public-no-cache"];
 
 const SETTINGS: [&str; 5] = [
     "default_ttl = \"1h\"",
@@ -313,6 +317,7 @@ pub(super) fn generate_case(seed: u64, site: &Site, number: u64) -> Case {
     let targets = [(); 2].map(|()| generate_target(dice, site, &path, &name));
     let page = match dice.chance(0.25) {
         true => "public",
+        false if dice.chance(0.2) => dice.pick(&OUTAGE_PAGES),
         false => dice.pick(&PAGES).name,
     };
     let (count, is_concurrent) = (dice.0.random_range(2..=6), dice.chance(0.2));
@@ -320,9 +325,13 @@ pub(super) fn generate_case(seed: u64, site: &Site, number: u64) -> Case {
         let target = &targets[usize::from(dice.chance(0.25))];
         let mut request = generate_client(dice, site, target);
         request.http2 &= !is_concurrent;
-        // A response without a TTL reaches other clients only when the origin fails.
-        if page == "no-ttl" && index >= 2 {
+        if OUTAGE_PAGES.contains(&page) && index >= count / 2 {
             request.headers.set("x-fail", Some("1"));
+        } else if OUTAGE_PAGES.contains(&page) && dice.chance(0.8) {
+            // These would prevent a copy, whatever the cookies are.
+            ["x-user", "x_user", "x-token"]
+                .into_iter()
+                .for_each(|name| request.headers.set(name, None));
         }
         request.headers.set("x-page", Some(page));
         request.headers.set("x-request", Some(&format!("{number}.{index}")));

@@ -220,6 +220,7 @@ fn change_headers(action: Action, headers: &mut Headers) -> Option<(&'static str
         | Action::Route(_)
         | Action::ShowClient
         | Action::LimitUploads
+        | Action::LastResort
         | Action::CheckMisses
         | Action::ErrorPage(_) => {}
     }
@@ -333,7 +334,8 @@ fn check_producer(
             let other = compute_effective(site, &case.requests[producer], &echo.method, fetched);
             let is_known = (fetched.is_some() || site.function.is_none())
                 && other.origin_path() == normalize_path(split_target(&echo.target).0);
-            check_sharing(site, own, Some(&other).filter(|_| is_known), echo, verdict);
+            let is_copy = responses[index].cache_status.contains("last-resort");
+            check_sharing(site, own, Some(&other).filter(|_| is_known), echo, is_copy, verdict);
         }
     }
 }
@@ -501,6 +503,7 @@ fn check_sharing(
     own: &Effective<'_>,
     other: Option<&Effective<'_>>,
     echo: &Echo,
+    is_copy: bool,
     verdict: &mut Verdict,
 ) {
     let page = select_page(&echo.headers);
@@ -518,6 +521,11 @@ fn check_sharing(
         ("Authorization", has("authorization") && !says("public")),
         ("Cookie without a TTL", !has_ttl && has_personal_cookie),
         ("Cookie despite a preset", site.preset.is_some() && has_personal_cookie),
+        ("Cookie in a last-resort copy", is_copy && has_personal_cookie && !says("public")),
+        (
+            "credentials in a last-resort copy",
+            is_copy && (has("authorization") || has("remote-user")),
+        ),
         ("POST", echo.method == "POST"),
         ("X-Original-URL", has("x-original-url")),
         ("bypass", own.has(Action::Bypass) || other.is_some_and(|other| other.has(Action::Bypass))),
@@ -526,6 +534,7 @@ fn check_sharing(
     verdict.leaks.extend(reasons.map(|(reason, _)| (Leak::Private, reason.to_owned())));
 
     verdict.seen.push("shared response".to_owned());
+    verdict.seen.extend(is_copy.then(|| "shared last-resort copy".to_owned()));
     verdict.seen.extend(site.preset.map(|_| "shared response with a preset".to_owned()));
     verdict.seen.extend(page.vary.map(|_| "shared response with Vary".to_owned()));
     compare_headers(own, echo, page.vary.as_slice(), "in Vary", verdict);

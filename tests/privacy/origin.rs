@@ -32,12 +32,15 @@ const PUBLIC: Page = Page {
 };
 const PRIVATE: Page = Page { name: "private", cache_control: "private, max-age=3600", ..PUBLIC };
 
-pub(super) const PAGES: [Page; 17] = [
+pub(super) const PAGES: [Page; 20] = [
     PUBLIC,
     PRIVATE,
     Page { name: "max-age", cache_control: "max-age=3600", ..PUBLIC },
     Page { name: "no-store", cache_control: "no-store", ..PUBLIC },
     Page { name: "no-ttl", cache_control: "", ..PUBLIC },
+    Page { name: "bare", cache_control: "", ..PUBLIC },
+    Page { name: "no-cache", cache_control: "no-cache", ..PUBLIC },
+    Page { name: "public-no-cache", cache_control: "public, no-cache", ..PUBLIC },
     Page { name: "private-after-login", ..PUBLIC },
     Page { name: "set-cookie", sets_cookie: true, ..PUBLIC },
     Page { name: "missing", status: 404, ..PUBLIC },
@@ -114,12 +117,13 @@ pub(super) fn respond(name: &str, request: &RawRequest) -> Bytes {
     let location = target.strip_prefix("/go").filter(|rest| rest.starts_with('/'));
     let location = location.map(|rest| format!("/{}", rest.trim_start_matches(['/', '\\'])));
     let optional = [
+        ("etag", Some(etag.as_str()).filter(|_| page.name != "bare")),
         ("cache-control", Some(page.cache_control).filter(|value| !value.is_empty())),
         ("vary", page.vary),
         ("set-cookie", page.sets_cookie.then_some("visit=1")),
         ("location", location.as_deref()),
     ];
-    let mut head = format!("etag: {etag}\r\n");
+    let mut head = String::new();
     for (name, value) in optional {
         head.extend(value.map(|value| format!("{name}: {value}\r\n")));
     }

@@ -12,6 +12,7 @@ use crate::privacy::site::Site;
 /// everything, or stores nothing, would pass.
 pub(super) const OUTCOMES: &[&str] = &[
     "shared response",
+    "shared last-resort copy",
     "shared response with Vary",
     "shared response with a preset",
     "own identity",

@@ -97,6 +97,7 @@ pub(super) enum Action {
     /// Sets the response header `x-client` to the client's address.
     ShowClient,
     LimitUploads,
+    LastResort,
     /// Forward auth for misses, which must not replace that of [`Credential::Login`].
     CheckMisses,
 }
@@ -190,6 +191,7 @@ impl Action {
             Self::CheckMisses => {
                 format!("forward_auth = {{ url = \"{AUTH_URL}/bots\", on = \"misses\" }}")
             }
+            Self::LastResort => "last_resort = \"1d\"".to_owned(),
             Self::LimitUploads => "body_size = \"1KiB\"".to_owned(),
         }
     }

@@ -314,6 +314,7 @@ pub(crate) fn full_rule() -> SiteRule {
         browser_ttl: Some(HumanDuration::secs(1)),
         stale_while_revalidate: Some(HumanDuration::secs(1)),
         stale_if_error: Some(HumanDuration::secs(1)),
+        last_resort: Some(HumanDuration::secs(1)),
         control_loss: Some(ControlLoss::FailClosed),
         max_control_lag: Some(HumanDuration::millis(270)),
         disk: Some(false),
