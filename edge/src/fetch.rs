@@ -15,26 +15,25 @@ pub(crate) mod recall;
 pub(crate) mod request_head;
 pub(crate) mod resume;
 mod span;
+pub(crate) mod storing;
 pub(crate) mod task;
 mod upstream_order;
 pub(crate) mod waiting_request;
 
 use std::sync::Arc;
 
-use http::{HeaderMap, HeaderName, HeaderValue, Response, StatusCode, header};
+use http::{HeaderMap, Response, StatusCode};
 use http_body::Body as _;
-use meridian_control_node::http1::writer::set_content_length;
 use meridian_edge_rules::age::age_value;
 use meridian_edge_rules::exchange::{Exchange, RequestView, ResponseView};
 use meridian_edge_rules::storable::NotStorable;
-use meridian_edge_rules::stored::StoredHead;
-use meridian_edge_rules::targeted::SURROGATE_CONTROL;
 use meridian_edge_rules::validate::Validators;
 
 use crate::collapse::flight::FetchResult;
 use crate::error::FetchError;
 use crate::fetch::attempts::Answered;
 use crate::fetch::request_head::{Purpose, varies_by_edge};
+use crate::fetch::storing::{list_surrogate_headers, prepare, set_length};
 use crate::fetch::task::{Fetch, Received};
 use crate::http::header_kinds::HeaderKinds;
 use crate::purge::epochs::Mark;
@@ -46,7 +45,6 @@ use crate::site::evaluate;
 use crate::site::rules::Matched;
 use crate::state::Core;
 use crate::state::request_context::RequestContext;
-use crate::store::body::StoredBody;
 use crate::store::encodings::Forms;
 use crate::store::header_lines::opened;
 use crate::store::key::CacheKey;
@@ -55,21 +53,6 @@ use crate::store::{Fate, Stored};
 use crate::upstream::body::UpstreamBody;
 use crate::upstream::peer_edges::Child;
 use crate::upstream::shield_response::Fill;
-
-/// Labels for purges, and instructions for surrogates: these are for the edge, not for clients.
-const SURROGATE: [HeaderName; 5] = [
-    HeaderName::from_static("surrogate-key"),
-    HeaderName::from_static("cache-tag"),
-    HeaderName::from_static("xkey"),
-    HeaderName::from_static("x-cache-tags"),
-    SURROGATE_CONTROL,
-];
-
-/// The headers for the edge that a response of `site` may have.
-fn list_surrogate_headers(site: &Site, kinds: HeaderKinds) -> impl Iterator<Item = HeaderName> {
-    let usual = kinds.has(HeaderKinds::SURROGATE).then(|| SURROGATE.into_iter());
-    usual.into_iter().flatten().chain(site.tag_headers.iter().cloned())
-}
 
 /// Fetches a whole response: asks upstream, lands the flight, receives the body and stores it.
 pub(crate) async fn run(task: Fetch) {
@@ -279,28 +262,6 @@ pub(crate) fn freshened(
     anew.renewing(stored, times.received)
 }
 
-/// Prepares a head for all clients, and returns the fields that are not for clients.
-pub(crate) fn prepare(site: &Site, head: &mut StoredHead, times: &Exchange) -> HeaderMap {
-    let mut surrogate = HeaderMap::new();
-    let kinds = HeaderKinds::classify(&head.headers);
-    for name in list_surrogate_headers(site, kinds) {
-        for value in head.headers.get_all(&name) {
-            surrogate.append(name.clone(), value.clone());
-        }
-        if !site.expose_surrogate_headers {
-            head.headers.remove(&name);
-        }
-    }
-    if !kinds.has(HeaderKinds::DATE) {
-        // RFC 9110 §6.6.1: a cache adds a missing Date.
-        let date = httpdate::fmt_http_date(times.received.wall);
-        if let Ok(date) = HeaderValue::from_str(&date) {
-            head.headers.insert(header::DATE, date);
-        }
-    }
-    surrogate
-}
-
 /// Prepares a response for the only client that gets it.
 pub(crate) fn for_client(
     site: &Site,
@@ -331,30 +292,6 @@ pub(crate) fn for_client(
     let status = response.status();
     will_have_forms(site, status, response.headers_mut(), length);
     response
-}
-
-/// A status without a body must not have a length (RFC 9110 §8.6).
-fn set_length(head: &mut StoredHead, length: u64) {
-    if head.status == StatusCode::NO_CONTENT {
-        head.headers.remove(header::CONTENT_LENGTH);
-    } else {
-        set_content_length(&mut head.headers, length);
-    }
-}
-
-/// The stored form of a complete body, with its head and the instructions for surrogates.
-pub(crate) fn whole(
-    site: &Site,
-    key: &CacheKey,
-    mut head: StoredHead,
-    surrogate: &HeaderMap,
-    body: StoredBody,
-    mark: Mark,
-) -> Stored {
-    set_length(&mut head, body.len());
-    head.headers.remove(header::TRAILER); // stored responses have no trailers
-    let forms = first_forms(site, key, &mut head, &body);
-    Stored::new(key, &head, surrogate, body, mark).with_forms(forms)
 }
 
 /// Stores the response to `request`.

@@ -462,6 +462,28 @@ pub(super) mod tests {
     }
 
     #[test]
+    fn only_last_resort_copies_need_version_2() {
+        let (epochs, now) =
+            (Epochs::new(EpochLimits { selectors: 100, shards: 1 }, 1), SystemClock.now());
+        let plain = stored(&epochs, StoredBody::One("a".into()), now);
+        let mut head = plain.head().clone();
+        head.last_resort = Duration::from_secs(36_000).into();
+        let copy = Stored::of(head, plain.body().clone(), Mark::new(0, Tags::default()));
+        for (variants, version) in [(vec![plain.clone()], 1), (vec![plain, copy], 2)] {
+            let written = write(&variants, &moment(now, 0)).unwrap();
+            assert_eq!(written.0[0], version);
+            let read = futures_now(again(&written, &epochs, moment(now, 0))).unwrap();
+            let list =
+                |all: &[Stored]| all.iter().map(|one| one.head().last_resort).collect::<Vec<_>>();
+            assert_eq!(list(&read), list(&variants));
+            // After a 304 an hour later, only a copy has to be written again.
+            let (old, later) = (read.last().unwrap(), moment(now, 3_700).now);
+            let renewed = old.aged(Duration::ZERO).renewing(old, later);
+            assert_eq!(renewed.copied() == Copied::No, version == 2);
+        }
+    }
+
+    #[test]
     fn damaged_records_are_refused() {
         let (epochs, now) =
             (Epochs::new(EpochLimits { selectors: 100, shards: 1 }, 1), SystemClock.now());

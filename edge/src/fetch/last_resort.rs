@@ -21,7 +21,7 @@ use crate::collapse::Lead;
 use crate::collapse::Wanted;
 use crate::downstream::body::Body;
 use crate::fetch::request_head::varies_by_edge;
-use crate::fetch::{prepare, whole};
+use crate::fetch::storing::{prepare, whole};
 use crate::http::event_stream::is_event_stream;
 use crate::purge::epochs::{Mark, PurgeState};
 use crate::purge::tags::labels;

@@ -189,7 +189,7 @@ impl RangeFetch {
         let Fetch { context, key, lead, .. } = &self.0;
         let RequestContext { core, site, client, .. } = context;
         let edge = &core.edge;
-        let surrogate = fetch::prepare(site, &mut head, times);
+        let surrogate = fetch::storing::prepare(site, &mut head, times);
         let (length, max_body) = (body.size_hint().exact(), edge.settings().cache.max_body.get());
         let flow = Flow::new(&edge.memory, max_body, length);
         let _ending = Ending(&flow);

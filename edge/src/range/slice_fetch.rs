@@ -180,7 +180,7 @@ impl SliceFetch {
         let Fetch { context, key, lead, .. } = &self.0;
         let RequestContext { core, site, client, .. } = context;
         let edge = &core.edge;
-        let surrogate = fetch::prepare(site, &mut head, times);
+        let surrogate = fetch::storing::prepare(site, &mut head, times);
         let tags = labels(&edge.epochs, &key.resource(), &surrogate, &head.headers);
         let mark = || Mark::new(lead.flight.filled(), tags.clone());
         let length = Some(of.range.length());

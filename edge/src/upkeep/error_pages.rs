@@ -52,7 +52,8 @@ impl Page {
     }
 
     /// Logs once that a page cannot be fetched, and once that it is back.
-    fn record_outcome(&mut self, (site, path): &PageName, outcome: SeedOutcome, now: Instant) {
+    fn record_outcome(&mut self, path: &str, outcome: SeedOutcome, now: Instant) {
+        let site = &self.site.name;
         self.is_fetching = false;
         let SeedOutcome::Failed { why, .. } = outcome else {
             if std::mem::take(&mut self.failures) > 0 {
@@ -62,7 +63,7 @@ impl Page {
             return;
         };
         if self.failures == 0 {
-            warn!(site, path, why, has_previous = self.was_current, "cannot fetch an error page");
+            warn!(site, path, why, "cannot fetch an error page");
         }
         // The first retry is immediate, because a second purge may have overtaken the fetch.
         let backoff = CHECK_INTERVAL.saturating_mul(2_u32.saturating_pow(self.failures) / 2);
@@ -137,7 +138,7 @@ pub(super) async fn keep_pages(edge: Arc<Edge>) -> Option<Infallible> {
             first.into_iter().chain(std::iter::from_fn(|| fetches.try_join_next())).flatten()
         {
             if let Some(page) = pages.get_mut(&name) {
-                page.record_outcome(&name, outcome, core.mono());
+                page.record_outcome(&name.1, outcome, core.mono());
             }
         }
     }
