@@ -54,11 +54,16 @@ pub fn has_identity_header(request: &HeaderMap) -> bool {
     names.any(|name| IDENTITY_WORDS.iter().any(|word| name.contains(word)))
 }
 
+/// Whether a response with this status can be a copy.
+pub fn is_kept_status(status: StatusCode) -> bool {
+    matches!(status, StatusCode::OK | StatusCode::MOVED_PERMANENTLY)
+}
+
 /// Whether `response` may be kept. `is_anonymous`: nothing in `request` identifies its client.
 pub fn may_keep(request: &HeaderMap, is_anonymous: bool, response: &ResponseView<'_>) -> bool {
     // `Cache-Control` applies here even if a rule or `CDN-Cache-Control` overrides it for caching.
     let directives = CacheControl::of(response.headers);
-    matches!(response.status, StatusCode::OK | StatusCode::MOVED_PERMANENTLY)
+    is_kept_status(response.status)
         && !is_private(&directives)
         && !response.headers.contains_key(SET_COOKIE)
         && !request.contains_key(AUTHORIZATION)

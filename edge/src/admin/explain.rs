@@ -40,6 +40,7 @@ use crate::store::Stored;
 use crate::store::body::StoredBody;
 use crate::store::header_lines::Fields as _;
 use crate::store::key::{CacheKey, resource};
+use crate::store::not_stored::Refusal;
 use crate::upstream::Upstream;
 
 /// Only this many characters are shown of an invalid tag.
@@ -82,12 +83,12 @@ pub(crate) async fn explain(edge: &Edge, question: &mut Question) -> Option<Expl
             .map(|stored| variant(edge, site, matched, &key, stored, question, now))
             .collect(),
         purges: known_purges(edge, site, matched, now),
-        not_stored: edge.not_stored.last(&CacheKey::from(key.as_str())).map(|(why, at)| {
-            NotStored {
+        not_stored: edge.not_stored.last(&CacheKey::from(key.as_str())).map(
+            |Refusal { why, at, .. }| NotStored {
                 reason: why.0.to_owned(),
                 seconds_ago: now.mono.saturating_duration_since(at).as_secs(),
-            }
-        }),
+            },
+        ),
         kept_apart: edge.collapse.is_apart(&CacheKey::from(key.as_str()), now.mono),
         origins: shields(edge, site, question, now)
             .iter()

@@ -9,7 +9,7 @@ use meridian_edge_rules::time::Now;
 use crate::collapse::flight::FetchResult;
 use crate::fetch::diagnosis::note_not_stored;
 use crate::fetch::task::Fetch;
-use crate::store::not_stored::Reason;
+use crate::store::not_stored::{Reason, Refusal};
 use crate::upstream::Upstream;
 use crate::upstream::body::UpstreamBody;
 
@@ -44,9 +44,9 @@ pub(crate) fn leave(
 ) {
     let Fetch { context, key, lead, .. } = task;
     let edge = &context.core.edge;
-    edge.not_stored.note(key, why, received.mono);
     let _first = lead.flight.not_stored.set(why);
     let status = response.status();
+    edge.not_stored.record(key, Refusal { why, at: received.mono, status: Some(status) });
     lead.flight.leave(response);
     if status.is_server_error() {
         let upstream = Arc::from(upstream.name.as_str());

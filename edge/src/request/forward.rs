@@ -195,7 +195,7 @@ impl<'a> WholeFetch<'a> {
     pub(super) async fn pass(&self) -> Response<Body> {
         let RequestContext { core, client, .. } = self.context;
         if client.method == Method::GET {
-            let last = || core.edge.not_stored.last(self.key).map(|(why, _)| why);
+            let last = || core.edge.not_stored.last(self.key).map(|refusal| refusal.why);
             let why = if client.has_credentials() {
                 Reason(NotStorable::Authorization.token())
             } else if client.headers.contains_key(header::RANGE) {

@@ -356,7 +356,7 @@ impl Puller<'_> {
     /// Why a response since then was not stored, if known.
     fn unstored(&self, key: &CacheKey, since: Instant) -> Option<SeedOutcome> {
         let last = self.core.edge.not_stored.last(key);
-        let (reason, _) = last.filter(|(_, at)| *at >= since)?;
+        let reason = last.filter(|refusal| refusal.at >= since)?.why;
         let passes = [
             Reason::NO_ROOM,
             Reason::INCOMPLETE,

@@ -1,16 +1,19 @@
-//! Why recent answers were not stored, for `explain`.
+//! Why recent responses were not stored, for `explain` and outage reports.
 //!
-//! A debugging aid: limited in size, cleared when full, and never blocking.
+//! It keeps hashes of keys in two generations, and forgets the older one when the newer one is full.
 
 use std::collections::HashMap;
 use std::time::Instant;
 
+use foldhash::fast::RandomState;
+use http::StatusCode;
 use parking_lot::Mutex;
+use xxhash_rust::xxh3::xxh3_64;
 
 use crate::store::key::CacheKey;
 
-/// Limit of remembered keys; beyond it, all are cleared.
-const MAX_KEYS: usize = 1_024;
+/// Keys of one generation: what a table of 0.8 MB holds.
+const MAX_KEYS: usize = 14_336;
 
 /// A reason that `NotStorable` does not cover, for `Cache-Status` and `explain`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -35,43 +38,56 @@ impl Reason {
     pub(crate) const INCOMPLETE: Self = Self("incomplete");
 }
 
-/// See the module.
+/// The latest response for a key that was not stored.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct Refusal {
+    pub(crate) why: Reason,
+    pub(crate) at: Instant,
+    /// Set if its head was the reason.
+    pub(crate) status: Option<StatusCode>,
+}
+
+/// See the module. The newer generation comes first.
 #[derive(Debug, Default)]
-pub(crate) struct NotStored(Mutex<HashMap<CacheKey, (Reason, Instant)>>);
+pub(crate) struct NotStored(Mutex<[HashMap<u64, Refusal, RandomState>; 2]>);
 
 impl NotStored {
-    /// Records why an answer for `key` was not stored.
-    pub(crate) fn note(&self, key: &CacheKey, why: Reason, now: Instant) {
-        let Some(mut known) = self.0.try_lock() else { return };
-        if known.len() >= MAX_KEYS && !known.contains_key(key) {
-            known.clear();
-        }
-        known.insert(key.clone(), (why, now));
+    /// Records why a response for `key` was not stored.
+    pub(crate) fn note(&self, key: &CacheKey, why: Reason, at: Instant) {
+        self.record(key, Refusal { why, at, status: None });
     }
 
-    /// The latest reason and its time, if remembered.
-    pub(crate) fn last(&self, key: &CacheKey) -> Option<(Reason, Instant)> {
-        self.0.try_lock()?.get(key).copied()
+    pub(crate) fn record(&self, key: &CacheKey, refusal: Refusal) {
+        let hash = xxh3_64(key.as_str().as_bytes());
+        let [newer, older] = &mut *self.0.lock();
+        if newer.len() >= MAX_KEYS {
+            std::mem::swap(newer, older);
+            newer.clear();
+        }
+        newer.insert(hash, refusal);
+    }
+
+    pub(crate) fn last(&self, key: &CacheKey) -> Option<Refusal> {
+        let hash = xxh3_64(key.as_str().as_bytes());
+        self.0.lock().iter().find_map(|generation| generation.get(&hash).copied())
     }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::sys::clock::{Clock, SystemClock};
 
     #[test]
-    #[expect(clippy::disallowed_methods, reason = "any point in time will do")]
-    fn remembers_the_latest_reason_within_limits() {
-        let (memory, now) = (NotStored::default(), Instant::now());
-        let key = |n: usize| CacheKey::from(format!("k{n}").as_str());
-        memory.note(&key(0), Reason::MAX_BODY, now);
-        memory.note(&key(0), Reason::NO_ROOM, now);
-        assert_eq!(memory.last(&key(0)), Some((Reason::NO_ROOM, now)));
-        assert_eq!(memory.last(&key(1)), None);
-        for n in 0..MAX_KEYS * 3 {
-            memory.note(&key(n), Reason::MAX_BODY, now);
-            assert!(memory.0.lock().len() <= MAX_KEYS);
-        }
-        assert!(memory.last(&key(MAX_KEYS * 3 - 1)).is_some());
+    fn remembers_the_latest_keys_in_fixed_memory() {
+        let (known, now) = (NotStored::default(), SystemClock.mono());
+        let key = |number: usize| CacheKey::from(number.to_string().as_str());
+        (0..=2 * MAX_KEYS).for_each(|number| known.note(&key(number), Reason::NO_ROOM, now));
+        assert!(
+            (0..=2 * MAX_KEYS)
+                .all(|number| known.last(&key(number)).is_some() == (number >= MAX_KEYS))
+        );
+        known.note(&key(MAX_KEYS), Reason::MAX_BODY, now);
+        assert_eq!(known.last(&key(MAX_KEYS)).unwrap().why, Reason::MAX_BODY);
     }
 }

@@ -149,6 +149,10 @@ async fn verdicts_name_the_time_the_reason_and_the_fix() {
         );
         assert_eq!(verdict["seconds_left"].as_u64().unwrap().div_ceil(3_600), hours, "{verdict}");
     }
+    origin.script("/login", status(302).header("cache-control", "no-cache, max-age=0"));
+    edge.get("/login").await;
+    let verdict = &query(&edge, json!({ "urls": ["/login"] })).await[0];
+    assert!(verdict["reason"] == "status" && verdict["fix"].is_null(), "{verdict}");
     for any_query in [false, true] {
         let verdict = &query(&edge, json!({ "urls": ["/g"], "any_query": any_query })).await[0];
         assert!(verdict["survives"] == any_query && verdict["by_query"] == any_query, "{verdict}");

@@ -7,6 +7,7 @@ use meridian_config::control_loss::ControlLoss;
 use meridian_control_wire::outage::{Fix, Verdict};
 use meridian_edge_rules::decide::{Decision, Lookup};
 use meridian_edge_rules::exchange::RequestView;
+use meridian_edge_rules::last_resort::is_kept_status;
 use meridian_edge_rules::reusable::{has_grant_when_disconnected, may_serve_when_disconnected};
 use meridian_edge_rules::time::Now;
 
@@ -123,8 +124,7 @@ fn explain_expiry(stored: &Stored) -> &'static str {
 
 fn suggest_fix(resolved: &Resolved<'_>, stored: &Stored) -> Option<Fix> {
     let head = stored.head();
-    let can_be_copy = matches!(head.status, StatusCode::OK | StatusCode::MOVED_PERMANENTLY)
-        && stored.body().is_whole();
+    let can_be_copy = is_kept_status(head.status) && stored.body().is_whole();
     can_be_copy
         .then(|| if head.has_last_resort() { Fix::LastResort } else { suggest_copy(resolved) })
 }
@@ -140,7 +140,9 @@ fn explain_absence(edge: &Edge, resolved: &Resolved<'_>) -> Verdict {
         Loss::Purged => "purged",
     });
     let refusal = edge.not_stored.last(&CacheKey::from(resolved.key.as_str()));
-    match refusal.map(|(reason, _)| reason.0) {
+    let can_be_copy = refusal.and_then(|refusal| refusal.status).is_some_and(is_kept_status);
+    match refusal.map(|refusal| refusal.why.0) {
+        Some("no-lifetime" | "no-validator") if !can_be_copy => fail("status", None),
         Some(reason @ ("no-lifetime" | "no-validator")) => {
             fail(loss.unwrap_or(reason), Some(suggest_copy(resolved)))
         }
