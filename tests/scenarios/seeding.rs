@@ -324,3 +324,24 @@ async fn pinned_content_is_never_evicted() {
         assert!(client.path(path).await.cache_status().contains("; hit"), "{path}");
     }
 }
+
+#[tokio::test]
+async fn a_seed_makes_last_resort_copies() {
+    let (origin, folder) = (ScriptedOrigin::start().await, tempfile::tempdir().unwrap());
+    let bodies = ["small".to_owned(), "streamed".repeat(10_000)];
+    for (number, body) in bodies.iter().enumerate() {
+        origin.script(&path(number), ok(body.clone()));
+    }
+    let cluster = Cluster::start(&[&origin.url(), "--preset", "drupal"]).await;
+    let ended = seed(&cluster, &["--manifest", &manifest(&folder, 2)]).await;
+    assert!(ended.status.success(), "{ended:?}");
+    drop(origin);
+    for (number, body) in bodies.iter().enumerate() {
+        let reply = Client::get(&format!("{}{}", cluster.edge("fra").url, path(number))).await;
+        assert!(
+            reply.cache_status().contains("last-resort") && reply.text() == body,
+            "{:?}",
+            reply.headers
+        );
+    }
+}

@@ -30,6 +30,20 @@ const SIGNS: [(Preset, &str, &[&str]); 5] = [
     ),
 ];
 
+/// Whether these are the headers of a public page that HTTP does not allow in place of an error.
+fn needs_last_resort(headers: &HeaderMap) -> bool {
+    let has = |name: &str, texts: &[&str]| {
+        let mut lines = headers.get_all(name).iter().filter_map(|line| line.to_str().ok());
+        lines.any(|line| texts.iter().any(|text| line.to_ascii_lowercase().contains(text)))
+    };
+    let has_none = |names: &[&str]| !names.iter().any(|name| headers.contains_key(*name));
+    has("content-type", &["text/html"])
+        && has_none(&["set-cookie", "location", "cdn-cache-control"])
+        && !has("cache-control", &["private", "no-store", "stale-if-error"])
+        && (has("cache-control", &["no-cache", "must-revalidate", "s-maxage"])
+            || has_none(&["cache-control", "expires", "etag", "last-modified"]))
+}
+
 /// See the module.
 pub(super) struct Advisor {
     server: WebServer,
@@ -94,6 +108,31 @@ impl Advisor {
                 self.server, self.site
             )
         });
-        preset.into_iter().chain(redirect).collect()
+        let outage = (self.suggests_preset && preset.is_none() && needs_last_resort(headers)).then(|| {
+"/ would fail in an origin outage: last_resort = \"1d\" in a rule keeps it, see `meridian help outages`".to_owned()
+});
+        preset.into_iter().chain(outage).chain(redirect).collect()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn suggests_last_resort_only_where_it_helps() {
+        for (name, value, helps) in [
+            ("server", "a", true),
+            ("cache-control", "S-Maxage=60", true),
+            ("cache-control", "max-age=60", false),
+            ("cache-control", "no-cache, private", false),
+            ("set-cookie", "a=1", false),
+        ] {
+            let lines = [("content-type", "text/html"), (name, value)];
+            let headers = lines
+                .into_iter()
+                .map(|(name, value)| (name.parse().unwrap(), value.parse().unwrap()));
+            assert_eq!(needs_last_resort(&headers.collect()), helps, "{name}: {value}");
+        }
     }
 }
