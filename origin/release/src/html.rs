@@ -267,7 +267,9 @@ fn role(tag: &str, name: &str, rel: &str) -> Option<Role> {
     match (tag, name) {
         ("link", "href") if is(&["manifest"]) => Some(Role::Named),
         ("link", "href") if is(&LOADED_LINKS) => Some(Role::Load),
-        ("link" | "a" | "area", "href") | ("a", "xlink:href") => Some(Role::Link),
+        ("link" | "a" | "area", "href") | ("a", "xlink:href") => {
+            Some(Role::Link { follow: tag != "link" && !is(&["nofollow"]) })
+        }
         ("use" | "image" | "feimage" | "script", "href" | "xlink:href")
         | ("img" | "script" | "source" | "video" | "audio" | "track", "src")
         | ("embed" | "input" | "iframe" | "frame", "src")

@@ -5,7 +5,7 @@
 //! never changes and can be cached for a year. References that are not rewritten still work with
 //! the original name.
 //!
-//! - [`site`] input and output
+//! - [`site`] input and output · [`references`] the URLs in a response, for crawlers
 //! - `address` resolves URLs to files · `mention` URLs in texts, and their replacement
 //! - `html`, `srcset`, `css`, `script`, `json` one language each
 //! - `components` cyclic references · `naming` hashes and names
@@ -26,6 +26,7 @@ mod html;
 mod json;
 mod mention;
 mod naming;
+pub mod references;
 pub mod report;
 mod script;
 pub mod site;

@@ -12,8 +12,8 @@ pub(crate) enum Role {
     Load,
     /// Imported by a module: a path, or a name from an import map.
     Import,
-    /// A link to a page, whose address users keep.
-    Link,
+    /// A link to a page, whose address users keep. Crawlers do not `follow` metadata and `nofollow`.
+    Link { follow: bool },
     /// Must keep its name: a service worker or web manifest.
     Named,
     /// Not a URL, but code that computes one.

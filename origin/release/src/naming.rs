@@ -125,7 +125,7 @@ impl<'s> Namer<'s> {
                 match mention.role {
                     Role::Load | Role::Import => loaded.push(target.as_str()),
                     Role::Named => named.push(target.as_str()),
-                    Role::Link | Role::Computed => {}
+                    Role::Link { .. } | Role::Computed => {}
                 }
                 None
             });
@@ -249,13 +249,13 @@ impl<'s> Namer<'s> {
 
     /// Why a reference to a file without a versioned name stays.
     fn unnamed(&self, path: &str, role: Role) -> Option<Why> {
-        let is_folder = path.ends_with('/');
+        let (is_folder, is_link) = (path.ends_with('/'), matches!(role, Role::Link { .. }));
         let index = format!("{path}{}index.html", if is_folder { "" } else { "/" });
         if self.site.contains_key(path) {
             // Links between pages are not reported.
-            return (role != Role::Link && !self.is_hashed(path)).then_some(Why::KeepsName);
+            return (!is_link && !self.is_hashed(path)).then_some(Why::KeepsName);
         }
-        if role != Role::Link && is_folder {
+        if !is_link && is_folder {
             // An import map may refer to a folder, whose files are then loaded by their own names.
             let mut below = self.site.range(path.to_owned()..).map(|(below, _)| below);
             let is_there = below.next().is_some_and(|below| below.starts_with(path));

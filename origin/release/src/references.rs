@@ -1,0 +1,63 @@
+//! The URLs in a response, as they are written: with their hosts and queries.
+
+use crate::address::is_elsewhere;
+use crate::mention::{Mention, Role};
+use crate::{css, html, script};
+
+/// The language of a response.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Syntax {
+    /// A page.
+    Html,
+    /// A style sheet.
+    Css,
+    /// A script or module.
+    JavaScript,
+}
+
+impl Syntax {
+    /// The language of a `Content-Type`, if it can contain references.
+    pub fn from_content_type(content_type: &str) -> Option<Self> {
+        match content_type.split(';').next()?.trim().to_ascii_lowercase().as_str() {
+            "text/html" | "application/xhtml+xml" => Some(Self::Html),
+            "text/css" => Some(Self::Css),
+            other => other.ends_with("javascript").then_some(Self::JavaScript),
+        }
+    }
+}
+
+/// A URL that a browser loads, or that a crawler may follow.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Reference {
+    /// What `url` is relative to: the path of the response, or its `<base>`.
+    pub base: String,
+    /// Without the quoting of its language.
+    pub url: String,
+    /// Whether it is a link, which a browser does not load by itself.
+    pub is_link: bool,
+}
+
+/// The references of the response at `path`, in order. Invalid scripts are skipped.
+pub fn list_references(syntax: Syntax, path: &str, text: &str) -> Vec<Reference> {
+    let mut found = Vec::new();
+    let mut visit = |Mention { base, url, role }: Mention<'_>| {
+        let is_url = match role {
+            Role::Load => true,
+            // Other imports are names from an import map, which lists their URLs itself.
+            Role::Import => url.starts_with(['/', '.']) || is_elsewhere(url),
+            Role::Link { follow } => follow,
+            Role::Named | Role::Computed => false,
+        };
+        if is_url && !url.is_empty() && !url.starts_with('#') {
+            let is_link = matches!(role, Role::Link { .. });
+            found.push(Reference { base: base.to_owned(), url: url.to_owned(), is_link });
+        }
+        None
+    };
+    let _unreadable = match syntax {
+        Syntax::Html => html::read(path, text, false, &mut visit),
+        Syntax::Css => Ok(css::read(path, text, &mut visit)),
+        Syntax::JavaScript => script::read(path, text, &mut visit),
+    };
+    found
+}
