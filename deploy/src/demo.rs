@@ -15,6 +15,7 @@ mod flapping;
 mod herd;
 mod lost_reply;
 mod outage;
+mod own_site;
 mod page;
 mod partition;
 mod partition_ap;
@@ -48,6 +49,12 @@ const WORKERS: usize = 2;
 /// Runs a demo, or lists them.
 pub(crate) fn demo(args: &DemoArgs) -> Result<(), CommandError> {
     let Some(name) = args.name else { return write_text(&list()) };
+    if let Some(url) = &args.own.url {
+        if name != DemoName::Outage {
+            return Err(CommandError::Usage("only `demo outage` takes a URL".to_owned()));
+        }
+        return runtime(WORKERS)?.block_on(own_site::play(url, args));
+    }
     meridian_control_node::open_files::raise_limit(); // each client needs a connection
     let format = Format::of(args.json);
     let mut story = Story::new(name.word(), args.seconds.get(), format);

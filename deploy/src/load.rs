@@ -1,6 +1,6 @@
 //! `meridian load`: builds a run of the load generator from the command line and the cluster.
 
-mod paths;
+pub(crate) mod paths;
 mod plan;
 
 use std::fs::Metadata;

@@ -1,7 +1,7 @@
 //! `meridian site`: adds, shows and removes the sites of the control plane, and tests site files.
 
 mod confirm;
-mod test;
+pub(crate) mod test;
 mod trial;
 
 use std::collections::BTreeMap;

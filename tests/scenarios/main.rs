@@ -16,6 +16,7 @@ mod classes;
 mod console;
 mod console_files;
 mod control_input;
+mod demo_own_site;
 mod demos;
 mod eviction;
 mod fail_closed;

@@ -4,6 +4,8 @@ use std::num::NonZeroU32;
 use std::path::PathBuf;
 
 use clap::{Args, ValueEnum};
+use meridian_config::preset::Preset;
+use meridian_config::units::HumanDuration;
 
 /// `meridian demo`.
 #[derive(Debug, Args)]
@@ -11,10 +13,12 @@ use clap::{Args, ValueEnum};
 Each demo starts a small cluster, describes its steps, prints one line per second, and ends with a
 verdict for each claim. Without a name, the command lists the demos.
 
-Exit status: 0 all claims passed, 1 a claim failed, 2 usage error.
+Exit status: 0 all claims passed, 1 a claim failed, 2 usage error. With a URL, 0 means that the
+report was written, whatever it shows.
 
 Examples:
   meridian demo outage
+  meridian demo outage https://shop.example      which pages of your site survive
   meridian demo outage --dir .meridian           use a running cluster
   meridian demo herd --broken                    run without the protection
   meridian demo slow-origin --seconds 20 --report slow.html")]
@@ -34,9 +38,48 @@ pub(crate) struct DemoArgs {
     /// Print the result as JSON, and progress to standard error
     #[arg(long)]
     pub(crate) json: bool,
-    /// Also write a self-contained HTML page with plots of the timeline
+    /// Also write a self-contained HTML page with plots of the timeline [default with a URL:
+    /// meridian-outage.html]
     #[arg(long, value_name = "FILE")]
     pub(crate) report: Option<PathBuf>,
+    #[command(flatten)]
+    pub(crate) own: Box<OwnSiteArgs>,
+}
+
+/// `meridian demo outage URL`.
+#[derive(Debug, Args)]
+#[command(next_help_heading = "Your own site")]
+#[group(requires = "url", conflicts_with_all = ["dir", "seconds", "broken"])]
+pub(crate) struct OwnSiteArgs {
+    /// For `outage`: crawl the site from this http:// or https:// page, instead of using the sample site
+    pub(crate) url: Option<String>,
+    /// Cache rules for an application: wordpress, drupal, django, nextjs or spa
+    #[arg(long, value_name = "NAME")]
+    pub(crate) preset: Option<Preset>,
+    /// A site file with cache rules; URL replaces its origin
+    #[arg(long, value_name = "FILE")]
+    pub(crate) site: Option<PathBuf>,
+    /// The site's public host, for the Host header and for links [default: that of URL]
+    #[arg(long)]
+    pub(crate) host: Option<String>,
+    /// PEM file with the CA of an https:// URL [default: the system's CAs]
+    #[arg(long, value_name = "FILE")]
+    pub(crate) origin_ca: Option<PathBuf>,
+    /// Length of the outage, at most 30d; the demo ages the cache instead of waiting
+    #[arg(long, value_name = "TIME", default_value = "1h")]
+    pub(crate) after: HumanDuration,
+    /// Max requests per second to the site
+    #[arg(long, value_name = "N", default_value = "5")]
+    pub(crate) rate: NonZeroU32,
+    /// Max number of pages; their styles, scripts and images do not count
+    #[arg(long, value_name = "N", default_value = "50")]
+    pub(crate) max_pages: NonZeroU32,
+    /// Max duration of the crawl, at most 30d
+    #[arg(long, value_name = "TIME", default_value = "5m")]
+    pub(crate) max_time: HumanDuration,
+    /// Ignore Disallow and Crawl-delay in robots.txt, as for a staging site
+    #[arg(long)]
+    pub(crate) ignore_robots: bool,
 }
 
 /// The demos.

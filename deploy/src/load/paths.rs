@@ -16,7 +16,7 @@ use crate::output::notice;
 use crate::seed::sitemap;
 
 /// Where servers keep their sitemap: the convention, Yoast and Rank Math, WordPress.
-const SITEMAPS: [&str; 3] = ["/sitemap.xml", "/sitemap_index.xml", "/wp-sitemap.xml"];
+pub(crate) const SITEMAPS: [&str; 3] = ["/sitemap.xml", "/sitemap_index.xml", "/wp-sitemap.xml"];
 
 const ROBOTS: &str = "/robots.txt";
 
@@ -108,7 +108,8 @@ async fn list_sitemap_paths(cache: &Client) -> Vec<String> {
     paths
 }
 
-fn parse_robots(text: &str) -> Vec<String> {
+/// The paths of the sitemaps that a `robots.txt` names.
+pub(crate) fn parse_robots(text: &str) -> Vec<String> {
     let parse_line = |line: &str| {
         let (name, url) = line.split_once(':')?;
         let url: Uri = url.split_whitespace().next()?.parse().ok()?;

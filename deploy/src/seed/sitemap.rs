@@ -34,9 +34,9 @@ const PATIENCE: Duration = Duration::from_secs(60);
 
 /// The links in one document.
 #[derive(Debug, Default)]
-struct Map {
-    pages: Vec<SeedUrl>,
-    maps: Vec<String>,
+pub(crate) struct Map {
+    pub(crate) pages: Vec<SeedUrl>,
+    pub(crate) maps: Vec<String>,
     /// What may have been meant otherwise.
     remarks: Vec<String>,
 }
@@ -144,7 +144,7 @@ async fn fetched(
 }
 
 /// Reads the `<loc>` of every `<url>` and `<sitemap>`, or the lines of a plain list.
-fn read(text: &str) -> Result<Map, String> {
+pub(crate) fn read(text: &str) -> Result<Map, String> {
     if !text.trim_start().starts_with('<') {
         let list = manifest(text)?;
         return Ok(Map { pages: list.urls, maps: Vec::new(), remarks: list.remarks });

@@ -2,7 +2,7 @@
 //!
 //! [`file`](mod@file) the format of tests · [`edge`] the edge that runs them · [`steps`] their execution · [`report`] the results
 
-mod edge;
+pub(crate) mod edge;
 mod file;
 mod report;
 mod steps;
@@ -11,7 +11,8 @@ use std::path::Path;
 
 use meridian_config::edge::Site;
 use meridian_config::load::{load_site, parse_site};
-use meridian_config::origin_url::OriginRef;
+use meridian_config::origin_url::{OriginRef, OriginUrl};
+use meridian_config::preset::Preset;
 use meridian_config::text::text_in;
 use meridian_config::violation::{KeyPath, Violations};
 use meridian_control_node::sys;
@@ -66,9 +67,18 @@ pub(super) async fn run_tests(args: &SiteTestArgs) -> Result<(), CommandError> {
 
 fn read_site(args: &SiteTestArgs) -> Result<Site, CommandError> {
     let beside = args.tests.as_ref().map(|tests| tests.with_file_name("site.toml"));
-    let mut site = match (args.site.clone().or(beside.filter(|file| file.is_file())), &args.origin)
-    {
-        (Some(file), _) => load_site(&file)?.site,
+    let file = args.site.clone().or(beside.filter(|file| file.is_file()));
+    build_site(file.as_deref(), args.origin.as_ref(), args.preset)
+}
+
+/// The site in `file`, or the default one, with `origin` in place of its primary origins.
+pub(crate) fn build_site(
+    file: Option<&Path>,
+    origin: Option<&OriginUrl>,
+    preset: Option<Preset>,
+) -> Result<Site, CommandError> {
+    let mut site = match (file, origin) {
+        (Some(file), _) => load_site(file)?.site,
         (None, Some(url)) => {
             parse_site(&format!("origin = {}", json!(url)), Path::new("--origin"))?.site
         }
@@ -78,7 +88,7 @@ fn read_site(args: &SiteTestArgs) -> Result<Site, CommandError> {
             ));
         }
     };
-    if let Some(url) = &args.origin {
+    if let Some(url) = origin {
         let (replaced, new) =
             (site.primary_origins().cloned().collect::<Vec<_>>(), OriginRef::Url(url.clone()));
         for origin in site.rule.iter_mut().flat_map(|rule| &mut rule.origin) {
@@ -92,7 +102,7 @@ fn read_site(args: &SiteTestArgs) -> Result<Site, CommandError> {
         site.upstream.retain(|upstream| used.iter().any(|name| name == upstream.name.as_str()));
     }
     let mut found = Vec::new();
-    site.preset = args.preset;
+    site.preset = preset;
     site.expand_preset(&KeyPath::root("--preset"), &mut found);
     Violations::none_of(found)?;
     Ok(site)

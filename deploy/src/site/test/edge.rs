@@ -1,4 +1,4 @@
-//! The edge of one test. It runs in this process, without a control plane or a disk.
+//! The edge of one test or demo. It runs in this process, without a control plane or a disk.
 
 use std::time::Duration;
 
@@ -36,10 +36,10 @@ const TIMEOUT: Duration = Duration::from_secs(90);
 const MAX_BODY: usize = 256 << 20;
 
 /// See the module.
-pub(super) struct TestEdge {
-    pub(super) bench: TestBench,
-    listener: Client,
-    admin: Client,
+pub(crate) struct TestEdge {
+    pub(crate) bench: TestBench,
+    pub(crate) listener: Client,
+    pub(crate) admin: Client,
     /// The scheme and the host of paths.
     base: (&'static str, String),
     running: JoinSet<Result<(), RunError>>,
@@ -59,6 +59,15 @@ pub(super) struct Observed {
 
 impl TestEdge {
     pub(super) fn start(site: &Site, host: Option<&str>) -> Result<Self, CommandError> {
+        Self::start_with(site, host, |_config| {})
+    }
+
+    /// `adjust` changes the edge's configuration first.
+    pub(crate) fn start_with(
+        site: &Site,
+        host: Option<&str>,
+        adjust: impl FnOnce(&mut Edge),
+    ) -> Result<Self, CommandError> {
         let failed = |error: &dyn std::error::Error| CommandError::Failed(chain(error));
         let mut config: Edge = toml::from_str(SETTINGS).map_err(|error| failed(&error))?;
         config.site.push(Site {
@@ -71,6 +80,7 @@ impl TestEdge {
             serve_stale_after: Some(HumanDuration::secs(3_600)),
             ..site.clone()
         });
+        adjust(&mut config);
         check(&config, "the site under test")?;
         let bound = meridian_edge::bind(&config).map_err(|error| failed(&error))?;
         let (bench, addresses, stop) =
@@ -93,7 +103,7 @@ impl TestEdge {
         })
     }
 
-    pub(super) async fn stop(mut self) -> Result<(), CommandError> {
+    pub(crate) async fn stop(mut self) -> Result<(), CommandError> {
         drop(self.stop);
         match self.running.join_next().await {
             Some(Ok(Err(error))) => Err(CommandError::Failed(chain(&error))),
@@ -111,6 +121,18 @@ impl TestEdge {
         ]
     }
 
+    /// Waits until no fetch is running.
+    pub(crate) async fn wait_idle(&self) -> Result<(), String> {
+        let settled = async {
+            while !self.bench.is_idle() {
+                sleep(Duration::from_millis(1)).await;
+            }
+        };
+        timeout(TIMEOUT, settled)
+            .await
+            .map_err(|_elapsed| "a background fetch does not end".to_owned())
+    }
+
     /// Sends a request, and waits until all that it has started is done.
     pub(super) async fn send(&self, request: &TestRequest) -> Result<Observed, String> {
         let ([scheme, host, target], mut headers) =
@@ -124,12 +146,7 @@ impl TestEdge {
         let sent =
             client.exchange(request.method.clone(), target, &headers, request.body.clone().into());
         let (status, headers, body) = sent.await.map_err(|error| chain(&error))?;
-        let settled = async {
-            while !self.bench.is_idle() {
-                sleep(Duration::from_millis(1)).await;
-            }
-        };
-        timeout(TIMEOUT, settled).await.map_err(|_elapsed| "a background fetch does not end")?;
+        self.wait_idle().await?;
         let Totals { mut outcomes, stale_for_errors, origin_requests } = self.bench.read_totals();
         outcomes.retain(|name, count| before.outcomes.get(name) != Some(count));
         let is_hit = ["hit", "hit-stale"].iter().any(|name| outcomes.contains_key(name));

@@ -1,0 +1,237 @@
+//! `meridian demo outage URL` against scripted sites.
+
+use std::fs;
+use std::time::{Duration, Instant};
+
+use meridian_tests::process::{Ended, Process};
+use meridian_tests::raw_origin::{Bytes, RawOrigin, RawRequest, keep, plain};
+use meridian_tests::tls_relay::{Ending, TestAuthority, TlsRelay};
+use serde_json::{Value, json};
+
+fn send_page(cache_control: &str, body: &str) -> Bytes {
+    plain(&format!("Content-Type: text/html\r\nCache-Control: {cache_control}\r\n"), body)
+}
+
+fn send_status(status: u16, location: &str) -> Bytes {
+    keep(format!("HTTP/1.1 {status} X\r\nLocation: {location}\r\nContent-Length: 0\r\n\r\n"))
+}
+
+/// Returns the report page too.
+async fn run_demo(url: &str, options: &[&str]) -> (Ended, String) {
+    let folder = tempfile::tempdir().unwrap();
+    let file = folder.path().join("report.html");
+    let rate: &[&str] = if options.contains(&"--rate") { &[] } else { &["--rate", "1000"] };
+    let command = ["demo", "outage", url, "--report", file.to_str().unwrap()];
+    let ended = Process::run(&[&command, rate, options].concat()).await;
+    (ended, fs::read_to_string(&file).unwrap_or_default())
+}
+
+async fn read_report(url: &str, options: &[&str]) -> Value {
+    let (ended, _) = run_demo(url, &[options, &["--json"]].concat()).await;
+    assert!(ended.status.success(), "{ended:?}");
+    serde_json::from_str(&ended.stdout).unwrap()
+}
+
+async fn expect_failure(url: &str, options: &[&str], code: i32, message: &str) {
+    let (ended, page) = run_demo(url, options).await;
+    assert!(
+        ended.status.code() == Some(code) && ended.stderr.contains(message),
+        "{message}: {ended:?}"
+    );
+    assert_eq!(page, "");
+}
+
+fn find_row<'a>(report: &'a Value, url: &str) -> &'a Value {
+    let found = report["urls"].as_array().unwrap().iter().find(|row| row["url"] == url);
+    found.unwrap_or_else(|| panic!("no {url} in {report:#}"))
+}
+
+fn format_url(origin: &RawOrigin) -> String {
+    format!("http://{}", origin.address())
+}
+
+fn serve_shop(request: &RawRequest) -> Bytes {
+    match request.target() {
+        "/" => send_page(
+            "max-age=600",
+            "<link rel=stylesheet href='css/a.css?v=1&amp;w=2'><a href=fresh></a><a href=bare></a><a href=private></a>\
+             <a href=cookie></a><a href=missing></a>",
+        ),
+        "/css/a.css?v=1&w=2" => {
+            plain("Content-Type: text/css\r\nCache-Control: max-age=600\r\n", "@import 'b.css';")
+        }
+        "/css/b.css" => plain("Content-Type: text/css\r\nCache-Control: no-cache\r\n", "a{}"),
+        "/fresh" => send_page("max-age=3000, must-revalidate", "fresh"),
+        "/bare" => plain("Content-Type: text/html\r\n", "bare"),
+        "/private" => send_page("private, x=\"<script>\"", "private"),
+        "/cookie" => send_page("max-age=60\r\nSet-Cookie: a=b", "cookie"),
+        _ => send_status(404, "/"),
+    }
+}
+
+#[tokio::test]
+async fn measures_each_url_and_what_last_resort_saves() {
+    let origin = RawOrigin::start(serve_shop).await;
+    let report = read_report(&format_url(&origin), &[]).await;
+    let rows = [
+        ("/", [true, true, false], None, 1),
+        ("/fresh", [true, false, true], Some("last_resort"), 2),
+        ("/bare", [false, false, true], Some("last_resort"), 2),
+        ("/css/b.css", [false, false, true], Some("last_resort"), 2),
+        ("/private", [false; 3], None, 2),
+        ("/cookie", [false; 3], Some("strip_cookie"), 2),
+        ("/missing", [false; 3], None, 1),
+    ];
+    for (url, answered, fix, requests) in rows {
+        let row = find_row(&report, url);
+        assert_eq!(
+            ["at_once", "after", "with_last_resort"].map(|phase| row[phase] == 200),
+            answered,
+            "{row}"
+        );
+        assert_eq!((&row["survives"], row["fix"].as_str()), (&json!(answered[1]), fix), "{row}");
+        assert_eq!(
+            row["seconds_left"].as_u64().unwrap() > 3_600,
+            answered[1],
+            "the forecast: {row}"
+        );
+        let received = origin.requests().iter().filter(|request| request.target() == url).count();
+        assert_eq!(received, requests, "no request for {url} passes a cut link");
+    }
+    assert_eq!(find_row(&report, "/fresh")["reason"], "must-revalidate");
+    assert_eq!(find_row(&report, "/private")["reason"], "private");
+    assert_eq!(find_row(&report, "/")["lost_assets"], json!(["/css/b.css"]));
+
+    let (ended, page) = run_demo(&format_url(&origin), &["--after", "1s"]).await;
+    for text in ["1 of 5 pages still load", "saves 2 of 4 failing URLs", "/css/b.css"] {
+        assert!(ended.stdout.contains(text) && page.contains(text), "{text}: {ended:?}");
+    }
+    assert!(page.contains("&lt;script&gt;") && !page.contains("<script"), "{page}");
+}
+
+#[tokio::test]
+async fn applies_a_preset_and_a_site_file() {
+    let (origin, folder) = (RawOrigin::start(serve_shop).await, tempfile::tempdir().unwrap());
+    let (url, file) = (format_url(&origin), folder.path().join("site.toml"));
+    let site = format!(
+        "origin = '{url}/replaced'\n[[rule]]\nwhen.path = ['/cookie']\nset_cookie = 'strip'\n"
+    );
+    fs::write(&file, &site).unwrap();
+    let options = ["--preset", "wordpress", "--site", file.to_str().unwrap()];
+    let report = read_report(&url, &options).await;
+    for (path, survives) in [("/fresh", true), ("/cookie", true), ("/private", false)] {
+        assert_eq!(find_row(&report, path)["survives"], survives, "{path}: {report:#}");
+    }
+    assert_eq!(find_row(&report, "/")["lost_assets"], json!([]));
+    fs::write(&file, format!("{site}origin = '{url}/second'")).unwrap();
+    expect_failure(&url, &options, 2, "connects only to URL").await;
+}
+
+#[tokio::test]
+async fn stays_on_the_host_and_obeys_robots_txt() {
+    let other = RawOrigin::start(serve_shop).await;
+    let away = format_url(&other);
+    let origin = RawOrigin::start(move |request| {
+        let own = format!("http://{}", request.values("host")[0]);
+        let list = |root: &str, tag: &str, path: &str| {
+            let entries = [format!("{own}{path}"), format!("{away}/no")];
+            let entries = entries.map(|url| format!("<{tag}><loc>{url}</loc></{tag}>")).concat();
+            plain("", &format!("<{root}>{entries}</{root}>"))
+        };
+        match request.target() {
+            "/robots.txt" => send_status(301, "/rules"),
+            "/rules" => plain("", &format!("\u{feff}User-agent: *\r\nDisallow: /secret\r\nSitemap: {own}/maps")),
+            "/maps" => list("sitemapindex", "sitemap", "/map"),
+            "/map" => list("urlset", "url", "/listed"),
+            "/" => send_page(
+                "max-age=600",
+                &format!(
+                    "<a href={away}/no></a><img src={away}/no><a href=/out></a><a href={own}/in#x></a><a href=/secret></a>\
+                     <a href=/no rel=nofollow></a><link rel=pingback href=/no><form action=/no></form><a href=mailto:no>"
+                ),
+            ),
+            "/out" => send_status(302, &format!("{away}/no")),
+            "/in" => send_status(302, "/secret/2"),
+            _ => send_page("max-age=600", ""),
+        }
+    })
+    .await;
+    let url = format_url(&origin);
+    let report = read_report(&url, &["--host", "shop.test"]).await;
+    assert_eq!(find_row(&report, "/listed")["survives"], true);
+    assert!(report["notes"].to_string().contains("--ignore-robots): 2"), "{report:#}");
+    assert!(
+        origin
+            .requests()
+            .iter()
+            .all(|request| request.method() == "GET" && request.values("host") == ["shop.test"])
+    );
+    expect_failure(&format!("{url}/secret"), &[], 1, "robots.txt disallows").await;
+    expect_failure(&format!("{url}/out"), &[], 1, "redirects to").await;
+    assert_eq!(origin.requests_for("/secret"), []);
+    read_report(&url, &["--ignore-robots"]).await;
+    assert_eq!(origin.requests_for("/secret").len(), 2);
+    assert_eq!((other.requests(), origin.requests_for("/no")), (vec![], vec![]));
+}
+
+#[tokio::test]
+async fn bounds_the_crawl() {
+    let origin = RawOrigin::start(|request| match request.target() {
+        "/busy" => send_page("max-age=600", "<img src=/1-huge><img src=/2-limited><a href=/never>"),
+        "/1-huge" => plain("", &"x".repeat(17 << 20)),
+        "/2-limited" => send_status(429, "/"),
+        path if path.starts_with("/page") => send_page("max-age=600", &format!("<a href={path}x>")),
+        path if path.starts_with("/loop") => send_status(302, &format!("{path}x")),
+        _ => send_status(404, "/"),
+    })
+    .await;
+    let (url, began) = (format_url(&origin), Instant::now());
+    let report = read_report(&format!("{url}/page"), &["--max-pages", "3", "--rate", "5"]).await;
+    assert_eq!((origin.requests_for("/page").len(), origin.requests().len()), (3, 7));
+    assert!(began.elapsed() >= Duration::from_millis(1_200), "7 requests at 5 per second");
+    assert!(report["notes"].to_string().contains("--max-pages"), "{report:#}");
+
+    let notes = read_report(&format!("{url}/busy"), &[]).await["notes"].to_string();
+    assert!(notes.contains("answered 429") && notes.contains("larger than 16MiB"), "{notes}");
+    assert_eq!(origin.requests_for("/never"), []);
+    expect_failure(&format!("{url}/loop"), &[], 1, "more than 5 redirects").await;
+
+    let slow = RawOrigin::start(|_| plain("", "User-agent: *\nCrawl-delay: 86400")).await;
+    expect_failure(&format_url(&slow), &["--max-time", "500ms"], 1, "--max-time").await;
+}
+
+#[tokio::test]
+async fn verifies_an_https_site() {
+    let (origin, authority) = (RawOrigin::start(serve_shop).await, TestAuthority::new());
+    let relay =
+        TlsRelay::before(&origin.address(), authority.server("localhost"), Ending::Whole).await;
+    let url = format!("https://{}", relay.address().replace("127.0.0.1", "localhost"));
+    let stranger = TestAuthority::new();
+    expect_failure(
+        &url,
+        &["--origin-ca", stranger.trusted().roots.to_str().unwrap()],
+        1,
+        "cannot crawl",
+    )
+    .await;
+    assert_eq!(origin.requests(), []);
+    let report =
+        read_report(&url, &["--origin-ca", authority.trusted().roots.to_str().unwrap()]).await;
+    assert_eq!(find_row(&report, "/")["reason"], "stale");
+    assert_eq!(find_row(&report, "/bare")["fix"], "last_resort");
+}
+
+#[tokio::test]
+async fn rejects_options_that_would_be_ignored() {
+    let origin = RawOrigin::start(serve_shop).await;
+    let (url, address) = (format_url(&origin), origin.address());
+    expect_failure(&address, &[], 2, "must be an http://").await;
+    expect_failure(&format!("http://a:b@{address}"), &[], 2, "no user").await;
+    expect_failure(&url, &["--broken"], 2, "cannot be used with").await;
+    expect_failure(&url, &["--host", &url], 2, "must be a host").await;
+    expect_failure(&url, &["--after", "31d"], 2, "at most 30d").await;
+    for arguments in [["demo", "herd", &url], ["demo", "outage", "--rate=1"]] {
+        assert_eq!(Process::run(&arguments).await.status.code(), Some(2), "{arguments:?}");
+    }
+    assert_eq!(origin.requests(), []);
+}
