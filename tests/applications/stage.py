@@ -91,7 +91,7 @@ class Stage(contextlib.ExitStack):
 
     def start(self, *command, **variables):
         """Returns the path of its log."""
-        log = self.folder / f"{len(self.processes)}.log"
+        log = self.folder / f"{time.monotonic_ns()}.log"
         with log.open("w") as output:
             process = subprocess.Popen(command, cwd=self.folder, env=os.environ | variables, stdout=output,
                                        stderr=output, start_new_session=True)
@@ -100,14 +100,20 @@ class Stage(contextlib.ExitStack):
         self.callback(lambda: process.poll() is None and os.killpg(process.pid, signal.SIGTERM))
         return log
 
-    def wait_until(self, what, is_done):
+    def stop(self, program):
+        for process, log in [entry for entry in self.processes if entry[0].args[0] == program]:
+            os.killpg(process.pid, signal.SIGTERM)
+            process.wait()
+            self.processes.remove((process, log))
+
+    def wait_until(self, what, is_done, timeout=TIMEOUT, pause=0.01):
         """Returns the seconds that it took."""
         began = time.monotonic()
         while not is_done():
-            if time.monotonic() > began + TIMEOUT or any(process.poll() is not None for process, _ in self.processes):
+            if time.monotonic() > began + timeout or any(process.poll() is not None for process, _ in self.processes):
                 logs = "\n".join(log.read_text()[-1500:] for _, log in self.processes)
                 raise SystemExit(f"FAIL waiting until {what}\n{logs}")
-            time.sleep(0.01)
+            time.sleep(pause)
         return time.monotonic() - began
 
     def start_cdn(self, preset):
@@ -117,6 +123,30 @@ class Stage(contextlib.ExitStack):
         cluster = json.loads(file.read_text())
         self.site = cluster["site"].removeprefix("http://")
         self.edges = [edge["url"].removeprefix("http://") for edge in cluster["edges"]]
+
+    def list_edges(self):
+        return json.loads((self.folder / ".meridian/cluster.json").read_text())["edges"]
+
+    def call_edges(self, target, body=None):
+        """Yields the JSON response of each admin listener."""
+        token = (self.folder / ".meridian/token").read_text().strip()
+        headers = {"Authorization": f"Bearer {token}", "Content-Type": "application/json"}
+        for edge in self.list_edges():
+            address = edge["admin"].removeprefix("http://")
+            with contextlib.closing(http.client.HTTPConnection(address, timeout=TIMEOUT)) as client:
+                client.request("POST" if body else "GET", target, body and json.dumps(body), headers)
+                yield json.load(client.getresponse())
+
+    def kill_edges(self):
+        """Returns when `up` has restarted them, and they have read their disks."""
+        def list_disks():
+            return [status["disk"] for status in self.call_edges("/v1/status")]
+        self.wait_until("the disks are written", lambda: all(disk["waiting_bytes"] == 0 for disk in list_disks()))
+        killed = [edge["pid"] for edge in self.list_edges()]
+        for pid in killed:
+            os.kill(pid, signal.SIGKILL)
+        self.wait_until("the edges run", lambda: all(edge["pid"] not in [None, *killed] for edge in self.list_edges()))
+        self.wait_until("the disks are read", lambda: all(disk["state"] == "on" for disk in list_disks()))
 
     def serve(self, *command, **variables):
         self.start(*command, **variables)
