@@ -1,34 +1,28 @@
-//! `GET /v1/traffic` and `GET /v1/traffic/tail`: asks all edges at once and merges their responses.
+//! `GET /v1/traffic`, `/v1/traffic/tail` and `/v1/outage`: queries all edges and merges their responses.
 //!
 //! # Invariants
-//! - An edge that fails is listed with its error, and delays the others by at most [`TIMEOUT`].
+//! - An edge that fails is listed with its error, and delays the others by at most one timeout.
 //! - The console keeps nothing between polls: the client holds the tail position of each edge.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use bytes::Bytes;
-use http::header::{ACCEPT, AUTHORIZATION};
-use http::{Request, Response};
 use meridian_control_node::problem::{Code, Problem};
-use meridian_control_node::tokens::bearer_of;
 use meridian_control_wire::traffic::{EdgeTraffic, TailLine, TailPage};
 use percent_encoding::{NON_ALPHANUMERIC, percent_decode_str, utf8_percent_encode};
 use schemars::JsonSchema;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
-use serde_json::Value;
 use tokio::task::JoinSet;
 
-use crate::cluster::Role;
+use crate::edge_admin::list_edges;
 use crate::nodes::Nodes;
+use crate::outage::report::build_report;
+use crate::outage::{self, Options, QUERY_TIMEOUT};
 use crate::traffic::{Report, Unreachable, merge};
 
 /// Well below the five seconds after which an edge stops recording its tail.
 const TIMEOUT: Duration = Duration::from_secs(2);
-
-/// The largest response of one edge, in bytes.
-const MAX_RESPONSE: usize = 8 << 20;
 
 /// Lines in one response of the tail. Older ones count as lost.
 const MAX_LINES: usize = 500;
@@ -88,6 +82,20 @@ pub(crate) async fn poll_tail(nodes: &Nodes, query: &str) -> Result<Tail, Proble
     Ok(merge_tails(responses.await, &positions))
 }
 
+/// What the edges would answer during an origin outage, for the URLs in their top lists.
+pub(crate) async fn fetch_outage(nodes: &Nodes, query: &str) -> Result<outage::Report, Problem> {
+    let mut parameters = parse_query(query, &["site", "after"])?;
+    let after = parameters.get("after").map(|text| humantime::parse_duration(text)).transpose();
+    let after = after.map_err(|error| refuse_query(format!("after: {error}")))?;
+    let options = Options {
+        site: parameters.remove("site"),
+        after_seconds: after.unwrap_or_default().as_secs(),
+        seed_command: ["meridian", "seed"].map(str::to_owned).into(),
+        ..Options::default()
+    };
+    Ok(build_report(&list_edges(nodes, QUERY_TIMEOUT), options).await)
+}
+
 /// Unknown names are refused, as a misspelt filter would silently match everything.
 fn parse_query<'n>(query: &str, names: &[&'n str]) -> Result<BTreeMap<&'n str, String>, Problem> {
     let mut parameters = BTreeMap::new();
@@ -130,42 +138,14 @@ async fn ask_edges<T>(nodes: &Nodes, target_for: impl Fn(&str) -> String) -> Res
 where
     T: DeserializeOwned + Send + 'static,
 {
-    let cluster = nodes.cluster();
-    let token = cluster.edge_token.as_deref().and_then(bearer_of);
     let mut tasks = JoinSet::new();
-    for edge in cluster.nodes.iter().filter(|node| node.role == Role::Edge) {
-        let mut request = Request::get(target_for(&edge.name)).header(ACCEPT, "application/json");
-        if let Some(token) = &token {
-            request = request.header(AUTHORIZATION, token);
-        }
-        let request = request.body(Bytes::new());
-        let (calls, name, api) = (nodes.calls.clone(), edge.name.clone(), edge.api.clone());
-        tasks.spawn(async move {
-            let ask = async {
-                let api = api.ok_or_else(|| "it has no admin listener".to_owned())?;
-                let request = request.map_err(|error| error.to_string())?;
-                let response = calls.send(Role::Edge, &api, request, MAX_RESPONSE, TIMEOUT).await;
-                parse_response(&response.map_err(|failure| failure.to_string())?)
-            };
-            (name, ask.await)
-        });
+    for edge in list_edges(nodes, TIMEOUT) {
+        let target = target_for(&edge.name);
+        tasks.spawn(async move { (edge.name, edge.api.get(&target).await) });
     }
     let mut responses: Responses<T> = tasks.join_all().await;
     responses.sort_by(|(one, _), (other, _)| one.cmp(other));
     responses
-}
-
-fn parse_response<T: DeserializeOwned>(response: &Response<Bytes>) -> Result<T, String> {
-    let (status, body) = (response.status(), response.body());
-    if status.is_success() {
-        return serde_json::from_slice(body)
-            .map_err(|error| format!("cannot read the response: {error}"));
-    }
-    let problem: Value = serde_json::from_slice(body).unwrap_or_default();
-    Err(match problem.get("detail").and_then(Value::as_str) {
-        Some(detail) => format!("{status}: {detail}"),
-        None => status.to_string(),
-    })
 }
 
 fn find_only_site(responses: &Responses<EdgeTraffic>) -> Option<String> {
@@ -259,13 +239,5 @@ mod tests {
         for from in ["12", "fra-1:x", "fra-1:1,,"] {
             assert_eq!(parse_positions(from).unwrap_err().code, Code::BadRequest, "{from}");
         }
-    }
-
-    #[test]
-    fn reports_why_an_edge_refused() {
-        let body = Bytes::from_static(br#"{"detail":"the token lacks the scope operate"}"#);
-        let response = Response::builder().status(403).body(body).unwrap();
-        let error = parse_response::<TailPage>(&response).unwrap_err();
-        assert_eq!(error, "403 Forbidden: the token lacks the scope operate");
     }
 }

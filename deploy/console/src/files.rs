@@ -24,6 +24,7 @@ static FILES: &[(&str, &str, &[u8])] = &[
     ("map.js", SCRIPT, include_bytes!("../web/map.js")),
     ("meridian.svg", IMAGE, include_bytes!("../web/meridian.svg")),
     ("origins.js", SCRIPT, include_bytes!("../web/origins.js")),
+    ("outage.js", SCRIPT, include_bytes!("../web/outage.js")),
     ("parts.js", SCRIPT, include_bytes!("../web/parts.js")),
     ("purges.js", SCRIPT, include_bytes!("../web/purges.js")),
     ("traffic-causes.js", SCRIPT, include_bytes!("../web/traffic-causes.js")),

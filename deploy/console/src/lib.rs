@@ -8,7 +8,8 @@
 //! - `feed` the live stream · `answers` what it repeats of the API · `ask` a request as a client · `nodes` hands
 //!   requests on to nodes · `edges` what they say together · `cuts` the links between regions · [`loads`] load
 //!   tests · `lab` experiments · `calls` connections to nodes
-//! - `edge_traffic` fetches the traffic reports and the tails of all edges
+//! - `edge_traffic` fetches the traffic reports and the tails of all edges, through `edge_admin` · [`outage`] what
+//!   survives an origin outage
 //!
 //! # Invariants
 //! - Every change needs the key of this start. Without it only a browser on this machine may read.
@@ -21,6 +22,7 @@ pub mod cluster;
 pub mod error;
 pub mod figures;
 pub mod loads;
+pub mod outage;
 pub mod traffic;
 pub mod view;
 pub mod watch;
@@ -30,6 +32,7 @@ mod answers;
 mod ask;
 mod calls;
 mod cuts;
+mod edge_admin;
 mod edge_traffic;
 mod edges;
 mod feed;

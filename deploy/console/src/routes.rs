@@ -11,6 +11,7 @@ use crate::edges::{OriginsView, StoresView};
 use crate::lab::record::LabView;
 use crate::lab::{LabOrder, StepOrder};
 use crate::loads::{LoadList, LoadOrder, LoadView};
+use crate::outage;
 use crate::traffic::Report;
 
 /// An endpoint, and what it does.
@@ -39,6 +40,7 @@ pub(crate) enum Does {
     ShowStores,
     ShowTraffic,
     PollTail,
+    ShowOutage,
     HandOn,
     Describe,
 }
@@ -187,6 +189,19 @@ pub(crate) static ROUTES: &[Route] = &[
             ])
             .returns::<Tail>(),
         does: Does::PollTail,
+    },
+    Route {
+        endpoint: get(
+            "/v1/outage",
+            "Shows what each region would answer if the origins failed now",
+        )
+        .access(KEY)
+        .parameters(&[
+            Parameter::query("site", "Default: all sites"),
+            Parameter::query("after", "How long the outage has lasted, such as `1h`"),
+        ])
+        .returns::<outage::Report>(),
+        does: Does::ShowOutage,
     },
     Route {
         endpoint: get(

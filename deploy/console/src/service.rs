@@ -134,6 +134,10 @@ impl Console {
                 caller.must_change()?;
                 json(done, &edge_traffic::fetch_report(&self.nodes, query).await?)
             }
+            Does::ShowOutage => {
+                caller.must_change()?;
+                json(done, &edge_traffic::fetch_outage(&self.nodes, query).await?)
+            }
             Does::PollTail => {
                 caller.must_change()?;
                 json(done, &edge_traffic::poll_tail(&self.nodes, query).await?)

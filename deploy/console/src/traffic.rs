@@ -5,11 +5,11 @@
 //!
 //! Text in a report comes from clients and origins: escape it before showing it.
 
-mod advice;
+pub(crate) mod advice;
 mod sum;
 #[cfg(test)]
 mod tests;
-mod wording;
+pub(crate) mod wording;
 
 use std::cmp::Reverse;
 use std::collections::BTreeMap;

@@ -8,6 +8,7 @@ import { loadPage } from "./load.js";
 import { labPage } from "./lab.js";
 import { mapPage } from "./map.js";
 import { originsPage } from "./origins.js";
+import { outagePage } from "./outage.js";
 import { action, refresh } from "./parts.js";
 import { purgesPage } from "./purges.js";
 import { trafficPage } from "./traffic.js";
@@ -19,6 +20,7 @@ const PAGES = {
   traffic: ["Traffic", trafficPage],
   edges: ["Edges", edgesPage],
   origins: ["Origins", originsPage],
+  outage: ["Outage", outagePage],
   purges: ["Purges", purgesPage],
   control: ["Control", controlPage],
   load: ["Load", loadPage],

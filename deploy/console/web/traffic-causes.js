@@ -23,10 +23,10 @@ const removeRepeatedAdvice = (rows) => rows.map((row) => (row.advice && rows.fin
  * @param {HTMLElement} advice
  * @param {HTMLElement} status
  */
-async function copyAdvice(advice, status) {
+export async function copyAdvice(advice, status, next = "Add it to the end of the site file, and check it with meridian site try.") {
   try {
     await navigator.clipboard.writeText(advice.textContent ?? "");
-    status.textContent = "Copied. Add it to the end of the site file, and check it with meridian site try.";
+    status.textContent = `Copied. ${next}`;
   } catch {
     // Browsers offer no clipboard to a console that is shared over plain HTTP.
     getSelection()?.selectAllChildren(advice);

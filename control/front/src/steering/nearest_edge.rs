@@ -357,7 +357,7 @@ fn reach(asker: &Asker, area: &Area) -> Reach {
 /// of splitmix64, because FNV-1a alone mixes its last bytes poorly.
 ///
 /// This must never change: front doors and replicas of different versions must agree.
-fn preference(edge: &str, key: &str) -> u64 {
+pub fn preference(edge: &str, key: &str) -> u64 {
     let separated = edge.bytes().chain([0]).chain(key.bytes());
     let mut hash = separated.fold(0xcbf2_9ce4_8422_2325, |hash: u64, byte| {
         (hash ^ u64::from(byte)).wrapping_mul(0x0100_0000_01b3)

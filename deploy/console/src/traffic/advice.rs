@@ -28,10 +28,10 @@ const CREDENTIALS: [&str; 2] = ["authorization", "cookie"];
 const ROOT: &str = "/";
 
 /// Keeps a rule away from forms and other writes.
-const READS_ONLY: &str = "when.method = [\"GET\", \"HEAD\"]\n";
+pub(crate) const READS_ONLY: &str = "when.method = [\"GET\", \"HEAD\"]\n";
 
 /// Keeps a rule away from users who are logged in.
-const ANONYMOUS_ONLY: &str = "when.header = [{ name = \"Cookie\", present = false }, \
+pub(crate) const ANONYMOUS_ONLY: &str = "when.header = [{ name = \"Cookie\", present = false }, \
                               { name = \"Authorization\", present = false }]\n";
 
 /// What can be said about one row.
@@ -237,7 +237,7 @@ fn find_scope(prefix: &str) -> Option<&str> {
     (scope.starts_with(ROOT) && is_literal(scope)).then_some(scope)
 }
 
-fn is_literal(text: &str) -> bool {
+pub(crate) fn is_literal(text: &str) -> bool {
     text.bytes().all(|byte| byte.is_ascii_graphic() && byte != b'*')
 }
 
@@ -252,13 +252,13 @@ fn is_expressible(input: &str, scope: &str) -> bool {
     is_literal(input) && toml.is_some_and(|toml| is_valid(&toml))
 }
 
-fn is_valid(advice: &str) -> bool {
+pub(crate) fn is_valid(advice: &str) -> bool {
     parse_site(&format!("origin = \"http://127.0.0.1:8000\"\n{advice}"), Path::new("advice"))
         .is_ok()
 }
 
 /// For printable ASCII, a JSON string is also a TOML string.
-fn quote_text(text: &str) -> String {
+pub(crate) fn quote_text(text: &str) -> String {
     Value::from(text).to_string()
 }
 

@@ -54,7 +54,7 @@ pub(super) fn describe_input(input: &str) -> String {
     }
 }
 
-fn explain_reason(reason: &str) -> String {
+pub(crate) fn explain_reason(reason: &str) -> String {
     if reason.starts_with(SET_COOKIE) {
         return format!("it sets {}", describe_inputs(reason));
     }

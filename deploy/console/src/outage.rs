@@ -1,0 +1,190 @@
+//! What all edges would answer if the origins failed now, for the console and `meridian outage`.
+//!
+//! - `survey` queries the edges and their shields · [`report`] adds up the verdicts · `advice`
+//!   describes the failures and their fixes · `steering` assigns URLs to the edges of a region
+//!
+//! # Invariants
+//! - What is unknown counts as failing. An edge with any failed call is left out and named.
+//!
+//! Text in a report comes from clients and origins: escape it before showing it.
+
+mod advice;
+pub mod report;
+mod steering;
+mod survey;
+#[cfg(test)]
+mod tests;
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+use meridian_control_wire::outage::{Fix, OutageQuery, OutageVerdicts};
+use meridian_control_wire::traffic::EdgeTraffic;
+use schemars::JsonSchema;
+use serde::Serialize;
+
+use crate::traffic::Unreachable;
+
+/// The timeout of one query, for which an edge may read a thousand responses from its disk.
+pub const QUERY_TIMEOUT: Duration = Duration::from_secs(20);
+
+/// The admin listener of an edge. Errors are messages for the user.
+pub trait EdgeApi: Clone + Send + Sync + 'static {
+    /// `GET target`, which is `/v1/traffic` with a query.
+    fn get_traffic(&self, target: &str)
+    -> impl Future<Output = Result<EdgeTraffic, String>> + Send;
+
+    /// `POST /v1/outage`.
+    fn post_query(
+        &self,
+        query: &OutageQuery,
+    ) -> impl Future<Output = Result<OutageVerdicts, String>> + Send;
+}
+
+/// An edge to query.
+#[derive(Debug)]
+pub struct Edge<A> {
+    /// Its name, by which other edges refer to it as a shield.
+    pub name: String,
+    /// Its region.
+    pub region: String,
+    /// Its admin listener.
+    pub api: A,
+}
+
+/// What to report on.
+#[derive(Debug, Default)]
+pub struct Options {
+    /// The site of all URLs. Default: the site of each URL's host.
+    pub site: Option<String>,
+    /// The URLs for every region. Default: the top list of each.
+    pub urls: Option<UrlList>,
+    /// Request headers, each as `Name: value`.
+    pub headers: Vec<String>,
+    /// For how many seconds a URL must be answered to survive.
+    pub after_seconds: u64,
+    /// The words of the command that seeds these edges, without URLs. Empty if there is none.
+    pub seed_command: Vec<String>,
+    /// The sitemap that `urls` are from.
+    pub sitemap: Option<String>,
+    /// Whether to fill [`Report::urls`].
+    pub lists_urls: bool,
+}
+
+/// URLs with their weights.
+#[derive(Debug, Default)]
+pub struct UrlList {
+    /// Heaviest first.
+    pub urls: Vec<WeightedUrl>,
+    /// All requests, including those for other URLs.
+    pub requests: u64,
+}
+
+/// A URL or a path with its weight.
+#[derive(Debug, Clone)]
+pub struct WeightedUrl {
+    /// The URL.
+    pub url: String,
+    /// Its requests.
+    pub requests: u64,
+    /// How many of them missed the cache, if it is from a top list.
+    pub misses: u64,
+}
+
+/// What the edges would answer if the origins failed now. Shares refer to the checked requests.
+#[derive(Debug, Serialize, JsonSchema)]
+#[schemars(rename = "OutageReport")]
+pub struct Report {
+    /// The site; `null` for all sites.
+    pub site: Option<String>,
+    /// For how many seconds a URL must be answered to survive.
+    pub after_seconds: u64,
+    /// The number of edges that answered.
+    pub edges: usize,
+    /// The edges that did not. They are missing from the report.
+    pub unreachable: Vec<Unreachable>,
+    /// Shields that were not queried. More may survive than is reported.
+    pub unchecked_shields: Vec<String>,
+    /// The number of different URLs.
+    pub checked_urls: usize,
+    /// Their share of all requests.
+    pub coverage: f64,
+    /// The share that survives in all regions together; `null` without URLs.
+    pub share: Option<f64>,
+    /// The regions, by name.
+    pub regions: Vec<RegionRow>,
+    /// What does not survive, largest share first.
+    pub failures: Vec<Failure>,
+    /// Pages that survive without a style or script. Each edge checks its 200 heaviest pages.
+    pub incomplete_pages: Vec<IncompletePage>,
+    /// Each URL in each region, or at each edge whose top list has it.
+    /// Only `meridian outage --json` fills it.
+    pub urls: Vec<UrlRow>,
+}
+
+/// The shares that one region answers; `null` if it has no requests.
+#[derive(Debug, Serialize, JsonSchema)]
+#[schemars(rename = "OutageRegion")]
+pub struct RegionRow {
+    /// Its name.
+    pub region: String,
+    /// After `after_seconds`.
+    pub share: Option<f64>,
+    /// When the outage begins.
+    pub now: Option<f64>,
+    /// After an hour.
+    pub after_1h: Option<f64>,
+    /// After a day.
+    pub after_1d: Option<f64>,
+}
+
+/// URLs of one site that fail for the same reason.
+#[derive(Debug, Serialize, JsonSchema)]
+#[schemars(rename = "OutageFailure")]
+pub struct Failure {
+    /// The site; `null` if no site has these URLs.
+    pub site: Option<String>,
+    /// The reason, such as `not-cached` or `must-revalidate`.
+    pub reason: String,
+    /// The reason and its fix in words.
+    pub summary: String,
+    /// Their share of the requests of all regions.
+    pub share: f64,
+    /// The regions in which some of them fail.
+    pub regions: Vec<String>,
+    /// The number of URLs.
+    pub url_count: usize,
+    /// The heaviest of them.
+    pub examples: Vec<String>,
+    /// The kind of fix.
+    pub fix: Option<Fix>,
+    /// A shell command for the fix `seed`; otherwise TOML for the end of the site file.
+    pub advice: Option<String>,
+}
+
+/// A page that survives without some of its styles or scripts.
+#[derive(Debug, Serialize, JsonSchema)]
+pub struct IncompletePage {
+    /// The page.
+    pub url: String,
+    /// The regions in which it is incomplete.
+    pub regions: BTreeSet<String>,
+    /// The URL of each missing style or script, with the reason.
+    pub missing: BTreeMap<String, String>,
+}
+
+/// One URL at one edge.
+#[derive(Debug, Serialize, JsonSchema)]
+#[schemars(rename = "OutageUrl")]
+pub struct UrlRow {
+    /// The URL.
+    pub url: String,
+    /// The region of the edge.
+    pub region: String,
+    /// The name of the edge.
+    pub edge: String,
+    /// Whether it is answered after `after_seconds`.
+    pub survives: bool,
+    /// `fresh`, `stale`, `last-resort`, `rule` or `shield`, or else why it fails.
+    pub reason: String,
+}

@@ -1,0 +1,116 @@
+//! Failures in words, and the rule or command that fixes them.
+//!
+//! URLs come from clients: advice quotes them, and omits those that would act as patterns.
+
+use std::collections::BTreeSet;
+
+use meridian_control_wire::outage::Fix;
+
+use crate::outage::Options;
+use crate::outage::steering::find_target;
+use crate::traffic::advice::{ANONYMOUS_ONLY, READS_ONLY, is_literal, is_valid, quote_text};
+use crate::traffic::wording::explain_reason;
+
+/// Paths in one rule, and URLs in one command.
+const MAX_NAMED: usize = 10;
+
+pub(super) fn summarize_failure(reason: &str, fix: Option<Fix>) -> String {
+    let cause = match reason {
+        "not-cached" => "The URL is not cached",
+        "evicted" => "The response was evicted to make room",
+        "purged" => "The response was purged",
+        "expired" => "The cached response is too old",
+        "expires" => "The cached response is served at first, but not for that long",
+        "must-revalidate" => "must-revalidate or s-maxage forbids serving the response stale",
+        "no-cache" => "no-cache forbids serving the response without the origin",
+        "bypass" => "A rule or a request header bypasses the cache",
+        "control-loss" => "The edge has lost the control plane and does not use its cache",
+        "variant" => "The URL is cached only for other headers or cookies",
+        "query" => "The path is cached, but these requests missed with their queries",
+        "partial" => "Only parts of the response are cached",
+        "error-status" => "The cached response is an error",
+        "function" => "Unknown, because a function answers: try meridian open --outage",
+        "unknown-site" => "No site has this host",
+        "invalid-url" => "The URL is invalid",
+        other => &format!("The response was not cached: {}", explain_reason(other)),
+    };
+    let remedy = match fix {
+        Some(Fix::LastResort) => " Keep a last-resort copy, if it is the same for all clients.",
+        Some(Fix::Seed) => " Request it once without cookies, or seed it.",
+        Some(Fix::StripCookie) => {
+            " Strip the cookie only if the page is public and works without it."
+        }
+        None => "",
+    };
+    format!("{cause}.{remedy}")
+}
+
+/// The rule or the command for `urls`, which are sorted by weight.
+pub(super) fn build_advice(fix: Fix, urls: &[&str], options: &Options) -> Option<String> {
+    let paths = urls.iter().map(|url| find_path(url)).filter(|path| is_literal(path));
+    match fix {
+        Fix::Seed => format_seed(urls, options),
+        Fix::LastResort => {
+            let days = options.after_seconds / 86_400 + 1;
+            format_rule(&cover_paths(&paths.collect()), &format!("last_resort = \"{days}d\""))
+        }
+        // Never widened to a folder, which may hold a login form.
+        Fix::StripCookie => format_rule(
+            &paths.take(MAX_NAMED).map(str::to_owned).collect(),
+            &format!("{READS_ONLY}{ANONYMOUS_ONLY}set_cookie = \"strip\""),
+        ),
+    }
+}
+
+fn find_path(url: &str) -> &str {
+    find_target(url.split_once('?').map_or(url, |(start, _)| start))
+}
+
+/// The paths if they are few, else their top folders, else the whole site.
+fn cover_paths(paths: &BTreeSet<&str>) -> BTreeSet<String> {
+    let to_pattern = |path: &&str| {
+        let folder = path.match_indices('/').nth(1).and_then(|(end, _)| path.get(..end));
+        match folder {
+            Some(folder) if paths.len() > MAX_NAMED => format!("{folder}/*"),
+            _ => (*path).to_owned(),
+        }
+    };
+    let patterns: BTreeSet<String> = paths.iter().map(to_pattern).collect();
+    if patterns.len() > MAX_NAMED { ["/*".to_owned()].into() } else { patterns }
+}
+
+fn format_rule(patterns: &BTreeSet<String>, settings: &str) -> Option<String> {
+    let quoted: Vec<String> = patterns.iter().map(|pattern| quote_text(pattern)).collect();
+    let rule = format!("[[rule]]\nwhen.path = [{}]\n{settings}", quoted.join(", "));
+    (!quoted.is_empty() && is_valid(&rule)).then_some(rule)
+}
+
+fn format_seed(urls: &[&str], options: &Options) -> Option<String> {
+    // `seed` takes a path for one of the default site.
+    let needs_host = options.site.as_deref().is_some_and(|site| site != "default");
+    let is_seedable = |url: &&str| is_literal(url) && !(needs_host && url.starts_with('/'));
+    let named: Vec<&str> = urls.iter().copied().filter(is_seedable).take(MAX_NAMED).collect();
+    if named.is_empty() || options.seed_command.is_empty() {
+        return None;
+    }
+    let (arguments, omitted) = match (&options.sitemap, urls.len() - named.len()) {
+        (Some(sitemap), 1..) => (vec!["--sitemap", sitemap], 0),
+        (_, omitted) => (named, omitted),
+    };
+    let words = options.seed_command.iter().map(String::as_str).chain(arguments);
+    let command = words.map(quote_word).collect::<Vec<_>>().join(" ");
+    Some(match omitted {
+        0 => command,
+        _ => format!("{command}\n# and {omitted} more, which meridian outage --json lists"),
+    })
+}
+
+/// `word` as shells read it. Backslashes stay outside the quotes, where fish agrees with the others.
+fn quote_word(word: &str) -> String {
+    if word.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"/._-+:@%".contains(&byte)) {
+        return word.to_owned();
+    }
+    let escape =
+        |sign: char| if "'\\".contains(sign) { format!("'\\{sign}'") } else { sign.into() };
+    format!("'{}'", word.chars().map(escape).collect::<String>())
+}

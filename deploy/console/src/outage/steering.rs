@@ -1,0 +1,63 @@
+//! Which edge of a region is checked for a URL: the one that a front door prefers for it.
+//!
+//! A front door spreads URLs over the edges of a region, so none of them has cached all. If clients
+//! pick edges at random, as with DNS, the same choice is a fair sample.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use meridian_control_front::steering::nearest_edge::preference;
+use meridian_control_wire::outage::Verdict;
+
+use crate::outage::{Edge, UrlList};
+
+/// The part of `list` for each edge. The parts of each region add up to the list.
+pub(super) fn split_urls<A>(edges: &[Edge<A>], list: &UrlList) -> Vec<UrlList> {
+    let checked: u64 = list.urls.iter().map(|one| one.requests).sum();
+    let mut parts = BTreeMap::<&str, UrlList>::new();
+    for names in group_edges(edges).values() {
+        let mut unchecked = list.requests.saturating_sub(checked);
+        for url in &list.urls {
+            let part = parts.entry(select_edge(names, &url.url)).or_default();
+            part.requests += url.requests + std::mem::take(&mut unchecked);
+            part.urls.push(url.clone());
+        }
+    }
+    edges.iter().map(|edge| parts.remove(&*edge.name).unwrap_or_default()).collect()
+}
+
+/// The assets that each edge serves for the `pages` of all edges of its region.
+pub(super) fn split_assets<A>(edges: &[Edge<A>], pages: &[Vec<Verdict>]) -> Vec<Vec<String>> {
+    let mut parts = BTreeMap::<&str, BTreeSet<String>>::new();
+    for (region, names) in group_edges(edges) {
+        let own = edges.iter().zip(pages).filter(|(edge, _)| edge.region == region);
+        for asset in own.flat_map(|(_, pages)| pages).flat_map(|page| &page.assets) {
+            parts.entry(select_edge(&names, asset)).or_default().insert(asset.clone());
+        }
+    }
+    edges.iter().map(|edge| parts.remove(&*edge.name).into_iter().flatten().collect()).collect()
+}
+
+/// The names of the edges of each region.
+fn group_edges<A>(edges: &[Edge<A>]) -> BTreeMap<&str, Vec<&str>> {
+    let mut regions = BTreeMap::<&str, Vec<&str>>::new();
+    for edge in edges {
+        regions.entry(&edge.region).or_default().push(&edge.name);
+    }
+    regions
+}
+
+fn select_edge<'n>(names: &[&'n str], url: &str) -> &'n str {
+    if let [only] = names {
+        return only;
+    }
+    let target = find_target(url);
+    names.iter().copied().max_by_key(|name| preference(name, target)).unwrap_or_default()
+}
+
+/// The path and query of a URL.
+pub(super) fn find_target(url: &str) -> &str {
+    if url.starts_with('/') {
+        return url;
+    }
+    url.match_indices('/').nth(2).and_then(|(start, _)| url.get(start..)).unwrap_or("/")
+}

@@ -1,0 +1,227 @@
+//! Collects the verdicts of all edges: for their URLs, then for the assets of their pages.
+//!
+//! Lists of lists have one entry for each edge, which is empty once that edge has failed.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use meridian_control_wire::outage::{MAX_URLS, OutageQuery, Verdict};
+use meridian_control_wire::traffic::{EdgeTraffic, TopList};
+use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
+use tokio::task::JoinSet;
+
+use crate::outage::steering::{split_assets, split_urls};
+use crate::outage::{Edge, EdgeApi, Options, UrlList, WeightedUrl};
+use crate::traffic::Unreachable;
+
+/// Rows of each edge's top list.
+const MAX_TOP_ROWS: usize = 4_096;
+
+/// Pages per edge whose assets are checked: the edge must decompress and parse each.
+const MAX_PAGES: usize = 200;
+
+/// The bytes of URLs after which a query is sent, so that long URLs fit into its body.
+const MAX_QUERY_BYTES: usize = 256 << 10;
+
+/// What all edges have reported.
+#[derive(Debug, Default)]
+pub(super) struct Findings {
+    pub(super) edges: Vec<EdgeFindings>,
+    pub(super) unreachable: Vec<Unreachable>,
+    pub(super) unchecked_shields: BTreeSet<String>,
+}
+
+/// What one edge answers, together with its shields.
+#[derive(Debug)]
+pub(super) struct EdgeFindings {
+    pub(super) name: String,
+    pub(super) region: String,
+    pub(super) list: UrlList,
+    /// In the order of `list`.
+    pub(super) verdicts: Vec<Verdict>,
+    /// The heaviest pages that survive, with their assets.
+    pub(super) pages: Vec<Verdict>,
+    /// Its part of the assets of the pages of its region.
+    pub(super) assets: Vec<Verdict>,
+}
+
+struct Survey<'e, A> {
+    edges: &'e [Edge<A>],
+    /// By the index of the edge.
+    errors: BTreeMap<usize, String>,
+    unchecked_shields: BTreeSet<String>,
+}
+
+pub(super) async fn survey_edges<A: EdgeApi>(edges: &[Edge<A>], options: &Options) -> Findings {
+    let mut survey = Survey { edges, errors: BTreeMap::new(), unchecked_shields: BTreeSet::new() };
+    let (site, headers) = (options.site.clone(), options.headers.clone());
+    let any_query = options.urls.is_none();
+    let query = OutageQuery { site, headers, any_query, ..OutageQuery::default() };
+    // Even without rows, this finds an unknown site, and dead edges that get none of the URLs.
+    let rows = if any_query { MAX_TOP_ROWS } else { 0 };
+    let top_lists = survey.fetch_top_lists(options.site.as_deref(), rows).await;
+    let lists = options.urls.as_ref().map_or(top_lists, |list| split_urls(edges, list));
+    let urls = lists.iter().map(|list| list.urls.iter().map(|one| one.url.clone()).collect());
+    let verdicts = survey.judge_urls(urls.collect(), &query).await;
+    let urls = verdicts.iter().map(|all| list_pages(all, options.after_seconds)).collect();
+    let pages = survey.judge_urls(urls, &OutageQuery { assets: true, ..query.clone() }).await;
+    let assets = survey.judge_urls(split_assets(edges, &pages), &query).await;
+
+    let mut found = Findings { unchecked_shields: survey.unchecked_shields, ..Findings::default() };
+    let results = lists.into_iter().zip(verdicts).zip(pages.into_iter().zip(assets));
+    for ((index, edge), ((list, verdicts), (pages, assets))) in
+        edges.iter().enumerate().zip(results)
+    {
+        let (name, region) = (edge.name.clone(), edge.region.clone());
+        match survey.errors.remove(&index) {
+            Some(error) => found.unreachable.push(Unreachable { edge: name, error }),
+            None => found.edges.push(EdgeFindings { name, region, list, verdicts, pages, assets }),
+        }
+    }
+    found
+}
+
+impl<A: EdgeApi> Survey<'_, A> {
+    /// Runs one call for each edge concurrently. Skips failed edges, so each times out only once.
+    async fn run_calls<T: Default + Send + 'static>(
+        &mut self,
+        calls: Vec<impl Future<Output = Result<T, String>> + Send + 'static>,
+    ) -> Vec<T> {
+        let mut tasks = JoinSet::new();
+        for (index, call) in calls.into_iter().enumerate() {
+            if !self.errors.contains_key(&index) {
+                tasks.spawn(async move { (index, call.await) });
+            }
+        }
+        let mut results = BTreeMap::from_iter(tasks.join_all().await);
+        let take_result = |index| match results.remove(&index) {
+            Some(Ok(result)) => result,
+            Some(Err(error)) => {
+                self.errors.insert(index, error);
+                T::default()
+            }
+            None => T::default(),
+        };
+        (0..self.edges.len()).map(take_result).collect()
+    }
+
+    async fn fetch_top_lists(&mut self, site: Option<&str>, rows: usize) -> Vec<UrlList> {
+        let site =
+            site.map(|site| format!("&site={}", utf8_percent_encode(site, NON_ALPHANUMERIC)));
+        let target = format!("/v1/traffic?top={rows}&minutes=0{}", site.unwrap_or_default());
+        let calls = self.edges.iter().map(|edge| {
+            let (api, target) = (edge.api.clone(), target.clone());
+            async move { Ok(read_top_list(&api.get_traffic(&target).await?)) }
+        });
+        self.run_calls(calls.collect()).await
+    }
+
+    async fn query_edges(
+        &mut self,
+        urls: Vec<Vec<String>>,
+        query: &OutageQuery,
+    ) -> Vec<Vec<Verdict>> {
+        let calls = self.edges.iter().zip(urls);
+        let calls = calls.map(|(edge, urls)| query_edge(edge.api.clone(), urls, query.clone()));
+        self.run_calls(calls.collect()).await
+    }
+
+    /// The verdicts of each edge for its `urls`, improved by those of its shields.
+    async fn judge_urls(
+        &mut self,
+        urls: Vec<Vec<String>>,
+        query: &OutageQuery,
+    ) -> Vec<Vec<Verdict>> {
+        let mut verdicts = self.query_edges(urls, query).await;
+        let mut wanted = BTreeMap::<&str, BTreeSet<&str>>::new();
+        for verdict in verdicts.iter().flatten() {
+            if let Some(shield) = &verdict.shield {
+                wanted.entry(shield).or_default().insert(&verdict.url);
+            }
+        }
+        // A shield is usually an edge too, and has already reported on many of these URLs.
+        let (mut known, mut urls) = (Vec::<Vec<Verdict>>::new(), Vec::new());
+        for (edge, own) in self.edges.iter().zip(&verdicts) {
+            let mut rest = wanted.remove(edge.name.as_str()).unwrap_or_default();
+            known.push(own.iter().filter(|one| rest.remove(one.url.as_str())).cloned().collect());
+            urls.push(rest.into_iter().map(str::to_owned).collect());
+        }
+        self.unchecked_shields.extend(wanted.into_keys().map(str::to_owned));
+        let more = self.query_edges(urls, query).await;
+        let mut shields = BTreeMap::<&str, BTreeMap<&str, &Verdict>>::new();
+        for (edge, (known, more)) in self.edges.iter().zip(known.iter().zip(&more)) {
+            shields
+                .insert(&edge.name, known.iter().chain(more).map(|one| (&*one.url, one)).collect());
+        }
+        for verdict in verdicts.iter_mut().flatten() {
+            let shield = verdict.shield.as_deref().and_then(|name| shields.get(name));
+            if let Some(at_shield) = shield.and_then(|all| all.get(verdict.url.as_str())) {
+                apply_shield(verdict, at_shield);
+            }
+        }
+        verdicts
+    }
+}
+
+/// One query at a time, as the edge is also serving clients.
+async fn query_edge(
+    api: impl EdgeApi,
+    urls: Vec<String>,
+    mut query: OutageQuery,
+) -> Result<Vec<Verdict>, String> {
+    let (mut verdicts, mut bytes, count) = (Vec::new(), 0, urls.len());
+    for (url, number) in urls.into_iter().zip(1..) {
+        bytes += url.len();
+        query.urls.push(url);
+        if number == count || query.urls.len() == MAX_URLS || bytes >= MAX_QUERY_BYTES {
+            verdicts.append(&mut api.post_query(&query).await?.urls);
+            if verdicts.len() != number {
+                return Err(format!("it sent {} verdicts for {number} URLs", verdicts.len()));
+            }
+            query.urls.clear();
+            bytes = 0;
+        }
+    }
+    Ok(verdicts)
+}
+
+/// Counts only the requests that are certain: a rare URL may have inherited a large value.
+fn read_top_list(traffic: &EdgeTraffic) -> UrlList {
+    let list_rows = |list| traffic.top.get(&list).into_iter().flatten();
+    let misses: BTreeMap<&str, u64> =
+        list_rows(TopList::Misses).map(|row| (&*row.name, row.value)).collect();
+    // Other nodes probe an edge with `OPTIONS *`, which has no path and is not a visitor's request.
+    let rows = list_rows(TopList::Requests).filter(|row| row.value > row.error);
+    let (rows, probes): (Vec<_>, Vec<_>) = rows.partition(|row| row.name.contains('/'));
+    let probes = probes.iter().map(|row| row.value - row.error).sum();
+    let urls = rows.into_iter().map(|row| {
+        let scheme = if row.name.starts_with('/') { "" } else { "http://" };
+        WeightedUrl {
+            url: format!("{scheme}{}", row.name),
+            requests: row.value - row.error,
+            misses: misses.get(&*row.name).copied().unwrap_or_default(),
+        }
+    });
+    UrlList { urls: urls.collect(), requests: traffic.totals.requests.saturating_sub(probes) }
+}
+
+fn apply_shield(own: &mut Verdict, shield: &Verdict) {
+    // These requests may never get to the cache of the shield.
+    if matches!(&*own.reason, "control-loss" | "function" | "bypass") {
+        return;
+    }
+    let rank = |one: &Verdict| {
+        one.survives.then_some((!one.by_query, one.seconds_left.unwrap_or(u64::MAX)))
+    };
+    if rank(shield) > rank(own) {
+        let reason = if own.survives { own.reason.clone() } else { "shield".to_owned() };
+        *own = Verdict { reason, ..shield.clone() };
+    } else if own.reason == "not-cached" {
+        // The shield may know why seeding would not help.
+        own.clone_from(shield);
+    }
+}
+
+fn list_pages(verdicts: &[Verdict], after_seconds: u64) -> Vec<String> {
+    let pages = verdicts.iter().filter(|one| one.is_page && one.survives_after(after_seconds));
+    pages.take(MAX_PAGES).map(|page| page.url.clone()).collect()
+}

@@ -1,0 +1,152 @@
+//! Reports from scripted edges.
+
+use meridian_control_front::steering::nearest_edge::preference;
+use meridian_control_wire::outage::{MAX_URLS, Verdict};
+use meridian_control_wire::traffic::{TopList, TopRow, Totals};
+
+use super::advice::build_advice;
+use super::report::build_report;
+use super::*;
+
+/// An edge that gives a verdict for each URL, or none.
+#[derive(Debug, Clone)]
+struct Scripted {
+    traffic: EdgeTraffic,
+    judge: fn(&str) -> Option<Verdict>,
+}
+
+impl EdgeApi for Scripted {
+    async fn get_traffic(&self, _target: &str) -> Result<EdgeTraffic, String> {
+        Ok(self.traffic.clone())
+    }
+
+    async fn post_query(&self, query: &OutageQuery) -> Result<OutageVerdicts, String> {
+        assert!(query.urls.len() <= MAX_URLS && query.urls.concat().len() < 300_000);
+        let judge = |url: &String| Some(Verdict { url: url.clone(), ..(self.judge)(url)? });
+        Ok(OutageVerdicts { urls: query.urls.iter().filter_map(judge).collect() })
+    }
+}
+
+/// An edge with 120 requests: for each of `paths`, 20 that are certain, with 5 misses.
+fn build_edge(name: &str, paths: &[&str], judge: fn(&str) -> Option<Verdict>) -> Edge<Scripted> {
+    let build_rows = |value, error| {
+        paths.iter().map(|path| TopRow { name: (*path).to_owned(), value, error }).collect()
+    };
+    let traffic = EdgeTraffic {
+        top: [(TopList::Requests, build_rows(23, 3)), (TopList::Misses, build_rows(5, 0))].into(),
+        totals: Totals { requests: 120, ..Totals::default() },
+        ..EdgeTraffic::default()
+    };
+    Edge { name: name.to_owned(), region: name.to_owned(), api: Scripted { traffic, judge } }
+}
+
+fn survive_for(seconds: u64) -> Verdict {
+    Verdict { survives: true, seconds_left: Some(seconds), ..fail_with("fresh") }
+}
+
+fn fail_with(reason: &str) -> Verdict {
+    Verdict { reason: reason.to_owned(), seconds_left: Some(0), ..Verdict::default() }
+}
+
+#[tokio::test]
+async fn weighs_urls_and_counts_only_the_hits_of_other_queries() {
+    let edges = [build_edge("fra", &["/long", "/short", "/search", "/cart", "host*"], |url| {
+        Some(match url {
+            "/long" => survive_for(100_000),
+            "/short" => survive_for(3_600),
+            "/search" => Verdict { by_query: true, ..survive_for(7_200) },
+            _ => fail_with("private"),
+        })
+    })];
+    let report = build_report(&edges, Options { after_seconds: 3_600, ..Options::default() }).await;
+    let RegionRow { now, after_1h, after_1d, share, .. } = report.regions[0];
+    let answered = [now, after_1h, after_1d, share].map(|share| share.unwrap() * 80.0);
+    assert_eq!((answered, report.coverage), ([55.0, 35.0, 20.0, 35.0], 0.8));
+    let failures =
+        Vec::from_iter(report.failures.iter().map(|one| (&*one.reason, one.share * 80.0)));
+    assert_eq!(failures, [("expires", 20.0), ("private", 20.0), ("query", 5.0)]);
+}
+
+#[tokio::test]
+async fn takes_the_better_of_edge_and_shield() {
+    let edges = [
+        build_edge("fra", &["/absent", "/short", "/own", "/cart", "/closed"], |url| {
+            let own = match url {
+                "/short" => survive_for(1),
+                "/own" => survive_for(100),
+                "/closed" => fail_with("control-loss"),
+                _ => fail_with("not-cached"),
+            };
+            Some(Verdict { shield: Some("iad".to_owned()), ..own })
+        }),
+        build_edge("iad", &["/short"], |url| {
+            Some(if matches!(url, "/own" | "/cart") {
+                fail_with("private")
+            } else {
+                survive_for(100)
+            })
+        }),
+    ];
+    let build_options = || Options { after_seconds: 10, lists_urls: true, ..Options::default() };
+    let report = build_report(&edges, build_options()).await;
+    let rows = Vec::from_iter(report.urls.iter().map(|row| (row.survives, &*row.reason)));
+    assert_eq!(rows[..4], [(true, "shield"), (true, "fresh"), (true, "fresh"), (false, "private")]);
+    assert_eq!(rows[4], (false, "control-loss"));
+    let alone = build_report(&edges[..1], build_options()).await;
+    assert_eq!((alone.share, alone.unchecked_shields), (Some(0.2), vec!["iad".to_owned()]));
+}
+
+#[tokio::test]
+async fn splits_long_lists_and_names_an_edge_that_omits_verdicts() {
+    let paths =
+        Vec::from_iter((0..2_001).map(|number| format!("/{number:0width$}", width = number / 4)));
+    let paths = Vec::from_iter(paths.iter().map(String::as_str));
+    let edges =
+        [build_edge("bad", &paths, |_| None), build_edge("fra", &paths, |_| Some(survive_for(1)))];
+    let report = build_report(&edges, Options::default()).await;
+    assert_eq!((report.edges, report.checked_urls, report.share), (1, 2_001, Some(1.0)));
+    assert_eq!(report.unreachable[0].edge, "bad");
+}
+
+#[tokio::test]
+async fn checks_pages_and_assets_at_the_edge_that_a_front_door_prefers() {
+    fn judge_url(url: &str, edge: &str, other: &str) -> Verdict {
+        let survives = url != "/lost.js" && preference(edge, url) > preference(other, url);
+        let assets = ["/site.css", "/lost.js"].map(str::to_owned).into();
+        Verdict { survives, is_page: survives, assets, ..survive_for(1) }
+    }
+    let edges = [
+        build_edge("fra-1", &[], |url| Some(judge_url(url, "fra-1", "fra-2"))),
+        build_edge("fra-2", &[], |url| Some(judge_url(url, "fra-2", "fra-1"))),
+    ];
+    let edges = edges.map(|edge| Edge { region: "fra".to_owned(), ..edge });
+    let urls = (0..20).map(|page| WeightedUrl { url: format!("/{page}"), requests: 1, misses: 0 });
+    let urls = Some(UrlList { urls: urls.collect(), requests: 40 });
+    let report = build_report(&edges, Options { urls, ..Options::default() }).await;
+    assert_eq!((report.share, report.coverage), (Some(1.0), 0.5));
+    let missing = report.incomplete_pages.iter().flat_map(|page| page.missing.keys());
+    assert_eq!(Vec::from_iter(missing), ["/lost.js"; 20]);
+}
+
+#[test]
+fn widens_only_last_resort_rules() {
+    let urls = Vec::from_iter((0..11).map(|number| format!("https://a.example/blog/{number}?x=/")));
+    let urls = Vec::from_iter(["/", "/*"].into_iter().chain(urls.iter().map(String::as_str)));
+    let options = Options { after_seconds: 86_400, ..Options::default() };
+    let rule = build_advice(Fix::LastResort, &urls, &options).unwrap();
+    assert_eq!(rule, "[[rule]]\nwhen.path = [\"/\", \"/blog/*\"]\nlast_resort = \"2d\"");
+    assert!(!build_advice(Fix::StripCookie, &urls, &options).unwrap().contains('*'));
+    assert_eq!(build_advice(Fix::StripCookie, &["/*"], &options), None);
+}
+
+#[test]
+fn seed_commands_quote_urls_and_stay_on_the_site() {
+    let mut options = Options { seed_command: vec!["seed".to_owned()], ..Options::default() };
+    let urls = ["/a", r"/$(b)'\;", "/c*", "/\u{1b}"];
+    let command = build_advice(Fix::Seed, &urls, &options).unwrap();
+    assert_eq!(command.split_once("\n# and 2 more").unwrap().0, r"seed /a '/$(b)'\'''\\';'");
+    options.sitemap = Some("my map".to_owned());
+    assert_eq!(build_advice(Fix::Seed, &urls, &options).unwrap(), "seed --sitemap 'my map'");
+    options.site = Some("shop".to_owned());
+    assert_eq!(build_advice(Fix::Seed, &urls, &options), None);
+}

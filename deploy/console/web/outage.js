@@ -1,0 +1,87 @@
+// The Outage page: what each region would answer if the origin failed now. Edges read their disks for it, so it never polls.
+
+import { choice, clock, h, many, percent } from "./draw.js";
+import { live, on, send } from "./live.js";
+import { copyAdvice } from "./traffic-causes.js";
+import { buildQuery, describeUnreachable, getCluster } from "./traffic-common.js";
+
+/**
+ * @typedef {{ region: string } & Record<"now" | "after_1h" | "after_1d", number | null>} Region
+ * @typedef {{ share: number, url_count: number, regions: string[], examples: string[] } & Record<"site" | "reason" | "summary" | "fix" | "advice", string | null>} Failure
+ * @typedef {{ url: string, regions: string[], missing: Record<string, string> }} Page
+ * @typedef {{ share: number | null, coverage: number, checked_urls: number, edges: number, regions: Region[], failures: Failure[], incomplete_pages: Page[], unchecked_shields: string[], unreachable: import("./traffic-common.js").EdgeError[] }} Report
+ */
+
+const TIMES = [["", "Now"], ["1h", "After 1 h"], ["1d", "After 1 d"]];
+const MAX_PAGES = 20;
+
+/** @param {string} url */
+const linkUrl = (url) => h("a", { href: `#edges//${encodeURIComponent(url)}` }, url);
+
+/** @param {Failure} failure */
+function drawFailure({ site, reason, summary, share, url_count: count, regions, examples, fix, advice }) {
+  const text = h("pre", {}, advice), status = h("p", { class: "quiet", role: "status" });
+  const copy = () => copyAdvice(text, status, fix === "seed" ? "Run it in a terminal." : `Add it to the end of the site file (${site}).`);
+  return h("li", {}, h("b", {}, percent(share)), h("div", {},
+    h("h3", {}, reason), h("p", {}, summary), h("small", {}, `${many(count, "URL")} in ${regions.join(", ")}`),
+    examples.map((url) => h("p", {}, linkUrl(url))),
+    advice && h("div", { class: "advice" }, text, h("button", { type: "button", click: copy }, "Copy")), status));
+}
+
+/** @param {Report} report */
+const drawReport = ({ regions, failures, incomplete_pages: pages }) => [
+  h("section", {}, h("h2", {}, "Requests answered"),
+    h("table", {}, h("thead", {}, h("tr", {}, h("td"), TIMES.map(([, name]) => h("th", { scope: "col" }, name)))),
+      h("tbody", {}, regions.map((row) => h("tr", {}, h("th", { scope: "row" }, row.region),
+        [row.now, row.after_1h, row.after_1d].map((share) => h("td", {}, percent(share))))))),
+    pages.length > 0 && h("h2", {}, `${many(pages.length, "page")} with missing styles or scripts`),
+    pages.slice(0, MAX_PAGES).map(({ url, regions: names, missing }) => [h("p", {}, linkUrl(url), ` in ${names.join(", ")}`),
+      h("ul", {}, Object.entries(missing).map(([asset, reason]) => h("li", {}, linkUrl(asset), ` (${reason})`)))])),
+  h("section", {}, h("h2", {}, failures.length ? "What fails" : "No checked URL fails"), h("ol", { class: "causes" }, failures.map(drawFailure))),
+];
+
+/**
+ * @param {HTMLElement} page
+ * @param {{ signal: AbortSignal }} route
+ */
+export function outagePage(page, { signal }) {
+  let after = "", latest = 0;
+  /** @type {boolean | undefined} */
+  let hasKey;
+  const title = h("h1", {}, "Outage"), note = h("p", { class: "quiet", role: "status" }), problem = h("p", { class: "fail" });
+  const results = h("div", { class: "columns" });
+  /** @param {Report} report */
+  const show = (report) => {
+    problem.append(describeUnreachable(report.unreachable));
+    note.textContent = report.edges ? "The edges have had no requests yet." : "";
+    if (report.share === null) return;
+    title.textContent = `${percent(report.share)} of requests survive an origin outage${after && ` of ${after}`}`;
+    note.textContent = `Checked ${many(report.checked_urls, "URL")} at ${clock(Date.now())}, covering ${percent(report.coverage)} of all requests.`;
+    note.append(...report.unchecked_shields.map((name) => ` The shield ${name} was not queried.`));
+    results.append(...drawReport(report));
+  };
+  const check = async () => {
+    const own = ++latest;
+    title.textContent = "Outage";
+    problem.textContent = results.textContent = "";
+    note.textContent = hasKey ? "Checking the caches…" : "This page needs the console key. Run meridian open --console.";
+    if (!hasKey) return;
+    const options = { signal, patience: 120_000 };
+    const result = await send("GET", `/v1/outage?${buildQuery({ after })}`, undefined, options).catch((error) => error);
+    if (own !== latest) return;
+    if (result instanceof Error) note.textContent = `✕ Cannot load the report: ${result.message}`;
+    else show(result);
+  };
+  const checkKey = () => {
+    const now = live.state === "locked" ? false : getCluster()?.may_change;
+    if (now === hasKey) return;
+    hasKey = now;
+    check();
+  };
+  page.replaceChildren(h("div", { class: "overview" }, h("div", {}, title, note, problem),
+    choice("Show what fails", "after", TIMES, after, (/** @type {string} */ time) => { after = time; check(); }),
+    h("button", { type: "button", click: check }, "Check again")), results,
+  h("p", { class: "quiet" }, h("code", {}, "meridian outage"), " prints this report. ", h("code", {}, "meridian open --outage"), " shows the outage in your browser only."));
+  on("state cluster", signal, checkKey);
+  checkKey();
+}
