@@ -1,7 +1,10 @@
 //! `meridian open`: shows the site in a browser.
 //!
 //! # Invariants
-//! - The key of the console is in no argument of a program: all users of the machine can read those.
+//! - The key of the console and rehearsal marks are in no argument of a program: all users of the
+//!   machine can read those.
+
+mod links;
 
 use std::ffi::OsStr;
 use std::fs::{self, OpenOptions};
@@ -9,33 +12,45 @@ use std::io::{self, Write};
 use std::os::unix::fs::OpenOptionsExt;
 use std::path::Path;
 use std::process::{Command, Stdio};
+use std::time::{Duration, UNIX_EPOCH};
 
+use humantime::format_rfc3339_seconds;
 use meridian_control_node::tokens::secret_in;
+use quick_xml::escape::escape;
+use tempfile::NamedTempFile;
 
+use crate::browse::links::{find_site_address, start_rehearsal};
 use crate::cli::OpenArgs;
 use crate::cluster::Cluster;
 use crate::console;
 use crate::error::CommandError;
-use crate::output::{notice, write_text};
+use crate::output::{Format, notice, write_text};
+use crate::run::runtime;
 use crate::running;
+use crate::traffic::text::{escape_text, write_escaped};
 
 /// The program that opens addresses on Linux desktops.
 const OPENER: &str = "xdg-open";
 
+const NO_BROWSER: &str = "no browser could be started here: open the address in yours";
+
 /// Prints the address of the site, and opens it if there is a browser.
 pub(crate) fn open(args: &OpenArgs) -> Result<(), CommandError> {
-    let dir = running::folder(&args.folder.dir)?;
+    if let Some(page) = &args.outage {
+        return open_rehearsal(page, args);
+    }
+    if args.single.edge.is_some() || args.target.control.is_some() || args.target.json {
+        return Err(CommandError::Usage("--edge, --control and --json need --outage".to_owned()));
+    }
+    let dir = running::folder(&args.target.dir)?;
     let cluster = Cluster::read(&dir)?;
     let address = if args.console {
         let text = "`up` runs no console for this cluster: `meridian console` starts one";
         let console = cluster.console.ok_or_else(|| CommandError::Failed(text.to_owned()))?;
         let key = secret_in(&console::key_file(&dir));
         console::link(&console.url, &key.map_err(CommandError::Failed)?)
-    } else if args.https {
-        let text = "this cluster has no HTTPS: `meridian up` prints the reason when it starts";
-        cluster.https.ok_or_else(|| CommandError::Failed(text.to_owned()))? + "/"
     } else {
-        cluster.site.unwrap_or(cluster.front) + "/"
+        find_site_address(cluster, args.https)? + "/"
     };
     write_text(&address)?;
     let is_opened = if args.console {
@@ -44,7 +59,28 @@ pub(crate) fn open(args: &OpenArgs) -> Result<(), CommandError> {
         starts_browser(OsStr::new(&address))
     };
     if !is_opened {
-        notice("no browser could be started here: open the address in yours");
+        notice(NO_BROWSER);
+    }
+    Ok(())
+}
+
+/// With `--json`, which is for scripts, it starts no browser.
+fn open_rehearsal(page: &str, args: &OpenArgs) -> Result<(), CommandError> {
+    let links = runtime(1)?.block_on(start_rehearsal(page, args))?;
+    write_escaped(&links, Format::of(args.target.json), |links| escape_text(&links.url))?;
+    if args.target.json {
+        return Ok(());
+    }
+    notice(&format!(
+        "A browser that opens this link sees the site as if its origin were down, until {}.\n\
+         Other visitors are not affected. To stop earlier, open {}",
+        format_rfc3339_seconds(UNIX_EPOCH + Duration::from_secs(links.rehearsal.expires)),
+        links.stop_url,
+    ));
+    let create_file = || NamedTempFile::with_suffix(".html").ok()?.into_temp_path().keep().ok();
+    let file = links.dir.as_deref().map(console::page_file).or_else(create_file);
+    if !file.is_some_and(|file| starts_browser_by(&file, &links.url)) {
+        notice(NO_BROWSER);
     }
     Ok(())
 }
@@ -56,8 +92,7 @@ fn starts_browser(target: &OsStr) -> bool {
     opened.is_ok_and(|status| status.success())
 }
 
-/// The same by a page in `file`. It stays, as the browser may read it later, and holds no more than the file with
-/// the key next to it.
+/// The same by a page in `file`. It stays, as the browser may read it later.
 fn starts_browser_by(file: &Path, address: &str) -> bool {
     let target = std::path::absolute(file);
     let is_opened = target.is_ok_and(|target| {
@@ -73,6 +108,7 @@ fn starts_browser_by(file: &Path, address: &str) -> bool {
 fn write_page(file: &Path, address: &str) -> io::Result<()> {
     let mut page =
         OpenOptions::new().write(true).create(true).truncate(true).mode(0o600).open(file)?;
+    let address = escape(address);
     writeln!(
         page,
         "<!doctype html><title>Meridian</title><meta http-equiv=\"refresh\" content=\"0; url={address}\">"
@@ -94,5 +130,7 @@ mod tests {
         assert_eq!(fs::metadata(&file).unwrap().permissions().mode() & 0o777, 0o600);
         let page = fs::read_to_string(&file).unwrap();
         assert!(page.contains("url=http://127.0.0.1:8100/#0123456789abcdef\""), "{page}");
+        write_page(&file, "http://a/?\"><b>&copy").unwrap();
+        assert!(fs::read_to_string(&file).unwrap().contains("?&quot;&gt;&lt;b&gt;&amp;copy\">"));
     }
 }

@@ -14,6 +14,7 @@ pub(crate) mod load;
 pub(crate) mod manual;
 pub(crate) mod net;
 pub(crate) mod node;
+pub(crate) mod outage;
 pub(crate) mod publish;
 pub(crate) mod purge;
 pub(crate) mod reload;
@@ -52,6 +53,7 @@ use crate::cli::load::LoadArgs;
 use crate::cli::manual::HelpArgs;
 use crate::cli::net::NetArgs;
 use crate::cli::node::{EdgeArgs, HoldArgs, NodeArgs};
+use crate::cli::outage::OutageArgs;
 use crate::cli::publish::{PublishArgs, RollbackArgs};
 use crate::cli::purge::PurgeArgs;
 use crate::cli::reload::ReloadArgs;
@@ -99,7 +101,7 @@ pub(crate) enum Command {
     Hold(HoldArgs),
     /// Show node health, hit ratios and cache sizes
     Status(StatusArgs),
-    /// Open the site of the local CDN in a browser
+    /// Open the site of the local CDN in a browser, or rehearse an outage
     Open(OpenArgs),
     /// Run the web console for a cluster
     Console(ConsoleArgs),
@@ -115,6 +117,8 @@ pub(crate) enum Command {
     Explain(ExplainArgs),
     /// Show why requests miss, the top URLs and clients, or live requests
     Traffic(Box<TrafficArgs>),
+    /// Show which requests would be answered if the origin failed now
+    Outage(Box<OutageArgs>),
     /// Create a signed URL or a signed cookie
     Sign(Box<SignArgs>),
     /// Hash a password for basic auth
@@ -403,6 +407,13 @@ pub(crate) struct StatusArgs {
 
 /// `meridian open`.
 #[derive(Debug, Args)]
+#[command(after_help = "\
+--edge, --control and --json apply only to --outage.
+
+Examples:
+  meridian open
+  meridian open --outage
+  meridian open --outage https://shop.example/ --edge edge.toml")]
 pub(crate) struct OpenArgs {
     /// Open the HTTPS address; run `meridian trust` first
     #[arg(long)]
@@ -410,11 +421,17 @@ pub(crate) struct OpenArgs {
     /// Open the web console
     #[arg(long, conflicts_with = "https")]
     pub(crate) console: bool,
+    /// Show the site as if its origin were down, in this browser only; starts at this URL or path
+    #[arg(long, value_name = "URL", num_args = 0..=1, default_missing_value = "/")]
+    #[arg(conflicts_with = "console")]
+    pub(crate) outage: Option<String>,
     #[command(flatten)]
-    pub(crate) folder: DirArgs,
+    pub(crate) single: SingleEdgeArgs,
+    #[command(flatten)]
+    pub(crate) target: TargetArgs,
 }
 
-/// `meridian stop`, and the folder of `meridian open`.
+/// `meridian stop`.
 #[derive(Debug, Args)]
 pub(crate) struct DirArgs {
     /// Directory of the local CDN [default: .meridian, or the only one running]

@@ -199,7 +199,7 @@ pub(crate) fn key_file(dir: &Path) -> PathBuf {
     dir.join("console-key")
 }
 
-/// The page by which `meridian open` gives a browser the link with the key.
+/// The page by which `meridian open` gives a browser a link with the key or a rehearsal mark.
 pub(crate) fn page_file(dir: &Path) -> PathBuf {
     dir.join("console.html")
 }

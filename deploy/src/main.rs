@@ -131,6 +131,7 @@ fn dispatch(command: Command) -> Result<(), CommandError> {
         Command::Stop(args) => stop::stop(&args),
         Command::Explain(args) => explain::explain(&args),
         Command::Traffic(args) => traffic::run_traffic(&args),
+        Command::Outage(args) => traffic::outage::run_outage(&args),
         Command::Sign(args) => access::sign(&args),
         Command::Password(args) => access::password(&args),
         Command::Region(args) => region::region(&args),

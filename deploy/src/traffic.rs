@@ -1,13 +1,14 @@
 //! `meridian traffic`: why requests miss, the top lists, and live requests.
 //!
 //! - [`misses`], [`top`], [`tail`] one command each · [`edges`] queries all edges · [`text`] safe
-//!   output
+//!   output · [`outage`] `meridian outage`, the share of that traffic that survives without the origin
 //!
 //! # Invariants
 //! - Text from clients and origins is only printed through [`text`].
 
 pub(crate) mod edges;
 mod misses;
+pub(crate) mod outage;
 mod tail;
 pub(crate) mod text;
 mod top;

@@ -77,7 +77,7 @@ fn move_examples_first(command: Command) -> Command {
             let examples = format!("{EXAMPLES}  meridian {name} --config {name}.toml");
             command.before_help(examples)
         }
-        (None, name @ ("open" | "stop")) => {
+        (None, name @ "stop") => {
             let examples = format!("{EXAMPLES}  meridian {name}");
             command.before_help(examples)
         }

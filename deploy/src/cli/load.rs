@@ -357,7 +357,7 @@ fn most_kept() -> NonZeroUsize {
 }
 
 /// `90%` or `0.9`.
-fn percentage(text: &str) -> Result<f64, String> {
+pub(super) fn percentage(text: &str) -> Result<f64, String> {
     let (number, unit) = text.strip_suffix('%').map_or((text, 1.0), |number| (number, 100.0));
     let share = number.trim().parse::<f64>().ok().map(|number| number / unit);
     let share = share.filter(|share| (0.0..=1.0).contains(share));

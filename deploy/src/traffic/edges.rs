@@ -1,6 +1,7 @@
 //! Queries the admin listeners of all edges at once.
 
 use meridian_config::shared::Scope;
+use meridian_console::outage;
 use meridian_console::traffic::{Report, Unreachable, merge};
 use meridian_control_wire::traffic::EdgeTraffic;
 use tokio::task::JoinSet;
@@ -26,17 +27,41 @@ pub(crate) async fn find_edges(
     single: &SingleEdgeArgs,
     args: &TargetArgs,
 ) -> Result<Vec<Edge>, CommandError> {
+    let edges = find_deployment(single, args).await?.edges.into_iter();
+    Ok(edges.map(|edge| Edge { name: edge.name, client: edge.api }).collect())
+}
+
+/// A cluster or a single edge, with clients that may operate the edges.
+#[derive(Debug)]
+pub(crate) struct Deployment {
+    pub(crate) edges: Vec<outage::Edge<Client>>,
+    /// `None` for a single edge.
+    pub(crate) target: Option<Target>,
+}
+
+/// An edge that is known only by its address has that as its name and region.
+pub(crate) async fn find_deployment(
+    single: &SingleEdgeArgs,
+    args: &TargetArgs,
+) -> Result<Deployment, CommandError> {
     if let Some(edge) = SingleEdge::find(single.edge.as_deref(), args).await? {
-        let client = edge.connect(Scope::Operate).await?;
-        let name = edge.config.map_or(edge.admin, |config| config.name.to_string());
-        return Ok(vec![Edge { name, client }]);
+        let api = edge.connect(Scope::Operate).await?;
+        let (name, region) = match edge.config {
+            Some(config) => (config.name.to_string(), config.region.to_string()),
+            None => (edge.admin.clone(), edge.admin),
+        };
+        return Ok(Deployment { edges: vec![outage::Edge { name, region, api }], target: None });
     }
     let (target, mut edges) = (Target::find(args)?, Vec::new());
     for edge in target.edges_in(None).await? {
-        let client = Client::of_edge(&edge.admin, target.edge_token())?;
-        edges.push(Edge { name: edge.name.to_string(), client });
+        let api = Client::of_edge(&edge.admin, target.edge_token())?;
+        edges.push(outage::Edge {
+            name: edge.name.to_string(),
+            region: edge.region.to_string(),
+            api,
+        });
     }
-    Ok(edges)
+    Ok(Deployment { edges, target: Some(target) })
 }
 
 /// Runs `calls` concurrently, so that slow edges do not add up. Results keep their order.

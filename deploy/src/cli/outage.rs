@@ -1,0 +1,45 @@
+//! Arguments of `meridian outage`.
+
+use std::path::PathBuf;
+
+use clap::Args;
+use meridian_config::units::HumanDuration;
+
+use crate::cli::load::percentage;
+use crate::cli::traffic::TrafficSource;
+
+/// `meridian outage`.
+#[derive(Debug, Args)]
+#[command(after_help = "\
+By default, each edge checks its most requested URLs. Edges only read their caches, and send nothing
+to the origin. The command needs a token with the scope operate.
+
+Examples:
+  meridian outage
+  meridian outage shop --sitemap sitemap.xml
+  meridian outage --url / /pricing --after 1h --min 100%")]
+pub(crate) struct OutageArgs {
+    /// Check the pages in this sitemap or list of URLs
+    #[arg(long, value_name = "FILE|URL", group = "list")]
+    pub(crate) sitemap: Option<String>,
+    /// PEM file with the CAs to trust for an https:// sitemap [default: the system's CAs]
+    #[arg(long, value_name = "FILE", requires = "sitemap", conflicts_with_all = ["trace", "urls"])]
+    pub(crate) ca: Option<PathBuf>,
+    /// Check the requests in this trace or access log, or - for standard input
+    #[arg(long, value_name = "FILE", group = "list")]
+    pub(crate) trace: Option<PathBuf>,
+    /// Check these URLs or paths
+    #[arg(long = "url", value_name = "URL", num_args = 1.., group = "list")]
+    pub(crate) urls: Vec<String>,
+    /// A request header, such as `Accept-Language: de`; repeatable [default: any cached variant]
+    #[arg(long = "header", value_name = "HEADER")]
+    pub(crate) headers: Vec<String>,
+    /// Report what fails when the outage has lasted this long [default: at its start]
+    #[arg(long, value_name = "TIME")]
+    pub(crate) after: Option<HumanDuration>,
+    /// Exit with 1 if a region answers a smaller share, an edge is unreachable, or there are no URLs
+    #[arg(long, value_name = "SHARE", value_parser = percentage)]
+    pub(crate) min: Option<f64>,
+    #[command(flatten)]
+    pub(crate) source: TrafficSource,
+}
