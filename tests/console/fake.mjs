@@ -8,6 +8,7 @@ import http from 'node:http'
 import path from 'node:path'
 import { parseArgs } from 'node:util'
 
+import { OUTAGE } from './fake-outage.mjs'
 import { FakeTraffic } from './fake-traffic.mjs'
 
 const WEB = path.join(import.meta.dirname, '../../deploy/console/web')
@@ -273,6 +274,7 @@ export class Fake {
       this.loads.unshift({ id: String(++this.#number), running: true, sent: 0, of: body.requests, rate: body.rate, timeline: [], report: null })
       return [201, this.loads[0]]
     }
+    if (url.pathname === '/v1/outage') return [200, OUTAGE]
     if (url.pathname.startsWith('/v1/traffic')) return this.traffic.answer(url)
     if (url.pathname === '/v1/lab') return [200, null] // none was begun
     const edges = this.nodes.filter(({ role }) => role === 'edge')

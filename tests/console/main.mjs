@@ -11,6 +11,7 @@ import { Chromium } from '../clients/chromium.mjs'
 import { Report } from '../clients/report.mjs'
 import { CLUSTER, conflicts } from './cluster.mjs'
 import { AVAILABLE, LAB } from './lab.mjs'
+import { OUTAGE_STATES, checkRealOutage } from './outage.mjs'
 import { objects, pictures } from './pictures.mjs'
 import { STATES } from './states.mjs'
 import { TRAFFIC_STATES, checkRealTraffic } from './traffic.mjs'
@@ -54,9 +55,10 @@ await bounded(LIMIT, async () => {
     ran++
   }
   const states = async () => {
-    for (const [name, check] of [...STATES, ...TRAFFIC_STATES]) await carryOut(name, (claim, chromium) => check({ chromium, claim }))
+    for (const [name, check] of [...STATES, ...TRAFFIC_STATES, ...OUTAGE_STATES]) await carryOut(name, (claim, chromium) => check({ chromium, claim }))
     await started
     await carryOut('real requests', (claim, chromium) => checkRealTraffic({ chromium, claim, meridian: options.meridian }))
+    await carryOut('outage: a real cluster', (claim, chromium) => checkRealOutage({ chromium, claim, meridian: options.meridian }))
   }
   let started = Promise.resolve() // one after the other: `up` gives up on a node that takes too long
   const cluster = async (checks, ...size) => {

@@ -155,7 +155,7 @@ export const TRAFFIC_STATES = [
 ]
 
 async function checkAccess (base, claim) {
-  for (const path of ['/v1/traffic', '/v1/traffic/tail']) {
+  for (const path of ['/v1/traffic', '/v1/traffic/tail', '/v1/outage']) {
     const { status } = await fetch(base + path)
     claim(`${path} needs the key`, status === 401, status)
     const stream = await fetch(`${base}/v1/live?watch=${encodeURIComponent(path)}`)

@@ -2,6 +2,7 @@
 
 mod applications;
 mod files;
+mod outage_report;
 mod secrets;
 mod test_command;
 mod traffic;

@@ -1,0 +1,172 @@
+//! `meridian outage` and `meridian open --outage`.
+
+use std::fs;
+use std::os::unix::fs::PermissionsExt;
+
+use http::StatusCode;
+use meridian_tests::client::Client;
+use meridian_tests::cluster::Cluster;
+use meridian_tests::edge::{EdgeProcess, bound, port};
+use meridian_tests::origin::{ScriptedOrigin, ok};
+use meridian_tests::process::{Ended, Process};
+use meridian_tests::wait::{PATIENCE, eventually};
+use serde_json::{Value, json};
+
+/// `/` loads two assets, `/news` must be revalidated, and `/cart` is private.
+async fn start_origin() -> ScriptedOrigin {
+    let origin = ScriptedOrigin::start().await;
+    let cacheable = |body| ok(body).header("cache-control", "max-age=7200, must-revalidate");
+    origin.otherwise(cacheable("text"));
+    let page = cacheable("<link rel=stylesheet href=/site.css><script src=/app.js></script>");
+    origin.script("/", page.header("content-type", "text/html"));
+    origin.script("/news", ok("news").header("cache-control", "no-cache").header("etag", "\"1\""));
+    origin.script("/cart", ok("cart").header("cache-control", "private"));
+    origin
+}
+
+async fn request_paths(base: &str, paths: &[&str]) {
+    for path in paths {
+        assert_eq!(Client::get(&format!("{base}{path}")).await.status, StatusCode::OK);
+    }
+}
+
+/// Runs `line` for the cluster or edge that `target` selects.
+async fn run(target: [&str; 2], line: &str) -> Ended {
+    Process::run(&line.split(' ').chain(target).collect::<Vec<_>>()).await
+}
+
+async fn assert_fails(target: [&str; 2], line: &str, code: i32, message: &str) {
+    let ended = run(target, line).await;
+    assert!(
+        ended.status.code() == Some(code) && ended.stderr.contains(message),
+        "{line}: {ended:?}"
+    );
+}
+
+/// An edge may store and count a response just after the client has it.
+async fn wait_for_report(target: [&str; 2], line: &str, holds: impl Fn(&Value) -> bool) -> Value {
+    eventually(line, PATIENCE, async || {
+        let ended = run(target, &format!("{line} --json")).await;
+        assert!(ended.status.success(), "{line}: {ended:?}");
+        Some(serde_json::from_str(&ended.stdout).unwrap()).filter(&holds)
+    })
+    .await
+}
+
+#[tokio::test]
+async fn reports_traffic_and_missing_assets_without_origin_requests() {
+    let origin = start_origin().await;
+    let edge = EdgeProcess::start(&origin, |_| {}).await;
+    let target = ["--edge", edge.admin()];
+    assert_fails(target, "outage --min 0%", 1, "no URLs").await;
+    request_paths(edge.url(), &["/", "/cart", "/site.css", "/"]).await;
+    let report = wait_for_report(target, "outage", |report| report["share"] == 0.75).await;
+    let requests = origin.all().len();
+    let shares = ["now", "after_1h", "after_1d"].map(|time| report["regions"][0][time].clone());
+    assert_eq!(shares, [0.75, 0.75, 0.0], "{report:#}");
+    assert_eq!(report["failures"][0]["reason"], "private");
+    let missing = json!({"http://127.0.0.1/app.js": "not-cached"});
+    assert_eq!(report["incomplete_pages"][0]["missing"], missing, "{report:#}");
+
+    let ended = run(target, "outage --after 1h --min 75%").await;
+    assert!(ended.status.success() && ended.stdout.contains("/app.js (not-cached)"), "{ended:?}");
+    assert_fails(target, "outage --min 76%", 1, "answers 75.0 %").await;
+    assert_fails(target, "outage --after 3h --min 1%", 1, "answers 0.0 %").await;
+    assert_fails(target, "outage blog --url /", 1, "site").await;
+    assert_fails(target, "outage --min 95", 2, "such as 90%").await;
+    let trace = edge.home().join("trace.csv");
+    fs::write(&trace, "\u{feff}path\r\n/\r\n/new\r\n/new\r\n/new\r\n").unwrap();
+    let line = format!("outage --trace {} --min 26%", trace.display());
+    assert_fails(target, &line, 1, "answers 25.0 %").await;
+    assert_eq!((origin.all().len(), origin.count("/app.js"), origin.count("/")), (requests, 0, 1));
+}
+
+#[tokio::test]
+async fn counts_the_shield_and_never_passes_without_an_edge() {
+    let origin = start_origin().await;
+    let cluster = Cluster::start(&[&origin.url(), "--regions", "fra,iad", "--shield", "iad"]).await;
+    let target = ["--dir", cluster.dir().to_str().unwrap()];
+    request_paths(&cluster.edge("iad").url, &["/", "/site.css"]).await;
+    let line = "outage --url / /site.css";
+    let report = wait_for_report(target, line, |report| report["share"] == 1.0).await;
+    let row =
+        json!({"url": "/", "region": "fra", "edge": "fra-1", "survives": true, "reason": "shield"});
+    assert_eq!(report["urls"][0], row);
+    let pages =
+        json!([{"url": "/", "regions": ["fra", "iad"], "missing": {"/app.js": "not-cached"}}]);
+    assert_eq!(report["incomplete_pages"], pages);
+
+    // `up` would restart a killed edge, so the description names a closed port instead.
+    let (file, closed) = (cluster.dir().join("cluster.json"), port());
+    let [open, address] = [cluster.edge("fra").admin(), &format!("http://{}", bound(&closed))]
+        .map(|url| format!("{url:?}"));
+    fs::write(&file, fs::read_to_string(&file).unwrap().replace(&open, &address)).unwrap();
+    assert_fails(target, "outage --url /", 0, "warning: fra-1").await;
+    assert_fails(target, "outage --url / --min 0%", 1, "1 edge gave no answer").await;
+}
+
+#[tokio::test]
+async fn the_advised_rule_and_seed_make_urls_survive() {
+    let (origin, cluster) = (start_origin().await, Cluster::start(&[]).await);
+    let (target, file) =
+        (["--dir", cluster.dir().to_str().unwrap()], cluster.home().join("shop.toml"));
+    let put_site = async |rule: &str| {
+        let text = format!("hosts = ['shop.example']\norigin = '{}'\n{rule}", origin.url());
+        fs::write(&file, text).unwrap();
+        let ended = run(target, &format!("site put shop {}", file.display())).await;
+        assert!(ended.status.success(), "{ended:?}");
+        let url = format!("{}/news", cluster.edge("fra").url);
+        Client::get_with(&url, &[("host", "shop.example")]).await;
+    };
+    put_site("").await;
+    let line = "outage shop --url shop.example/news shop.example/new";
+    let report =
+        wait_for_report(target, line, |report| report["failures"][0]["reason"] == "no-cache").await;
+    let [rule, seed] = [0, 1].map(|row| report["failures"][row]["advice"].as_str().unwrap());
+    put_site(rule).await;
+    let ended = Process::run(&seed.split(' ').skip(1).collect::<Vec<_>>()).await;
+    assert!(ended.status.success(), "{ended:?}");
+    wait_for_report(target, line, |report| report["share"] == 1.0).await;
+}
+
+#[tokio::test]
+async fn urls_from_clients_stay_text() {
+    let origin = ScriptedOrigin::start().await;
+    origin.otherwise(ok("page"));
+    let edge = EdgeProcess::start(&origin, |_| {}).await;
+    let target = ["--edge", edge.admin()];
+    // HTTP forbids ESC and < in a path, but not CSI, bidi overrides or quotes.
+    request_paths(edge.url(), &["/a\u{9b}2J\u{202e}", "/%3Cb%3E\"]"]).await;
+    wait_for_report(target, "outage", |report| report["checked_urls"] == 2).await;
+    for line in ["outage", "outage --json", "outage --url /<b>\u{1b}[2J\u{9b}"] {
+        let text = run(target, line).await.stdout;
+        assert!(
+            text.contains("2J") && !text.contains(['\u{1b}', '\u{9b}', '\u{202e}']),
+            "{text:?}"
+        );
+    }
+}
+
+#[tokio::test]
+async fn the_browser_gets_the_mark_in_a_private_file() {
+    let origin = start_origin().await;
+    let edge = EdgeProcess::start(&origin, |_| {}).await;
+    assert_fails(["--edge", edge.admin()], "open --outage", 2, "name the site's URL").await;
+    assert_fails(["--edge", edge.admin()], "open", 2, "need --outage").await;
+    let (opener, home) = (edge.home().join("xdg-open"), edge.home().to_str().unwrap());
+    fs::write(&opener, "#!/bin/sh\nprintf %s \"$*\" >\"$TMPDIR/arguments\"\n").unwrap();
+    fs::set_permissions(&opener, fs::Permissions::from_mode(0o700)).unwrap();
+    let page = format!("{}/cart", edge.url());
+    let words = ["open", "--outage", &page, "--edge", edge.admin()];
+    let ended = Process::run_with(&[("PATH", home), ("TMPDIR", home)], &words).await;
+    assert!(ended.stderr.contains("/.meridian/outage/stop"), "{ended:?}");
+    let (link, file) =
+        (ended.stdout.trim(), fs::read_to_string(edge.home().join("arguments")).unwrap());
+    assert!(fs::read_to_string(&file).unwrap().contains(link));
+    assert_eq!(fs::metadata(&file).unwrap().permissions().mode() & 0o777, 0o600);
+
+    let started = Client::get(link).await;
+    let cookie = started.header("set-cookie").unwrap().split(';').next().unwrap();
+    assert!(Client::get_with(&page, &[("cookie", cookie)]).await.status.is_server_error());
+    assert_eq!(Client::get(&page).await.status, StatusCode::OK);
+}
