@@ -1,7 +1,7 @@
 //! What sites decide before their cache is asked, as clients see it.
 //!
 //! - [`around`] ways to a protected page: none gets around its rule
-//! - [`passwords`] Basic authentication · [`signed`] signed URLs and cookies
+//! - [`passwords`] Basic authentication · [`signed`] signed URLs and cookies · [`signed_paths`] links for players
 //! - [`signers`] the signers of `deploy/manual/guides/authentication.md`, in the languages that this machine has
 //! - [`site_rules`], [`fixtures`] how tests write rules and sites
 //! - [`rewrites`], [`subrequests`], [`spellings`] access rules on each URL that a request takes
@@ -28,6 +28,7 @@ mod rewrites;
 mod rule_origins;
 mod run_time;
 mod signed;
+mod signed_paths;
 mod signers;
 mod site_rules;
 mod spellings;

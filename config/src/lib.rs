@@ -10,7 +10,7 @@
 //!   role each, with its defaults and checks
 //! - [`site_rule`]: exceptions for some requests of a site; [`site_function`]: code that handles them;
 //!   [`control_loss`]: behaviour without the control plane
-//! - [`site_secrets`]: which texts of a site are secret, and stay hidden
+//! - [`site_secrets`]: which texts of a site are secret, and stay hidden; [`signed_path`]: which part of a path is
 //! - [`identity`]: the certificate of a node
 //! - [`loopback`]: which requests a loopback listener refuses, to protect it from web pages
 //! - [`tls`]: HTTPS for clients, at edges and front doors
@@ -64,6 +64,7 @@ pub mod query;
 pub mod regex_pattern;
 pub mod rows;
 pub mod shared;
+pub mod signed_path;
 pub mod text;
 pub mod tls;
 pub mod units;

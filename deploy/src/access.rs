@@ -7,10 +7,12 @@ use std::time::Duration;
 use ::console::Term;
 use http::Uri;
 use meridian_config::network::Network;
+use meridian_config::signed_path::split_token;
 use meridian_control_node::sys::wall;
 use meridian_control_node::tokens::secret_in;
 use meridian_control_wire::edge_admin::{SignatureOrder, SignatureView};
 use meridian_edge_access::passwords::hash;
+use meridian_edge_access::signature::in_path::{add_signature, check_directory};
 use meridian_edge_access::signature::{Grant, sign as signature, taken_from_query};
 use serde::Serialize;
 
@@ -44,24 +46,38 @@ struct Signed {
 
 /// Signs a URL.
 pub(crate) fn sign(args: &SignArgs) -> Result<(), CommandError> {
-    let text = typed::url(&args.url).map_err(CommandError::Usage)?;
-    let wrong = |error| CommandError::Usage(format!("{}: is not a URL: {error}", args.url));
-    let url: Uri = text.parse().map_err(wrong)?;
-    let order = SignatureOrder {
-        expires: (wall() + args.expires.get()).as_secs(),
-        address: args.address.map(in_short),
-        prefix: args.prefix,
-        url: text,
-    };
+    let (url, order) = build_order(args, (wall() + args.expires.get()).as_secs())?;
     let signature = match &args.key {
         Some(file) => by_key(&key_in(file)?, url.path(), &order),
         None => by_edge(&args.target, &order)?,
     };
+    if let Some(directory) = order.in_path.as_ref().filter(|_| !args.target.json) {
+        notice(&format!("This link opens everything in {directory}"));
+    }
     write_result(
         &signed(args, &signature, &url, order.expires),
         Format::of(args.target.json),
         |made| made.url.iter().chain(&made.set_cookie).cloned().collect(),
     )
+}
+
+/// The URL without an earlier signature in its path, and what to sign.
+fn build_order(args: &SignArgs, expires: u64) -> Result<(Uri, SignatureOrder), CommandError> {
+    let mut text = typed::url(&args.url).map_err(CommandError::Usage)?;
+    let wrong = |error| CommandError::Usage(format!("{}: is not a URL: {error}", args.url));
+    let mut url: Uri = text.parse().map_err(wrong)?;
+    if let Some((_, path)) = split_token(url.path()) {
+        text = text.replacen(url.path(), path, 1);
+        url = text.parse().map_err(wrong)?;
+    }
+    let own_directory = url.path().trim_end_matches(|last| last != '/');
+    let in_path =
+        args.in_path.as_ref().map(|named| named.as_deref().unwrap_or(own_directory).to_owned());
+    if let Some(directory) = &in_path {
+        check_directory(directory, url.path()).map_err(CommandError::Usage)?;
+    }
+    let address = args.address.map(in_short);
+    Ok((url, SignatureOrder { url: text, expires, address, prefix: args.prefix, in_path }))
 }
 
 fn key_in(file: &Path) -> Result<String, CommandError> {
@@ -75,10 +91,15 @@ fn key_in(file: &Path) -> Result<String, CommandError> {
 }
 
 fn by_key(key: &str, path: &str, order: &SignatureOrder) -> SignatureView {
-    let SignatureOrder { expires, address, prefix, .. } = order;
-    let (is_prefix, expires, address) = (*prefix, *expires, address.as_deref());
-    let signature = signature(key, &Grant { path, is_prefix, expires, address });
-    SignatureView { signature, parameter: "signature".to_owned(), cookie: None }
+    let SignatureOrder { expires, address, prefix, in_path, .. } = order;
+    let (is_prefix, expires, address) =
+        (*prefix || in_path.is_some(), *expires, address.as_deref());
+    let signature = signature(
+        key,
+        &Grant { path: in_path.as_deref().unwrap_or(path), is_prefix, expires, address },
+    );
+    let path = in_path.is_some().then(|| add_signature(&signature, path));
+    SignatureView { signature, parameter: "signature".to_owned(), cookie: None, path }
 }
 
 /// An edge signs with the key of the site's rule, which does not leave it.
@@ -103,7 +124,7 @@ fn by_edge(args: &TargetArgs, order: &SignatureOrder) -> Result<SignatureView, C
 
 /// The URL or the cookie with a signature.
 fn signed(args: &SignArgs, signature: &SignatureView, url: &Uri, expires: u64) -> Signed {
-    let SignatureView { signature, parameter, cookie } = signature;
+    let SignatureView { signature, parameter, cookie, path: signed_path } = signature;
     let path = url.path();
     if args.cookie {
         let name = args.name.as_ref().or(cookie.as_ref()).unwrap_or(parameter);
@@ -119,10 +140,15 @@ fn signed(args: &SignArgs, signature: &SignatureView, url: &Uri, expires: u64) -
     let query = query.and_then(|query| {
         taken_from_query(query, name).map_or(Some(query.to_owned()), |(_before, rest)| rest)
     });
-    let query = query.map(|query| format!("{query}&")).unwrap_or_default();
+    let target = match (signed_path, query) {
+        (Some(path), Some(query)) => format!("{path}?{query}"),
+        (Some(path), None) => path.clone(),
+        (None, Some(query)) => format!("{path}?{query}&{name}={signature}"),
+        (None, None) => format!("{path}?{name}={signature}"),
+    };
     let origin =
         url.scheme_str().zip(url.authority()).map(|(scheme, host)| format!("{scheme}://{host}"));
-    let url = format!("{}{path}?{query}{name}={signature}", origin.unwrap_or_default());
+    let url = format!("{}{target}", origin.unwrap_or_default());
     Signed { url: Some(url), set_cookie: None, expires }
 }
 
@@ -183,14 +209,8 @@ mod tests {
         let Command::Sign(args) = Cli::try_parse_from(words).unwrap().command else {
             panic!("{line}")
         };
-        let (url, expires) = (args.url.parse::<Uri>().unwrap(), 1_893_456_000);
-        let order = SignatureOrder {
-            url: args.url.clone(),
-            expires,
-            address: args.address.map(in_short),
-            prefix: args.prefix,
-        };
-        signed(&args, &by_key(KEY, url.path(), &order), &url, expires)
+        let (url, order) = build_order(&args, 1_893_456_000).unwrap();
+        signed(&args, &by_key(KEY, url.path(), &order), &url, order.expires)
     }
 
     #[test]
@@ -208,6 +228,14 @@ mod tests {
         for (line, want) in rows {
             assert_eq!(made(line).url, Some(format!("{want}{mac}")), "{line}");
         }
+    }
+
+    #[test]
+    fn a_signature_in_the_path_replaces_earlier_ones() {
+        let link = made("https://a.example/film/1/a.m3u8?q&signature=old --in-path").url.unwrap();
+        assert!(link.starts_with("https://a.example/_signed/"), "{link}");
+        assert!(link.ends_with("/film/1/a.m3u8?q"), "{link}");
+        assert_eq!(made(&format!("{link} --in-path=/film/1/")).url, Some(link));
     }
 
     #[test]

@@ -29,6 +29,7 @@ pub(crate) mod redirect;
 mod respond;
 mod rewrite;
 pub(crate) mod signed;
+pub(crate) mod signed_link;
 
 use std::sync::Arc;
 
@@ -63,6 +64,7 @@ enum Step<'s> {
     /// Those of all required rules.
     Limits,
     Signed(usize, &'s meridian_edge_access::signature::Signed),
+    PathSignature,
     Passwords(usize, &'s meridian_edge_access::passwords::Passwords),
     ForwardAuth(usize),
     Respond(usize, &'s Respond),
@@ -77,19 +79,24 @@ impl Step<'_> {
             Self::Limits => passed.limits = passed.limits.and(required.limits),
             Self::Signed(place, _) => passed.signed.insert(*place),
             Self::Passwords(place, _) => passed.passwords.insert(*place),
-            Self::Cors(_) | Self::ForwardAuth(_) | Self::Respond(..) | Self::Redirect => {}
+            Self::Cors(_)
+            | Self::PathSignature
+            | Self::ForwardAuth(_)
+            | Self::Respond(..)
+            | Self::Redirect => {}
         }
     }
 }
 
-/// The step after `done` others for one URL. `matched`: the rules that match it. `is_of_client`: it is the client's.
+/// The step after `done` others for one URL. `matched`: the rules that match it.
 fn find_step<'s>(
     access_rules: &'s [Layers],
     matched: &Matched,
-    is_of_client: bool,
+    stage: Stage,
     required: &AccessRules,
     done: usize,
 ) -> Option<Step<'s>> {
+    let is_of_client = matches!(stage, Stage::Client | Stage::SignedLink);
     let mut left = done;
     let mut take = |step: Option<Step<'s>>| {
         let step = step?;
@@ -123,6 +130,7 @@ fn find_step<'s>(
         .or_else(|| take(cors()))
         .or_else(|| take((!required.limits.is_empty()).then_some(Step::Limits)))
         .or_else(|| required.signed.places().find_map(|place| take(signed(place))))
+        .or_else(|| take((stage == Stage::SignedLink).then_some(Step::PathSignature)))
         .or_else(|| required.passwords.places().find_map(|place| take(passwords(place))))
         .or_else(|| required.auth.places().find_map(|place| take(Some(Step::ForwardAuth(place)))))
         .or_else(|| required.blocks.places().rev().find_map(|place| take(block(place))))
@@ -171,7 +179,7 @@ fn check_url(
     peer: Peer<'_>,
     progress: &mut Progress,
 ) -> Option<Halt> {
-    let (matched, is_of_client) = (progress.matched, progress.stage == Stage::Client);
+    let (matched, stage) = (progress.matched, progress.stage);
     let passed = &progress.clearance.passed;
     let required = *progress.required.get_or_insert_with(|| {
         let all = AccessRules::select(
@@ -188,8 +196,7 @@ fn check_url(
     if let Some(rule) = required.miss_auth.places().next_back() {
         progress.clearance.miss_auth = rule.try_into().ok();
     }
-    while let Some(step) =
-        find_step(&site.access_rules, &matched, is_of_client, &required, progress.done)
+    while let Some(step) = find_step(&site.access_rules, &matched, stage, &required, progress.done)
     {
         progress.pending = progress.clearance.passed;
         step.add_passed(&required, &mut progress.pending);
@@ -200,17 +207,16 @@ fn check_url(
             }
             Step::Cors(rule) => cors::cors(core, site, rule, request),
             Step::Limits => {
-                match limits::limits(
-                    core,
-                    site,
-                    request,
-                    Peer { limited_by: &required.limits, ..peer },
-                ) {
+                let peer = Peer { limited_by: &required.limits, ..peer };
+                match limits::limits(core, site, request, peer) {
                     Ok(extra) => extra.map(Passage::Open),
                     Err(refusal) => Some(Passage::Answer(*refusal)),
                 }
             }
             Step::Signed(_, rule) => signed::signed(core, site, rule, request, peer, progress),
+            Step::PathSignature => {
+                signed::check_path_signature(core, site, request, peer, credentials)
+            }
             Step::Passwords(_, rule) => {
                 passwords::passwords(core, site, rule, request, peer, credentials)
             }

@@ -6,7 +6,9 @@ use meridian_tests::edge::EdgeProcess;
 use meridian_tests::origin::{ScriptedOrigin, Seen, ok};
 use meridian_tests::wait::{PATIENCE, eventually};
 
-use crate::access::fixtures::{ANNA, PASSWORDS, cacheable, echo_header, function, get, rule, site};
+use crate::access::fixtures::{
+    ANNA, PASSWORDS, cacheable, echo_header, function, get, rule, site, start_shielded,
+};
 
 #[tokio::test]
 async fn a_header_that_a_function_sets_is_in_the_key_even_if_the_client_sent_it() {
@@ -104,30 +106,6 @@ async fn headers_that_rules_change_select_no_variant() {
         }
         assert_eq!(origin.count("/a"), 1, "{setting}");
     }
-}
-
-/// An edge and its shield, both with the site `text`.
-async fn start_shielded(origin: &ScriptedOrigin, text: &str) -> [EdgeProcess; 2] {
-    let home = tempfile::tempdir().unwrap();
-    let secret = home.path().join("secret");
-    std::fs::write(&secret, "a-secret-of-all-the-nodes").unwrap();
-    let nodes =
-        |nodes: &str| toml::from_str(&format!("{nodes}\nsecret_file = {secret:?}")).unwrap();
-    let shield = EdgeProcess::start(origin, |edge| {
-        edge.name = "iad-1".parse().unwrap();
-        edge.shield = Some(nodes(""));
-        site(text)(edge);
-    })
-    .await;
-    let edge = EdgeProcess::start(origin, |edge| {
-        let address = shield.url().split_once("://").unwrap().1;
-        edge.shield = Some(nodes("nodes = ['iad-1']"));
-        edge.peers.insert("iad-1".parse().unwrap(), address.parse().unwrap());
-        edge.origin.push(toml::from_str("name = 'iad-1'").unwrap());
-        site(text)(edge);
-    })
-    .await;
-    [edge, shield]
 }
 
 #[tokio::test]

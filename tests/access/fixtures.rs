@@ -79,3 +79,27 @@ pub(crate) async fn check_edge(folder: &Path, text: &str, flags: &[&str]) -> End
     std::fs::write(&file, format!("{head}{text}")).unwrap();
     Process::run(&[&["check", file.to_str().unwrap()], flags].concat()).await
 }
+
+/// An edge and its shield, both with the site `text`.
+pub(crate) async fn start_shielded(origin: &ScriptedOrigin, text: &str) -> [EdgeProcess; 2] {
+    let home = tempfile::tempdir().unwrap();
+    let secret = home.path().join("secret");
+    std::fs::write(&secret, "a-secret-of-all-the-nodes").unwrap();
+    let nodes =
+        |nodes: &str| toml::from_str(&format!("{nodes}\nsecret_file = {secret:?}")).unwrap();
+    let shield = EdgeProcess::start(origin, |edge| {
+        edge.name = "iad-1".parse().unwrap();
+        edge.shield = Some(nodes(""));
+        site(text)(edge);
+    })
+    .await;
+    let edge = EdgeProcess::start(origin, |edge| {
+        let address = shield.url().split_once("://").unwrap().1;
+        edge.shield = Some(nodes("nodes = ['iad-1']"));
+        edge.peers.insert("iad-1".parse().unwrap(), address.parse().unwrap());
+        edge.origin.push(toml::from_str("name = 'iad-1'").unwrap());
+        site(text)(edge);
+    })
+    .await;
+    [edge, shield]
+}

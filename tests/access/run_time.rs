@@ -38,7 +38,7 @@ async fn put_keys(cluster: &Cluster, keys: &[&str]) {
     put(cluster, &json!({"name": "s", "signed": {"keys": keys}})).await;
 }
 
-async fn meridian(cluster: &Cluster, words: &[&str]) -> String {
+pub(super) async fn meridian(cluster: &Cluster, words: &[&str]) -> String {
     let dir = cluster.dir().to_str().unwrap();
     let ended = Process::run(&[words, &["--dir", dir]].concat()).await;
     assert!(ended.status.success(), "{ended:?}");

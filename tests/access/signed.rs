@@ -15,7 +15,7 @@ const RULE: &str = "[[rule]]\nname = 'film'\nwhen = { path = ['/film/*'] }\n\
                     '0123456789abcdef0123456789abcdef'], cookie = 'film' }";
 
 /// What `meridian sign` prints.
-async fn sign(words: &[&str]) -> String {
+pub(super) async fn sign(words: &[&str]) -> String {
     let home = TempDir::new().unwrap();
     let key = home.path().join("key");
     std::fs::write(&key, format!("{KEY}\r\n")).unwrap();
@@ -39,7 +39,7 @@ async fn site() -> (ScriptedOrigin, EdgeProcess) {
     (origin, edge)
 }
 
-fn refused(reply: &Reply) -> String {
+pub(super) fn refused(reply: &Reply) -> String {
     assert_eq!(reply.status, 403, "{reply:?}");
     reply.code()
 }

@@ -4,11 +4,12 @@ import pathlib
 import sys
 
 import check_nextjs
+import check_video
 import check_wagtail
 import check_wordpress
 from stage import Stage
 
-CHECKS = {"wordpress": check_wordpress, "wagtail": check_wagtail, "nextjs": check_nextjs}
+CHECKS = {"wordpress": check_wordpress, "wagtail": check_wagtail, "nextjs": check_nextjs, "video": check_video}
 
 meridian, packages, *names = sys.argv[1:]
 for name in names or CHECKS:

@@ -117,7 +117,10 @@ class Stage(contextlib.ExitStack):
         return time.monotonic() - began
 
     def start_cdn(self, preset):
-        self.start(self.meridian, "up", self.origin, "--preset", preset, "--regions", REGIONS, "--port", "0")
+        self.start_cluster(self.origin, "--preset", preset)
+
+    def start_cluster(self, *arguments):
+        self.start(self.meridian, "up", *arguments, "--regions", REGIONS, "--port", "0")
         file = self.folder / ".meridian/cluster.json"
         self.wait_until("the CDN runs", file.exists)
         cluster = json.loads(file.read_text())

@@ -15,8 +15,8 @@ const KEY: std::ops::RangeInclusive<usize> = 32..=256;
 /// The longest leeway: clocks that differ by more need to be set.
 const MAX_LEEWAY: HumanDuration = HumanDuration::secs(3_600);
 
-/// Signed URLs: requests need a valid signature in a query parameter or a cookie. `meridian sign`
-/// creates one. `{}` cancels an earlier rule.
+/// Signed URLs: requests need a valid signature in a query parameter, a cookie or the path.
+/// `meridian sign` creates one. `{}` cancels an earlier rule.
 #[derive(Clone, PartialEq, Eq, Deserialize, Serialize)]
 #[serde(from = "Written", into = "Written")]
 pub struct Signed {

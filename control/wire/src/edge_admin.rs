@@ -104,6 +104,10 @@ pub struct SignatureOrder {
     /// Whether it is valid for all paths that start with the path of the URL.
     #[serde(default)]
     pub prefix: bool,
+    /// A directory that contains the URL, such as `/film/1/`. The signature is then valid for all
+    /// of it, and the response has `path`. Cannot be combined with `prefix`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub in_path: Option<String>,
 }
 
 /// The response to `POST /v1/signatures`.
@@ -115,4 +119,7 @@ pub struct SignatureView {
     pub parameter: String,
     /// The cookie that may carry it instead, if the rule allows one.
     pub cookie: Option<String>,
+    /// With `in_path`: the URL's path with the signature in front, which relative URLs inherit.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub path: Option<String>,
 }

@@ -18,7 +18,8 @@ and test vectors.
 Examples:
   meridian sign https://shop.example/film/1.mp4 --expires 1h
   meridian sign /film/1.mp4 --key key --address 192.0.2.7
-  meridian sign https://shop.example/film/1/ --prefix --cookie   for segmented video")]
+  meridian sign https://shop.example/film/1/ --prefix --cookie
+  meridian sign https://shop.example/film/1/master.m3u8 --in-path   for HLS and DASH")]
 pub(crate) struct SignArgs {
     /// A URL, or a path on the site
     pub(crate) url: String,
@@ -34,6 +35,11 @@ pub(crate) struct SignArgs {
     /// Make it valid for all paths that start with this one
     #[arg(long)]
     pub(crate) prefix: bool,
+    /// Sign a directory and put the signature in the path, where relative URLs inherit it
+    /// [default: the URL's directory]
+    #[arg(long, value_name = "DIRECTORY", require_equals = true)]
+    #[arg(conflicts_with_all = ["prefix", "cookie", "name"])]
+    pub(crate) in_path: Option<Option<String>>,
     /// Print a Set-Cookie header instead of a URL
     #[arg(long)]
     pub(crate) cookie: bool,

@@ -11,6 +11,8 @@
 //!
 //! Absent on purpose: the query. Origins add to it, and a signer would have to know how it will be written.
 
+pub mod in_path;
+
 use std::borrow::Cow;
 use std::fmt;
 use std::net::IpAddr;

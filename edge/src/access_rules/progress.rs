@@ -5,6 +5,7 @@ use std::sync::Arc;
 use http::Uri;
 
 use crate::access_rules::credentials::Credentials;
+use crate::access_rules::signed_link::SignedLink;
 use crate::http::extra_fields::Extra;
 use crate::purge::seen_as::SeenAs;
 use crate::site::access_rules::AccessRules;
@@ -16,6 +17,8 @@ pub(super) enum Stage {
     /// The one with which it reached the site. All layers apply.
     #[default]
     Client,
+    /// The same, after a signature was taken out of its path. That is the first of the credentials' signatures.
+    SignedLink,
     /// One that the site's function fetches before the rewrite. Access rules and the rewrite apply.
     BeforeRewrite,
     /// The effective one. Only access rules apply.
@@ -73,6 +76,13 @@ impl Progress {
     /// For a client's request that matches these rules.
     pub(crate) fn of_client(matched: Matched) -> Self {
         Self { client_matched: matched, matched, ..Self::default() }
+    }
+
+    /// The same, if it had a signature in its path.
+    pub(crate) fn of_signed_link(matched: Matched, link: &SignedLink) -> Self {
+        let mut progress = Self { stage: Stage::SignedLink, ..Self::of_client(matched) };
+        progress.clearance.credentials.signatures.push(link.signature.clone());
+        progress
     }
 
     /// For a subrequest of the site's own function.

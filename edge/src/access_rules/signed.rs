@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::UNIX_EPOCH;
 
 use http::header::COOKIE;
-use http::{HeaderValue, Request, StatusCode, Uri};
+use http::{HeaderValue, Method, Request, StatusCode, Uri};
 use meridian_config::site_rule::SiteRule;
 use meridian_control_node::client_body::ClientBody;
 use meridian_edge_access::signature::{
@@ -20,7 +20,7 @@ use crate::http::unkeyed_input::Replaced;
 use crate::respond;
 use crate::site::Site;
 use crate::site::outcome::Outcome;
-use crate::site::signatures::with_query;
+use crate::site::signatures::replace_target;
 use crate::state::Core;
 use crate::store::key::spelled;
 
@@ -37,17 +37,8 @@ pub(super) fn signed(
     if let Some(seen_as) = &mut progress.seen_as {
         *seen_as = seen_as.map(|place| remove_parameter(place, &rule.parameter));
     }
-    let (method, headers) = (request.method(), request.headers());
-    let check = |target: &Uri| {
-        let asked = Asked {
-            reads: method.is_safe() && !Replaced::by(headers).method,
-            path: target.path(),
-            spelled: &spelled(target.path()),
-            address: client(core, headers, peer),
-            now: core.now().wall.duration_since(UNIX_EPOCH).unwrap_or_default(),
-        };
-        rule.check(&credentials.signatures, &asked)
-    };
+    let check =
+        |target: &Uri| check_target(core, rule, &credentials.signatures, target, request, peer);
     let mut refusal = check(request.uri()).err()?;
     if let Some(from) = &credentials.rewritten_from {
         let other = check(from).err()?;
@@ -55,9 +46,55 @@ pub(super) fn signed(
             refusal = other; // it may say more, such as that the signature has expired
         }
     }
+    Some(refuse(core, site, request.method(), refusal))
+}
+
+/// A signature in the path must be valid for the client's URL even if no rule demands one there. Otherwise any page
+/// could be requested under a path that proxies in front of the edge, and browsers, take for another.
+pub(super) fn check_path_signature(
+    core: &Core,
+    site: &Arc<Site>,
+    request: &Request<ClientBody>,
+    peer: Peer<'_>,
+    credentials: &Credentials,
+) -> Option<Passage> {
+    if Replaced::by(request.headers()).path {
+        return Some(refuse(core, site, request.method(), Refusal::OtherPath));
+    }
+    let in_path = credentials.signatures.get(..1).unwrap_or_default();
+    let mut refusal = Refusal::Invalid;
+    for rule in site.access_rules.iter().filter_map(|layers| layers.signed.as_ref()?.as_ref()) {
+        match check_target(core, rule, in_path, request.uri(), request, peer) {
+            Ok(()) => return None,
+            Err(Refusal::Invalid) => {} // another rule may have the key
+            Err(why) => refusal = why,
+        }
+    }
+    Some(refuse(core, site, request.method(), refusal))
+}
+
+fn check_target(
+    core: &Core,
+    rule: &Signed,
+    signatures: &[String],
+    target: &Uri,
+    request: &Request<ClientBody>,
+    peer: Peer<'_>,
+) -> Result<(), Refusal> {
+    let asked = Asked {
+        reads: request.method().is_safe() && !Replaced::by(request.headers()).method,
+        path: target.path(),
+        spelled: &spelled(target.path()),
+        address: client(core, request.headers(), peer),
+        now: core.now().wall.duration_since(UNIX_EPOCH).unwrap_or_default(),
+    };
+    rule.check(signatures, &asked)
+}
+
+fn refuse(core: &Core, site: &Arc<Site>, method: &Method, refusal: Refusal) -> Passage {
     let (status, detail) = (StatusCode::FORBIDDEN, refusal.to_string());
     let response = respond::problem(method, status, refusal.code(), &detail);
-    Some(Passage::Answer(core.counted(site, Outcome::Denied, response)))
+    Passage::Answer(core.counted(site, Outcome::Denied, response))
 }
 
 /// What a rule demands, for `explain`.
@@ -67,7 +104,7 @@ pub(crate) fn words(rule: &SiteRule) -> Option<String> {
     Some(match signed.keys.len() {
         0 if signed.is_open() => "no signature".to_owned(),
         keys => format!(
-            "signature in the parameter {}{}, by one of {keys} keys",
+            "signature in the path or the parameter {}{}, by one of {keys} keys",
             signed.parameter,
             cookie.unwrap_or_default()
         ),
@@ -113,7 +150,7 @@ fn taken(rule: &Signed, request: &mut Request<ClientBody>) -> Vec<String> {
     let target = request.uri();
     let in_query = target.query().and_then(|query| taken_from_query(query, &rule.parameter));
     if let Some((signature, rest)) = in_query
-        && let Some(target) = with_query(target, rest.as_deref())
+        && let Some(target) = replace_target(target, target.path(), rest.as_deref())
     {
         found.push(signature.to_owned());
         *request.uri_mut() = target;

@@ -33,6 +33,7 @@ use crate::access_rules::function::subrequest::Answering;
 use crate::access_rules::link_map::LinkMap;
 use crate::access_rules::passage::{Passage, Waiting, find_visitor};
 use crate::access_rules::progress::{Clearance, Progress};
+use crate::access_rules::signed_link::SignedLink;
 use crate::access_rules::{self, Halt};
 use crate::downstream::body::Body;
 use crate::downstream::client_request::Peer;
@@ -148,6 +149,7 @@ fn at_site<R: Answered>(
         let is_country = |name: &HeaderName| core.edge.settings().countries.is_header(name);
         remove_connection_options(request.headers_mut(), is_country);
     }
+    let link = if site.rules.has_signed() { SignedLink::take(request, peer) } else { None };
     if core.edge.traffic.trials.is_active() {
         trial::attach_shadow(core, site, request, peer);
     }
@@ -159,6 +161,13 @@ fn at_site<R: Answered>(
     let matched =
         evaluate::matched(site, request.method(), request.uri(), request.headers(), visitor);
     let peer = Peer { matched: &matched, limited_by: &Matched::NONE, visitor, ..peer };
+    if let Some(link) = link
+        && !purge_method::is_order(&core.edge, site, request)
+    {
+        let progress = Progress::of_signed_link(matched, &link);
+        return at_gate(core, site, request, peer, of_site, progress, answer)
+            .sign_redirect(site, *link);
+    }
     let is_checked = peer.child.is_some() || access_rules::is_unaffected(site, &matched, request);
     if is_checked || purge_method::is_order(&core.edge, site, request) {
         let extra = ExtraFields { of_site, ..ExtraFields::default() };

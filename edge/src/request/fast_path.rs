@@ -28,6 +28,7 @@ use meridian_edge_rules::decide::Decision;
 
 use crate::access_rules::error_pages::ErrorPages;
 use crate::access_rules::link_map::LinkMap;
+use crate::access_rules::signed_link::SignedLink;
 use crate::downstream::access_log::line::Line;
 use crate::downstream::body::Body;
 use crate::downstream::client_request::Peer;
@@ -98,6 +99,13 @@ impl Answered for PlainAnswer {
         match self {
             Self::Hit(hit) => Self::Hit(hit), // it has no links
             Self::Other(answer) => Self::Other(answer.map_links(site, links)),
+        }
+    }
+
+    fn sign_redirect(self, site: &Arc<Site>, link: SignedLink) -> Self {
+        match self {
+            Self::Hit(hit) => Self::Hit(hit), // no redirect
+            Self::Other(answer) => Self::Other(answer.sign_redirect(site, link)),
         }
     }
 

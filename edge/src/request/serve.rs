@@ -19,6 +19,7 @@ use meridian_edge_rules::time::Now;
 
 use crate::access_rules::error_pages::ErrorPages;
 use crate::access_rules::link_map::LinkMap;
+use crate::access_rules::signed_link::SignedLink;
 use crate::access_rules::{forward_auth, limits};
 use crate::downstream::body::Body;
 use crate::downstream::client_request::{ClientRequest, Peer};
@@ -91,6 +92,9 @@ pub(crate) trait Answered: From<Answer> {
     /// Undoes a rewrite in the links of the response.
     fn map_links(self, site: &Arc<Site>, links: Option<LinkMap>) -> Self;
 
+    /// Puts the signature of the client's path back into a redirect.
+    fn sign_redirect(self, site: &Arc<Site>, link: SignedLink) -> Self;
+
     /// Sets `Alt-Svc`. That of an origin would lead clients past this edge.
     fn announcing(self, alternative: &HeaderValue) -> Self;
 }
@@ -133,6 +137,11 @@ impl Answered for Answer {
         let Some(links) = links else { return self };
         let site = Arc::clone(site);
         self.changed(move |response| links.apply(&site, response))
+    }
+
+    fn sign_redirect(self, site: &Arc<Site>, link: SignedLink) -> Self {
+        let site = Arc::clone(site);
+        self.changed(move |response| link.map_redirect(&site, response))
     }
 
     fn announcing(self, alternative: &HeaderValue) -> Self {

@@ -14,6 +14,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 use http::{HeaderMap, Uri};
 use meridian_config::loopback::is_address;
+use meridian_config::signed_path::strip_token;
 use meridian_control_wire::operation::Operation;
 use meridian_control_wire::purge::PurgeOrder;
 use meridian_control_wire::selector::Selector as WireSelector;
@@ -198,14 +199,20 @@ pub(crate) fn has_site(sites: &Sites, selector: &WireSelector) -> bool {
 /// Translates `selector`; `None`: no site has its host.
 fn named(sites: &Sites, selector: &WireSelector) -> Result<Option<Named>, http::uri::InvalidUri> {
     let at = |host: Option<&str>| sites.route(|| host.and_then(host::without_port));
+    let read_prefix = |path: &str, may_be_signed: bool| {
+        key::prefix(if may_be_signed { strip_token(path) } else { path })
+    };
     Ok(match selector {
         WireSelector::All => Some(Named::All),
         WireSelector::Host(host) => at(Some(host)).map(|site| Named::Site(site.name.clone())),
         WireSelector::Tag(tag) => Some(Named::Tag(tag.clone())),
-        WireSelector::Prefix { host: None, path } => Some(Named::Prefix(None, key::prefix(path))),
-        WireSelector::Prefix { host: Some(host), path } => {
-            at(Some(host)).map(|site| Named::Prefix(Some(site.name.clone()), key::prefix(path)))
+        WireSelector::Prefix { host: None, path } => {
+            let may_be_signed = sites.all().iter().any(|site| site.rules.has_signed());
+            Some(Named::Prefix(None, read_prefix(path, may_be_signed)))
         }
+        WireSelector::Prefix { host: Some(host), path } => at(Some(host)).map(|site| {
+            Named::Prefix(Some(site.name.clone()), read_prefix(path, site.rules.has_signed()))
+        }),
         WireSelector::Url(url) => {
             let is_whole = url.starts_with('/') || url.contains("://");
             let uri: Uri = if is_whole { url.parse()? } else { format!("http://{url}").parse()? };

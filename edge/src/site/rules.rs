@@ -65,6 +65,7 @@ pub(crate) struct SiteRules {
     /// Whether any rule sets the behaviour without the control plane.
     has_control: bool,
     rewrites_by_header: bool,
+    has_signed: bool,
 }
 
 impl SiteRules {
@@ -112,11 +113,17 @@ impl SiteRules {
             set: hasher.finish(),
             has_control,
             rewrites_by_header,
+            has_signed: config.iter().any(|rule| rule.signed.is_some()),
         }
     }
 
     pub(crate) const fn uses_visitor(&self) -> bool {
         self.uses_visitor
+    }
+
+    /// Whether a rule has `signed`, so that paths may start with a signature.
+    pub(crate) const fn has_signed(&self) -> bool {
+        self.has_signed
     }
 
     /// Whether a rewrite may depend on more than method and URL.

@@ -3,6 +3,7 @@
 
 use http::uri::PathAndQuery;
 use http::{HeaderMap, Method, Uri};
+use meridian_config::signed_path::split_token;
 use meridian_edge_access::signature::{Signed, taken_from_query};
 
 use crate::site::access_rules::AccessRules;
@@ -28,16 +29,21 @@ pub(crate) fn demanded<'s>(site: &'s Site, target: &Uri) -> Option<&'s Signed> {
     })
 }
 
-/// `target` without its signature, if the site demands one there. `None`: it has none.
+/// `target` without the signatures that the site would take out of a request. `None`: it has none.
 pub(crate) fn without_signature(site: &Site, target: &Uri) -> Option<Uri> {
-    let signed = demanded(site, target)?;
-    let (_signature, rest) = taken_from_query(target.query()?, &signed.parameter)?;
-    with_query(target, rest.as_deref())
+    let in_path = split_token(target.path()).filter(|_| site.rules.has_signed());
+    let stripped = in_path.and_then(|(_, path)| replace_target(target, path, target.query()));
+    remove_from_query(site, stripped.as_ref().unwrap_or(target)).or(stripped)
 }
 
-/// `target` with another query.
-pub(crate) fn with_query(target: &Uri, query: Option<&str>) -> Option<Uri> {
-    let path = target.path();
+fn remove_from_query(site: &Site, target: &Uri) -> Option<Uri> {
+    let signed = demanded(site, target)?;
+    let (_signature, rest) = taken_from_query(target.query()?, &signed.parameter)?;
+    replace_target(target, target.path(), rest.as_deref())
+}
+
+/// `target` with another path and query.
+pub(crate) fn replace_target(target: &Uri, path: &str, query: Option<&str>) -> Option<Uri> {
     let text = query.map_or_else(|| path.to_owned(), |query| format!("{path}?{query}"));
     let mut parts = target.clone().into_parts();
     parts.path_and_query = Some(PathAndQuery::try_from(text).ok()?);

@@ -61,6 +61,14 @@ async fn misses_and_purges_are_traced_through_all_nodes() {
     assert_eq!((way[0].name.as_str(), way[0].get("meridian.cache")), ("GET", "uri-miss"));
     assert_eq!((way[0].get("url.path"), way[0].get("http.response.status_code")), ("/", "200"));
     assert!(!format!("{:?}", collector.spans()).contains("hidden"), "queries are confidential");
+    let link = format!("{}/_signed/ZXhwaXJlcz0x/film", cluster.edge("fra").url);
+    Client::get_with(&link, &[("traceparent", &traceparent())]).await;
+    let is_stripped = |span: &Span| span.node == "fra-1" && span.get("url.path") == "/film";
+    collector
+        .until("a path is recorded without its signature", |spans| {
+            spans.iter().any(is_stripped).then_some(())
+        })
+        .await;
 
     let dir = cluster.dir().to_str().unwrap();
     let words = ["purge", "/", "--wait", "effective", "--timeout", "30s", "--dir", dir];

@@ -22,6 +22,7 @@ use std::time::{Duration, Instant};
 
 use meridian_config::places::{estimate, great_circle_km, measured, place, round_trip};
 use meridian_config::shared::Location;
+use meridian_config::signed_path::strip_token;
 use meridian_config::units::{NodeName, Region};
 use meridian_control_wire::base_url::BaseUrl;
 use meridian_control_wire::steering::{RankedEdge, RoundTripBasis};
@@ -202,6 +203,7 @@ impl Map {
         let (area, edges) = self.nearest(asker, fit)?;
         let total = edges.iter().map(|edge| loads.of(edge)).fold(0, u64::saturating_add);
         let cap = Loads::cap(total, edges.len());
+        let key = strip_token(key); // all viewers of a segment use one edge's cache
         let chosen = edges
             .into_iter()
             .filter(|edge| loads.of(edge) < cap)
@@ -218,6 +220,7 @@ impl Map {
         fit: impl Fn(&Candidate) -> bool,
     ) -> Vec<&Candidate> {
         let mut edges = self.nearest(asker, fit).map(|(_, edges)| edges).unwrap_or_default();
+        let key = strip_token(key);
         edges.sort_by_key(|edge| Reverse((preference(edge.name.as_str(), key), &edge.name)));
         edges
     }

@@ -11,6 +11,7 @@ use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
 use http::{Method, StatusCode, Uri, Version};
+use meridian_config::signed_path::strip_token;
 use opentelemetry::trace::{
     Link, SpanContext, SpanId, SpanKind, Status, TraceFlags, TraceId, TraceState,
 };
@@ -135,7 +136,7 @@ impl Span {
     /// Adds what a server knows of a request, but for its query.
     pub fn request(&mut self, method: &Method, uri: &Uri, version: Version, scheme: &'static str) {
         self.method(method);
-        self.set("url.path", uri.path().to_owned());
+        self.set("url.path", strip_token(uri.path()).to_owned());
         self.set("url.scheme", scheme);
         let version = match version {
             Version::HTTP_09 => "0.9",

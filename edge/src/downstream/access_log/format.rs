@@ -8,6 +8,7 @@ use std::time::{Duration, SystemTime};
 
 use http::Version;
 use meridian_config::edge::access_log::{Field, Layout, Part};
+use meridian_config::signed_path::strip_token_from_url;
 
 use crate::downstream::access_log::entry::{Text, Whole};
 use crate::downstream::access_log::{escape, mask};
@@ -122,7 +123,11 @@ impl Formatter {
 
     fn referer<'w>(&self, whole: &Whole<'w>) -> Cow<'w, [u8]> {
         let signatures = self.queries.then_some(self.signatures.as_slice());
-        mask::url(whole.text(Text::Referer), signatures)
+        let url = mask::url(whole.text(Text::Referer), signatures);
+        if self.signatures.is_empty() {
+            return url; // no site has signed links
+        }
+        strip_token_from_url(&url).map_or(url, Cow::Owned)
     }
 
     fn timestamp(&self, out: &mut Vec<u8>, micros: u32) {

@@ -6,6 +6,7 @@ use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
 use http::{HeaderName, Request, header};
+use meridian_config::signed_path::strip_token;
 use meridian_control_node::trace_context::trace_id;
 use meridian_control_wire::traffic::Cause;
 use tracing::info;
@@ -108,7 +109,7 @@ impl Line {
             value.get(..LONGEST).unwrap_or(value)
         };
         line.add(Text::Method, request.method().as_str().as_bytes());
-        line.add(Text::Path, target.path().as_bytes());
+        line.add(Text::Path, strip_token(target.path()).as_bytes());
         line.add(Text::Query, target.query().unwrap_or_default().as_bytes());
         line.add(Text::Host, host::host(target, fields).unwrap_or_default().as_bytes());
         line.add(Text::Referer, field(header::REFERER));

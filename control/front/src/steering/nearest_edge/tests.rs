@@ -358,3 +358,12 @@ proptest! {
         }
     }
 }
+
+#[test]
+fn a_signature_in_the_path_does_not_change_the_edge() {
+    let map = Map::of(&["a", "b", "c"].map(|name| edge(name, "fra", (50.0, 8.5), Healthy, Active)));
+    for viewer in 0..20 {
+        let link = format!("/_signed/ZXhwaXJlcz{viewer}/film/1.ts");
+        assert_eq!(chosen(&map, &at("fra"), &link), chosen(&map, &at("fra"), "/film/1.ts"));
+    }
+}
