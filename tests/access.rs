@@ -5,7 +5,7 @@
 //! - [`signers`] the signers of `deploy/manual/guides/authentication.md`, in the languages that this machine has
 //! - [`site_rules`], [`fixtures`] how tests write rules and sites
 //! - [`rewrites`], [`subrequests`], [`spellings`] access rules on each URL that a request takes
-//! - [`effective_request`] key, `Vary` and origin see one request · [`cookies`] and `default_ttl`
+//! - [`effective_request`] key, `Vary` and origin see one request · [`cookies`] and `default_ttl` · [`image_types`]
 //! - [`rule_origins`] the origin of a rule is no failover · [`failing_closed`] settings that protect nothing
 //! - [`conditions`] and [`actions`] of rules · [`origin_urls`] origins as URLs, routes, pools
 //! - [`forward_auth`] auth services · [`plugin_purges`] who may purge a site, and what
@@ -21,6 +21,7 @@ mod effective_request;
 mod failing_closed;
 mod fixtures;
 mod forward_auth;
+mod image_types;
 mod origin_urls;
 mod passwords;
 mod plugin_purges;

@@ -37,6 +37,7 @@ mod field_test;
 pub mod forward_auth;
 pub(crate) mod habits;
 pub mod header_template;
+pub mod image_types;
 pub mod networks;
 pub mod rate_limits;
 pub mod redirect;
@@ -205,6 +206,13 @@ pub struct SiteRule {
     /// See [`Cookies`].
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub cookies: Option<Cookies>,
+    /// Reduces `Accept` to those of up to two image types that the client names. An image resizer
+    /// then produces at most four variants of a URL, instead of one per browser. `[]` cancels an
+    /// earlier rule.
+    /// Default: `Accept` is not changed.
+    /// Example: `["image/avif", "image/webp"]`
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub image_types: Option<Vec<String>>,
     /// The largest request body.
     /// Default: `site.body_size`.
     /// Example: `"100MiB"`
@@ -347,6 +355,7 @@ impl fmt::Debug for SiteRule {
             unless,
             variables,
             cookies,
+            image_types,
             body_size,
             respond,
             redirects_file: _, // read into `redirects` before an edge gets the rule
@@ -372,6 +381,9 @@ impl fmt::Debug for SiteRule {
         }
         if last_resort.is_some() {
             add!(last_resort);
+        }
+        if image_types.is_some() {
+            fields.field("image_types", image_types);
         }
         fields.finish()
     }

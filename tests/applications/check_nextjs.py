@@ -31,16 +31,32 @@ FILES = {
 }
 
 
+def check_images(stage):
+    target = "/_next/image?url=%2Fphoto.png&w=64&q=75"
+    for accept, want, is_hit in [
+        ("image/avif,image/webp,image/apng,image/svg+xml,image/*,*/*;q=0.8", "image/webp", False),
+        ("image/avif,image/webp,*/*", "image/webp", True),
+        ("image/png,image/*;q=0.8", "image/png", False),
+        ("image/webp;q=0,*/*", "image/png", True),
+    ]:
+        pages = Visitor(stage).visit_all(target, {"Accept": accept})
+        holds = all((page.headers["content-type"], page.is_hit) == (want, is_hit) for page in pages)
+        claim(f"{accept} gets {want}, as a {'hit' if is_hit else 'miss'}", holds, pages)
+
+
 def check(stage):
     for name, text in FILES.items():
         (stage.folder / name).parent.mkdir(parents=True, exist_ok=True)
         (stage.folder / name).write_text(text)
+    (stage.folder / "public").mkdir()
+    stage.run("ffmpeg", "-f", "lavfi", "-i", "testsrc", "-frames:v", "1", "public/photo.png")
     (stage.folder / "node_modules").symlink_to(stage.packages / "next/node_modules")
     stage.run("node_modules/.bin/next", "build", NEXT_TELEMETRY_DISABLED="1")
     stage.start_cdn("nextjs")
     listen = ["-H", "127.0.0.1", "-p", str(stage.port)]
     stage.serve("node_modules/.bin/next", "start", *listen, CDN=f"http://{stage.site}", NEXT_TELEMETRY_DISABLED="1")
     stage.check_cached("/", "/news", "/other")
+    check_images(stage)
     flight = Visitor(stage).visit_all("/other", {"RSC": "1"})
     pages = Visitor(stage).visit_all("/other")
     are_apart = all("<html" not in page.text for page in flight) and all("<html" in page.text for page in pages)

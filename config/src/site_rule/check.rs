@@ -5,6 +5,7 @@ use crate::limits::{is_token, is_value, unique, within};
 use crate::site_rule::condition::Condition;
 use crate::site_rule::forward_auth::AuthScope;
 use crate::site_rule::header_template::{Variable, advise_on_foreign, list_variables};
+use crate::site_rule::image_types::check_image_types;
 use crate::site_rule::rate_limits::check_rate_limits;
 use crate::site_rule::when::{MAX_ENTRIES, check_unless, check_when};
 use crate::site_rule::{MAX_RULES, SiteRule, error_pages, field_line, rewrite};
@@ -74,6 +75,7 @@ pub(crate) fn check_rules(
         if let Some(limits) = &rule.rate_limits {
             check_rate_limits(limits, &at.key("rate_limits"), found);
         }
+        check_image_types(rule, &at, found);
         check_variables(rule, &at, found);
         if let Some(cookies) = &rule.cookies {
             cookies.check(&at.key("cookies"), found);
@@ -174,7 +176,7 @@ fn layers(rule: &SiteRule) -> [(&'static str, bool); 13] {
 }
 
 /// What counts for the path under which a response is stored.
-fn of_store(rule: &SiteRule) -> [(&'static str, bool); 20] {
+fn of_store(rule: &SiteRule) -> [(&'static str, bool); 21] {
     [
         ("bypass", rule.bypass.is_some()),
         ("origin", rule.origin.is_some()),
@@ -195,6 +197,7 @@ fn of_store(rule: &SiteRule) -> [(&'static str, bool); 20] {
         ("response_set", !rule.response_set.is_empty()),
         ("response_remove", !rule.response_remove.is_empty()),
         ("cookies", rule.cookies.is_some()),
+        ("image_types", rule.image_types.is_some()),
         ("body_size", rule.body_size.is_some()),
     ]
 }
@@ -265,6 +268,7 @@ fn check_request_side(rule: &SiteRule, at: &KeyPath<'_>, found: &mut Vec<Violati
         ("request_set", !rule.request_set.is_empty()),
         ("request_remove", !rule.request_remove.is_empty()),
         ("cookies", rule.cookies.is_some()),
+        ("image_types", rule.image_types.is_some()),
         ("body_size", rule.body_size.is_some()),
         ("response_set", rule.variables == Some(true) && rule.request_set.is_empty()),
     ];

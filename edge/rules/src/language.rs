@@ -106,7 +106,7 @@ fn is_tag(text: &[u8]) -> bool {
 }
 
 /// `q=0.25`, in thousandths (RFC 9110 §12.4.2).
-fn weight(parameter: &[u8]) -> Option<u16> {
+pub(crate) fn weight(parameter: &[u8]) -> Option<u16> {
     let [b'q' | b'Q', b'=', value @ ..] = parameter else { return None };
     let (whole, fraction) = match value {
         [whole] => (whole, &[][..]),

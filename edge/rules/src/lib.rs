@@ -11,7 +11,7 @@
 //! | [`last_resort`] | may this response be kept for an outage, although §4.2.4 forbids its use |
 //! | [`freshness`], [`age`] | for how long (§4.2.1-2), how old (§4.2.3) |
 //! | [`cache_control`], [`targeted`] | directives, and which field governs (RFC 9213) |
-//! | [`vary`], [`language`] | which of several stored responses (§4.1) |
+//! | [`vary`], [`language`], [`accept`] | which of several stored responses (§4.1) |
 //! | [`coding`] | which content coding a request gets (RFC 9110 §12.5.3) |
 //! | [`derived`] | whether an edge may compress a response, and the head of the result |
 //! | [`date`] | dates of all fields (RFC 9110 §5.6.7) |
@@ -46,6 +46,7 @@ pub mod freshness;
 pub mod cache_control;
 pub mod targeted;
 
+pub mod accept;
 pub mod language;
 pub mod vary;
 

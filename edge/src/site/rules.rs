@@ -60,6 +60,7 @@ pub(crate) struct SiteRules {
     /// Whether a condition or variable needs a [`crate::site::visitor::Visitor`].
     uses_visitor: bool,
     filters_cookies: bool,
+    has_image_types: bool,
     /// Changes with any of the rules.
     set: u64,
     /// Whether any rule sets the behaviour without the control plane.
@@ -108,6 +109,7 @@ impl SiteRules {
             uses_visitor: config
                 .iter()
                 .any(|rule| rule.variables == Some(true) || rule.conditions().any(is_of_client)),
+            has_image_types: config.iter().any(|rule| rule.image_types.is_some()),
             filters_cookies: config.iter().any(|rule| rule.cookies.is_some()),
             rules,
             set: hasher.finish(),

@@ -356,6 +356,7 @@ pub(crate) fn full_rule() -> SiteRule {
             htpasswd: "v:h".to_owned(),
             htpasswd_file: Some("h".into()),
         }),
+        image_types: Some(one("image/webp")),
         signed: Some(Signed {
             is_blank: false,
             keys: one("k"),

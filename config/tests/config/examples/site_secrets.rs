@@ -30,6 +30,7 @@ const PUBLIC: &[&str] = &[
     "rule.error_pages.5xx",
     "rule.forward_auth.copy_headers",
     "rule.forward_auth.on_401",
+    "rule.image_types",
     "rule.key_cookies",
     "rule.key_headers",
     "rule.networks.allow_countries",

@@ -440,3 +440,22 @@ fn checks_what_responses_say() {
         ),
     ]);
 }
+
+#[test]
+fn image_types_are_few_and_exact() {
+    check_rules(&[("image_types = []", ""), ("image_types = ['image/avif', 'image/webp']", "")]);
+    let rows = [
+        ("['webp']", "must be one image type"),
+        ("['image/*']", "must be one image type"),
+        ("['image/WebP']", "must be one image type"),
+        ("['image/avif, image/webp']", "must be one image type"),
+        ("['image/webp', 'image/webp']", "image_types[1]"),
+        ("['image/avif', 'image/webp', 'image/png']", "at most 2 types"),
+        ("['image/webp'] & request_remove = ['accept']", "has no effect"),
+        ("['image/webp'] & when.status = ['200']", "before there is a response"),
+    ];
+    for (value, want) in rows {
+        let found = violations::<Edge>(EDGE, &rule(&format!("image_types = {value}")));
+        assert!(found.len() == 1 && found[0].contains(want), "{value}: {found:?}");
+    }
+}

@@ -1,10 +1,11 @@
-//! What rules do to the headers of a request: `request_set`, `request_remove` and `cookies`.
+//! What rules do to the headers of a request: `request_set`, `request_remove`, `cookies` and `image_types`.
 
-use http::header::COOKIE;
+use http::header::{ACCEPT, COOKIE};
 use http::{HeaderMap, HeaderValue};
 use meridian_config::pattern::stars_match;
 
 use crate::http::cookies::list_cookies;
+use crate::http::signed::is_signed;
 use crate::http::withheld::Withheld;
 use crate::site::rules::variables::{KEYED_VALUES, Values};
 use crate::site::rules::{Matched, SiteRules};
@@ -25,6 +26,9 @@ impl SiteRules {
         let mut withheld = Withheld::default();
         if matched.is_empty() {
             return withheld;
+        }
+        if self.has_image_types {
+            self.reduce_accept(matched, headers, &mut withheld);
         }
         for rule in self.of_request(matched) {
             let templates = rule.request_templates.iter().map(|(name, _)| name);
@@ -52,6 +56,16 @@ impl SiteRules {
             }
         }
         withheld
+    }
+
+    /// A request that may be signed stays unchanged.
+    fn reduce_accept(&self, matched: Matched, headers: &mut HeaderMap, withheld: &mut Withheld) {
+        let types = self.of_request(matched).rev().find_map(|rule| rule.image_types.as_ref());
+        if let Some(value) = types.and_then(|types| types.reduce_accept(headers))
+            && !is_signed(headers)
+        {
+            withheld.replace(headers, &ACCEPT, Some(value.clone()));
+        }
     }
 
     fn filter_cookies(&self, matched: Matched, headers: &mut HeaderMap, withheld: &mut Withheld) {

@@ -11,7 +11,9 @@ use meridian_config::query::Query;
 use meridian_config::site_rule::condition::Condition;
 use meridian_config::site_rule::cookies::Cookies;
 use meridian_config::site_rule::header_template::Variable;
+use meridian_config::site_rule::image_types::MAX_IMAGE_TYPES;
 use meridian_config::site_rule::{SetCookie, SiteRule, field_line};
+use meridian_edge_rules::accept::ImageTypes;
 use meridian_edge_rules::policy::Ruled;
 
 use crate::purge::control_lag::Limit;
@@ -54,6 +56,7 @@ pub(super) struct Rule {
     /// Those of the request's variables that select content.
     pub(super) keyed_variables: Box<[Variable]>,
     pub(super) cookies: Option<Cookies>,
+    pub(super) image_types: Option<ImageTypes>,
     pub(super) body_size: Option<u64>,
 }
 
@@ -96,6 +99,10 @@ fn hidden(mut changes: Changes) -> Changes {
 
 fn names(names: &[String]) -> Box<[HeaderName]> {
     names.iter().filter_map(|name| HeaderName::from_bytes(name.as_bytes()).ok()).collect()
+}
+
+fn compile_image_types(names: &[String]) -> ImageTypes {
+    ImageTypes::new(names.get(..MAX_IMAGE_TYPES).unwrap_or(names))
 }
 
 impl Rule {
@@ -151,6 +158,7 @@ impl Rule {
             response_templates,
             keyed_variables,
             cookies: config.cookies.clone(),
+            image_types: config.image_types.as_deref().map(compile_image_types),
             body_size: config.body_size.map(|size| size.get()),
         };
         rule.in_key = rule.affects_key && rule.shapes_what_is_stored();
@@ -176,6 +184,7 @@ impl Rule {
             || self.set_cookie.is_some()
             || self.cookies.is_some()
             || !self.request_templates.is_empty()
+            || self.image_types.is_some()
             || self.bypass.is_some()
             || !self.request.is_empty()
             || !self.key_headers.is_empty()
@@ -271,6 +280,9 @@ impl Rule {
             self.cookies
                 .as_ref()
                 .and_then(|cookies| list("removes the cookies", cookies.remove.clone())),
+            self.image_types
+                .as_ref()
+                .map(|types| format!("image_types [{}]", types.names().join(", "))),
             self.body_size.map(|size| format!("body_size {size} bytes")),
         ]
         .into_iter()

@@ -1,0 +1,58 @@
+//! `Accept` (RFC 9110 §12.5.1), reduced to the image types that an origin chooses between.
+//!
+//! # Deviations
+//! - Wildcards select no type: browsers that cannot show AVIF also send `image/*`.
+//! - Weights above 0 are equal, so that they cannot multiply the variants.
+
+use http::header::{ACCEPT, HeaderMap, HeaderValue};
+
+use crate::language::weight;
+use crate::list;
+
+/// A few media types, and the `Accept` for each subset of them.
+#[derive(Debug)]
+pub struct ImageTypes {
+    names: Box<[String]>,
+    /// Bit `n` of the index says whether the value has type `n`.
+    values: Box<[Option<HeaderValue>]>,
+}
+
+impl ImageTypes {
+    /// Takes memory exponential in the number of `names`.
+    pub fn new(names: &[String]) -> Self {
+        let build_value = |subset: usize| {
+            let chosen = names.iter().enumerate().filter(|(bit, _)| (subset >> bit) & 1 == 1);
+            // Without the wildcard, an origin that has only a JPEG could answer 406.
+            let others = if subset == 0 { "*/*" } else { "*/*;q=0.8" };
+            let members: Vec<_> = chosen.map(|(_, name)| name.as_str()).chain([others]).collect();
+            HeaderValue::try_from(members.join(",")).ok()
+        };
+        Self { names: names.into(), values: (0..1 << names.len()).map(build_value).collect() }
+    }
+
+    /// The types, in the order that the origin gets.
+    pub fn names(&self) -> &[String] {
+        &self.names
+    }
+
+    /// What replaces the `Accept` of `request`. `None`: there are no types, so it stays.
+    pub fn reduce_accept(&self, request: &HeaderMap) -> Option<&HeaderValue> {
+        if self.names.is_empty() {
+            return None;
+        }
+        let (mut named, mut refused) = (0_usize, 0_usize);
+        for member in request.get_all(ACCEPT).iter().flat_map(|line| list::members(line.as_bytes()))
+        {
+            let mut parts = member.text.split(|byte| *byte == b';').map(<[u8]>::trim_ascii);
+            let essence = parts.next().unwrap_or_default();
+            let is_it = |name: &String| essence.eq_ignore_ascii_case(name.as_bytes());
+            let Some(bit) = self.names.iter().position(is_it) else { continue };
+            named |= 1 << bit;
+            // In doubt, as with an unknown parameter, the client gets a format that all can read.
+            if parts.any(|parameter| weight(parameter).unwrap_or(0) == 0) {
+                refused |= 1 << bit;
+            }
+        }
+        self.values.get(named & !refused)?.as_ref()
+    }
+}
