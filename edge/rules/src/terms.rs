@@ -84,6 +84,7 @@ mod tests {
             let original = vec![(EXPIRES, vec![HeaderValue::from_static(expires)])];
             let amended = Amended { rules: Vec::new(), set: 1, original, browser: None };
             hasher.hash_one(Terms {
+                last_resort: Span::default(),
                 status: StatusCode::OK,
                 vary: Vary::default(),
                 lifetime_from: LifetimeSource::Expires,

@@ -207,7 +207,8 @@ fn named(sites: &Sites, selector: &WireSelector) -> Result<Option<Named>, http::
         WireSelector::Host(host) => at(Some(host)).map(|site| Named::Site(site.name.clone())),
         WireSelector::Tag(tag) => Some(Named::Tag(tag.clone())),
         WireSelector::Prefix { host: None, path } => {
-            let may_be_signed = sites.all().iter().any(|site| site.rules.has_signed());
+            let may_be_signed =
+                strip_token(path) != path && sites.all().iter().any(|site| site.rules.has_signed());
             Some(Named::Prefix(None, read_prefix(path, may_be_signed)))
         }
         WireSelector::Prefix { host: Some(host), path } => at(Some(host)).map(|site| {
