@@ -58,6 +58,9 @@ async fn reports_traffic_and_missing_assets_without_origin_requests() {
     let origin = start_origin().await;
     let edge = EdgeProcess::start(&origin, |_| {}).await;
     let target = ["--edge", edge.admin()];
+    let probe = http::Request::options("*").body(bytes::Bytes::new()).unwrap();
+    let probed = Client::http1(edge.url()).await.unwrap().send(probe).await.unwrap();
+    assert_eq!(probed.status, StatusCode::NO_CONTENT);
     assert_fails(target, "outage --min 0%", 1, "no URLs").await;
     request_paths(edge.url(), &["/", "/cart", "/site.css", "/"]).await;
     let report = wait_for_report(target, "outage", |report| report["share"] == 0.75).await;

@@ -189,11 +189,8 @@ fn read_top_list(traffic: &EdgeTraffic) -> UrlList {
     let list_rows = |list| traffic.top.get(&list).into_iter().flatten();
     let misses: BTreeMap<&str, u64> =
         list_rows(TopList::Misses).map(|row| (&*row.name, row.value)).collect();
-    // Other nodes probe an edge with `OPTIONS *`, which has no path and is not a visitor's request.
     let rows = list_rows(TopList::Requests).filter(|row| row.value > row.error);
-    let (rows, probes): (Vec<_>, Vec<_>) = rows.partition(|row| row.name.contains('/'));
-    let probes = probes.iter().map(|row| row.value - row.error).sum();
-    let urls = rows.into_iter().map(|row| {
+    let urls = rows.map(|row| {
         let scheme = if row.name.starts_with('/') { "" } else { "http://" };
         WeightedUrl {
             url: format!("{scheme}{}", row.name),
@@ -201,7 +198,7 @@ fn read_top_list(traffic: &EdgeTraffic) -> UrlList {
             misses: misses.get(&*row.name).copied().unwrap_or_default(),
         }
     });
-    UrlList { urls: urls.collect(), requests: traffic.totals.requests.saturating_sub(probes) }
+    UrlList { urls: urls.collect(), requests: traffic.totals.requests }
 }
 
 fn apply_shield(own: &mut Verdict, shield: &Verdict) {

@@ -27,14 +27,14 @@ impl EdgeApi for Scripted {
     }
 }
 
-/// An edge with 120 requests: for each of `paths`, 20 that are certain, with 5 misses.
+/// An edge with 100 requests: for each of `paths`, 20 that are certain, with 5 misses.
 fn build_edge(name: &str, paths: &[&str], judge: fn(&str) -> Option<Verdict>) -> Edge<Scripted> {
     let build_rows = |value, error| {
         paths.iter().map(|path| TopRow { name: (*path).to_owned(), value, error }).collect()
     };
     let traffic = EdgeTraffic {
         top: [(TopList::Requests, build_rows(23, 3)), (TopList::Misses, build_rows(5, 0))].into(),
-        totals: Totals { requests: 120, ..Totals::default() },
+        totals: Totals { requests: 100, ..Totals::default() },
         ..EdgeTraffic::default()
     };
     Edge { name: name.to_owned(), region: name.to_owned(), api: Scripted { traffic, judge } }
@@ -50,7 +50,7 @@ fn fail_with(reason: &str) -> Verdict {
 
 #[tokio::test]
 async fn weighs_urls_and_counts_only_the_hits_of_other_queries() {
-    let edges = [build_edge("fra", &["/long", "/short", "/search", "/cart", "host*"], |url| {
+    let edges = [build_edge("fra", &["/long", "/short", "/search", "/cart"], |url| {
         Some(match url {
             "/long" => survive_for(100_000),
             "/short" => survive_for(3_600),

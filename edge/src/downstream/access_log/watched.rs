@@ -11,6 +11,9 @@ use crate::tls::since_1970;
 const MAX_URL: usize = 512;
 
 pub(super) fn report_request(watch: &Watch, whole: &Whole<'_>) {
+    if whole.text(Text::Path) == b"*" {
+        return; // other nodes probe this edge with `OPTIONS *`
+    }
     if watch.weight > 0 {
         add_to_top_lists(watch, whole);
     }
