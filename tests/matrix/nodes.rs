@@ -82,6 +82,11 @@ when = { path = ['*/outage'] }
 last_resort = '1d'
 
 [[rule]]
+when = { path = ['/film/*'] }
+signed = { keys = ['0123456789abcdef0123456789abcdef'] }
+image_types = ['image/webp']
+
+[[rule]]
 redirects = '/moved,/new,308'
 
 [[rule]]

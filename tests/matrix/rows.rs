@@ -18,6 +18,7 @@ pub(super) fn list_rows() -> Vec<Row> {
         list_streams(),
         list_cached(),
         list_outages(),
+        list_media(),
         list_function_calls(),
         list_refusals(),
     ];
@@ -102,6 +103,24 @@ fn list_rule_actions() -> Vec<Row> {
         Row::new("fixed response to an upload", [Exchange::refuse(fixed, "410")]),
         Row::new("redirect table", [Exchange::refuse(Message::new("GET /moved?$ID"), "308")]),
     ]
+}
+
+/// A signature for `/film/` that expires after 2100.
+const SIGNED: &str = "/_signed/ZXhwaXJlcz00MzkwNDU1ODQ3fnByZWZpeD0vZmlsbS9-bWFjPWIxY2RmOWQ1N\
+    jY3YTZjMzU0NzQ0MmE3OGU4MWIwYTE4NmVmNWJmNmVlZmM1YjE1OGM3M2FjMmU4ZWQ2NGRiZGQ";
+
+fn list_media() -> Vec<Row> {
+    let get = |start: &str, accept| {
+        Message::new(&format!("GET {start}/film/$ID/x")).header("accept", accept)
+    };
+    let image = || cached("200").header("vary", "accept").sized("image");
+    let exchanges = [
+        Exchange::forward(get(SIGNED, "image/avif,image/webp"), image())
+            .origin_gets(get("", "image/webp,*/*;q=0.8")),
+        Exchange::hit(get(SIGNED, "image/webp,image/png"), image()),
+        Exchange::refuse(get("", "image/webp"), "403"),
+    ];
+    vec![Row::new("signed path and image types", exchanges)]
 }
 
 fn list_outages() -> Vec<Row> {

@@ -208,7 +208,9 @@ mod tests {
     /// one entry: the kind that is evicted.
     fn next(weights: [u32; 3], scores: [u32; 3]) -> Kind {
         let (balance, mut queue) = (Balance::new(3_200), Queue::new());
-        for ((kind, weight), score) in Kind::ALL.into_iter().zip(weights).zip(scores) {
+        for ((kind, weight), score) in
+            [Kind::Error, Kind::New, Kind::Popular].into_iter().zip(weights).zip(scores)
+        {
             balance.add(kind, weight);
             let floor = EvictionScore::from_bits(f64::from(score).to_bits());
             queue.line_up(kind, EvictionScore::new(1, 1_000, u64::MAX, floor), 7);

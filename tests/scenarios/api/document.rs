@@ -40,7 +40,7 @@ const CONSOLE: &str = "\
     POST /v1/ask, POST /v1/cuts, DELETE /v1/cuts, GET /v1/lab, POST /v1/lab, GET /v1/lab/{id}, \
     DELETE /v1/lab/{id}, POST /v1/lab/{id}/steps, GET /v1/live, GET /v1/loads, POST /v1/loads, \
     GET /v1/loads/{id}, DELETE /v1/loads/{id}, GET /v1/nodes/{path}, POST /v1/nodes/{path}, \
-    PUT /v1/nodes/{path}, GET /v1/openapi.json, GET /v1/origins, GET /v1/stores, \
+    PUT /v1/nodes/{path}, GET /v1/openapi.json, GET /v1/origins, GET /v1/outage, GET /v1/stores, \
     GET /v1/traffic, GET /v1/traffic/tail";
 
 /// A node and its document.
@@ -232,6 +232,7 @@ async fn consoles_match_their_document() {
     .await;
     let question = json!({"from": "fra", "path": "/"});
     console.check(Method::POST, "/v1/ask", "/v1/ask", Some(question)).await;
+    console.check(Method::GET, "/v1/outage", "/v1/outage", None).await;
     let cut = json!({"region": "nrt"});
     console.check(Method::POST, "/v1/cuts", "/v1/cuts", Some(cut)).await;
     console.check(Method::DELETE, "/v1/cuts", "/v1/cuts", None).await;

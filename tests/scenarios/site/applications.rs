@@ -112,7 +112,14 @@ async fn site_get_shows_the_preset_before_the_own_rules() {
         .collect();
     assert_eq!(
         names,
-        ["preset-analytics", "django-visitors", "django-language", "django-assets", "django-paths"]
+        [
+            "preset-analytics",
+            "preset-last-resort",
+            "django-visitors",
+            "django-language",
+            "django-assets",
+            "django-paths"
+        ]
     );
     assert_eq!((shown["default_ttl"].as_str(), shown.get("preset")), (Some("7m"), None));
 }
