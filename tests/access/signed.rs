@@ -70,6 +70,22 @@ async fn signatures_are_not_part_of_what_is_stored() {
 }
 
 #[tokio::test]
+async fn no_header_leads_from_a_signed_path_to_another() {
+    let (origin, edge) = site().await;
+    origin.script("/film/live", ok("live").header("cache-control", "no-store"));
+    let headers = [("x-original-url", "/film/2.mp4"), ("x_rewrite_url", "/film/2.mp4")];
+    for words in [&["/film/live"][..], &["/film/live", "--in-path"]] {
+        let url = format!("{}{}", edge.url(), sign(words).await);
+        // The second request is not shared, so it keeps the headers that a shared fetch loses.
+        for _ in 0..2 {
+            assert_eq!(Client::get_with(&url, &headers).await.text(), "live");
+            let seen = origin.all().pop().unwrap();
+            assert_eq!(headers.map(|(name, _)| seen.header(name)), [None; 2], "{words:?}");
+        }
+    }
+}
+
+#[tokio::test]
 async fn refusals_name_their_cause() {
     let (origin, edge) = site().await;
     let url = sign(&["/film/1.mp4"]).await;

@@ -112,8 +112,6 @@ async fn no_spelling_leaves_the_signed_directory() {
             assert_eq!(client.path(&format!("{start}{path}")).await.text(), "video", "{path}");
         }
     }
-    let reply = get(&edge, &format!("{start}/film/1/b"), &[("x-original-url", "/film/2/a")]).await;
-    assert_eq!(refused(&reply), "signed_for_other_path");
     assert_eq!(list_paths(&origin), ["/film/1/a"]);
 }
 

@@ -16,7 +16,7 @@ use crate::access_rules::credentials::Credentials;
 use crate::access_rules::passage::{Passage, client};
 use crate::access_rules::progress::Progress;
 use crate::downstream::client_request::Peer;
-use crate::http::unkeyed_input::Replaced;
+use crate::http::unkeyed_input::{Replaced, remove_path_overrides};
 use crate::respond;
 use crate::site::Site;
 use crate::site::outcome::Outcome;
@@ -34,6 +34,8 @@ pub(super) fn signed(
 ) -> Option<Passage> {
     let credentials = &mut progress.clearance.credentials;
     collect_signatures(rule, request, credentials);
+    // A signature opens only its own path. Some load balancers always add such a header, so it is not refused.
+    remove_path_overrides(request.headers_mut());
     if let Some(seen_as) = &mut progress.seen_as {
         *seen_as = seen_as.map(|place| remove_parameter(place, &rule.parameter));
     }

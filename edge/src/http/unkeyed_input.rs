@@ -82,12 +82,23 @@ impl Replaced {
         let mut replaced = Self::default();
         for name in fields.keys().map(header::HeaderName::as_str).filter(|name| is_override(name)) {
             match name {
+                name if overrides_path(name) => replaced.path = true,
                 name if name.contains("method") => replaced.method = true,
-                name if name.contains("host") => replaced.host = true,
-                _ => replaced.path = true,
+                _ => replaced.host = true,
             }
         }
         replaced
+    }
+}
+
+fn overrides_path(name: &str) -> bool {
+    is_override(name) && !name.contains("method") && !name.contains("host")
+}
+
+/// Removes the headers by which an origin may serve another path.
+pub(crate) fn remove_path_overrides(headers: &mut HeaderMap) {
+    while let Some(name) = headers.keys().find(|name| overrides_path(name.as_str())).cloned() {
+        headers.remove(name);
     }
 }
 
