@@ -44,6 +44,17 @@ use crate::replication::store::{
 /// Pause before looking for the leader again.
 const PAUSE: Duration = Duration::from_millis(15);
 
+/// Waits at most `pause`. Once raft has stopped, `changed` fails at once, and a retry would spin.
+async fn wait_for_change<E>(
+    pause: Duration,
+    changed: impl Future<Output = Result<(), E>>,
+) -> Result<(), Denied> {
+    match tokio::time::timeout(pause, changed).await {
+        Ok(Err(_stopped)) => Err(Denied::Ending),
+        Ok(Ok(())) | Err(_) => Ok(()),
+    }
+}
+
 /// The store that the rest of the replica uses.
 #[derive(Debug)]
 pub(crate) struct RaftStore {
@@ -105,7 +116,7 @@ impl RaftStore {
                 return Ok(log);
             }
             let pause = PAUSE.min(deadline.saturating_duration_since(sys::now()));
-            drop(tokio::time::timeout(pause, leadership.changed()).await);
+            wait_for_change(pause, leadership.changed()).await?;
         }
     }
 
@@ -256,8 +267,7 @@ impl RaftStore {
                         let is_full = self.room.is_refusing();
                         return Err(if is_full { Denied::DiskFull } else { Denied::NoQuorum });
                     }
-                    let changed = leadership.changed();
-                    drop(tokio::time::timeout(patience.min(PAUSE), changed).await);
+                    wait_for_change(patience.min(PAUSE), leadership.changed()).await?;
                 }
             }
         }
