@@ -16,6 +16,7 @@ use std::io;
 use std::ops::{Bound, RangeBounds};
 use std::path::PathBuf;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use meridian_control_node::sys;
@@ -102,6 +103,8 @@ struct Shared {
     node: u64,
     /// The folder is a copy that was put back: see `recall`.
     is_copy: bool,
+    /// A write is running or waits for room. After it has failed, redb refuses reads until it succeeds.
+    is_writing: AtomicBool,
     known: Mutex<Known>,
 }
 
@@ -136,8 +139,9 @@ impl RaftLog {
             && !crate::replication::fault_injection::is(
                 crate::replication::fault_injection::Broken::VoteAtOnce,
             );
-        let known = Mutex::default();
-        let shared = Arc::new(Shared { database, file: file.clone(), node, is_copy, known });
+        let (known, is_writing) = Default::default();
+        let shared =
+            Arc::new(Shared { database, file: file.clone(), node, is_copy, is_writing, known });
         let (inbox, jobs) = mpsc::channel(QUEUE);
         let (to, room) = (Arc::clone(&shared), Room::of(disk));
         let made = mark.made;
@@ -271,13 +275,13 @@ impl LogWriter {
 
     /// Whether a write that ended like this found no room, and is repeated.
     fn repeats(&self, done: &io::Result<()>) -> bool {
-        match done {
-            Ok(()) => {
-                self.room.found();
-                false
-            }
-            Err(error) => self.room.repeats(error, sys::now()),
-        }
+        let Err(error) = done else {
+            self.room.found();
+            return false;
+        };
+        let repeats = self.room.repeats(error, sys::now());
+        self.shared.is_writing.fetch_and(repeats, Ordering::SeqCst);
+        repeats
     }
 
     /// How long it waits for room. Opening a database anew may mean to read all of it.
@@ -292,8 +296,10 @@ impl LogWriter {
             self.shared.database.reopen().map_err(io::Error::other)?;
         }
         self.broken = true; // until it has succeeded
+        self.shared.is_writing.store(true, Ordering::SeqCst);
         self.transact(job)?;
         self.broken = false;
+        self.shared.is_writing.store(false, Ordering::SeqCst);
         Ok(())
     }
 
@@ -444,7 +450,16 @@ impl RaftLogReader<TypeConfig> for RaftLog {
             Bound::Excluded(end) => *end,
             Bound::Unbounded => u64::MAX,
         };
-        self.shared.entries(from, to)
+        // An error would stop raft for good, so a read waits for room like the write.
+        let is_writing = || self.shared.is_writing.load(Ordering::SeqCst) && !self.jobs.is_closed();
+        loop {
+            match (is_writing(), self.shared.entries(from, to)) {
+                (was_writing, Err(_)) if was_writing || is_writing() => {
+                    tokio::time::sleep(AGAIN).await
+                }
+                (_, read) => return read,
+            }
+        }
     }
 
     async fn read_vote(&mut self) -> io::Result<Option<Vote>> {
