@@ -17,8 +17,7 @@ use meridian_edge_rules::exchange::{Exchange, RequestView, ResponseView};
 use meridian_edge_rules::last_resort::withdraws;
 use meridian_edge_rules::stored::StoredHead;
 
-use crate::collapse::Lead;
-use crate::collapse::Wanted;
+use crate::collapse::{Lead, Wanted};
 use crate::downstream::body::Body;
 use crate::fetch::request_head::varies_by_edge;
 use crate::fetch::storing::{prepare, whole};
@@ -30,6 +29,7 @@ use crate::site::evaluate;
 use crate::state::request_context::RequestContext;
 use crate::store::body_copy::BodyCopy;
 use crate::store::key::CacheKey;
+use crate::store::not_stored::Reason;
 use crate::store::{Fate, MAX_COPY, Stored};
 use crate::upstream::body::UpstreamBody;
 use crate::upstream::peer_edges::{LAST_RESORT, LIFETIME};
@@ -37,6 +37,8 @@ use crate::upstream::shield_response::Fill;
 
 /// A copy is replaced at most this often, so that a busy page costs little CPU time and few disk writes.
 const REFRESH_INTERVAL: Duration = Duration::from_secs(60);
+/// The name, within the key of a URL, under which its last withdrawal is remembered.
+const WITHDRAWN: &str = "withdrawn";
 
 /// Copies a response that has neither TTL nor validator, if the rules want that.
 pub(super) fn take_copy(
@@ -89,8 +91,13 @@ pub(crate) fn store_when_read(
     let mark = Mark::new(lead.flight.filled(), tags);
     // The body outlives its flight, and purges since its start must not be forgotten.
     let stamp = edge.epochs.hold(lead.flight.stamp());
-    let (context, key) = (context.clone(), key.clone());
+    let (context, key, sent) = (context.clone(), key.clone(), times.sent.mono);
     body.copy_to(BodyCopy::new(&edge.memory, max, move |body| {
+        // A slow client may finish long after the page has become private.
+        let withdrawal = context.core.edge.not_stored.last(&key.within(WITHDRAWN));
+        if withdrawal.is_some_and(|withdrawal| withdrawal.at > sent) {
+            return;
+        }
         let copy = whole(&context.site, &key, head, &surrogate, body, mark);
         let keep_newer = |old: &Stored| {
             let is_newer = old.head().arrived > copy.head().arrived;
@@ -113,6 +120,7 @@ pub(crate) fn withdraw_copies<B>(context: &RequestContext, key: &CacheKey, respo
     }
     let view = ResponseView { status: response.status(), headers: response.headers() };
     if withdraws(evaluate::is_anonymous(site, client.matched, &client.headers), &view) {
+        core.edge.not_stored.note(&key.within(WITHDRAWN), Reason(WITHDRAWN), core.mono());
         core.edge.store.update(key, |old| match old.head() {
             head if head.is_last_resort_only() => Fate::Drop,
             head if head.has_last_resort() => Fate::Replace(old.without_last_resort()),

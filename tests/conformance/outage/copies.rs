@@ -126,6 +126,29 @@ async fn later_responses_keep_or_withdraw_a_copy() {
 }
 
 #[tokio::test]
+async fn a_slow_transfer_does_not_restore_a_withdrawn_copy() {
+    let origin = ScriptedOrigin::start().await;
+    let edge = EdgeProcess::start(&origin, configure(LAST_RESORT)).await;
+    for (code, want) in [(429, "ab"), (403, ""), (404, "")] {
+        let (path, gate) = (format!("/{code}"), Gate::closed());
+        origin.script(&path, ok("a").then_behind(&gate, "b"));
+        let mut client = Client::http1(edge.url()).await.unwrap();
+        let response = client.open(get(&path)).await.unwrap();
+        for code in [code, 500] {
+            origin.script(&path, status(code));
+            assert_eq!(edge.get(&path).await.status, code);
+        }
+        gate.open();
+        http_body_util::BodyExt::collect(response.into_body()).await.unwrap();
+        assert_eq!(edge.get(&path).await.text(), want, "{code}");
+        origin.script(&path, ok("public again"));
+        edge.get(&path).await;
+        origin.script(&path, status(500));
+        assert!(is_copy(&edge.get(&path).await), "{code}");
+    }
+}
+
+#[tokio::test]
 async fn a_copy_expires_unless_the_origin_confirms_it() {
     let origin = ScriptedOrigin::start().await;
     let edge = EdgeProcess::start(&origin, configure(LAST_RESORT)).await;
@@ -166,6 +189,8 @@ async fn neither_a_slow_origin_nor_a_head_makes_a_copy_a_hit() {
     .await;
     origin.script("/", ok("old"));
     edge.get("/").await;
+    origin.script("/", status(500));
+    assert!(is_copy(&edge.get("/").await));
     origin.script("/", page("new", &[("cache-control", "max-age=600")]));
     Client::request(Method::HEAD, &format!("{}/", edge.url()), &[], "".into()).await;
     origin.script("/", ok("new").after(HumanDuration::millis(100).get()));
