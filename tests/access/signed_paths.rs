@@ -246,6 +246,29 @@ async fn commands_and_the_front_door_accept_signed_links() {
 }
 
 #[tokio::test]
+async fn a_prefix_purge_also_reaches_sites_that_pass_signatures_on() {
+    let origin = start_origin().await;
+    let edge = EdgeProcess::start(&origin, |edge| {
+        site(&rule("/film/*", SIGNED))(edge);
+        let plain = "name = 'plain'\nhosts = ['plain.test']\norigins = ['origin-1']";
+        edge.site.push(toml::from_str(plain).unwrap());
+    })
+    .await;
+    let link = sign(&["/film/1/a", "--in-path"]).await;
+    let (route, headers) =
+        (format!("{}/v1/purges", edge.admin()), [("content-type", "application/json")]);
+    for fetches in 1..=2 {
+        for host in ["plain.test", "shop.test"].repeat(2) {
+            assert_eq!(get(&edge, &link, &[("host", host)]).await.text(), "video");
+        }
+        assert_eq!([origin.count(&link), origin.count("/film/1/a")], [fetches; 2]);
+        let order = json!({ "prefix": link }).to_string();
+        let reply = Client::request(Method::POST, &route, &headers, order.into()).await;
+        assert!(reply.status.is_success(), "{reply:?}");
+    }
+}
+
+#[tokio::test]
 async fn refuses_to_sign_a_link_for_a_wrong_directory() {
     let (_origin, edge) = start_site("").await;
     let route = format!("{}/v1/signatures", edge.admin());

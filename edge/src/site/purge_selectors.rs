@@ -147,7 +147,14 @@ impl Purges {
             }
             _ => self.read(sites, selector),
         });
-        let named: Vec<Named> = named.collect();
+        // Sites without a `signed` rule cache a signed link under its whole path.
+        let literal = selectors.iter().filter_map(|selector| match selector {
+            WireSelector::Prefix { host: None, path } if strip_token(path) != path => {
+                Some(Named::Prefix(None, key::prefix(path)))
+            }
+            _ => None,
+        });
+        let named: Vec<Named> = named.chain(literal).collect();
         let strength = if soft { Strength::Soft } else { Strength::Hard };
         let epoch = self.epochs.apply(named.iter().map(Named::selector), strength);
         self.changed.notify_one();
