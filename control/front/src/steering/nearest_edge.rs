@@ -203,7 +203,6 @@ impl Map {
         let (area, edges) = self.nearest(asker, fit)?;
         let total = edges.iter().map(|edge| loads.of(edge)).fold(0, u64::saturating_add);
         let cap = Loads::cap(total, edges.len());
-        let key = strip_token(key); // all viewers of a segment use one edge's cache
         let chosen = edges
             .into_iter()
             .filter(|edge| loads.of(edge) < cap)
@@ -220,7 +219,6 @@ impl Map {
         fit: impl Fn(&Candidate) -> bool,
     ) -> Vec<&Candidate> {
         let mut edges = self.nearest(asker, fit).map(|(_, edges)| edges).unwrap_or_default();
-        let key = strip_token(key);
         edges.sort_by_key(|edge| Reverse((preference(edge.name.as_str(), key), &edge.name)));
         edges
     }
@@ -361,6 +359,7 @@ fn reach(asker: &Asker, area: &Area) -> Reach {
 ///
 /// This must never change: front doors and replicas of different versions must agree.
 pub fn preference(edge: &str, key: &str) -> u64 {
+    let key = strip_token(key); // all viewers of a segment use one edge's cache
     let separated = edge.bytes().chain([0]).chain(key.bytes());
     let mut hash = separated.fold(0xcbf2_9ce4_8422_2325, |hash: u64, byte| {
         (hash ^ u64::from(byte)).wrapping_mul(0x0100_0000_01b3)

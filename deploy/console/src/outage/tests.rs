@@ -129,6 +129,23 @@ async fn checks_pages_and_assets_at_the_edge_that_a_front_door_prefers() {
 }
 
 #[test]
+fn a_signed_link_is_checked_at_the_edge_of_its_path() {
+    let edges = ["fra-1", "fra-2"].map(|name| Edge {
+        name: name.to_owned(),
+        region: "fra".to_owned(),
+        api: (),
+    });
+    let links = (0..20).map(|viewer| format!("/_signed/ZXhwaXJlcz{viewer}/film/1.ts"));
+    let urls = links.chain(["/film/1.ts".to_owned()]).map(|url| WeightedUrl {
+        url,
+        requests: 1,
+        misses: 0,
+    });
+    let parts = steering::split_urls(&edges, &UrlList { urls: urls.collect(), requests: 21 });
+    assert_eq!(parts.iter().map(|part| part.urls.len()).max(), Some(21));
+}
+
+#[test]
 fn widens_only_last_resort_rules() {
     let urls = Vec::from_iter((0..11).map(|number| format!("https://a.example/blog/{number}?x=/")));
     let urls = Vec::from_iter(["/", "/*"].into_iter().chain(urls.iter().map(String::as_str)));
