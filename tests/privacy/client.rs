@@ -92,7 +92,8 @@ impl Connections {
                 Client::http2_over("http", &request.host, stream).await.ok()?
             }
         };
-        let mut builder = http::Request::builder().method(request.method).uri(&request.target);
+        let target = format!("{}{}", request.signed_prefix, request.target);
+        let mut builder = http::Request::builder().method(request.method).uri(target);
         for (name, value) in &request.headers.0 {
             // Browsers send each cookie in a header of its own.
             for part in value.split("; ") {

@@ -2,6 +2,8 @@
 //!
 //! Paths and values come from small sets, so that rules overlap and clients meet in the cache.
 
+use base64::Engine as _;
+use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use rand::rngs::StdRng;
 use rand::seq::{IndexedRandom, SliceRandom};
 use rand::{RngExt, SeedableRng};
@@ -163,6 +165,7 @@ pub(super) const RULES: &[Feature] = {
         feature("send-country", 0.2, AREAS_OR_ALL, ANY, &[SendCountry("accept-language")]),
         feature("show-client", 0.25, AREAS_OR_ALL, ANY, &[ShowClient]),
         feature("last-resort", 0.6, &["/*"], ALWAYS, &[LastResort]),
+        feature("image-types", 0.25, AREAS_OR_ALL, ALWAYS, &[ImageTypes]),
         feature("upload-limit", 0.1, AREAS_OR_ALL, ANY, &[LimitUploads]),
         feature(
             "by-client",
@@ -438,7 +441,11 @@ fn generate_client(dice: &mut Dice, site: &Site, target: &str) -> Request {
     let mut cookies: Vec<String> = session.iter().map(|user| format!("session={user}")).collect();
     cookies.extend(dice.maybe(0.2, &["theme=dark"]).map(str::to_owned));
     let signature = add_credentials(dice, site, &target, &mut headers);
+    let mut signed_prefix = String::new();
     match &signature {
+        Some(signature) if target.starts_with('/') && dice.chance(0.25) => {
+            signed_prefix = format!("/_signed/{}", URL_SAFE_NO_PAD.encode(signature.to_string()));
+        }
         Some(signature) if dice.chance(0.4) => cookies.push(format!("ticket={signature}")),
         Some(signature) => add_parameter(&mut target, &format!("signature={signature}")),
         None => {}
@@ -457,6 +464,7 @@ fn generate_client(dice: &mut Dice, site: &Site, target: &str) -> Request {
         ),
         ("x-tenant", dice.maybe(0.4, &["own", "other"])),
         ("x-device", dice.maybe(0.5, &["phone", "phone", "tablet"])),
+        ("accept", dice.maybe(0.7, &["image/webp", "image/avif,image/webp", "image/png"])),
         ("accept-language", dice.maybe(0.3, &["de", "en"])),
         ("cache-control", dice.maybe(0.04, &["no-cache", "max-stale", "only-if-cached"])),
         ("connection", dice.maybe(0.02, &["cookie", "x-user", "x-tenant", "x-device"])),
@@ -477,6 +485,7 @@ fn generate_client(dice: &mut Dice, site: &Site, target: &str) -> Request {
         host: site.host(dice.chance(share(Condition::WwwHost))),
         target,
         signature,
+        signed_prefix,
         http2: dice.chance(0.15) && headers.get("connection").is_none(),
         at_shield: site.shielded && site.function.is_none() && dice.chance(0.15),
         headers,

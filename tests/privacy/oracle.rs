@@ -204,6 +204,10 @@ fn change_headers(action: Action, headers: &mut Headers) -> Option<(&'static str
             let country = headers.get("x-country").map(str::to_owned);
             headers.set(name, country.as_deref());
         }
+        Action::ImageTypes => {
+            let has_webp = headers.get("accept").is_some_and(|types| types.contains("image/webp"));
+            headers.set("accept", Some(if has_webp { "image/webp,*/*;q=0.8" } else { "*/*" }));
+        }
         // These change no header. The checks below look for them.
         Action::Rewrite(_)
         | Action::Redirect(_)
@@ -281,6 +285,7 @@ fn judge_as(
         return verdict;
     }
     check_identity(request, &echo, &mut verdict);
+    verdict.seen.extend((!request.signed_prefix.is_empty()).then(|| "signed path".to_owned()));
     let mut hops = own.hops.clone();
     let is_routed = route_path(&own.rules, own.last_hop()).is_some();
     verdict.seen.extend(is_routed.then(|| "routed".to_owned()));
@@ -534,6 +539,7 @@ fn check_sharing(
     verdict.leaks.extend(reasons.map(|(reason, _)| (Leak::Private, reason.to_owned())));
 
     verdict.seen.push("shared response".to_owned());
+    verdict.seen.extend(own.has(Action::ImageTypes).then(|| "shared with image_types".to_owned()));
     verdict.seen.extend(is_copy.then(|| "shared last-resort copy".to_owned()));
     verdict.seen.extend(site.preset.map(|_| "shared response with a preset".to_owned()));
     verdict.seen.extend(page.vary.map(|_| "shared response with Vary".to_owned()));

@@ -7,8 +7,8 @@ use meridian_tests::raw_origin::{Bytes, RawRequest, keep};
 use crate::privacy::request::Headers;
 
 /// The request headers that a page can depend on.
-pub(super) const INPUTS: [&str; 6] =
-    ["accept-language", "authorization", "cookie", "x-device", "x-tenant", "x-user"];
+pub(super) const INPUTS: [&str; 7] =
+    ["accept", "accept-language", "authorization", "cookie", "x-device", "x-tenant", "x-user"];
 
 /// The start of each body, which a range may cut off. It makes the body worth compressing.
 const PADDING: &str = "................................................................\n";
@@ -32,7 +32,7 @@ const PUBLIC: Page = Page {
 };
 const PRIVATE: Page = Page { name: "private", cache_control: "private, max-age=3600", ..PUBLIC };
 
-pub(super) const PAGES: [Page; 20] = [
+pub(super) const PAGES: [Page; 21] = [
     PUBLIC,
     PRIVATE,
     Page { name: "max-age", cache_control: "max-age=3600", ..PUBLIC },
@@ -50,6 +50,7 @@ pub(super) const PAGES: [Page; 20] = [
     Page { name: "vary-authorization", vary: Some("authorization"), ..PUBLIC },
     Page { name: "vary-user", vary: Some("x-user"), ..PUBLIC },
     Page { name: "vary-tenant", vary: Some("x-tenant"), ..PUBLIC },
+    Page { name: "vary-accept", vary: Some("accept"), ..PUBLIC },
     Page { name: "vary-language", vary: Some("accept-language"), ..PUBLIC },
     Page { name: "revalidate", cache_control: "max-age=0", vary: Some("cookie"), ..PUBLIC },
     Page {

@@ -13,6 +13,8 @@ use crate::privacy::site::Site;
 pub(super) const OUTCOMES: &[&str] = &[
     "shared response",
     "shared last-resort copy",
+    "shared with image_types",
+    "signed path",
     "shared response with Vary",
     "shared response with a preset",
     "own identity",

@@ -47,8 +47,10 @@ pub(super) struct Request {
     pub(super) host: String,
     pub(super) target: String,
     pub(super) headers: Headers,
-    /// The one in its target or its cookies.
+    /// The one in its target, its cookies or `signed_prefix`.
     pub(super) signature: Option<Signature>,
+    /// What precedes the target on the wire if the signature is in the path, or else empty.
+    pub(super) signed_prefix: String,
     pub(super) http2: bool,
     /// The client uses the shield as its edge.
     pub(super) at_shield: bool,
@@ -120,8 +122,8 @@ impl fmt::Display for Signature {
 impl Request {
     /// The request in HTTP/1.1.
     pub(super) fn to_http1(&self) -> String {
-        let Self { method, target, host, .. } = self;
-        let mut head = format!("{method} {target} HTTP/1.1\r\nhost: {host}\r\n");
+        let Self { method, signed_prefix, target, host, .. } = self;
+        let mut head = format!("{method} {signed_prefix}{target} HTTP/1.1\r\nhost: {host}\r\n");
         for (name, value) in &self.headers.0 {
             head.extend([name, ": ", value, "\r\n"]);
         }

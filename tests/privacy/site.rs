@@ -98,6 +98,7 @@ pub(super) enum Action {
     ShowClient,
     LimitUploads,
     LastResort,
+    ImageTypes,
     /// Forward auth for misses, which must not replace that of [`Credential::Login`].
     CheckMisses,
 }
@@ -191,6 +192,7 @@ impl Action {
             Self::CheckMisses => {
                 format!("forward_auth = {{ url = \"{AUTH_URL}/bots\", on = \"misses\" }}")
             }
+            Self::ImageTypes => "image_types = [\"image/webp\"]".to_owned(),
             Self::LastResort => "last_resort = \"1d\"".to_owned(),
             Self::LimitUploads => "body_size = \"1KiB\"".to_owned(),
         }
