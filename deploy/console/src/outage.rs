@@ -42,7 +42,7 @@ pub trait EdgeApi: Clone + Send + Sync + 'static {
 }
 
 /// An edge to query.
-#[derive(Debug)]
+#[derive(Debug, Clone)]
 pub struct Edge<A> {
     /// Its name, by which other edges refer to it as a shield.
     pub name: String,

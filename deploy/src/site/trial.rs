@@ -105,7 +105,7 @@ impl Trial {
         let path = format!("/v1/trials/{site}");
         let calls = edges.into_iter().map(|edge| {
             let (path, order) = (path.clone(), json!(order));
-            async move { (edge.client.put(&path, &order).await, edge) }
+            async move { (edge.api.put(&path, &order).await, edge) }
         });
         let answers = run_calls(calls).await;
         let mut trial = Self { path, id: order.id.clone(), parts: Vec::new(), absent: Vec::new() };
@@ -144,7 +144,7 @@ impl Trial {
 
     async fn poll(&mut self) {
         let calls = self.parts.iter().map(|part| {
-            let (client, path) = (part.edge.client.clone(), self.path.clone());
+            let (client, path) = (part.edge.api.clone(), self.path.clone());
             async move { client.get(&path).await }
         });
         let answers = run_calls(calls).await;
@@ -158,7 +158,7 @@ impl Trial {
         self.poll().await;
         let own: Vec<_> = self.parts.iter_mut().filter(|part| part.error.is_none()).collect();
         let calls = own.iter().map(|part| {
-            let (client, path) = (part.edge.client.clone(), self.path.clone());
+            let (client, path) = (part.edge.api.clone(), self.path.clone());
             async move { client.delete(&path).await }
         });
         let answers = run_calls(calls).await;
@@ -257,7 +257,8 @@ mod tests {
     async fn start_trial(listeners: &[&Scripted]) -> Result<Trial, CommandError> {
         let edges = listeners.iter().enumerate().map(|(index, listener)| Edge {
             name: format!("edge-{index}"),
-            client: Client::of_edge(listener.url(), None).unwrap(),
+            region: "fra".to_owned(),
+            api: Client::of_edge(listener.url(), None).unwrap(),
         });
         let order = TrialOrder { id: "own".to_owned(), site: json!({}), seconds: 60 };
         Trial::start(edges.collect(), "shop", &order).await

@@ -16,25 +16,20 @@ use crate::target::single_edge::SingleEdge;
 use crate::traffic::text::escape_text;
 
 /// An edge, with a client that may operate it.
-#[derive(Debug, Clone)]
-pub(crate) struct Edge {
-    pub(crate) name: String,
-    pub(crate) client: Client,
-}
+pub(crate) type Edge = outage::Edge<Client>;
 
 /// The single edge that the arguments select, or else all edges of the cluster.
 pub(crate) async fn find_edges(
     single: &SingleEdgeArgs,
     args: &TargetArgs,
 ) -> Result<Vec<Edge>, CommandError> {
-    let edges = find_deployment(single, args).await?.edges.into_iter();
-    Ok(edges.map(|edge| Edge { name: edge.name, client: edge.api }).collect())
+    Ok(find_deployment(single, args).await?.edges)
 }
 
 /// A cluster or a single edge, with clients that may operate the edges.
 #[derive(Debug)]
 pub(crate) struct Deployment {
-    pub(crate) edges: Vec<outage::Edge<Client>>,
+    pub(crate) edges: Vec<Edge>,
     /// `None` for a single edge.
     pub(crate) target: Option<Target>,
 }
@@ -50,16 +45,12 @@ pub(crate) async fn find_deployment(
             Some(config) => (config.name.to_string(), config.region.to_string()),
             None => (edge.admin.clone(), edge.admin),
         };
-        return Ok(Deployment { edges: vec![outage::Edge { name, region, api }], target: None });
+        return Ok(Deployment { edges: vec![Edge { name, region, api }], target: None });
     }
     let (target, mut edges) = (Target::find(args)?, Vec::new());
     for edge in target.edges_in(None).await? {
         let api = Client::of_edge(&edge.admin, target.edge_token())?;
-        edges.push(outage::Edge {
-            name: edge.name.to_string(),
-            region: edge.region.to_string(),
-            api,
-        });
+        edges.push(Edge { name: edge.name.to_string(), region: edge.region.to_string(), api });
     }
     Ok(Deployment { edges, target: Some(target) })
 }
@@ -124,10 +115,10 @@ pub(super) async fn fetch_report(
 
 async fn query_edges(edges: &[Edge], site: Option<&str>, rows: usize) -> Report {
     let of_site = site.map(|site| format!("&site={}", query_value(site))).unwrap_or_default();
-    let calls = edges.iter().cloned().map(|Edge { name, client }| {
+    let calls = edges.iter().cloned().map(|Edge { name, api, .. }| {
         let path = format!("/v1/traffic?top={rows}&minutes=0{of_site}");
         async move {
-            (name, client.get::<EdgeTraffic>(&path).await.map_err(|error| describe_error(&error)))
+            (name, api.get::<EdgeTraffic>(&path).await.map_err(|error| describe_error(&error)))
         }
     });
     merge(run_calls(calls).await, site)
@@ -148,7 +139,8 @@ mod tests {
         let old = Scripted::start([Reaction::Answer(404, "", json!({"title": "Not Found"}))]).await;
         let edges = [("old", &old), ("new", &new)].map(|(name, listener)| Edge {
             name: name.to_owned(),
-            client: Client::of_edge(listener.url(), None).unwrap(),
+            region: "fra".to_owned(),
+            api: Client::of_edge(listener.url(), None).unwrap(),
         });
         let report = fetch_report(&edges, Some("shop"), 0).await.unwrap();
         assert_eq!((report.edges, report.unreachable[0].edge.as_str()), (1, "old"));

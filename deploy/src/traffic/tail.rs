@@ -103,7 +103,7 @@ async fn poll_edges(sources: &mut [Source], filters: &[String]) -> Poll {
         let mut query = filters.to_vec();
         query.extend(source.next.map(|next| format!("from={next}")));
         let path = format!("/v1/traffic/tail?{}", query.join("&"));
-        let client = source.edge.client.clone().within(POLL_TIMEOUT);
+        let client = source.edge.api.clone().within(POLL_TIMEOUT);
         async move { client.get::<TailPage>(path.trim_end_matches('?')).await }
     });
     let (pages, mut poll) = (run_calls(calls).await, Poll::default());
@@ -149,7 +149,7 @@ mod tests {
         let page = TailPage { lines: vec![line], next: 7, lost: 3 };
         let listener = Scripted::start([ok(json!(page)), Reaction::Lost]).await;
         let client = Client::of_edge(listener.url(), None).unwrap();
-        let edge = Edge { name: "fra-1".to_owned(), client };
+        let edge = Edge { name: "fra-1".to_owned(), region: "fra".to_owned(), api: client };
         let mut sources = [Source { edge, next: None, is_failing: false }];
         let filters = ["status=5xx".to_owned()];
 

@@ -108,9 +108,10 @@ impl Advisor {
                 self.server, self.site
             )
         });
-        let outage = (self.suggests_preset && preset.is_none() && needs_last_resort(headers)).then(|| {
-"/ would fail in an origin outage: last_resort = \"1d\" in a rule keeps it, see `meridian help outages`".to_owned()
-});
+        let needs_rule = self.suggests_preset && preset.is_none() && needs_last_resort(headers);
+        let hint = "/ would fail in an origin outage: last_resort = \"1d\" in a rule keeps it, \
+                    see `meridian help outages`";
+        let outage = needs_rule.then(|| hint.to_owned());
         preset.into_iter().chain(outage).chain(redirect).collect()
     }
 }

@@ -2,6 +2,8 @@
 
 use std::time::Duration;
 
+use meridian_config::pattern::stars_match;
+
 /// See the module.
 #[derive(Debug, Default)]
 pub(super) struct Robots {
@@ -71,14 +73,7 @@ fn normalize_escapes(text: &str) -> String {
 
 fn matches_pattern(pattern: &str, path: &str) -> bool {
     let pattern = pattern.strip_suffix('$').map_or_else(|| format!("{pattern}*"), str::to_owned);
-    let mut parts = pattern.split('*');
-    let (Some(first), Some(last)) = (parts.next(), parts.next_back()) else {
-        return pattern == path;
-    };
-    let middle = path.strip_prefix(first).and_then(|rest| rest.strip_suffix(last));
-    middle
-        .and_then(|middle| parts.try_fold(middle, |rest, part| Some(rest.split_once(part)?.1)))
-        .is_some()
+    stars_match(&pattern, path)
 }
 
 #[cfg(test)]
