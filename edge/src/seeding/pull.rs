@@ -48,8 +48,8 @@ use crate::upstream::body::UpstreamBody;
 /// of the first is verified.
 pub(crate) const CODINGS: [&str; 4] = ["identity", "gzip", "gzip, br", "gzip, br, zstd"];
 
-/// How long to wait for the fetch of another request.
-const PATIENCE: Duration = Duration::from_secs(60);
+/// How long to wait for the fetch of another request, or for the body of a copy.
+const FETCH_TIMEOUT: Duration = Duration::from_secs(60);
 
 const NO_PIN: &str = "no memory left to pin it: see seeding.pinned";
 
@@ -178,7 +178,7 @@ impl Puller<'_> {
         let core = self.core;
         let (client, key) = self.placed(fields)?;
         let begun = core.mono();
-        while core.mono().saturating_duration_since(begun) < PATIENCE {
+        while core.mono().saturating_duration_since(begun) < FETCH_TIMEOUT {
             let forward = match self.decision(&key, &client) {
                 Decision::Serve { stored, revalidate: None, .. } if !anew => {
                     return usable(stored, false);
@@ -331,7 +331,7 @@ impl Puller<'_> {
         body: UpstreamBody,
         since: Instant,
     ) -> bool {
-        timeout(PATIENCE, body.finish_copy()).await.is_ok()
+        timeout(FETCH_TIMEOUT, body.finish_copy()).await.is_ok()
             && self
                 .core
                 .edge

@@ -95,8 +95,8 @@ impl RaftStore {
         deadline: Instant,
     ) -> Result<LogIdOf<TypeConfig>, Denied> {
         loop {
-            let patience = deadline.saturating_duration_since(sys::now());
-            if patience.is_zero() {
+            let timeout = deadline.saturating_duration_since(sys::now());
+            if timeout.is_zero() {
                 return Err(Denied::NoQuorum);
             }
             let mut leadership = self.raft.server_metrics();
@@ -105,12 +105,12 @@ impl RaftStore {
                 _told = leadership.changed() => {}
                 () = std::future::ready(()) => {}
             }
-            let asked = self.ask_leader(freshness, patience);
+            let asked = self.ask_leader(freshness, timeout);
             // Gives up a question when the leader changes, or when openraft waits for the disk.
             let answer = tokio::select! {
                 answer = asked => answer?,
                 _changed = leadership.changed() => None,
-                () = tokio::time::sleep(patience) => None,
+                () = tokio::time::sleep(timeout) => None,
             };
             if let Some(log) = answer {
                 return Ok(log);
@@ -124,23 +124,22 @@ impl RaftStore {
     async fn ask_leader(
         &self,
         freshness: Freshness,
-        patience: Duration,
+        timeout: Duration,
     ) -> Result<Option<LogIdOf<TypeConfig>>, Denied> {
         let Some((node, name)) = self.leader() else { return Ok(None) };
         if node == self.speaker.node {
             if !self.listener.has_recovered() {
                 return Ok(None);
             }
-            return match self.raft.get_read_linearizer(option(freshness, patience)).await {
+            return match self.raft.get_read_linearizer(option(freshness, timeout)).await {
                 Ok(confirmed) => Ok(Some(*confirmed.read_log_id().log_id())),
                 Err(RaftError::APIError(_)) => Ok(None),
                 Err(RaftError::Fatal(_)) => Err(Denied::Ending),
             };
         }
-        let question = ReadQuestion { freshness, patience_ms: millis(patience) };
+        let question = ReadQuestion { freshness, patience_ms: millis(timeout) };
         let question = rpc::body_of(&question);
-        let asked =
-            self.speaker.send_rpc(&name, Some(node), Rpc::ReadIndex, "", question, patience);
+        let asked = self.speaker.send_rpc(&name, Some(node), Rpc::ReadIndex, "", question, timeout);
         match asked.await {
             Ok(ReadAnswer::At { log, .. }) => Ok(Some(log)),
             Ok(ReadAnswer::No) | Err(_) => Ok(None),
@@ -149,8 +148,8 @@ impl RaftStore {
 
     /// Waits until everything up to `log` is applied here.
     async fn applied(&self, log: LogIdOf<TypeConfig>, deadline: Instant) -> Result<(), Denied> {
-        let patience = deadline.saturating_duration_since(sys::now());
-        let wait = self.raft.wait(Some(patience));
+        let timeout = deadline.saturating_duration_since(sys::now());
+        let wait = self.raft.wait(Some(timeout));
         match wait.applied_index_at_least(Some(log.index), "a read").await {
             Ok(_applied) => Ok(()),
             Err(_late) => Err(Denied::NoQuorum),
@@ -262,12 +261,12 @@ impl RaftStore {
                     }
                 }
                 None => {
-                    let patience = deadline.saturating_duration_since(sys::now());
-                    if patience.is_zero() {
+                    let timeout = deadline.saturating_duration_since(sys::now());
+                    if timeout.is_zero() {
                         let is_full = self.room.is_refusing();
                         return Err(if is_full { Denied::DiskFull } else { Denied::NoQuorum });
                     }
-                    wait_for_change(patience.min(PAUSE), leadership.changed()).await?;
+                    wait_for_change(timeout.min(PAUSE), leadership.changed()).await?;
                 }
             }
         }
