@@ -433,6 +433,9 @@ impl Sites {
         let claimed = host().and_then(|host| {
             let host = host.trim_end_matches('.');
             self.by_host.get(host).or_else(|| {
+                if !self.has_wildcards && !host.bytes().any(|byte| byte.is_ascii_uppercase()) {
+                    return None; // spares hits of the default site an allocation
+                }
                 let lower = host.to_ascii_lowercase();
                 let mut parents = list_parents(&lower).take_while(|_| self.has_wildcards);
                 self.by_host
