@@ -1,8 +1,8 @@
 //! The disk behind the store: what it holds outlives a restart.
 //!
 //! - [`place`] its folder · [`missed`] what happened before this process had it
-//! - [`record`] what is written of a URL · [`keeper`] from the store to the disk
-//! - [`recalls`] from the disk to the store, once for all who wait · [`recent_keys`] to a client alone
+//! - [`record`] what is written of a URL · [`admission`] which URLs · [`writes`], [`keeper`] from the store to the disk
+//! - [`recalls`] from the disk to the store, once for all who wait · [`recent_keys`] use counts
 //!
 //! The package `meridian_edge_disk` has the files, and [`crate::purge`] knows which of them may be used.
 //!
@@ -12,6 +12,7 @@
 //! - While another process has the folder, or the disk does not answer, the edge works without it, and takes it
 //!   over later.
 
+mod admission;
 mod keeper;
 mod missed;
 pub(crate) mod place;
@@ -20,6 +21,7 @@ pub(crate) mod recent_keys;
 mod record;
 #[cfg(test)]
 mod tests;
+mod writes;
 
 use std::collections::HashSet;
 use std::fmt;
@@ -41,7 +43,8 @@ use tokio::time::sleep;
 use tokio_util::sync::CancellationToken;
 use tracing::{info, warn};
 
-use crate::disk::keeper::{Keeper, Offer, Write};
+use crate::disk::admission::Admission;
+use crate::disk::keeper::{Keeper, Offer, Outcome, Write};
 use crate::disk::missed::Missed;
 use crate::disk::place::{Place, Taken, UNUSABLE};
 use crate::disk::recalls::{Recall, Recalls};
@@ -51,14 +54,16 @@ use crate::purge::disk_validity::{DiskValidity, Old};
 use crate::purge::epochs::{Epochs, Limits, PurgeState, Stamp};
 use crate::purge::journal::{self, PurgeJournal};
 use crate::store::Stored;
-use crate::store::behind::{Behind, Copied};
+use crate::store::behind::Behind as _;
 use crate::store::body::StoredBody;
 use crate::store::disk_body::DiskBody;
-use crate::store::key::{CacheKey, resource};
+use crate::store::key::CacheKey;
 use crate::sys::clock::{SharedClock, since_boot};
 
 /// So much of a large body is checked before it is used: all of most of them.
 const CHECKED: u64 = 8 << 20;
+/// Disk hits within which a second request admits a small response to a full memory cache.
+const RECENT_READS: u64 = 4_096;
 /// How long the start of the edge waits for its disk.
 const START: Duration = Duration::from_secs(10);
 /// A control replica needs less to start with its machine. After a power failure that may be as long ago as the start
@@ -89,7 +94,11 @@ pub(crate) struct Disk {
     /// See [`Moment::went_back`].
     went_back: AtomicBool,
     keeper: Keeper,
+    admission: Admission,
+    /// A wait for the write queue has timed out, and the queue is still long.
+    is_stalled: AtomicBool,
     recalls: Recalls,
+    /// Served from disk without entering memory.
     pub(crate) recent_keys: RecentKeys,
     /// Held while the content comes.
     missed: Mutex<Missed>,
@@ -211,6 +220,8 @@ impl Disk {
     ) -> Arc<Self> {
         let disk = Self {
             missed: Mutex::new(Missed::since(place.before())),
+            admission: Admission::new(place.capacity()),
+            is_stalled: AtomicBool::new(false),
             place,
             clock: Arc::clone(clock),
             epochs: Arc::clone(epochs),
@@ -218,7 +229,7 @@ impl Disk {
             went_back: AtomicBool::new(false),
             keeper: Keeper::default(),
             recalls: Recalls::default(),
-            recent_keys: RecentKeys::new(),
+            recent_keys: RecentKeys::new(RECENT_READS),
             large: Mutex::default(),
             opening,
             counters: Counters::default(),
@@ -337,33 +348,18 @@ impl Disk {
         Some(Box::new(move || {
             let Some((meta, bodies)) = written else {
                 content.remove(&key); // what it has is older
-                return Copied::No;
+                return Outcome::Unfit;
             };
             let mut record = Record { key, stamp, meta, bodies };
             record.align();
+            let fits = content.fits(&record);
             let is_taken = if can_stay { content.renew(record) } else { content.write(record) };
             match is_taken {
-                true => Copied::Yes,
-                false if can_stay => Copied::Older,
-                false => Copied::No,
+                true => Outcome::Accepted,
+                false if fits => Outcome::Refused,
+                false => Outcome::Unfit,
             }
         }))
-    }
-
-    /// The variants that may be written, and the purges that they were compared with.
-    fn offer(&self, key: &str, variants: &[Stored]) -> Option<Offer> {
-        let now = self.clock.now();
-        let stamp = self.epochs.hold(self.epochs.current());
-        let unpurged =
-            |stored: &Stored| match self.epochs.purge_state(stored.mark(), || resource(key)) {
-                PurgeState::Current => Some(stored.clone()),
-                PurgeState::Outdated => Some(stored.outdated(now)),
-                PurgeState::Purged => None,
-            };
-        let may_stay = |stored: &&Stored| !stored.head().memory_only && !stored.body().is_gone();
-        let lasting = variants.iter().filter(may_stay);
-        let variants: Vec<Stored> = lasting.filter_map(unpurged).collect();
-        (!variants.is_empty()).then(|| Offer::new(variants, stamp, now.mono))
     }
 
     /// Whether it probably has something for `key`.
@@ -541,48 +537,6 @@ async fn are_whole(bodies: &[KeptBody]) -> bool {
         }
     }
     true
-}
-
-impl Behind<Stored> for Disk {
-    fn min_uses(&self) -> u8 {
-        u8::try_from(self.place.config.min_uses.get()).unwrap_or(u8::MAX)
-    }
-
-    fn keep(&self, variants: &[Stored]) {
-        let Some(key) = variants.first().map(Stored::key) else { return };
-        let Some(content) = self.content_for(key) else { return };
-        let all = |is: Copied| variants.iter().all(|stored| stored.copied() >= is);
-        if all(Copied::Yes) && (content.has(key.as_bytes()) || self.keeper.has(key)) {
-            content.touch(key.as_bytes());
-            return;
-        }
-        // What waits to be written replaces what the disk has.
-        let can_stay = all(Copied::Older) && !self.keeper.has(key);
-        let mut offer = self.offer(key, variants);
-        if let Some(offer) = &mut offer {
-            offer.can_stay = can_stay;
-        }
-        let is_offered = offer.is_some_and(|offer| self.keeper.put(key, offer));
-        self.recalls.void(key); // what is being read is older; later reads see the offer
-        if !is_offered && !can_stay {
-            self.forget(key);
-        }
-    }
-
-    fn forget(&self, key: &str) {
-        self.recalls.void(key);
-        if let Some(content) = self.content_for(key) {
-            self.keeper.withdraw(key, || content.remove(key.as_bytes()));
-        }
-    }
-
-    fn oldest_stamp(&self) -> Option<u64> {
-        match &*self.content.load() {
-            Some(content) => content.oldest_stamp(),
-            // Purges also count for what the next process finds there.
-            None => self.place.is_in_use().then_some(0),
-        }
-    }
 }
 
 impl fmt::Debug for Disk {

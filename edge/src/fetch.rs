@@ -38,7 +38,7 @@ use crate::fetch::task::{Fetch, Received};
 use crate::http::header_kinds::HeaderKinds;
 use crate::purge::epochs::Mark;
 use crate::purge::tags::labels;
-use crate::respond::negotiate::{self, first_forms, will_have_forms};
+use crate::respond::negotiate::{first_forms, will_have_forms};
 use crate::respond::{forbid_caching, shield_headers};
 use crate::site::Site;
 use crate::site::evaluate;
@@ -133,8 +133,7 @@ pub(crate) async fn receive(task: &Fetch, received: Received<'_>) {
         fill.limit(&mut storable);
     }
     diagnosis::compare_stored(context, key, forward.why, &storable, &mut body);
-    let stored = task.store_body(&upstream, storable, body, times).await;
-    negotiate::prepare(core, site, &client.headers, stored.as_ref());
+    task.store_body(&upstream, storable, body, times).await;
 }
 
 /// Whether caching an error could replace a good response, also one that a slow or starting disk has not delivered.

@@ -303,7 +303,7 @@ fn room(config: &EdgeConfig) -> Room {
     Room {
         memory: config.cache.capacity.get(),
         disk: disk.map_or(0, |disk| disk.capacity.get()),
-        min_uses: disk.map_or(1, |disk| disk.min_uses.get()),
+        min_uses: disk.and_then(|disk| disk.min_uses).map(Into::into),
     }
 }
 

@@ -36,10 +36,12 @@ pub struct Disk {
     /// Range: 0B to 1TiB.
     #[serde(default = "default_keep_free")]
     pub keep_free: ByteSize,
-    /// Number of uses after which a response is written to disk. Most URLs are requested only once.
+    /// Number of requests after which a response is written to disk. Most URLs are requested only
+    /// once.
     /// Range: 1 to 63.
-    #[serde(default = "default_min_uses")]
-    pub min_uses: NonZeroU16,
+    /// Default: `1` while the disk has free space and half of its `write_rate` budget, else `2`.
+    #[serde(default)]
+    pub min_uses: Option<NonZeroU16>,
     /// Maximum bytes written per second, averaged over an hour, to limit flash wear. `"0B"` means
     /// unlimited.
     /// Range: 0B to 64GiB.
@@ -69,10 +71,6 @@ fn default_keep_free() -> ByteSize {
     ByteSize::gib(2) // logs and updates of the system
 }
 
-fn default_min_uses() -> NonZeroU16 {
-    NonZeroU16::new(2).unwrap_or(NonZeroU16::MIN) // most URLs are requested once
-}
-
 fn default_write_rate() -> ByteSize {
     ByteSize::mib(32) // a petabyte a year: half the life of a common data centre SSD of 1 TB
 }
@@ -88,11 +86,16 @@ impl Disk {
             folder,
             capacity: default_capacity(),
             keep_free: default_keep_free(),
-            min_uses: default_min_uses(),
+            min_uses: None,
             write_rate: default_write_rate(),
             readers: default_readers(),
             purge_sync_timeout: None,
         }
+    }
+
+    /// `min_uses`, or its default for a full disk.
+    pub fn effective_min_uses(&self) -> u16 {
+        self.min_uses.map_or(2, NonZeroU16::get)
     }
 
     /// `purge_sync_timeout`, or its default.
@@ -121,7 +124,9 @@ impl Disk {
         within(&at.key("capacity"), self.capacity, min, max, found);
         let none = ByteSize::bytes(0);
         within(&at.key("keep_free"), self.keep_free, none, ByteSize::tib(1), found);
-        within(&at.key("min_uses"), self.min_uses, NonZeroU16::MIN, MAX_USES, found);
+        if let Some(uses) = self.min_uses {
+            within(&at.key("min_uses"), uses, NonZeroU16::MIN, MAX_USES, found);
+        }
         within(&at.key("write_rate"), self.write_rate, none, ByteSize::gib(64), found);
         let max = NonZeroU16::new(256).unwrap_or(NonZeroU16::MAX);
         within(&at.key("readers"), self.readers, NonZeroU16::MIN, max, found);

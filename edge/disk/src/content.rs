@@ -216,15 +216,44 @@ impl Content {
 
     fn offer(&self, hash: u64, record: Record) -> bool {
         let counts = &self.stock.counts;
-        let has_budget = self.write_rate == 0
-            || counts.spent.load(Ordering::Relaxed) < self.write_rate.saturating_mul(HOUR);
-        let is_accepted = has_budget && !counts.is_off.load(Ordering::Relaxed);
-        let capacity = self.stock.capacity.load(Ordering::Relaxed);
-        let cost = record.cost().filter(|&cost| is_accepted && cost <= most_record(capacity));
+        let cost = record.cost().filter(|_| self.is_writable() && self.fits(&record));
         let is_taken =
             cost.is_some_and(|cost| self.queue.offer(hash, record, cost, &self.stock.index));
         add(&counts.dropped, u64::from(!is_taken));
         is_taken
+    }
+
+    /// Whether a record would evict no other, and leave half of the write budget.
+    pub fn has_spare_room(&self) -> bool {
+        let capacity = self.stock.capacity.load(Ordering::Relaxed);
+        let spent = self.stock.counts.spent.load(Ordering::Relaxed);
+        // A full disk frees one segment at a time, at most a 64th.
+        self.stock.held().load(Ordering::Relaxed) < capacity - capacity / 32
+            && spent <= self.write_rate.saturating_mul(HOUR / 2)
+    }
+
+    /// Whether records are accepted now, if the queue has room.
+    pub fn is_writable(&self) -> bool {
+        let counts = &self.stock.counts;
+        let has_budget = self.write_rate == 0
+            || counts.spent.load(Ordering::Relaxed) < self.write_rate.saturating_mul(HOUR);
+        has_budget && !counts.is_off.load(Ordering::Relaxed)
+    }
+
+    /// Whether the disk is large enough for a record.
+    pub fn fits(&self, record: &Record) -> bool {
+        let capacity = self.stock.capacity.load(Ordering::Relaxed);
+        record.cost().is_some_and(|cost| cost <= most_record(capacity))
+    }
+
+    /// Bytes that wait to be written.
+    pub fn queued_bytes(&self) -> u64 {
+        self.queue.cost()
+    }
+
+    /// Whether the record of a key was accepted, but cannot be read yet.
+    pub fn is_queued(&self, key: &[u8]) -> bool {
+        self.has(key) && self.stock.index.get(self.hash(key)).is_none()
     }
 
     /// Makes it larger, or smaller within a few seconds.

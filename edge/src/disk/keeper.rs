@@ -5,7 +5,7 @@
 //!   the disk gets records and drops in the order of the changes in the store.
 //! - A response is looked at while the store still has it, so that no purge is forgotten before. Later purges
 //!   have higher numbers than the record, which is why their selectors are held until it is written.
-//! - Bounded: beyond [`MAX_WAITING`] responses stay out. They are offered again when they are evicted.
+//! - Bounded: beyond [`MAX_WAITING`] responses are refused. Their keys are kept for a retry.
 
 use std::collections::{HashMap, VecDeque};
 use std::sync::Arc;
@@ -81,10 +81,23 @@ struct State {
     made: u64,
     /// See [`Offer::can_stay`], for that record.
     can_stay: bool,
+    /// Keys to offer again, the oldest first.
+    refused: VecDeque<Arc<str>>,
     is_closed: bool,
 }
 
 impl State {
+    fn takes_offers(&self) -> bool {
+        !self.is_closed && self.offers.len() < MAX_OFFERS && self.order.len() < 2 * MAX_OFFERS
+    }
+
+    fn add_refused(&mut self, key: Arc<str>) {
+        if self.refused.len() >= MAX_OFFERS {
+            self.refused.pop_front();
+        }
+        self.refused.push_back(key);
+    }
+
     fn withdraw(&mut self, key: &str) -> Option<Offer> {
         let offer = self.offers.remove(key)?;
         self.bytes -= offer.weight;
@@ -92,8 +105,18 @@ impl State {
     }
 }
 
-/// Gives a record to the disk, and returns what that has from then on.
-pub(super) type Write = Box<dyn FnOnce() -> Copied>;
+/// Gives a record to the disk.
+pub(super) type Write = Box<dyn FnOnce() -> Outcome>;
+
+/// The result of a [`Write`].
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Outcome {
+    Accepted,
+    /// The queue is full, the write budget is spent, or the disk has failed.
+    Refused,
+    /// A retry would not help.
+    Unfit,
+}
 
 /// See the module.
 #[derive(Debug, Default)]
@@ -133,11 +156,8 @@ impl Keeper {
         if state.making.as_deref() == Some(key) {
             state.making = None; // an older version
         }
-        if state.is_closed
-            || state.bytes > 0 && state.bytes + offer.weight > MAX_WAITING
-            || state.offers.len() >= MAX_OFFERS
-            || state.order.len() >= 2 * MAX_OFFERS
-        {
+        if !state.takes_offers() || state.bytes > 0 && state.bytes + offer.weight > MAX_WAITING {
+            state.add_refused(key.into());
             return false;
         }
         offer.set_copied(Copied::Yes);
@@ -148,6 +168,16 @@ impl Keeper {
         drop(state);
         self.more.notify_one();
         true
+    }
+
+    /// The number of keys that wait for a retry.
+    pub(super) fn count_refused(&self) -> usize {
+        self.state().refused.len()
+    }
+
+    /// The next key to offer again.
+    pub(super) fn take_refused(&self) -> Option<Arc<str>> {
+        self.state().refused.pop_front()
     }
 
     /// Withdraws what is offered for `key`, and calls `drop_it` before anything else can be written.
@@ -171,12 +201,15 @@ impl Keeper {
             let write = make(&key, &offer);
             let mut state = self.state();
             let counts = state.making.take().is_some();
-            let copied = write.filter(|_| counts).map_or(Copied::No, |write| write());
-            state.made = 0;
-            drop(state);
-            if copied != Copied::Yes {
-                offer.set_copied(copied);
+            match write.filter(|_| counts).map_or(Outcome::Unfit, |write| write()) {
+                Outcome::Accepted => {}
+                Outcome::Refused => {
+                    offer.set_copied(if offer.can_stay { Copied::Older } else { Copied::No });
+                    state.add_refused(key);
+                }
+                Outcome::Unfit => offer.set_copied(Copied::No),
             }
+            state.made = 0;
         }
     }
 
@@ -252,7 +285,7 @@ mod tests {
                 let (all, record) = (Arc::clone(&all), format!("{key}={}", text(offer)));
                 Some(Box::new(move || {
                     all.lock().push(record);
-                    Copied::Yes
+                    Outcome::Accepted
                 }))
             },
         );
@@ -301,6 +334,26 @@ mod tests {
             let want: Vec<u64> = sizes.iter().map(|mib| *mib as u64 * (1 << 20)).collect();
             assert_eq!(lengths, want[want.len() - kept..]);
         }
+    }
+
+    #[test]
+    fn only_temporary_refusals_are_retried() {
+        let keeper = Keeper::default();
+        for key in ["accepted", "refused", "unfit"] {
+            assert!(keeper.put(key, offer("1".into())));
+        }
+        assert!(!keeper.put("no room", offer(vec![b'x'; 64 << 20].into())));
+        keeper.close();
+        keeper.work(
+            || SystemClock.now().mono,
+            |key, _| match key {
+                "accepted" => Some(Box::new(|| Outcome::Accepted)),
+                "refused" => Some(Box::new(|| Outcome::Refused)),
+                _ => Some(Box::new(|| Outcome::Unfit)),
+            },
+        );
+        let keys: Vec<_> = std::iter::from_fn(|| keeper.take_refused()).collect();
+        assert_eq!(keys, ["no room".into(), "refused".into()]);
     }
 
     #[test]

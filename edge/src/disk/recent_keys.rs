@@ -1,32 +1,51 @@
-//! Keys that were recently served from disk without entering memory. A second request admits one to memory.
+//! A small count for each recent key, in fixed memory. A new key replaces the one in its slot.
 
 use std::hash::BuildHasher;
+use std::sync::OnceLock;
 use std::sync::atomic::{AtomicU32, Ordering};
 
-use foldhash::fast::RandomState;
-
-/// About so many URLs are remembered: a new one replaces the old one in its place.
-const PLACES: usize = 4_096;
+use foldhash::quality::RandomState;
 
 /// See the module.
 #[derive(Debug)]
 pub(crate) struct RecentKeys {
     hasher: RandomState,
-    /// Parts of hashes.
-    places: Box<[AtomicU32]>,
+    slot_count: u64,
+    /// Three bytes of a key's hash, and its count. Allocated for the first key.
+    slots: OnceLock<Box<[AtomicU32]>>,
 }
 
 impl RecentKeys {
-    pub(super) fn new() -> Self {
-        let places = (0..PLACES).map(|_| AtomicU32::new(0)).collect();
-        Self { hasher: RandomState::default(), places }
+    pub(super) fn new(slot_count: u64) -> Self {
+        Self { hasher: RandomState::default(), slot_count, slots: OnceLock::new() }
     }
 
-    /// Notes a request for `key`, and returns whether there was one not long ago.
+    fn find_slot(&self, key: &str) -> Option<(&AtomicU32, [u8; 3])> {
+        let slots = self.slots.get()?;
+        let hash = self.hasher.hash_one(key);
+        let [a, b, c, ..] = hash.to_le_bytes();
+        let index = usize::try_from((hash >> 24).checked_rem(self.slot_count)?).ok()?;
+        Some((slots.get(index)?, [a, b, c]))
+    }
+
+    /// 0 for an unknown key.
+    pub(super) fn get_count(&self, key: &str) -> u8 {
+        let Some((slot, tag)) = self.find_slot(key) else { return 0 };
+        let [found @ .., count] = slot.load(Ordering::Relaxed).to_le_bytes();
+        if found == tag { count } else { 0 }
+    }
+
+    pub(super) fn set_count(&self, key: &str, count: u8) {
+        self.slots.get_or_init(|| (0..self.slot_count).map(|_| AtomicU32::new(0)).collect());
+        if let Some((slot, [a, b, c])) = self.find_slot(key) {
+            slot.store(u32::from_le_bytes([a, b, c, count]), Ordering::Relaxed);
+        }
+    }
+
+    /// Records a request for `key`, and returns whether there was one not long ago.
     pub(crate) fn seen_before(&self, key: &str) -> bool {
-        let [a, b, c, d, e, f, ..] = self.hasher.hash_one(key).to_le_bytes();
-        let (at, mark) = (u16::from_le_bytes([a, b]), u32::from_le_bytes([c, d, e, f]));
-        let place = self.places.get(usize::from(at) % PLACES);
-        place.is_some_and(|place| place.swap(mark, Ordering::Relaxed) == mark)
+        let is_known = self.get_count(key) > 0;
+        self.set_count(key, 1);
+        is_known
     }
 }

@@ -85,7 +85,7 @@ fn write(disk: &Disk) {
     let body = StoredBody::One(Bytes::from(vec![b'x'; 100_000]));
     let offer = disk.offer(KEY, &[stored(&disk.epochs, body, disk.clock.now())]).unwrap();
     let write = disk.write(KEY, &offer).unwrap();
-    assert_eq!(write(), Copied::Yes);
+    assert_eq!(write(), Outcome::Accepted);
     disk.content.load_full().unwrap().flush();
 }
 

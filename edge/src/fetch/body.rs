@@ -24,7 +24,7 @@ use crate::fetch::storing::{prepare, whole};
 use crate::fetch::task::Fetch;
 use crate::purge::epochs::Mark;
 use crate::purge::tags::labels;
-use crate::respond::negotiate::will_have_forms;
+use crate::respond::negotiate::{self, will_have_forms};
 use crate::state::Core;
 use crate::state::request_context::RequestContext;
 use crate::store::Stored;
@@ -45,8 +45,8 @@ impl Fetch {
         mut head: StoredHead,
         body: UpstreamBody,
         times: &Exchange,
-    ) -> Option<Stored> {
-        let Self { context: RequestContext { core, site, client, .. }, key, lead, .. } = self;
+    ) {
+        let Self { context: RequestContext { core, site, .. }, key, lead, .. } = self;
         core.edge.collapse.bring_together(key);
         let UpstreamBody::Complete(bytes) = body else {
             // Boxed, so that the future of a small response stays small.
@@ -56,9 +56,15 @@ impl Fetch {
         let tags = labels(&core.edge.epochs, &key.resource(), &surrogate, &head.headers);
         let mark = Mark::new(lead.flight.filled(), tags);
         let stored = whole(site, key, head, &surrogate, StoredBody::One(bytes), mark);
-        let stored = put(core, key, &client.headers, stored);
-        lead.flight.land(FetchResult::Complete(stored.clone()));
-        Some(stored)
+
+        lead.flight.land(FetchResult::Complete(self.insert_whole(stored)));
+    }
+
+    fn insert_whole(&self, stored: Stored) -> Stored {
+        let RequestContext { core, site, client, .. } = &self.context;
+        // First, so that the disk waits for the compressed copy.
+        negotiate::prepare(core, site, &client.headers, Some(&stored));
+        put(core, &self.key, &client.headers, stored)
     }
 
     /// Receives the body while clients read it.
@@ -68,8 +74,8 @@ impl Fetch {
         mut head: StoredHead,
         mut body: UpstreamBody,
         times: &Exchange,
-    ) -> Option<Stored> {
-        let Self { context: RequestContext { core, site, client, .. }, key, lead, .. } = self;
+    ) {
+        let Self { context: RequestContext { core, site, .. }, key, lead, .. } = self;
         let edge = &core.edge;
         // Without a TTL and a validator it is only kept in case of an outage; cameras and logs send `no-cache`.
         if let UpstreamBody::Arriving(transfer) = &mut body
@@ -101,7 +107,6 @@ impl Fetch {
         lead.flight.land(FetchResult::Shared(Arc::clone(&partial)));
 
         let ended = pump(core, lead, body, &flow, length, upstream).await;
-        let mut stored = None;
         match (ended, flow.whole()) {
             (Ok(()), Some(chunks)) => {
                 let body = StoredBody::kept(&chunks, &edge.memory_files, &edge.memory).await;
@@ -110,7 +115,7 @@ impl Fetch {
                 }
                 let mark = Mark::new(lead.flight.filled(), partial.tags.clone());
                 let whole = whole(site, key, partial.head.clone(), &partial.surrogate, body, mark);
-                stored = Some(put(core, key, &client.headers, whole));
+                self.insert_whole(whole);
             }
             // The next response will be too large as well; lack of memory is temporary.
             (Ok(()), None) if flow.received() > max_body => {
@@ -122,7 +127,6 @@ impl Fetch {
         }
         // Readers see the end only now: a client that requests it again then finds it cached.
         flow.end(ended);
-        stored
     }
 
     /// If a stale response may replace an incomplete one, requests get that for a while, since the next fetch would

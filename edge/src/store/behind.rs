@@ -11,6 +11,12 @@ pub(crate) trait Behind<S>: Debug + Send + Sync {
     /// Number of uses after which a URL is worth keeping.
     fn min_uses(&self) -> u8;
 
+    /// Whether it wants a response of which memory has counted fewer uses.
+    fn admits(&self, stored: &S) -> bool;
+
+    /// Records the uses of an evicted URL that it did not get.
+    fn remember_uses(&self, key: &str, uses: u8);
+
     /// Takes all variants of a URL, in place of those that it has.
     fn keep(&self, variants: &[S]);
 

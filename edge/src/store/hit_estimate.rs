@@ -40,7 +40,7 @@ pub(crate) struct Room {
     /// `disk.capacity`; 0 without a disk.
     pub(crate) disk: u64,
     /// `disk.min_uses`.
-    pub(crate) min_uses: u16,
+    pub(crate) min_uses: Option<u16>,
 }
 
 /// See the module.
@@ -161,12 +161,17 @@ impl Names {
         self.weight += weight;
         self.next += 1;
         let memory = room.memory as f64 * share;
-        let disk = if u16::from(uses) >= room.min_uses { room.disk as f64 * share } else { 0.0 };
+        let disk = |size: f64| {
+            let capacity = room.disk as f64 * share * size;
+            let min_uses =
+                room.min_uses.unwrap_or(if self.weight as f64 <= capacity { 1 } else { 2 });
+            if u16::from(uses) >= min_uses { capacity } else { 0.0 }
+        };
         let is_miss = |room: f64| if distance.is_some_and(|far| far <= room) { 0.0 } else { 1.0 };
         let [by_memory, by_disk] = &mut self.missed;
         for ((with_memory, with_disk), size) in by_memory.iter_mut().zip(by_disk).zip(SIZES) {
-            *with_memory += is_miss((memory * size).max(disk));
-            *with_disk += is_miss((disk * size).max(memory));
+            *with_memory += is_miss((memory * size).max(disk(1.0)));
+            *with_disk += is_miss(disk(size).max(memory));
         }
         self.asked += 1;
         if self.asked >= WINDOW {
@@ -230,7 +235,7 @@ mod tests {
 
     /// Requests `things` names of weight 100 in turn and at random, `rounds` times each.
     fn requested(memory: u64, things: u64, rounds: u64) -> Ghosts {
-        requested_with(Room { memory, disk: 0, min_uses: 2 }, things, rounds)
+        requested_with(Room { memory, disk: 0, min_uses: None }, things, rounds)
     }
 
     fn requested_with(room: Room, things: u64, rounds: u64) -> Ghosts {
@@ -259,7 +264,7 @@ mod tests {
     #[test]
     fn more_memory_does_not_help_before_a_larger_disk() {
         // A tenth of the names is in memory, half of them on disk.
-        let room = Room { memory: 20_000 * 10, disk: 20_000 * 50, min_uses: 2 };
+        let room = Room { memory: 20_000 * 10, disk: 20_000 * 50, min_uses: None };
         let misses = requested_with(room, 20_000, 30).misses().unwrap();
         let of = |all: &[(f64, f64)], size: f64| all.iter().find(|one| one.0 == size).unwrap().1;
         assert!(of(&misses.by_memory, 4.0) > 0.9, "{misses:?}");

@@ -13,7 +13,7 @@ use crate::store::behind::Copied;
 use crate::store::body::StoredBody;
 use crate::store::encodings::{Bodies, Forms};
 use crate::store::header_lines::{HeaderLines, share};
-use crate::store::key::CacheKey;
+use crate::store::key::{CacheKey, is_within};
 
 /// Memory of a stored response in addition to its bytes: the structures here and those of the
 /// table.
@@ -158,6 +158,7 @@ impl Stored {
         let (head, lasting) = (self.head(), LASTING);
         self.weight() <= SMALL
             || self.is_small_copy()
+            || is_within(self.key()) // a slice outlives the TTL of its head
             || head.lifetime.get().saturating_sub(head.initial_age.get()) > lasting
     }
 

@@ -21,6 +21,12 @@ impl Behind<Stored> for Copies {
         1
     }
 
+    fn admits(&self, _stored: &Stored) -> bool {
+        false
+    }
+
+    fn remember_uses(&self, _key: &str, _uses: u8) {}
+
     fn keep(&self, variants: &[Stored]) {
         variants.iter().for_each(|stored| stored.set_copied(Copied::Yes));
         *self.0.lock().unwrap() = variants.to_vec();

@@ -42,15 +42,21 @@ impl Store {
     pub(super) fn tell(&self, event: Event, slot: &Slot, uses: u8) {
         let Some(behind) = &self.behind else { return };
         let variants = slot.variants();
-        let is_popular = uses >= self.popular_from;
+        let is_wanted =
+            || uses >= self.popular_from || variants.iter().any(|stored| behind.admits(stored));
         match event {
             Event::Placed if variants.iter().all(|stored| stored.copied() != Copied::No) => {}
-            Event::Placed if is_popular && variants.iter().all(Stored::is_lasting) => {
+            Event::Placed if is_wanted() && variants.iter().all(Stored::is_lasting) => {
                 behind.keep(variants);
             }
             Event::Placed | Event::Removed => behind.forget(slot.name()),
-            Event::Popular | Event::Evicted if is_popular => behind.keep(variants),
-            Event::Popular | Event::Evicted => {}
+            Event::Popular => behind.keep(variants),
+            // Offering it again would count as a use of its record.
+            Event::Evicted
+                if uses < self.popular_from
+                    && variants.iter().all(|stored| stored.copied() == Copied::Yes) => {}
+            Event::Evicted if is_wanted() => behind.keep(variants),
+            Event::Evicted => behind.remember_uses(slot.name(), uses),
         }
     }
 

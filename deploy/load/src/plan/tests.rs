@@ -104,7 +104,7 @@ fn regions_have_separate_stores_and_share_a_shield() {
 }
 
 #[test]
-fn a_disk_adds_room_for_what_is_requested_twice() {
+fn a_disk_adds_room() {
     // Three objects in turn, and memory for one of them.
     let rows = "key,size\n".to_owned() + &"1,10\n2,10\n3,10\n".repeat(5);
     let found = planned(&rows, |options| {
@@ -113,8 +113,8 @@ fn a_disk_adds_room_for_what_is_requested_twice() {
     });
     let ratios: Vec<(u64, f64)> =
         found.disk.iter().map(|disk| (disk.disk, disk.points[0].ratios.hit_ratio)).collect();
-    // After two rounds all three are on a disk that has room for them.
-    assert_eq!(ratios, [(0, 0.0), (10, 0.0), (30, 9.0 / 15.0)]);
+    // After one round all three are on a disk that has room for them.
+    assert_eq!(ratios, [(0, 0.0), (10, 1.0 / 15.0), (30, 12.0 / 15.0)]);
     let text = render(&found);
     assert!(text.contains("\nmemory  no disk     10B      30B\n10B      0.00 %"), "{text}");
     assert!(page(&found).contains("with a disk behind each cache"));

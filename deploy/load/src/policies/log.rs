@@ -1,5 +1,6 @@
-//! The disk behind the memory of a Meridian edge: a log of what was requested twice. Its oldest part
-//! makes room; what was requested since it was written is then written again, up to a quarter.
+//! The disk behind the memory of a Meridian edge: a log of everything until it is full, then of what was
+//! requested twice. Its oldest part makes room; what was requested since it was written is then written
+//! again, up to a quarter.
 //!
 //! Absent on purpose: segments, which free up to 256 MiB at a time, and the limit of the write rate.
 
@@ -7,7 +8,7 @@ use std::collections::VecDeque;
 
 use crate::policies::cache::Cache;
 
-/// Requests after which an object is written, as by default at the edge.
+/// Requests after which an object is written to a full disk, as by default at the edge.
 const MIN_USES: u8 = 2;
 
 /// One of so many parts of what leaves may be written again.
@@ -73,7 +74,9 @@ impl Cache for WithDisk<'_> {
         let is_hit = self.memory.ask(object) || self.held[at];
         self.uses[at] = (self.uses[at] + 1).min(MIN_USES);
         self.is_used[at] = true;
-        if !self.held[at] && self.uses[at] == MIN_USES && self.sizes[at] <= self.capacity {
+        let is_admitted =
+            self.uses[at] == MIN_USES || self.used < self.capacity - self.capacity / 32;
+        if !self.held[at] && is_admitted && self.sizes[at] <= self.capacity {
             self.write(object);
             while self.used > self.capacity && self.make_room().is_some() {}
         }
@@ -99,15 +102,16 @@ mod tests {
     }
 
     #[test]
-    fn answers_what_was_requested_twice() {
-        assert_eq!(hits(4, &[1, 2, 1, 2, 1, 2]), [false, false, false, false, true, true]);
-        assert_eq!(hits(4, &[1, 2, 3, 1]), [false; 4], "once is not enough");
+    fn admits_everything_until_it_is_full() {
+        assert_eq!(hits(4, &[1, 2, 1, 2]), [false, false, true, true]);
+        let when_full = &hits(2, &[8, 9, 1, 2, 1, 2, 1, 2])[2..];
+        assert_eq!(when_full, [false, false, false, false, true, true]);
     }
 
     #[test]
     fn the_oldest_leave_unless_they_were_used() {
         let twice = |objects: std::ops::Range<u32>| objects.flat_map(|object| [object, object]);
-        let mut asked: Vec<u32> = twice(0..4).collect();
+        let mut asked: Vec<u32> = (0..4).collect();
         asked.extend([0, 9]); // 0 is used again; 9 only takes its place in memory
         asked.extend(twice(4..8));
         asked.extend([0, 1]);
