@@ -14,6 +14,7 @@
 pub(crate) mod arriving_body;
 pub(crate) mod flight;
 pub(crate) mod own_fetch;
+pub(crate) mod runs;
 pub(crate) mod shared_fetch;
 
 use std::collections::{HashMap, VecDeque};
@@ -28,6 +29,7 @@ use http::HeaderMap;
 use parking_lot::{Mutex, MutexGuard};
 
 use crate::collapse::flight::{FetchResult, Flight, Partial, WaiterGuard, lost};
+use crate::collapse::runs::Runs;
 use crate::purge::epochs::{Demand, Epochs};
 use crate::store::key::CacheKey;
 
@@ -88,6 +90,7 @@ pub(crate) enum Role {
 /// The running fetches, shared by all cores.
 pub(crate) struct Collapse {
     shards: Vec<Mutex<Shard>>,
+    pub(crate) runs: Runs,
     hasher: RandomState,
     flights: AtomicU64,
     /// Number of the next flight.
@@ -134,6 +137,7 @@ impl Collapse {
         let shards = (0..SHARDS).map(|_| Mutex::default()).collect();
         Arc::new(Self {
             shards,
+            runs: Runs::default(),
             hasher: RandomState::default(),
             flights: AtomicU64::new(0),
             next: AtomicU64::new(0),
@@ -225,7 +229,7 @@ impl Collapse {
                 FetchResult::Complete(_)
                 | FetchResult::Validated(_)
                 | FetchResult::Stored
-                | FetchResult::Changed
+                | FetchResult::Sliced { .. }
                 | FetchResult::Private
                 | FetchResult::Refused { .. }
                 | FetchResult::Failed(_),

@@ -14,6 +14,7 @@ pub(crate) mod priority;
 pub(crate) mod recall;
 pub(crate) mod request_head;
 pub(crate) mod resume;
+pub(crate) mod slice_run;
 mod span;
 pub(crate) mod storing;
 pub(crate) mod task;
@@ -33,6 +34,7 @@ use crate::collapse::flight::FetchResult;
 use crate::error::FetchError;
 use crate::fetch::attempts::Answered;
 use crate::fetch::request_head::{Purpose, varies_by_edge};
+use crate::fetch::slice_run::SlicedBody;
 use crate::fetch::storing::{list_surrogate_headers, prepare, set_length};
 use crate::fetch::task::{Fetch, Received};
 use crate::http::header_kinds::HeaderKinds;
@@ -50,6 +52,7 @@ use crate::store::header_lines::opened;
 use crate::store::key::CacheKey;
 use crate::store::not_stored::Reason;
 use crate::store::{Fate, Stored};
+use crate::upstream::Upstream;
 use crate::upstream::body::UpstreamBody;
 use crate::upstream::peer_edges::Child;
 use crate::upstream::shield_response::Fill;
@@ -87,29 +90,23 @@ pub(crate) async fn receive(task: &Fetch, received: Received<'_>) {
     let (head, mut body) = response.into_parts();
 
     if head.status == StatusCode::NOT_MODIFIED {
-        let Some(stored) = validated else {
-            let (upstream, reason) = (upstream.name.clone(), "304 to a request without conditions");
-            let error = FetchError::HttpProtocolError { upstream, reason };
-            return lead.flight.land(FetchResult::Failed(Arc::new(error)));
-        };
-        let update = Update {
-            request: &client.headers,
-            response: &head.headers,
+        return lead.flight.land(apply_not_modified(
+            task,
+            &upstream,
+            validated,
+            &head.headers,
             times,
-            matched: client.matched,
-            stamp: lead.flight.filled(),
             fill,
-        };
-        let stored = confirmed(core, site, key, stored, &update);
-        diagnosis::note_unchanged(context, forward.why);
-        return lead.flight.land(FetchResult::Validated(stored));
+        ));
     }
     let request = context.view();
     let view = ResponseView { status: head.status, headers: &head.headers };
     let is_unknown = fill.is_some_and(|fill| !fill.may_be_stored());
     let refuse = head.status.is_server_error() && (is_unknown || has_older_response(task));
-    let too_large = check_size(core, &body).err();
-    let mut storable = match evaluate::stored_head(site, client.matched, &request, &view, times) {
+    let storable = evaluate::stored_head(site, client.matched, &request, &view, times);
+    let sliced = storable.as_ref().ok().and_then(|head| task.find_sliced_length(head, &body));
+    let too_large = check_size(core, &body).err().filter(|_| sliced.is_none());
+    let mut storable = match storable {
         Ok(_) if is_unknown && !refuse => {
             let response = Response::from_parts(head, body);
             return not_storable::leave_unknown(task, response, times.received);
@@ -133,7 +130,45 @@ pub(crate) async fn receive(task: &Fetch, received: Received<'_>) {
         fill.limit(&mut storable);
     }
     diagnosis::compare_stored(context, key, forward.why, &storable, &mut body);
+    if let Some(length) = sliced {
+        let slices = 0..length.div_ceil(site.ranges.slice_size);
+        return task.store_sliced(
+            storable,
+            length,
+            SlicedBody { status: head.status, slices, body },
+            times,
+        );
+    }
     task.store_body(&upstream, storable, body, times).await;
+}
+
+/// The result of a 304 with the headers `response`.
+fn apply_not_modified(
+    task: &Fetch,
+    upstream: &Upstream,
+    validated: Option<&Stored>,
+    response: &HeaderMap,
+    times: &Exchange,
+    fill: Option<Fill>,
+) -> FetchResult {
+    let Fetch { context, key, forward, lead } = task;
+    let RequestContext { core, site, client, .. } = context;
+    let Some(stored) = validated else {
+        let (upstream, reason) = (upstream.name.clone(), "304 to a request without conditions");
+        let error = FetchError::HttpProtocolError { upstream, reason };
+        return FetchResult::Failed(Arc::new(error));
+    };
+    let update = Update {
+        request: &client.headers,
+        response,
+        times,
+        matched: client.matched,
+        stamp: lead.flight.filled(),
+        fill,
+    };
+    let stored = confirmed(core, site, key, stored, &update);
+    diagnosis::note_unchanged(context, forward.why);
+    FetchResult::Validated(stored)
 }
 
 /// Whether caching an error could replace a good response, also one that a slow or starting disk has not delivered.

@@ -4,6 +4,7 @@ pub(crate) mod after_disk;
 mod range_fetch;
 mod slice_body;
 mod slice_fetch;
+mod slice_source;
 pub(crate) mod slices;
 
 use http::header;
@@ -12,7 +13,7 @@ use meridian_edge_rules::decide::{Forward, Fwd};
 use meridian_edge_rules::ranges::{Spec, asked as asked_for};
 
 use crate::http::header_kinds::HeaderKinds;
-use crate::range::slices::is_here;
+use crate::range::slices::{find_head, is_here};
 use crate::respond::MAX_RANGES;
 use crate::respond::control_lag_policy::doubts;
 use crate::respond::range_outcome::RangeOutcome;
@@ -32,6 +33,7 @@ pub(crate) async fn try_serve(
     if !client.kinds.has(HeaderKinds::RANGE)
         && site.ranges.fill != RangeFill::Slices
         && forward.validate.is_none()
+        && forward.why != Fwd::Partial
     {
         return RangeOutcome::Whole;
     }
@@ -50,7 +52,9 @@ pub(crate) async fn try_serve(
     if forward.why != Fwd::Partial && core.edge.collapse.is_apart(key, now) {
         return RangeOutcome::Whole; // a stored part means that the complete response was too large
     }
-    if site.ranges.fill == RangeFill::Slices {
+    // Only a file that is cached in slices has bytes beyond `slice_above`.
+    let is_large = matches!(specs.first(), Some(Spec::From(first) | Spec::Between(first, _)) if *first >= site.ranges.slice_above);
+    if site.ranges.fill == RangeFill::Slices || is_large || is_sliced(context, key) {
         return Box::pin(slices::serve(context, key, forward)).await;
     }
     let is_conditional = client.headers.contains_key(header::IF_RANGE);
@@ -63,6 +67,11 @@ pub(crate) async fn try_serve(
         _ if is_pass => RangeOutcome::Pass,
         _ => RangeOutcome::Whole,
     }
+}
+
+/// Whether `range_fill = "auto"` has chosen slices for this file.
+pub(crate) fn is_sliced(context: &RequestContext, key: &CacheKey) -> bool {
+    context.site.ranges.fill == RangeFill::Auto && find_head(context, key).is_some()
 }
 
 /// Whether the range begins so late that fetching everything before it would take too long.

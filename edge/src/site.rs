@@ -135,6 +135,10 @@ impl SiteControl {
 pub(crate) struct RangeRules {
     pub(crate) fill: RangeFill,
     pub(crate) slice_size: u64,
+    /// Larger bodies are cached in slices. `u64::MAX`: none are.
+    pub(crate) slice_above: u64,
+    /// The max bytes of one request for slices.
+    pub(crate) slice_run: u64,
     /// A range that starts further than this after the arrived bytes gets its own fetch.
     pub(crate) skip: u64,
     /// Whether to store the part of a 206 that arrived before it broke off.
@@ -145,13 +149,19 @@ impl RangeRules {
     /// From the configuration of a site. Bodies larger than `max_body` are not stored.
     pub(crate) fn of(site: &SiteConfig, max_body: u64) -> Self {
         let is_rfc = site.profile == Profile::Rfc;
+        let (fill, slice_size) =
+            (site.effective_range_fill(), site.slice_size.get().min(max_body).max(1));
         Self {
-            fill: site.range_fill.unwrap_or(if is_rfc {
-                RangeFill::Pass
-            } else {
-                RangeFill::Whole
-            }),
-            slice_size: site.slice_size.get().min(max_body).max(1),
+            fill,
+            slice_size,
+            slice_above: match fill {
+                RangeFill::Auto => {
+                    site.slice_above.map_or(16 << 20, |size| size.get()).min(max_body)
+                }
+                RangeFill::Slices => slice_size,
+                RangeFill::Whole | RangeFill::Pass => u64::MAX,
+            },
+            slice_run: site.slice_run.map_or(32 << 20, |size| size.get()),
             skip: site.range_skip.get(),
             store_short: site.store_short_parts.unwrap_or(is_rfc),
         }

@@ -3,6 +3,8 @@
 
 #![expect(clippy::unwrap_used, clippy::indexing_slicing, reason = "a panic is a verdict")]
 
+mod runs;
+
 use bytes::Bytes;
 use http::Method;
 use meridian_config::edge::{Edge, RangeFill};
@@ -17,7 +19,9 @@ use crate::conformance::purging::{Followed, followed};
 
 const SLICE: usize = 64 * 1024;
 
+/// One request for each slice; [`runs`] tests longer ones.
 fn slices(edge: &mut Edge) {
+    edge.site[0].slice_run = Some(ByteSize::kib(64));
     edge.site[0].range_fill = Some(RangeFill::Slices);
     edge.site[0].slice_size = ByteSize::kib(64);
 }
@@ -35,11 +39,12 @@ fn is_hit(reply: &Reply) -> bool {
 fn asked(origin: &ScriptedOrigin, path: &str, skip: usize) -> Vec<usize> {
     let of = |seen: &Seen| {
         let range = seen.header("range").and_then(|range| range.strip_prefix("bytes="));
-        let first = range.unwrap().split_once('-').unwrap().0.parse::<usize>().unwrap();
+        let (first, last) = range.unwrap().split_once('-').unwrap();
+        let [first, last] = [first, last].map(|byte| byte.parse::<usize>().unwrap());
         assert_eq!(first % SLICE, 0);
-        first / SLICE
+        first / SLICE..=last / SLICE
     };
-    origin.requests(path)[skip..].iter().map(of).collect()
+    origin.requests(path)[skip..].iter().flat_map(of).collect()
 }
 
 #[tokio::test]
@@ -327,7 +332,7 @@ async fn ranges_are_streamed_while_there_is_no_memory_to_cache_them() {
         origin.script("/hog", hog.then_behind(&gate, vec![b'x'; SLICE * 4 - 1]));
         let edge = EdgeProcess::start(&origin, |edge| {
             slices(edge);
-            edge.site[0].range_fill = Some(fill);
+            (edge.site[0].range_fill, edge.site[0].slice_run) = (Some(fill), None);
             edge.cache.in_flight = ByteSize::kib(256);
             edge.cache.uncacheable_for = timer(100);
         })

@@ -220,6 +220,15 @@ async fn sends_missing_content_directly_to_every_edge() {
 
 #[tokio::test]
 async fn seeds_all_slices_of_an_object() {
+    seed_slices("range_fill", "slices").await;
+}
+
+#[tokio::test]
+async fn seeds_a_file_that_turns_out_to_be_large() {
+    seed_slices("slice_above", "128KiB").await;
+}
+
+async fn seed_slices(key: &str, value: &str) {
     const SLICE: usize = 64 << 10;
     let folder = tempfile::tempdir().unwrap();
     let film: Vec<u8> = (0..=250).cycle().take(9 * SLICE + 100).collect();
@@ -229,7 +238,7 @@ async fn seeds_all_slices_of_an_object() {
     let cluster = Cluster::start(&[site, "--regions", "fra"]).await;
     let control = Control::of(&cluster);
     let slices = json!({
-        "default": true, "origins": ["origin-1"], "range_fill": "slices", "slice_size": "64KiB",
+        "default": true, "origins": ["origin-1"], key: value, "slice_size": "64KiB",
     });
     let dir = cluster.dir().to_str().unwrap();
     let put = ["config", "put", "site/default", &slices.to_string(), "--dir", dir];
@@ -239,7 +248,7 @@ async fn seeds_all_slices_of_an_object() {
     let reported = seed(&cluster, &["/film.bin", "/small.bin", "--pin", "1h"]).await;
     assert_eq!(reported.status.code(), Some(0), "{reported:?}");
     let asked = cluster.origin_requests(Some("/film.bin")).await;
-    assert_eq!(asked, 10, "one request for each slice");
+    assert_eq!(asked, 1, "one request for all slices");
     let url = format!("{}/film.bin", cluster.edge("fra").url);
     let end = Client::get_with(&url, &[("range", "bytes=-50")]).await;
     assert!(end.cache_status().contains("; hit"), "{end:?}");

@@ -3,8 +3,8 @@
 use std::collections::BTreeSet;
 
 use crate::control_loss::{MAX_LAG, MIN_LAG};
-use crate::edge::Site;
 use crate::edge::compression::Coding;
+use crate::edge::{RangeFill, Site};
 use crate::limits::{is_token, time_limit, unique, within};
 use crate::site_rule::check::{check_rules, is_reserved};
 use crate::site_rule::habits;
@@ -114,8 +114,7 @@ impl Site {
             found.push(here.breaks(&self.languages, rule));
         }
         unique(&at.key("upgrade"), None, self.upgrade.iter().map(Protocol::as_str), found);
-        let (min, max) = (ByteSize::kib(64), ByteSize::mib(64)); // 10,000 reads; limited by the core's time
-        within(&at.key("slice_size"), self.slice_size, min, max, found);
+        self.check_slices(at, found);
         self.query.check(&at.key("query"), found);
         self.compression.check(&at.key("compression"), found);
         if self.compression.uncacheable && !self.codings().contains(&Coding::Gzip) {
@@ -128,6 +127,27 @@ impl Site {
         check_rules(&self.rule, &at.key("rule"), MAX_TTL, found);
         if let Some(function) = &self.function {
             function.check(&at.key("function"), found);
+        }
+    }
+
+    fn check_slices(&self, at: &KeyPath<'_>, found: &mut Vec<Violation>) {
+        let (min, max) = (ByteSize::kib(64), ByteSize::mib(64)); // 10,000 reads; limited by the core's time
+        within(&at.key("slice_size"), self.slice_size, min, max, found);
+        let fill = self.effective_range_fill();
+        if let Some(size) = self.slice_above {
+            let here = at.key("slice_above");
+            within(&here, size, min, ByteSize::gib(1), found);
+            if fill != RangeFill::Auto {
+                found.push(here.breaks(&size, "needs range_fill = \"auto\""));
+            }
+        }
+        if let Some(size) = self.slice_run {
+            let here = at.key("slice_run");
+            let max = ByteSize::bytes(self.slice_size.get().saturating_mul(1_024));
+            within(&here, size, self.slice_size, max, found);
+            if !matches!(fill, RangeFill::Auto | RangeFill::Slices) {
+                found.push(here.breaks(&size, "needs range_fill = \"auto\" or \"slices\""));
+            }
         }
     }
 }

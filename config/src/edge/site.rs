@@ -246,17 +246,27 @@ pub struct Site {
     /// Default: `false` with profile `cdn`, `true` with `rfc`.
     #[serde(default)]
     pub interim_responses: Option<bool>,
-    /// What the edge fetches when a client requests a `Range` that is not cached.
-    /// Default: `"whole"` with profile `cdn`, `"pass"` with `rfc`.
+    /// How the edge fetches large files, and ranges that are not cached.
+    /// Default: `"auto"` with profile `cdn`, `"pass"` with `rfc`.
     #[serde(default)]
     pub range_fill: Option<RangeFill>,
-    /// The size of a slice with `range_fill = "slices"`. It is capped at `cache.max_body`.
+    /// The size of a cached slice. It is capped at `cache.max_body`.
     /// Range: 64KiB to 64MiB.
     #[serde(default = "default_slice_size")]
     pub slice_size: ByteSize,
-    /// With `range_fill = "whole"`: a range that starts more than this far beyond the bytes
-    /// received so far is fetched separately, as with `"pass"`. So is a suffix range while the
-    /// length is unknown.
+    /// With `range_fill = "auto"`, larger bodies are cached in slices. It is capped at
+    /// `cache.max_body`.
+    /// Range: 64KiB to 1GiB.
+    /// Default: `"16MiB"`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub slice_above: Option<ByteSize>,
+    /// The max size of one origin request for missing slices: between 1 and 1,024 times `slice_size`.
+    /// Example: `"32MiB"`
+    /// Default: 32 MiB, or one slice if that is larger.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub slice_run: Option<ByteSize>,
+    /// A range that starts more than this far beyond the bytes received so far is fetched
+    /// separately. So is a suffix range while the length is unknown.
     #[serde(default = "default_range_skip")]
     pub range_skip: ByteSize,
     /// Caches a 206 with less content than its `Content-Range` announces. It is only combined with
@@ -356,6 +366,14 @@ impl Site {
             (None, Profile::Rfc) => &[],
         }
     }
+
+    /// `range_fill`, or the default of the profile.
+    pub fn effective_range_fill(&self) -> RangeFill {
+        self.range_fill.unwrap_or(match self.profile {
+            Profile::Cdn => RangeFill::Auto,
+            Profile::Rfc => RangeFill::Pass,
+        })
+    }
 }
 
 fn default_slice_size() -> ByteSize {
@@ -369,6 +387,9 @@ fn default_range_skip() -> ByteSize {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Deserialize, Serialize)]
 #[serde(rename_all = "snake_case")]
 pub enum RangeFill {
+    /// Like `"whole"`, but a body above `slice_above` is cached in slices if the origin supports
+    /// ranges and sends a strong validator.
+    Auto,
     /// The whole response. The client gets its range while it arrives.
     Whole,
     /// Every slice that overlaps the range. Requests without a `Range` use slices too, so bodies

@@ -184,6 +184,10 @@ impl Flow {
         .await
     }
 
+    pub(crate) fn is_spilled(&self) -> bool {
+        self.lock().spilled
+    }
+
     /// Current number of readers.
     pub(crate) fn readers(&self) -> usize {
         self.lock().readers.len()
@@ -233,14 +237,6 @@ impl Flow {
     /// Bytes received so far.
     pub(crate) fn received(&self) -> u64 {
         self.lock().received
-    }
-
-    /// Checks that exactly `length` bytes arrived.
-    ///
-    /// # Errors
-    /// If the body has another length than announced.
-    pub(crate) fn is_of(&self, length: u64) -> Result<(), BodyError> {
-        if self.received() == length { Ok(()) } else { Err(BodyError::Incomplete) }
     }
 
     /// A new reader that starts at the first byte. `None` if that byte was dropped, or the fetch

@@ -55,8 +55,8 @@ pub(crate) enum FetchResult {
     /// No fetch was needed, because the response is stored by now. Waiting requests look into the
     /// store.
     Stored,
-    /// The origin no longer has the representation of the requested part.
-    Changed,
+    /// The head of a file that is cached in slices, and the status of the upstream response.
+    Sliced { object: Stored, status: StatusCode },
     /// A response for the leader alone.
     Private,
     /// Upstream answered with a server error. The leader gets the answer, the followers share the
@@ -200,6 +200,14 @@ impl Flight {
         let _first = self.fails_until.set(until);
     }
 
+    /// Why the fetch got no response, if it has failed.
+    pub(crate) fn error(&self) -> Option<Arc<FetchError>> {
+        match &*self.result() {
+            Some(FetchResult::Failed(error)) => Some(Arc::clone(error)),
+            _ => None,
+        }
+    }
+
     /// Until when the failure is shared, if the fetch failed.
     pub(crate) fn failure(&self) -> Option<Instant> {
         match &*self.result() {
@@ -211,7 +219,7 @@ impl Flight {
                 | FetchResult::Complete(_)
                 | FetchResult::Validated(_)
                 | FetchResult::Stored
-                | FetchResult::Changed
+                | FetchResult::Sliced { .. }
                 | FetchResult::Private,
             )
             | None => None,
@@ -230,7 +238,7 @@ impl Flight {
                 FetchResult::Complete(_)
                 | FetchResult::Validated(_)
                 | FetchResult::Stored
-                | FetchResult::Changed
+                | FetchResult::Sliced { .. }
                 | FetchResult::Private,
             ) => false,
         }

@@ -89,8 +89,6 @@ pub(crate) type Elsewhere = Box<dyn FnOnce(Vec<Piece>) -> Box<dyn Segments> + Se
 pub(crate) enum Segment {
     /// Bytes in memory.
     There(VecDeque<Bytes>),
-    /// A range of a body that is still arriving.
-    Arriving(Reader, ByteRange),
     /// As many bytes in segments of their own.
     Assembled(u64, Box<dyn Segments>),
 }
@@ -334,9 +332,6 @@ fn poll_assembled(
         }
         *now = match ready!(rest.poll_next(context)) {
             Some(Ok(Segment::There(pieces))) => Body::pieces(pieces).kind,
-            Some(Ok(Segment::Arriving(reader, range))) => {
-                Body::arriving(reader, None, Some(range)).kind
-            }
             Some(Ok(Segment::Assembled(length, rest))) => Body::assembled(length, rest).kind,
             // The body ended before its announced length.
             None => return Poll::Ready(Some(Err(BodyError::Incomplete))),
@@ -380,7 +375,7 @@ impl Cut {
 }
 
 /// Cuts `data` to what is in a range, of which these are the bytes before it and in it.
-fn within(data: &mut Bytes, skip: &mut u64, left: &mut u64) {
+pub(crate) fn within(data: &mut Bytes, skip: &mut u64, left: &mut u64) {
     let over = (*skip).min(data.len() as u64);
     *skip -= over;
     *data = data.slice(usize::try_from(over).unwrap_or(usize::MAX)..);

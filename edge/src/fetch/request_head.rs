@@ -100,8 +100,9 @@ impl Purpose<'_> {
 #[derive(Debug, Clone, Copy)]
 pub(crate) enum Condition<'a> {
     Always,
-    /// Only if the representation still has these validators (RFC 9110 §13.1.5).
-    Same(&'a Validators),
+    /// Only if the representation still has these validators (RFC 9110 §13.1.5), and not from these
+    /// upstreams, which have other ones.
+    Same(&'a Validators, &'a [String]),
     /// Only if the representation no longer has these validators; otherwise the origin confirms it
     /// with a 304.
     Other(&'a Validators),
@@ -162,7 +163,7 @@ pub(crate) fn request_head(
         Purpose::Part(range, condition) => {
             match condition {
                 Condition::Always => {}
-                Condition::Same(validators) => {
+                Condition::Same(validators, _) => {
                     fields.extend(if_range(validators).map(|same| (header::IF_RANGE, same)));
                 }
                 Condition::Other(validators) => fields.extend(validators.conditions()),

@@ -7,7 +7,7 @@ use crate::downstream::client_request::ClientRequest;
 use crate::downstream::login::Login;
 use crate::error::FetchError;
 use crate::fetch::affinity::is_chosen;
-use crate::fetch::request_head::Purpose;
+use crate::fetch::request_head::{Condition, Purpose};
 use crate::http::withheld::Withheld;
 use crate::site::Site;
 use crate::state::Core;
@@ -26,6 +26,11 @@ pub(super) fn order_upstreams<'a>(
     purpose: Purpose<'_>,
 ) -> Vec<&'a Arc<Upstream>> {
     let mut origins = order_origins(core, site, client);
+    let excluded = match purpose {
+        Purpose::Part(_, Condition::Same(_, excluded)) => excluded,
+        _ => &[],
+    };
+    origins.retain(|origin| !excluded.contains(&origin.name));
     if site.config.affinity_cookie.is_some() {
         let is_preferred = |origin: &Upstream| {
             origin.guard.is_up(core.mono()) && is_chosen(site, client, withheld, origin)
@@ -42,7 +47,8 @@ pub(super) fn order_upstreams<'a>(
         }
     }
     // A request from another edge only goes to origins; tunnels and logins do not use shields.
-    let is_direct = client.login.is_some() || matches!(purpose, Purpose::Upgrade(_));
+    let is_direct =
+        !excluded.is_empty() || client.login.is_some() || matches!(purpose, Purpose::Upgrade(_));
     if shields.is_empty() || !site.shielded || client.child.is_some() || is_direct {
         return origins;
     }

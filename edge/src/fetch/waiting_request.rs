@@ -231,7 +231,7 @@ impl Waiter<'_> {
                 };
                 Some(self.counted(self.reused(&stored, now, &status)))
             }
-            FetchResult::Stored | FetchResult::Changed => None,
+            FetchResult::Stored | FetchResult::Sliced { .. } => None,
             FetchResult::Private => self.own(flight),
             FetchResult::Refused { upstream, status } => {
                 if let Some(stale) = self.instead_of_answer(status) {
@@ -307,7 +307,7 @@ impl Waiter<'_> {
 
     /// Whether the fetch started after every matching purge that was applied before this request
     /// arrived. The tags of the response are known now.
-    fn may_share(&self, flight: &Flight, tags: &Tags) -> bool {
+    pub(crate) fn may_share(&self, flight: &Flight, tags: &Tags) -> bool {
         let epochs = &self.context.core.edge.epochs;
         let place = self.key.resource();
         // A response through a shield may be older than a fetch of this edge. It may still be

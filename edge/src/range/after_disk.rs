@@ -16,7 +16,8 @@ use crate::downstream::body::Elsewhere;
 use crate::downstream::client_request::{ClientRequest, Peer};
 use crate::http::signed::is_signed;
 use crate::http::withheld::Withheld;
-use crate::range::slice_body::{Assembly, Object};
+use crate::range::slice_body::Assembly;
+use crate::range::slice_source::SliceSource;
 use crate::respond::negotiate;
 use crate::site::Site;
 use crate::state::Core;
@@ -60,6 +61,6 @@ pub(crate) fn elsewhere(
         }
         let size = context.site.ranges.slice_size;
         let demand = context.core.edge.epochs.demand(&key.resource());
-        Box::new(Assembly::new(Object { context, key, stored, size, demand }, rest, None))
+        Box::new(Assembly::new(SliceSource::new(context, key, stored, size, demand), rest, None))
     }))
 }

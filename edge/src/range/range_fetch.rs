@@ -28,11 +28,13 @@ use crate::collapse::{Lead, Role};
 use crate::fetch::attempts::Answered;
 use crate::fetch::body::{Ending, pump};
 use crate::fetch::request_head::{Condition, Purpose, varies_by_edge};
+use crate::fetch::slice_run::SlicedBody;
 use crate::fetch::task::Fetch;
 use crate::fetch::waiting_request::Waiter;
 use crate::fetch::{self, Update};
 use crate::purge::epochs::{Demand, Mark};
 use crate::purge::tags::{self, labels};
+use crate::range::slices::serve_fetched;
 use crate::respond::control_lag_policy::UNRESTRICTED;
 use crate::respond::from_store::find_again;
 use crate::respond::negotiate::{first_forms, will_have_forms};
@@ -103,10 +105,13 @@ impl SharedFetch for RangeRequest<'_> {
     async fn take(&mut self, guard: WaiterGuard, leads: bool) -> Option<RangeOutcome> {
         let Self { context, key, ref forward, demand, .. } = *self;
         let waiter = Waiter { context, key, forward, demand, leads, lag_policy: &UNRESTRICTED };
-        let response = waiter.take(&guard).await.map(RangeOutcome::done);
+        let response = match waiter.take(&guard).await {
+            None => serve_fetched(&waiter, &guard).await,
+            response => response,
+        };
         // Another shared fetch would lack the client's conditions again.
         let passes = leads && has_range_condition(&context.client.method, &context.client.headers);
-        response.or(passes.then_some(RangeOutcome::Pass))
+        response.map(RangeOutcome::done).or(passes.then_some(RangeOutcome::Pass))
     }
 }
 
@@ -165,6 +170,12 @@ impl RangeFetch {
                 return self.leave(response);
             }
         };
+        if self.0.needs_slices(&head, of.complete_length) {
+            // The range is not aligned to slices, so only its head is used.
+            let body = UpstreamBody::Complete(Bytes::new());
+            let none = SlicedBody { status: response.status(), slices: 0..0, body };
+            return self.0.store_sliced(head, of.complete_length, none, times);
+        }
         let max_body = core.edge.settings().cache.max_body.get();
         if fetch::check_size(core, response.body()).is_err() || of.range.length() > max_body {
             return self.leave(response);

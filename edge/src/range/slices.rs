@@ -1,8 +1,7 @@
-//! Objects in slices of a fixed size. Each slice has its own `Range` request, collapsing and stamp.
+//! Serves files that are cached in slices of a fixed size.
 //!
-//! The object's key stores only a head, made from that of the first slice. Slices are stored by
-//! number under keys derived from it. An object that fits into one slice is stored as a normal
-//! response.
+//! The file's key stores only a head. Slices are stored by number under keys derived from it, and are fetched in runs
+//! ([`crate::collapse::runs`]).
 //!
 //! # Invariants
 //! - All slices of a response have the same strong validator. If the origin has another
@@ -10,9 +9,10 @@
 //!   progress is cut off before its announced end.
 //! - A slice is usable unless a hard purge removed it. Only the object's head has a freshness.
 
+use std::ops::Range;
 use std::sync::Arc;
 
-use http::Response;
+use http::{Response, StatusCode};
 use meridian_edge_rules::cache_status::CacheStatus;
 use meridian_edge_rules::decide::{Decision, Forward, Fwd, Lookup};
 use meridian_edge_rules::exchange::RequestView;
@@ -25,16 +25,18 @@ use meridian_edge_rules::time::Now;
 use meridian_edge_rules::validate::Precondition;
 
 use crate::collapse::flight::{FetchResult, WaiterGuard};
+use crate::collapse::runs::SliceError;
 use crate::collapse::shared_fetch::{Found, SharedFetch, join_or_lead};
 use crate::collapse::{Lead, Role};
 use crate::downstream::body::Body;
 use crate::downstream::client_request::ClientRequest;
 use crate::error::FetchError;
 use crate::fetch::task::Fetch;
-use crate::fetch::waiting_request::Waiter;
-use crate::purge::epochs::{Demand, Mark, PurgeState};
-use crate::range::slice_body::{Assembly, Broken, Object};
-use crate::range::slice_fetch::{SliceFetch, Slicing};
+use crate::fetch::waiting_request::{Waiter, in_time};
+use crate::purge::epochs::{Demand, PurgeState};
+use crate::range::slice_body::Assembly;
+use crate::range::slice_fetch::fetch_head;
+use crate::range::slice_source::{MAX_LOOKUPS, Slice, SliceSource, choose_first_window};
 use crate::respond;
 use crate::respond::control_lag_policy::UNRESTRICTED;
 use crate::respond::from_store::{missing, outcome, serve_late_hit};
@@ -49,9 +51,6 @@ use crate::store::body::StoredBody;
 use crate::store::header_lines::HeaderLines;
 use crate::store::key::CacheKey;
 
-/// How many slices are looked up to decide whether the store has the answer.
-const MAX_LOOKED_FOR: u64 = 256;
-
 /// Answers a request for an object in slices.
 pub(crate) async fn serve(
     context: &RequestContext,
@@ -60,30 +59,75 @@ pub(crate) async fn serve(
 ) -> RangeOutcome {
     let request = SlicedRequest::new(context, key);
     let size = context.site.ranges.slice_size;
-    let first = match asked_for(&context.client.headers, respond::MAX_RANGES).first() {
-        Some(Spec::From(first) | Spec::Between(first, _)) => *first,
-        Some(Spec::Suffix(_)) | None => 0,
+    let (first, last) = match asked_for(&context.client.headers, respond::MAX_RANGES).first() {
+        Some(Spec::Between(first, last)) => (first / size, last / size),
+        Some(Spec::From(first)) => (first / size, u64::MAX),
+        Some(Spec::Suffix(_)) => (0, 0),
+        None => (0, u64::MAX),
     };
-    let slicing = Slicing { size, index: first / size, of: None };
-    let mut fetch = FirstSlice { request, slicing, given: forward, forward: forward.clone() };
+    let count = last.saturating_sub(first).min(choose_first_window(context, size) - 1) + 1;
+    let slices = first..first.saturating_add(count);
+    let mut fetch = HeadFetch { request, slices, given: forward, forward: forward.clone() };
     join_or_lead(&mut fetch).await.unwrap_or(RangeOutcome::Pass)
 }
 
-/// The keys of everything stored for a request, if nothing has to be fetched. Looks up a limited
-/// number of slices.
-pub(crate) fn all_here(context: &RequestContext, key: &CacheKey) -> Option<Vec<CacheKey>> {
-    let request = SlicedRequest::new(context, key);
-    match request.find() {
-        Stock::Answer(_) => Some(vec![key.clone()]),
-        Stock::Head(stored) => {
-            let object = request.object(&stored)?;
-            let last = stored.body().len().checked_sub(1)?;
-            let slice = |index| Slicing { size: object.size, index, of: None }.key(key);
-            let keys = || (0..=last / object.size).map(slice).chain([key.clone()]).collect();
-            object.holds(&[ByteRange { first: 0, last }]).then(keys)
-        }
-        Stock::Forward(_) | Stock::Nothing => None,
+/// Answers a request whose fetch has brought or revalidated the head of a sliced file. `None`: it has not, or the head
+/// is not for this request. The `guard` keeps the fetch's run alive until the client has joined it.
+pub(crate) async fn serve_fetched(
+    waiter: &Waiter<'_>,
+    guard: &WaiterGuard,
+) -> Option<Response<Body>> {
+    let Waiter { context, key, forward, demand, leads, .. } = *waiter;
+    let (object, status) = match guard.result().as_ref()? {
+        FetchResult::Sliced { object, status } => (object.clone(), *status),
+        FetchResult::Validated(stored) => (stored.clone(), StatusCode::NOT_MODIFIED),
+        _ => return None,
+    };
+    if context.client.is_signed()
+        || !guard.answers(&object.head().vary, &context.client.headers, forward)
+        || !waiter.may_share(guard, object.mark().tags())
+    {
+        return None;
     }
+    let fetched = Fetched { why: forward.why, status: Some(status), leads };
+    SlicedRequest { context, key, demand }.respond(&object, Some(fetched)).await
+}
+
+/// The head of a sliced file in memory for this client, fresh or not. It does not count as a use.
+pub(crate) fn find_head(context: &RequestContext, key: &CacheKey) -> Option<Stored> {
+    let RequestContext { core, client, .. } = context;
+    let variants = core.edge.store.variants(key.as_str());
+    match core.edge.store.select(key.as_str(), &variants, &client.headers, core.now()) {
+        Lookup::Found(stored) => Some(stored).filter(is_sliced),
+        Lookup::UriMiss | Lookup::VaryMiss => None,
+    }
+}
+
+/// The keys of all slices of a file.
+pub(crate) fn list_keys(object: &Stored) -> impl Iterator<Item = CacheKey> + use<> {
+    let (key, length) = (CacheKey::from(object.key()), object.body().len());
+    let (count, size) = match *object.body() {
+        StoredBody::Sliced { size, .. } => (length.div_ceil(size), size),
+        _ => (0, 0),
+    };
+    (0..count).map(move |index| key.for_slice(size, index))
+}
+
+/// Whether a request could be served without a fetch.
+pub(crate) fn is_fresh_and_complete(context: &RequestContext, key: &CacheKey) -> bool {
+    match SlicedRequest::new(context, key).find() {
+        Stock::Answer(_) => true,
+        Stock::Head(stored) => has_all_slices(&context.core.edge, &stored),
+        Stock::Forward(_) | Stock::Nothing => false,
+    }
+}
+
+/// How the head of a response was fetched.
+#[derive(Clone, Copy)]
+struct Fetched {
+    why: Fwd,
+    status: Option<StatusCode>,
+    leads: bool,
 }
 
 /// A request for an object in slices.
@@ -106,10 +150,11 @@ enum Stock {
     Nothing,
 }
 
-/// The fetch of the first slice that a request probably needs.
-struct FirstSlice<'a> {
+/// The fetch of a file's head. Requests for different ranges share it, so that their runs do not overlap.
+struct HeadFetch<'a> {
     request: SlicedRequest<'a>,
-    slicing: Slicing,
+    /// The first slices that the request needs.
+    slices: Range<u64>,
     /// How to ask upstream, unless the store decides that.
     given: &'a Forward<Stored>,
     forward: Forward<Stored>,
@@ -123,15 +168,12 @@ enum Waited {
     Answer(Response<Body>),
 }
 
-impl SharedFetch for FirstSlice<'_> {
+impl SharedFetch for HeadFetch<'_> {
     type Answer = RangeOutcome;
     const MAX_FETCHES: usize = 4;
 
     async fn look(&mut self) -> Found<RangeOutcome> {
         let SlicedRequest { context: RequestContext { core, .. }, key, .. } = self.request;
-        if core.edge.collapse.is_apart(key, core.mono()) {
-            return Found::Answer(RangeOutcome::Whole);
-        }
         self.forward = match self.request.find() {
             Stock::Answer(response) => return Found::Answer(RangeOutcome::done(response)),
             Stock::Head(stored) => {
@@ -144,7 +186,9 @@ impl SharedFetch for FirstSlice<'_> {
             Stock::Nothing => self.given.clone(),
         };
         let validated = self.forward.validate.as_ref();
-        if validated.is_some_and(|stored| stored.body().is_whole()) {
+        if validated.is_some_and(|stored| stored.body().is_whole())
+            || core.edge.collapse.is_apart(key, core.mono())
+        {
             return Found::Answer(RangeOutcome::Whole);
         }
         Found::Nothing
@@ -152,7 +196,7 @@ impl SharedFetch for FirstSlice<'_> {
 
     fn join(&self, tried: &[u64]) -> Option<Role> {
         let SlicedRequest { context, key, demand } = self.request;
-        Some(context.join_fetch(&self.slicing.key(key), tried, demand))
+        Some(context.join_fetch(&key.within("head"), tried, demand))
     }
 
     fn look_again(&mut self) -> Found<RangeOutcome> {
@@ -167,7 +211,7 @@ impl SharedFetch for FirstSlice<'_> {
         let (context, key) = (self.request.context.clone(), self.request.key.clone());
         let tasks = context.core.tasks.clone();
         let task = Fetch { context, key, forward: self.forward.clone(), lead };
-        drop(tasks.spawn(SliceFetch(task).run(self.slicing.clone())));
+        drop(tasks.spawn(fetch_head(task, self.slices.clone())));
     }
 
     async fn take(&mut self, guard: WaiterGuard, leads: bool) -> Option<RangeOutcome> {
@@ -178,55 +222,25 @@ impl SharedFetch for FirstSlice<'_> {
             Waited::Answer(response) => return Some(RangeOutcome::done(response)),
             Waited::Stale(object) => object,
             Waited::Landed(result) => {
-                let stale = stale_check(&result).and_then(|may| self.request.stale(forward, may));
-                match (stale, self.object(&guard, &result)) {
-                    (Some(object), _) => object,
-                    (None, Some(object)) if self.is_for_request(&guard, &object) => object,
-                    (None, Some(_)) => return None,
-                    (None, None) => {
+                match stale_check(&result).and_then(|may| self.request.stale(forward, may)) {
+                    Some(object) => object,
+                    None => {
                         let is_private = matches!(result, FetchResult::Private);
-                        let response = waiter.land(&guard, result).map(RangeOutcome::done);
-                        let passes = is_private && !core.edge.collapse.is_apart(key, core.mono());
-                        return response.or(passes.then_some(RangeOutcome::Pass));
+                        let response = match waiter.land(&guard, result) {
+                            None => serve_fetched(&waiter, &guard).await,
+                            response => response,
+                        };
+                        let passes =
+                            leads && is_private && !core.edge.collapse.is_apart(key, core.mono());
+                        return response
+                            .map(RangeOutcome::done)
+                            .or(passes.then_some(RangeOutcome::Pass));
                     }
                 }
             }
         };
-        // The guard is held until the awaited slice is being read.
-        self.request.respond(&object, Some(forward.why)).await.map(RangeOutcome::done)
-    }
-}
-
-impl FirstSlice<'_> {
-    /// The head of the object, if the result of the fetch is an object in slices.
-    fn object(&self, guard: &WaiterGuard, result: &FetchResult) -> Option<Stored> {
-        match result {
-            FetchResult::Shared(partial) => {
-                let len = partial.part?.complete_length;
-                let body = StoredBody::Sliced { len, size: self.slicing.size };
-                let mark = Mark::new(guard.filled(), partial.tags.clone());
-                let (head, surrogate) = (&partial.head, &partial.surrogate);
-                Some(Stored::new(self.request.key, head, surrogate, body, mark))
-            }
-            FetchResult::Validated(stored) => {
-                Some(stored.clone()).filter(|one| !one.body().is_whole())
-            }
-            FetchResult::Complete(_)
-            | FetchResult::Stored
-            | FetchResult::Changed
-            | FetchResult::Private
-            | FetchResult::Refused { .. }
-            | FetchResult::Failed(_) => None,
-        }
-    }
-
-    /// Whether this request may use the result of the fetch.
-    fn is_for_request(&self, guard: &WaiterGuard, object: &Stored) -> bool {
-        let SlicedRequest { context: RequestContext { core, client, .. }, key, demand } =
-            self.request;
-        let tags = object.mark().tags();
-        guard.answers(&object.head().vary, &client.headers, &self.forward)
-            && core.edge.epochs.may_share(demand, guard.stamp(), &key.resource(), tags)
+        let fetched = Fetched { why: forward.why, status: None, leads };
+        self.request.respond(&object, Some(fetched)).await.map(RangeOutcome::done)
     }
 }
 
@@ -253,7 +267,7 @@ impl<'a> SlicedRequest<'a> {
         }
     }
 
-    /// Waits for the fetch of a first slice, like [`Waiter::landed`] for other fetches.
+    /// Waits for the fetch of a head, like [`Waiter::landed`] for other fetches.
     async fn landed(&self, waiter: &Waiter<'_>, guard: &WaiterGuard) -> Waited {
         if !waiter.forward.stale.as_ref().is_some_and(is_sliced) {
             return waiter.landed(guard).await.map_or_else(Waited::Answer, Waited::Landed);
@@ -277,52 +291,47 @@ impl<'a> SlicedRequest<'a> {
         (is_sliced(stale) && standing != PurgeState::Purged && is_allowed).then(|| stale.clone())
     }
 
-    /// The object with this head, for this request.
-    fn object(&self, stored: &Stored) -> Option<Object> {
+    /// Answers from slices. `None` if `stored` has none, or the origin has another version by now.
+    async fn respond(&self, stored: &Stored, fetched: Option<Fetched>) -> Option<Response<Body>> {
         let StoredBody::Sliced { size, .. } = *stored.body() else { return None };
-        let (context, key) = (self.context.clone(), self.key.clone());
-        Some(Object { context, key, stored: stored.clone(), size, demand: self.demand })
-    }
-
-    /// Answers from slices. `begun` is the reason if the object had to be fetched. `None` if the
-    /// origin has another representation by now.
-    async fn respond(&self, stored: &Stored, begun: Option<Fwd>) -> Option<Response<Body>> {
         let RequestContext { core, site, client, .. } = self.context;
         let (view, head) = (self.context.view(), stored.head());
-        let ranges = match respond::evaluate_conditions(&view, head) {
-            Precondition::Proceed => respond::wanted(&view, head, stored.body().len()),
-            Precondition::NotModified | Precondition::Failed => Ranges::Unsatisfiable,
+        let wanted = match respond::evaluate_conditions(&view, head) {
+            Precondition::Proceed => list_wanted(&view, stored),
+            Precondition::NotModified | Precondition::Failed => Vec::new(),
         };
-        let object = self.object(stored)?;
-        let wanted = match ranges {
-            Ranges::Whole => {
-                let last = stored.body().len().saturating_sub(1);
-                vec![ByteRange { first: 0, last }]
-            }
-            Ranges::One(range) => vec![range],
-            Ranges::Several(ranges) => ranges,
-            Ranges::Unsatisfiable => Vec::new(),
-        };
-        let is_hit = begun.is_none() && object.holds(&wanted);
-        let why = begun.unwrap_or(Fwd::Partial);
+        let (context, key) = (self.context.clone(), self.key.clone());
+        let source = SliceSource::new(context, key, stored.clone(), size, self.demand);
+        let is_cached = fetched.is_none() && source.has_ranges(&wanted);
+        let why = fetched.map_or(Fwd::Partial, |fetched| fetched.why);
+        // The first slice is awaited before the head is sent, so that a failure can have a status.
         let first = match wanted.first() {
             None => None,
-            Some(range) => match object.first_slice(range.first / object.size).await {
-                Ok(slice) => Some(slice),
-                Err(Broken::Changed) => return None,
-                Err(Broken::Failed(error)) => return Some(self.failed(&error, why)),
+            Some(range) => match in_time(self.context, source.get_slice(*range)).await {
+                Ok(Ok(slice)) => Some(slice),
+                Ok(Err(SliceError::Changed)) => return None,
+                Ok(Err(SliceError::Failed(error))) => return Some(self.failed(&error, why)),
+                Err(error) => return Some(self.failed(&error, why)),
             },
         };
+        let is_hit = is_cached && !matches!(first, Some(Slice::Arriving(_)));
         let now = core.now();
         let ttl = head.ttl(now);
         let status = CacheStatus {
             hit: is_hit,
             fwd: (!is_hit).then_some(why),
+            fwd_status: fetched.and_then(|fetched| fetched.status),
+            collapsed: fetched.is_some_and(|fetched| !fetched.leads),
+            detail: match &first {
+                Some(Slice::Stored(body)) if is_hit => body.source(),
+                _ => None,
+            },
             ttl: Some(ttl),
             stored: !is_hit && ttl > 0,
             ..site.cache_status(&core.edge.name, Some(self.key.as_str()))
         };
         let outcome = match status.fwd {
+            Some(_) if status.collapsed => Outcome::Collapsed,
             Some(fwd) => Outcome::Forwarded(fwd),
             None => outcome(ttl),
         };
@@ -333,7 +342,7 @@ impl<'a> SlicedRequest<'a> {
                 Piece::Body(range) => range.length(),
             });
             let length = length.sum();
-            let assembly = Assembly::new(object.clone(), plan, first.take());
+            let assembly = Assembly::new(Arc::clone(&source), plan, first.take());
             Body::assembled(length, Box::new(assembly))
         };
         let age = head.current_age(now);
@@ -369,8 +378,18 @@ fn stale_check(result: &FetchResult) -> Option<MayServe> {
         | FetchResult::Complete(_)
         | FetchResult::Validated(_)
         | FetchResult::Stored
-        | FetchResult::Changed
+        | FetchResult::Sliced { .. }
         | FetchResult::Private => None,
+    }
+}
+
+fn list_wanted(request: &RequestView<'_>, stored: &Stored) -> Vec<ByteRange> {
+    let length = stored.body().len();
+    match respond::wanted(request, stored.head(), length) {
+        Ranges::Whole => vec![ByteRange { first: 0, last: length.saturating_sub(1) }],
+        Ranges::One(range) => vec![range],
+        Ranges::Several(ranges) => ranges,
+        Ranges::Unsatisfiable => Vec::new(),
     }
 }
 
@@ -385,18 +404,12 @@ pub(crate) fn are_here(
     request: &RequestView<'_>,
     stored: &Stored,
 ) -> bool {
-    let StoredBody::Sliced { len, size } = *stored.body() else { return false };
-    let wanted = match respond::wanted(request, stored.head(), len) {
-        Ranges::Whole => vec![ByteRange { first: 0, last: len.saturating_sub(1) }],
-        Ranges::One(range) => vec![range],
-        Ranges::Several(ranges) => ranges,
-        Ranges::Unsatisfiable => return true,
-    };
-    wanted.iter().all(|range| {
+    let StoredBody::Sliced { size, .. } = *stored.body() else { return false };
+    list_wanted(request, stored).iter().all(|range| {
         let (first, last) = (range.first / size, range.last / size);
-        last - first < MAX_LOOKED_FOR
+        last - first < MAX_LOOKUPS
             && (first..=last).all(|index| {
-                let slice = Slicing { size, index, of: None }.key(key);
+                let slice = key.for_slice(size, index);
                 let found = core.edge.store.lookup(slice.as_str(), request.headers, core.now());
                 matches!(found, Lookup::Found(slice)
                     if may_combine(&slice.head().validators, &stored.head().validators))
@@ -406,19 +419,19 @@ pub(crate) fn are_here(
 
 /// Whether memory or the disk has every slice of `stored`. It counts no use, and reads nothing from the disk.
 pub(crate) fn has_all_slices(edge: &Edge, stored: &Stored) -> bool {
-    let StoredBody::Sliced { len, size } = *stored.body() else { return false };
-    let object = CacheKey::from(stored.key());
-    (0..len.div_ceil(size)).all(|index| {
-        let key = Slicing { size, index, of: None }.key(&object);
-        let is_usable = |slice: &Stored| {
-            may_combine(&slice.head().validators, &stored.head().validators)
-                && edge.store.purge_state(key.as_str(), slice) != PurgeState::Purged
-        };
-        match edge.store.variants(key.as_str()).as_slice() {
-            [] => edge.disk.as_ref().is_some_and(|disk| disk.may_have(key.as_str())),
-            slices => slices.iter().any(is_usable),
-        }
-    })
+    is_sliced(stored)
+        && list_keys(stored).all(|key| {
+            let is_usable = |slice: &Stored| {
+                may_combine(&slice.head().validators, &stored.head().validators)
+                    && edge.store.purge_state(key.as_str(), slice) != PurgeState::Purged
+            };
+            match edge.store.variants(key.as_str()).as_slice() {
+                [] => edge.disk.as_ref().is_some_and(|disk| {
+                    disk.is_writing(key.as_str()) || disk.may_have(key.as_str())
+                }),
+                slices => slices.iter().any(is_usable),
+            }
+        })
 }
 
 /// Whether the store has all requested slices, so that nothing has to be fetched.

@@ -26,6 +26,7 @@ use crate::fetch::waiting_request::Waiter;
 use crate::http::request_body::RequestBody;
 use crate::purge::epochs::Demand;
 use crate::range;
+use crate::range::slices::serve_fetched;
 use crate::request::side_effects::{self, Before};
 use crate::respond;
 use crate::respond::control_lag_policy::{Closed, ControlLagPolicy};
@@ -171,6 +172,15 @@ pub(super) struct WholeFetch<'a> {
     may_own: bool,
     /// Never locked: the mutex only makes it `Sync`.
     own: Mutex<Option<OwnFetch<'a>>>,
+    slices: SliceCheck,
+}
+
+/// Another request may have stored the head of a sliced file since this one chose a whole fetch.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum SliceCheck {
+    NotDue,
+    Due,
+    Done,
 }
 
 impl<'a> WholeFetch<'a> {
@@ -182,7 +192,16 @@ impl<'a> WholeFetch<'a> {
         let RequestContext { core, site, client, .. } = context;
         let demand = core.edge.epochs.demand(&key.resource());
         let lag_policy = ControlLagPolicy::of(core, site, client, &forward, core.mono());
-        Self { context, key, forward, demand, lag_policy, may_own: false, own: Mutex::default() }
+        Self {
+            context,
+            key,
+            forward,
+            demand,
+            lag_policy,
+            may_own: false,
+            own: Mutex::default(),
+            slices: SliceCheck::NotDue,
+        }
     }
 
     fn waiter(&self, leads: bool) -> Waiter<'_> {
@@ -213,6 +232,18 @@ impl<'a> WholeFetch<'a> {
 impl SharedFetch for WholeFetch<'_> {
     type Answer = Response<Body>;
 
+    async fn look(&mut self) -> Found<Response<Body>> {
+        if self.slices == SliceCheck::Due && range::is_sliced(self.context, self.key) {
+            self.slices = SliceCheck::Done;
+            let forward = Forward { why: Fwd::Partial, ..self.forward.clone() };
+            let outcome = Box::pin(range::try_serve(self.context, self.key, &forward)).await;
+            if let RangeOutcome::Done(response) = outcome {
+                return Found::Answer(*response);
+            }
+        }
+        Found::Nothing
+    }
+
     fn join(&self, tried: &[u64]) -> Option<Role> {
         let role = self.context.join_fetch(self.key, tried, self.demand);
         // The response is not shared, so the client's own range or condition may go upstream.
@@ -221,7 +252,16 @@ impl SharedFetch for WholeFetch<'_> {
     }
 
     fn look_again(&mut self) -> Found<Response<Body>> {
-        find_again(self.context, self.key, &mut self.forward)
+        let found = find_again(self.context, self.key, &mut self.forward);
+        if matches!(found, Found::Nothing)
+            && self.forward.why == Fwd::Partial
+            && self.slices != SliceCheck::Done
+            && range::is_sliced(self.context, self.key)
+        {
+            self.slices = SliceCheck::Due;
+            return Found::Outdated;
+        }
+        found
     }
 
     fn start(&mut self, lead: Lead) {
@@ -240,10 +280,19 @@ impl SharedFetch for WholeFetch<'_> {
     }
 
     async fn take(&mut self, guard: WaiterGuard, leads: bool) -> Option<Response<Body>> {
-        if let Some(own) = self.own.get_mut().take() {
-            return self.waiter(leads).take_own(&guard, own).await;
+        if !leads && !self.lag_policy.allows(guard.began(), self.context.core.mono()) {
+            return None;
         }
-        let may_share = leads || self.lag_policy.allows(guard.began(), self.context.core.mono());
-        if may_share { self.waiter(leads).take(&guard).await } else { None }
+        let response = match self.own.get_mut().take() {
+            Some(own) => self.waiter(leads).take_own(&guard, own).await,
+            None => self.waiter(leads).take(&guard).await,
+        };
+        if response.is_some() {
+            return response;
+        }
+        if self.slices == SliceCheck::NotDue {
+            self.slices = SliceCheck::Due;
+        }
+        Box::pin(serve_fetched(&self.waiter(leads), &guard)).await
     }
 }

@@ -30,7 +30,7 @@ use crate::fetch::task::Fetch;
 use crate::http::host;
 use crate::http::unkeyed_input::is_ambiguous;
 use crate::http::withheld::Withheld;
-use crate::range::slices;
+use crate::range::{is_sliced, slices};
 use crate::respond::negotiate::prepare;
 use crate::respond::range_outcome::RangeOutcome;
 use crate::site::Site;
@@ -151,9 +151,15 @@ pub(crate) struct Puller<'a> {
 type Brought = (u64, Digest, bool);
 
 impl Puller<'_> {
-    /// Fetches a response that is stored in one piece.
+    /// Fetches a response that is not known to be cached in slices.
     async fn whole(&self, fields: &mut HeaderMap) -> Result<Brought, SeedOutcome> {
         let (stored, fetched) = self.bring_all(fields).await?;
+        if !stored.body().is_whole() {
+            let brought = Puller { anew: false, ..*self }.read_through(fields).await;
+            let in_parts = || never("it is not cached in one piece");
+            let (bytes, sha256, more) = brought.map_err(|why| why.unwrap_or_else(in_parts))?;
+            return Ok((bytes, sha256, fetched || more));
+        }
         let unverified = |error| later(format!("cannot verify it: {error}"));
         let sha256 = digest(stored.body().clone()).await.map_err(unverified)?;
         Ok((stored.body().len(), sha256, fetched))
@@ -164,6 +170,9 @@ impl Puller<'_> {
         let [plain, coded @ ..] = CODINGS;
         fields.insert(header::ACCEPT_ENCODING, HeaderValue::from_static(plain));
         let (first, mut fetched) = self.bring(fields, self.anew).await?;
+        if !first.body().is_whole() {
+            return Ok((first, fetched));
+        }
         for coding in coded {
             fields.insert(header::ACCEPT_ENCODING, HeaderValue::from_static(coding));
             let (stored, more) = self.bring(fields, false).await?;
@@ -213,17 +222,18 @@ impl Puller<'_> {
     /// `Err(None)`: it is not stored in slices.
     async fn read_through(&self, fields: &HeaderMap) -> Result<Brought, Option<SeedOutcome>> {
         let Self { core, site, .. } = *self;
-        if site.ranges.fill != RangeFill::Slices {
-            return Err(None);
-        }
         let (client, key) = self.placed(fields)?;
-        if self.anew {
-            core.edge.store.invalidate(key.as_str());
-        }
         let core = core.asked_by(Asker::Seeding);
         let context =
             &RequestContext { core, site: Arc::clone(site), client, withheld: Withheld::default() };
-        let was_here = slices::all_here(context, &key).is_some();
+        if site.ranges.fill != RangeFill::Slices && !is_sliced(context, &key) {
+            return Err(None);
+        }
+        let store = &self.core.edge.store;
+        if self.anew {
+            store.invalidate(key.as_str());
+        }
+        let was_here = slices::is_fresh_and_complete(context, &key);
         let forward = Forward { why: Fwd::UriMiss, validate: None, stale: None, store: true };
         let response = match slices::serve(context, &key, &forward).await {
             RangeOutcome::Done(response) => *response,
@@ -233,6 +243,13 @@ impl Puller<'_> {
         if response.status() != StatusCode::OK {
             return Err(Some(later(format!("the response status was {}", response.status()))));
         }
+        let object = slices::find_head(context, &key);
+        // Before the slices arrive: a full cache would evict them at once.
+        let pins =
+            |until| object.iter().flat_map(slices::list_keys).all(|key| store.pin(&key, until));
+        if !self.pin.is_none_or(pins) {
+            return Err(Some(never(NO_PIN)));
+        }
         let (mut body, mut bytes, mut sum) = (response.into_body(), 0, sha2::Sha256::new());
         while let Some(frame) = body.frame().await {
             let frame = frame.map_err(|error| later(error.to_string()))?;
@@ -241,12 +258,10 @@ impl Puller<'_> {
                 sum.update(data);
             }
         }
-        let Some(keys) = slices::all_here(context, &key) else {
+        let has_slices =
+            object.is_none_or(|object| slices::has_all_slices(&self.core.edge, &object));
+        if !has_slices || !store.holds(key.as_str()) {
             return Err(Some(never("the cache is full of more popular responses: seed less")));
-        };
-        let pins = |until| keys.iter().all(|key| self.core.edge.store.pin(key, until));
-        if !self.pin.is_none_or(pins) {
-            return Err(Some(never(NO_PIN)));
         }
         Ok((bytes, Digest(sum.finalize().into()), !was_here))
     }
@@ -295,13 +310,14 @@ impl Puller<'_> {
         let context = self.build_context(client);
         fetch::run(Fetch { context, key: key.clone(), forward, lead }).await;
         match guard.landed().await {
-            FetchResult::Shared(_) | FetchResult::Complete(_) | FetchResult::Validated(_) => {
-                match self.unstored(key, now) {
-                    None => Ok(true),
-                    Some(why) => Err(why),
-                }
-            }
-            FetchResult::Stored | FetchResult::Changed => Ok(false),
+            FetchResult::Shared(_)
+            | FetchResult::Sliced { .. }
+            | FetchResult::Complete(_)
+            | FetchResult::Validated(_) => match self.unstored(key, now) {
+                None => Ok(true),
+                Some(why) => Err(why),
+            },
+            FetchResult::Stored => Ok(false),
             FetchResult::Refused { status, .. } => {
                 Err(later(format!("the origin answered {status}")))
             }
@@ -421,9 +437,6 @@ fn usable(stored: Stored, fetched: bool) -> Result<(Stored, bool), SeedOutcome> 
     let status = stored.head().status;
     if status.is_client_error() || status.is_server_error() {
         return Err(never(format!("the origin answered {status}")));
-    }
-    if !stored.body().is_whole() {
-        return Err(never("it is not cached in one piece"));
     }
     Ok((stored, fetched))
 }

@@ -42,6 +42,11 @@ impl CacheKey {
         Self(Arc::from(format!("{}{}{name}", self.0, char::from(WITHIN))))
     }
 
+    /// The key of slice number `index`, counted from 0.
+    pub(crate) fn for_slice(&self, size: u64, index: u64) -> Self {
+        self.within(format_args!("{size}.{index}"))
+    }
+
     /// The resource that is stored under this key.
     pub(crate) fn resource(&self) -> Resource<'_> {
         resource(&self.0)

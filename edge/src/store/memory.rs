@@ -34,10 +34,10 @@ impl Class {
     const fn of(length: u64) -> Self {
         if length < MIN_TRACKED {
             Self::Small
-        } else if length <= PIECE as u64 {
+        } else if length < PIECE as u64 {
             Self::Medium
         } else {
-            Self::Large
+            Self::Large // includes slices of the default size
         }
     }
 }
@@ -283,12 +283,12 @@ mod tests {
     fn large_bodies_leave_a_share_to_each_smaller_class() {
         let memory = Memory::new(16 * MIB);
         let large = reserve(&memory, 16 * MIB).unwrap();
-        assert!(reserve(&memory, MIB + 1).is_none());
-        let medium = [reserve(&memory, MIB).unwrap(), reserve(&memory, MIB).unwrap()];
+        assert!(reserve(&memory, MIB).is_none());
+        let medium = [reserve(&memory, MIB - 1).unwrap(), reserve(&memory, MIB - 1).unwrap()];
         assert!(reserve(&memory, MIN_TRACKED).is_none());
         let mut growing = reserve(&memory, MIN_TRACKED - 1).unwrap();
         assert!(!growing.grow_to(MIN_TRACKED), "it would join a class without room");
-        assert_eq!(memory.in_flight(), 18 * MIB + MIN_TRACKED - 1);
+        assert_eq!(memory.in_flight(), 18 * MIB + MIN_TRACKED - 3);
         drop((large, medium, growing));
         assert_eq!(memory.in_flight(), 0);
     }

@@ -2,6 +2,8 @@
 
 #![expect(clippy::unwrap_used, reason = "a panic is a test's verdict")]
 
+mod filling;
+
 use std::fs;
 use std::path::Path;
 

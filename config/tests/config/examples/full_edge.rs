@@ -240,6 +240,8 @@ pub(crate) fn full_site() -> Site {
         interim_responses: Some(true),
         range_fill: Some(RangeFill::Slices),
         slice_size: ByteSize::mib(2),
+        slice_above: None,
+        slice_run: None,
         range_skip: ByteSize::mib(2),
         store_short_parts: Some(true),
         control_loss: ControlLoss::Revalidate,

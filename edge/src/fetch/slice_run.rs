@@ -1,0 +1,229 @@
+//! Cuts one upstream body into slices, and stores each of them.
+//!
+//! # Invariants
+//! - Every slice has the stamp of the request, so a purge also covers slices that arrive after it.
+
+use std::ops::Range;
+use std::sync::Arc;
+
+use bytes::{Buf as _, Bytes};
+use http::header::{ACCEPT_RANGES, TRAILER};
+use http::{HeaderMap, HeaderValue, StatusCode};
+use http_body::Body as _;
+use http_body_util::BodyExt as _;
+use meridian_edge_rules::exchange::Exchange;
+use meridian_edge_rules::groups::CACHE_GROUPS;
+use meridian_edge_rules::partial::if_range;
+use meridian_edge_rules::stored::StoredHead;
+use tracing::debug;
+
+use crate::collapse::arriving_body::{Flow, Pushed};
+use crate::collapse::flight::FetchResult;
+use crate::collapse::runs::Run;
+use crate::error::BodyError;
+use crate::fetch::body::Ending;
+use crate::fetch::storing::{prepare, set_length};
+use crate::fetch::task::Fetch;
+use crate::purge::epochs::{Mark, Tags};
+use crate::purge::tags::labels;
+use crate::state::request_context::RequestContext;
+use crate::store::Stored;
+use crate::store::body::StoredBody;
+use crate::store::key::CacheKey;
+use crate::upstream::body::UpstreamBody;
+
+/// What all slices of one response are stored with.
+pub(crate) struct SliceHead {
+    head: StoredHead,
+    surrogate: HeaderMap,
+    tags: Tags,
+}
+
+impl SliceHead {
+    /// Keeps validators, `Vary` and the headers with purge tags, from which the disk restores the tags.
+    pub(crate) fn new(fetch: &Fetch, mut head: StoredHead, surrogate: HeaderMap) -> Self {
+        let epochs = &fetch.context.core.edge.epochs;
+        let tags = labels(epochs, &fetch.key.resource(), &surrogate, &head.headers);
+        let groups = head.headers.get_all(CACHE_GROUPS).iter();
+        head.headers = groups.map(|value| (CACHE_GROUPS, value.clone())).collect();
+        Self { head, surrogate, tags }
+    }
+}
+
+/// The slices in a response.
+pub(crate) struct SlicedBody {
+    pub(crate) status: StatusCode,
+    pub(crate) slices: Range<u64>,
+    pub(crate) body: UpstreamBody,
+}
+
+impl Fetch {
+    /// Whether a cacheable file of this length is cached in slices, if its origin supports ranges.
+    pub(crate) fn needs_slices(&self, head: &StoredHead, length: u64) -> bool {
+        let RequestContext { site, client, .. } = &self.context;
+        length > site.ranges.slice_above
+            && head.status == StatusCode::OK
+            && if_range(&head.validators).is_some()
+            && !client.is_signed() // an added `Range` would break the signature
+    }
+
+    /// The length of a complete response, if it is to be cut into slices.
+    pub(super) fn find_sliced_length(&self, head: &StoredHead, body: &UpstreamBody) -> Option<u64> {
+        let RequestContext { core, site, .. } = &self.context;
+        let length = body.size_hint().exact().filter(|length| self.needs_slices(head, *length))?;
+        let has_ranges = head.headers.get(ACCEPT_RANGES)?.as_bytes().eq_ignore_ascii_case(b"bytes");
+        let plan = site.compression.as_ref();
+        let is_compressed = length <= core.edge.settings().cache.max_body.get()
+            && plan.is_some_and(|plan| plan.concerns(head.status, &head.headers, Some(length)));
+        (has_ranges && !is_compressed && core.edge.memory.has_room(site.ranges.slice_size))
+            .then_some(length)
+    }
+
+    /// Stores the head of a file of `length` bytes, lands the flight, and starts a run for the slices in `first`.
+    pub(crate) fn store_sliced(
+        &self,
+        mut head: StoredHead,
+        length: u64,
+        first: SlicedBody,
+        times: &Exchange,
+    ) {
+        let Self { context, key, lead, .. } = self;
+        let RequestContext { core, site, client, .. } = context;
+        let surrogate = prepare(site, &mut head, times);
+        set_length(&mut head, length);
+        head.headers.remove(TRAILER);
+        head.headers.insert(ACCEPT_RANGES, HeaderValue::from_static("bytes")); // nginx omits it in a 206
+        let slice_head = SliceHead::new(self, head.clone(), surrogate.clone());
+        let (size, mark) =
+            (site.ranges.slice_size, Mark::new(lead.flight.filled(), slice_head.tags.clone()));
+        let object =
+            Stored::new(key, &head, &surrogate, StoredBody::Sliced { len: length, size }, mark);
+        let run = Run::new(object.clone(), size, first.slices, &lead.flight);
+        // Before the head is visible, so that no client starts a second run.
+        core.edge.collapse.runs.update(key, |runs| runs.push(Arc::clone(&run)));
+        let task = RunTask { context: context.clone(), key: key.clone(), run };
+        core.edge.store.insert(&object, &client.headers);
+        core.edge.collapse.bring_together(key);
+        lead.flight.land(FetchResult::Sliced { object, status: first.status });
+        drop(core.tasks.spawn(task.receive_slices(slice_head, RunBody::new(first.body, 0), true)));
+    }
+}
+
+/// An upstream body that is read in pieces of a given size.
+pub(crate) struct RunBody {
+    body: UpstreamBody,
+    unread: Bytes,
+    /// Bytes before the first slice, if upstream has ignored `Range`.
+    skip: u64,
+}
+
+impl RunBody {
+    pub(crate) const fn new(body: UpstreamBody, skip: u64) -> Self {
+        Self { body, unread: Bytes::new(), skip }
+    }
+
+    /// Up to `max` bytes; none while it skips.
+    async fn read_chunk(&mut self, max: u64) -> Result<Bytes, BodyError> {
+        if self.unread.is_empty() {
+            let frame = self.body.frame().await.ok_or(BodyError::Incomplete)??;
+            self.unread = frame.into_data().unwrap_or_default();
+        }
+        let limit =
+            |bytes: &Bytes, max: u64| bytes.len().min(usize::try_from(max).unwrap_or(usize::MAX));
+        let skipped = limit(&self.unread, self.skip);
+        self.unread.advance(skipped);
+        self.skip -= skipped as u64;
+        Ok(self.unread.split_to(limit(&self.unread, max)))
+    }
+}
+
+/// The owner of a listed run. Dropping it ends the run.
+pub(crate) struct RunTask {
+    pub(crate) context: RequestContext,
+    /// The key of the file.
+    pub(crate) key: CacheKey,
+    pub(crate) run: Arc<Run>,
+}
+
+impl Drop for RunTask {
+    fn drop(&mut self) {
+        let runs = &self.context.core.edge.collapse.runs;
+        runs.update(&self.key, |runs| runs.retain(|run| !Arc::ptr_eq(run, &self.run)));
+        self.run.close(None);
+    }
+}
+
+impl RunTask {
+    /// After its last client has left, a run continues only if its rest is within `cache.finish_abandoned`.
+    pub(crate) async fn receive_slices(self, head: SliceHead, mut body: RunBody, may_store: bool) {
+        let (run, edge) = (&self.run, &self.context.core.edge);
+        let vary = Arc::new(head.head.vary.clone());
+        while let Some(index) = run.remaining().next() {
+            let rest = (run.remaining().end - index).saturating_mul(run.slice_size);
+            if !run.wait_for_demand().await && rest > edge.settings().cache.finish_abandoned.get() {
+                return;
+            }
+            let length = run.slice_size.min(run.object.body().len() - index * run.slice_size);
+            if let Some(disk) = &edge.disk {
+                // Evicted slices use `cache.in_flight` until they are written.
+                disk.wait_for_writer(|| edge.memory.has_room(length) || disk.queued_bytes() == 0)
+                    .await;
+            }
+            let flow = Flow::new(&edge.memory, length, Some(length));
+            let _ending = Ending(&flow);
+            if flow.is_spilled() {
+                run.set_end(index + 1); // its reader could hold up all other clients
+            }
+            run.begin_slice(&flow, &vary);
+            if let Err(error) = self.fill_flow(&flow, &mut body, length).await {
+                debug!(%error, key = %self.key, index, "slice incomplete");
+                run.close(None);
+                return flow.end(Err(error));
+            }
+            if may_store {
+                self.store_slice(&head, index, &flow).await;
+            }
+            run.finish_slice();
+            flow.end(Ok(()));
+        }
+        if body.body.size_hint().exact().is_none() {
+            drop(body.body.frame().await); // the last chunk, after which the connection can be reused
+        }
+    }
+
+    async fn fill_flow(
+        &self,
+        flow: &Flow,
+        body: &mut RunBody,
+        length: u64,
+    ) -> Result<(), BodyError> {
+        while flow.received() < length {
+            let chunk = body.read_chunk(length - flow.received()).await?;
+            let has_client = if chunk.is_empty() {
+                body.skip == 0 || flow.readers() > 0 || self.run.flight.is_awaited()
+            } else {
+                flow.push(chunk) == Pushed::Kept || flow.room().await
+            };
+            if !has_client {
+                return Err(BodyError::Abandoned);
+            }
+        }
+        Ok(())
+    }
+
+    async fn store_slice(&self, head: &SliceHead, index: u64, flow: &Flow) {
+        let RequestContext { core, client, .. } = &self.context;
+        let Some(chunks) = flow.whole() else { return };
+        let body = StoredBody::compact(&chunks, &core.edge.memory).await;
+        drop(chunks);
+        flow.hand_over(body.pieces());
+        let key = self.key.for_slice(self.run.slice_size, index);
+        let mark = Mark::new(self.run.flight.filled(), head.tags.clone());
+        let slice = Stored::new(&key, &head.head, &head.surrogate, body, mark);
+        if let Some(disk) = core.edge.disk.as_ref().filter(|_| !head.head.memory_only) {
+            // A file that arrives faster than the disk writes would be evicted before a retry.
+            disk.wait_for_writer(|| disk.has_short_queue()).await;
+        }
+        core.edge.store.insert(&slice, &client.headers);
+    }
+}
