@@ -2,7 +2,7 @@
 //!
 //! - [`place`] its folder · [`missed`] what happened before this process had it
 //! - [`record`] what is written of a URL · [`admission`] which URLs · [`writes`], [`keeper`] from the store to the disk
-//! - [`recalls`] from the disk to the store, once for all who wait · [`recent_keys`] use counts
+//! - [`recalls`] from the disk to the store, once for all who wait · [`recent_keys`] use counts · [`open_bodies`]
 //!
 //! The package `meridian_edge_disk` has the files, and [`crate::purge`] knows which of them may be used.
 //!
@@ -15,6 +15,7 @@
 mod admission;
 mod keeper;
 mod missed;
+mod open_bodies;
 pub(crate) mod place;
 pub(crate) mod recalls;
 pub(crate) mod recent_keys;
@@ -46,6 +47,7 @@ use tracing::{info, warn};
 use crate::disk::admission::Admission;
 use crate::disk::keeper::{Keeper, Offer, Outcome, Write};
 use crate::disk::missed::Missed;
+use crate::disk::open_bodies::OpenBodies;
 use crate::disk::place::{Place, Taken, UNUSABLE};
 use crate::disk::recalls::{Recall, Recalls};
 use crate::disk::recent_keys::RecentKeys;
@@ -55,8 +57,6 @@ use crate::purge::epochs::{Epochs, Limits, PurgeState, Stamp};
 use crate::purge::journal::{self, PurgeJournal};
 use crate::store::Stored;
 use crate::store::behind::Behind as _;
-use crate::store::body::StoredBody;
-use crate::store::disk_body::DiskBody;
 use crate::store::key::CacheKey;
 use crate::sys::clock::{SharedClock, since_boot};
 
@@ -102,8 +102,7 @@ pub(crate) struct Disk {
     pub(crate) recent_keys: RecentKeys,
     /// Held while the content comes.
     missed: Mutex<Missed>,
-    /// Bodies that the store has, and that are still here.
-    large: Mutex<Vec<Weak<DiskBody>>>,
+    pub(crate) open_bodies: Arc<OpenBodies>,
     /// Alive while a thread still opens the folder for the start, which has gone on without it.
     opening: Weak<()>,
     pub(crate) counters: Counters,
@@ -230,7 +229,7 @@ impl Disk {
             keeper: Keeper::default(),
             recalls: Recalls::default(),
             recent_keys: RecentKeys::new(RECENT_READS),
-            large: Mutex::default(),
+            open_bodies: Arc::default(),
             opening,
             counters: Counters::default(),
         };
@@ -260,6 +259,7 @@ impl Disk {
             Ok(content) => content,
             Err(error) => return warn!(%error, "{UNUSABLE}"),
         };
+        content.set_holder(Arc::<OpenBodies>::clone(&self.open_bodies));
         let forget = |missed: Option<HashSet<u64>>| {
             let is_known = missed.is_some();
             missed.into_iter().flatten().for_each(|hash| content.remove_hashed(hash));
@@ -457,20 +457,8 @@ impl Disk {
             self.forget(key.as_str());
             return None;
         }
-        self.watch(&variants);
+        self.open_bodies.add_variants(&variants);
         Some(Back { variants, segment, stamp, _held: held })
-    }
-
-    /// Remembers which bodies stay on disk, for [`Disk::let_go`].
-    fn watch(&self, variants: &[Stored]) {
-        let forms =
-            variants.iter().filter_map(Stored::forms).flat_map(|forms| forms.bodies().all());
-        let bodies = variants.iter().map(Stored::body).chain(forms.map(|(_, form)| &form.body));
-        let large = bodies.filter_map(|body| match body {
-            StoredBody::Disk(body) => Some(Arc::downgrade(body)),
-            _ => None,
-        });
-        self.large().extend(large);
     }
 
     fn missed(&self) -> MutexGuard<'_, Missed> {
@@ -489,18 +477,6 @@ impl Disk {
             missed.add(key);
         }
         content
-    }
-
-    fn large(&self) -> MutexGuard<'_, Vec<Weak<DiskBody>>> {
-        self.large.lock()
-    }
-
-    /// Lets files go that were given up: until then they take room.
-    pub(crate) fn let_go(&self) {
-        // Not under the lock, which serving threads need: there may be very many.
-        let mut large = std::mem::take(&mut *self.large());
-        large.retain(|body| body.upgrade().is_some_and(|body| !body.let_go()));
-        self.large().append(&mut large);
     }
 
     /// `disk.capacity`.

@@ -61,7 +61,7 @@ pub(crate) async fn upkeep(edge: Arc<Edge>, stop: CancellationToken) -> Result<(
         }
         if let Some(disk) = &edge.disk {
             edge.disk_validity.set_loading(disk.is_loading());
-            disk.let_go();
+            disk.open_bodies.prune();
             disk.maintain_writes(&edge.store);
         }
         let upstreams = edge.list_upstreams();

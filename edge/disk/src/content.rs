@@ -17,7 +17,7 @@ use crate::loading::load;
 use crate::queue::Queue;
 use crate::readers::Readers;
 use crate::record::{Front, Record};
-use crate::stock::{Stock, add};
+use crate::stock::{RangeHolder, Stock, add};
 use crate::writer::{Writer, most_record};
 
 /// Records that may wait to be read. Beyond that an origin answers sooner.
@@ -139,6 +139,11 @@ impl Content {
             let readers = Arc::clone(&self.readers);
             spawn("disk-reader", Box::new(move || readers.work()))
         })
+    }
+
+    /// Notifies `holder` after each eviction.
+    pub fn set_holder(&self, holder: Arc<dyn RangeHolder>) {
+        let _first = self.stock.holder.set(holder);
     }
 
     /// Whether all that earlier lives stored is known.

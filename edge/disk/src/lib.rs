@@ -44,4 +44,5 @@ pub use crate::folder::{Folder, OpenError, Options};
 pub use crate::journal::{Journal, JournalError, Past, Source};
 pub use crate::kept::{FileRange, Kept, KeptBody};
 pub use crate::record::Record;
+pub use crate::stock::RangeHolder;
 pub use crate::waiting::Waiting;

@@ -5,10 +5,11 @@
 //!   synced. Else a power failure could bring back what a forgotten purge had removed.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::fmt::Debug;
 use std::fs;
 use std::io::{self, ErrorKind};
-use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU32, AtomicU64, Ordering};
+use std::sync::{Arc, OnceLock};
 
 use parking_lot::{Mutex, MutexGuard, RwLock};
 use rustix::io::Errno;
@@ -19,6 +20,12 @@ use crate::folder::{CLEARED, Folder};
 use crate::index::{Index, Place};
 use crate::list::{self, Entry};
 use crate::segment::{Segment, paths};
+
+/// Keeps [`FileRange`](crate::FileRange)s for later requests.
+pub trait RangeHolder: Debug + Send + Sync {
+    /// Drops those that are gone. Until then their segment takes room, and the writer evicts further ones.
+    fn release_gone(&self);
+}
 
 /// Segments with their records.
 #[derive(Debug)]
@@ -36,6 +43,7 @@ pub(crate) struct Stock {
     keeps_gone: AtomicBool,
     /// Bytes of all segments that someone can still read.
     held: Arc<AtomicU64>,
+    pub(crate) holder: OnceLock<Arc<dyn RangeHolder>>,
     pub(crate) counts: Counts,
 }
 
@@ -82,6 +90,7 @@ impl Stock {
             stamps: Mutex::default(),
             keeps_gone: AtomicBool::new(false),
             held: Arc::default(),
+            holder: OnceLock::new(),
             counts: Counts::default(),
         };
         let is_cleared = folder.path().join(CLEARED).exists();
@@ -208,6 +217,9 @@ impl Stock {
             segment.set_gone();
         }
         self.index.retain(|_, place| !place.is_in(number));
+        if let Some(holder) = self.holder.get() {
+            holder.release_gone();
+        }
         self.unlink_gone().ok(); // and again later
     }
 

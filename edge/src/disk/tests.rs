@@ -12,6 +12,7 @@ use parking_lot::Condvar;
 
 use super::*;
 use crate::disk::record::tests::stored;
+use crate::store::body::StoredBody;
 use crate::sys::clock::SystemClock;
 
 const KEY: &str = "s http  /k";
@@ -92,6 +93,24 @@ fn write(disk: &Disk) {
 async fn read(disk: &Disk) -> Option<Back> {
     let validity = DiskValidity::open(disk.clock.mono());
     disk.read(&CacheKey::from(KEY), Policy::cdn().language, &validity).await
+}
+
+#[tokio::test]
+async fn cached_bodies_do_not_make_a_full_disk_evict_more() {
+    for clients_hold_files in [false, true] {
+        let folder = tempfile::tempdir().unwrap();
+        let (_files, disk) = start(folder.path());
+        disk.resize(4 << 20);
+        let (mut cached, mut files) = (Vec::new(), Vec::new());
+        for _ in 0..50 {
+            write(&disk);
+            let Some(back) = read(&disk).await else { break };
+            let StoredBody::Disk(body) = back.variants[0].body() else { panic!("it is in memory") };
+            files.extend(body.file().filter(|_| clients_hold_files));
+            cached.push(back);
+        }
+        assert_eq!(disk.totals().unwrap().bytes > 3 << 20, !clients_hold_files);
+    }
 }
 
 #[tokio::test]

@@ -1,7 +1,7 @@
 //! A large body that stays on disk: it is read in pieces, or sent by the kernel.
 //!
 //! # Invariants
-//! - When its file is given up, the room of that becomes free within a second: [`DiskBody::let_go`]. A
+//! - When its file is given up, the room of that becomes free: [`DiskBody::let_go`]. A
 //!   response on its way keeps the file until it is sent.
 
 use std::ops::Range;

@@ -1,9 +1,10 @@
 //! The disk behind the memory of a Meridian edge: a log of everything until it is full, then of what was
 //! requested twice. Its oldest part makes room; what was requested since it was written is then written
-//! again, up to a quarter.
+//! again, up to a half.
 //!
-//! Absent on purpose: segments, which free up to 256 MiB at a time, and the limit of the write rate.
+//! Absent on purpose: the limit of the write rate.
 
+use std::cmp::Reverse;
 use std::collections::VecDeque;
 
 use crate::policies::cache::Cache;
@@ -11,8 +12,8 @@ use crate::policies::cache::Cache;
 /// Requests after which an object is written to a full disk, as by default at the edge.
 const MIN_USES: u8 = 2;
 
-/// One of so many parts of what leaves may be written again.
-const PARTS: u64 = 4;
+/// The edge counts uses on disk up to this number.
+const MAX_HITS: u8 = 3;
 
 /// Memory with a disk behind it, which answers what the memory has let go.
 pub(crate) struct WithDisk<'a> {
@@ -23,12 +24,10 @@ pub(crate) struct WithDisk<'a> {
     /// What is on disk, the oldest first.
     log: VecDeque<u32>,
     held: Vec<bool>,
-    /// Whether it was requested since it was written.
-    is_used: Vec<bool>,
+    /// Requests since it was written.
+    hits: Vec<u8>,
     /// Counted up to [`MIN_USES`].
     uses: Vec<u8>,
-    /// Size of what has left, less [`PARTS`] times what was written again; at most the capacity.
-    spare: u64,
 }
 
 impl<'a> WithDisk<'a> {
@@ -40,9 +39,8 @@ impl<'a> WithDisk<'a> {
             used: 0,
             log: VecDeque::new(),
             held: vec![false; sizes.len()],
-            is_used: vec![false; sizes.len()],
+            hits: vec![0; sizes.len()],
             uses: vec![0; sizes.len()],
-            spare: capacity,
         }
     }
 
@@ -50,21 +48,30 @@ impl<'a> WithDisk<'a> {
         self.log.push_back(object);
         self.used += self.sizes[object as usize];
         self.held[object as usize] = true;
-        self.is_used[object as usize] = false;
+        self.hits[object as usize] = 0;
     }
 
-    /// Drops the oldest object, or writes it again.
-    fn make_room(&mut self) -> Option<()> {
-        let object = self.log.pop_front()?;
-        let size = self.sizes[object as usize];
-        self.used -= size;
-        self.held[object as usize] = false;
-        self.spare = (self.spare + size).min(self.capacity);
-        if self.is_used[object as usize] && self.spare >= PARTS * size {
-            self.spare -= PARTS * size;
-            self.write(object);
+    /// Drops the oldest 64th of the log, and writes its most used objects again.
+    fn evict_segment(&mut self) {
+        let (mut segment, mut bytes) = (Vec::new(), 0);
+        while bytes < (self.capacity / 64).max(1)
+            && let Some(object) = self.log.pop_front()
+        {
+            bytes += self.sizes[object as usize];
+            self.held[object as usize] = false;
+            segment.extend((self.hits[object as usize] > 0).then_some(object));
         }
-        Some(())
+        self.used -= bytes;
+        segment.sort_by_key(|object| {
+            (Reverse(self.hits[*object as usize]), self.sizes[*object as usize])
+        });
+        let mut room = bytes / 2;
+        for object in segment {
+            if let Some(left) = room.checked_sub(self.sizes[object as usize]) {
+                room = left;
+                self.write(object);
+            }
+        }
     }
 }
 
@@ -73,12 +80,14 @@ impl Cache for WithDisk<'_> {
         let at = object as usize;
         let is_hit = self.memory.ask(object) || self.held[at];
         self.uses[at] = (self.uses[at] + 1).min(MIN_USES);
-        self.is_used[at] = true;
+        self.hits[at] = (self.hits[at] + 1).min(MAX_HITS);
         let is_admitted =
             self.uses[at] == MIN_USES || self.used < self.capacity - self.capacity / 32;
         if !self.held[at] && is_admitted && self.sizes[at] <= self.capacity {
             self.write(object);
-            while self.used > self.capacity && self.make_room().is_some() {}
+            while self.used > self.capacity {
+                self.evict_segment();
+            }
         }
         is_hit
     }
@@ -96,7 +105,7 @@ mod tests {
 
     /// The hits of `asked`, objects of size 1, with room for one in memory.
     fn hits(disk: u64, asked: &[u32]) -> Vec<bool> {
-        let sizes = [1; 16];
+        let sizes = [1; 256];
         let mut cache = WithDisk::new(Policy::Lru.cache(1, &sizes), disk, &sizes);
         asked.iter().map(|object| cache.ask(*object)).collect()
     }
@@ -111,11 +120,11 @@ mod tests {
     #[test]
     fn the_oldest_leave_unless_they_were_used() {
         let twice = |objects: std::ops::Range<u32>| objects.flat_map(|object| [object, object]);
-        let mut asked: Vec<u32> = (0..4).collect();
+        let mut asked: Vec<u32> = (0..124).collect();
         asked.extend([0, 9]); // 0 is used again; 9 only takes its place in memory
-        asked.extend(twice(4..8));
+        asked.extend(twice(124..132));
         asked.extend([0, 1]);
-        let found = hits(4, &asked);
+        let found = hits(128, &asked);
         assert_eq!(found[found.len() - 2..], [true, false], "{found:?}");
     }
 }

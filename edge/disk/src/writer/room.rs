@@ -1,5 +1,5 @@
 //! Room for new records: the oldest segment goes as a whole. What was used since it was written is
-//! written anew first, a quarter of it at most, so that each byte is written 1.33 times at most.
+//! written anew first, half of it at most, so that rewrites at most double the writes.
 //!
 //! Purges are remembered as long as there is an older record. So a record does not survive for good:
 //! only until about twice as many purges came after it as after others.
@@ -18,7 +18,7 @@ use crate::record::UNIT;
 use crate::segment::Segment;
 
 /// The part of a segment that may survive it.
-const SHARE: u64 = 4;
+const SHARE: u64 = 2;
 /// Each is an open file. There are that many only after many starts, each of which begins one.
 const MAX_SEGMENTS: usize = 384;
 /// So many purges more may always be remembered.
