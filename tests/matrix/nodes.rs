@@ -40,6 +40,8 @@ default = true
 origins = ['origin-1', 'routed']
 preserve_host = true
 interim_responses = true
+slice_size = '64KiB'
+slice_above = '64KiB'
 tag_headers = ['Cache-Tags']
 purge_allow = ['192.0.2.1']
 query = { drop = ['utm_*'] }

@@ -18,6 +18,7 @@ pub(super) fn list_rows() -> Vec<Row> {
         list_streams(),
         list_cached(),
         list_outages(),
+        list_slices(),
         list_media(),
         list_function_calls(),
         list_refusals(),
@@ -312,6 +313,32 @@ fn compress_text() -> Bytes {
     let mut encoder = GzEncoder::new(Vec::new(), Compression::fast());
     encoder.write_all(&b"text ".repeat(500)).unwrap();
     encoder.finish().unwrap().into()
+}
+
+fn list_slices() -> Vec<Row> {
+    let body = make_body(150_000);
+    let file = |status| cached(status).header("accept-ranges", "bytes");
+    let whole = || file("200").sized(body.clone());
+    let range = |first: usize, last: usize| get().header("range", &format!("bytes={first}-{last}"));
+    let part = |first: usize, last: usize| {
+        let content_range = format!("bytes {first}-{last}/150000");
+        file("206").header("content-range", &content_range).sized(body.slice(first..=last))
+    };
+    let download = [
+        Exchange::forward(get(), whole()),
+        Exchange::hit(get(), whole()),
+        Exchange::hit(range(65_000, 66_000), part(65_000, 66_000)),
+        Exchange::hit(Message::new("HEAD /$ID/x"), whole().streamed("")),
+    ];
+    let seeks = [
+        Exchange::forward(range(70_000, 131_071), part(65_536, 131_071))
+            .origin_gets(range(65_536, 131_071))
+            .client_gets(part(70_000, 131_071)),
+        Exchange::forward(range(60_000, 70_000), part(0, 65_535))
+            .origin_gets(range(0, 65_535).header("if-range", "\"v1\""))
+            .client_gets(part(60_000, 70_000)),
+    ];
+    vec![Row::new("sliced download", download), Row::new("seeks in slices", seeks)]
 }
 
 fn list_cached() -> Vec<Row> {

@@ -74,6 +74,9 @@ struct State {
     /// Keys in the order of their offers. Those that are not in `offers` were withdrawn.
     order: VecDeque<Arc<str>>,
     offers: HashMap<Arc<str>, Offer>,
+    /// Keys that wait for compressed forms. They return to `order` at `next_look`.
+    deferred: Vec<Arc<str>>,
+    next_look: Option<Instant>,
     bytes: u64,
     /// The key whose record is being made, unless it was withdrawn.
     making: Option<Arc<str>>,
@@ -88,7 +91,9 @@ struct State {
 
 impl State {
     fn takes_offers(&self) -> bool {
-        !self.is_closed && self.offers.len() < MAX_OFFERS && self.order.len() < 2 * MAX_OFFERS
+        !self.is_closed
+            && self.offers.len() < MAX_OFFERS
+            && self.order.len() + self.deferred.len() < 2 * MAX_OFFERS
     }
 
     fn add_refused(&mut self, key: Arc<str>) {
@@ -217,16 +222,17 @@ impl Keeper {
     fn next(&self, now: &impl Fn() -> Instant) -> Option<(Arc<str>, Offer)> {
         let mut state = self.state();
         loop {
-            let mut growing = 0;
+            if state.is_closed || state.next_look.is_some_and(|at| at <= now()) {
+                let State { order, deferred, next_look, .. } = &mut *state;
+                order.extend(deferred.drain(..));
+                *next_look = None;
+            }
             while let Some(key) = state.order.pop_front() {
                 let Some(offer) = state.offers.get(&key) else { continue };
                 if !state.is_closed && offer.is_growing(now()) {
-                    state.order.push_back(key);
-                    growing += 1;
-                    if growing < state.order.len() {
-                        continue;
-                    }
-                    break;
+                    state.deferred.push(key);
+                    state.next_look.get_or_insert_with(|| now() + LOOK);
+                    continue;
                 }
                 state.making = Some(Arc::clone(&key));
                 let offer = state.withdraw(&key)?;
@@ -236,7 +242,7 @@ impl Keeper {
             if state.is_closed {
                 return None;
             }
-            if growing > 0 {
+            if state.next_look.is_some() {
                 self.more.wait_for(&mut state, LOOK);
             } else {
                 self.more.wait(&mut state);

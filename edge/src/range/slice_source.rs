@@ -31,8 +31,6 @@ use crate::store::Stored;
 use crate::store::body::StoredBody;
 use crate::store::key::CacheKey;
 
-/// How many slices are looked up to decide whether a response is a hit.
-pub(super) const MAX_LOOKUPS: u64 = 256;
 /// Players send open ranges and then seek. So their first run has this many slices, and each further one twice as many.
 const FIRST_OPEN_RUN: u64 = 4;
 /// Attempts for one slice. The last ones do not join the runs of other clients.
@@ -102,15 +100,8 @@ impl SliceSource {
         })
     }
 
-    /// Whether memory or the disk probably has the slices of these ranges.
-    pub(super) fn has_ranges(&self, ranges: &[ByteRange]) -> bool {
-        ranges.iter().all(|range| {
-            let (first, last) = (range.first / self.size, range.last / self.size);
-            (first..=last.min(first.saturating_add(MAX_LOOKUPS))).all(|index| self.has_slice(index))
-        })
-    }
-
-    pub(super) fn has_slice(&self, index: u64) -> bool {
+    /// Whether a run should stop before this slice.
+    fn has_slice(&self, index: u64) -> bool {
         let RequestContext { core, site, .. } = &self.context;
         let key = self.key.for_slice(self.size, index);
         let trusts_disk = !self.is_disk_outdated.load(Relaxed) && !self.is_disk_slow.load(Relaxed);

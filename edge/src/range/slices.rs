@@ -36,7 +36,7 @@ use crate::fetch::waiting_request::{Waiter, in_time};
 use crate::purge::epochs::{Demand, PurgeState};
 use crate::range::slice_body::Assembly;
 use crate::range::slice_fetch::fetch_head;
-use crate::range::slice_source::{MAX_LOOKUPS, Slice, SliceSource, choose_first_window};
+use crate::range::slice_source::{Slice, SliceSource, choose_first_window};
 use crate::respond;
 use crate::respond::control_lag_policy::UNRESTRICTED;
 use crate::respond::from_store::{missing, outcome, serve_late_hit};
@@ -50,6 +50,9 @@ use crate::store::Stored;
 use crate::store::body::StoredBody;
 use crate::store::header_lines::HeaderLines;
 use crate::store::key::CacheKey;
+
+/// How many slices are looked up to decide whether a response is a hit.
+const MAX_LOOKUPS: u64 = 256;
 
 /// Answers a request for an object in slices.
 pub(crate) async fn serve(
@@ -302,7 +305,7 @@ impl<'a> SlicedRequest<'a> {
         };
         let (context, key) = (self.context.clone(), self.key.clone());
         let source = SliceSource::new(context, key, stored.clone(), size, self.demand);
-        let is_cached = fetched.is_none() && source.has_ranges(&wanted);
+        let is_cached = fetched.is_none() && is_probable_hit(&core.edge, &view, stored);
         let why = fetched.map_or(Fwd::Partial, |fetched| fetched.why);
         // The first slice is awaited before the head is sent, so that a failure can have a status.
         let first = match wanted.first() {
@@ -397,48 +400,48 @@ fn is_sliced(stored: &Stored) -> bool {
     matches!(stored.body(), StoredBody::Sliced { .. })
 }
 
-/// Whether the store has everything that the request needs, for `only-if-cached`.
-pub(crate) fn are_here(
-    core: &Arc<Core>,
-    key: &CacheKey,
-    request: &RequestView<'_>,
-    stored: &Stored,
-) -> bool {
+/// Whether a request needs no fetch, judging by the first [`MAX_LOOKUPS`] slices of each range.
+pub(crate) fn is_probable_hit(edge: &Edge, request: &RequestView<'_>, stored: &Stored) -> bool {
     let StoredBody::Sliced { size, .. } = *stored.body() else { return false };
+    let key = CacheKey::from(stored.key());
     list_wanted(request, stored).iter().all(|range| {
         let (first, last) = (range.first / size, range.last / size);
-        last - first < MAX_LOOKUPS
-            && (first..=last).all(|index| {
-                let slice = key.for_slice(size, index);
-                let found = core.edge.store.lookup(slice.as_str(), request.headers, core.now());
-                matches!(found, Lookup::Found(slice)
-                    if may_combine(&slice.head().validators, &stored.head().validators))
-            })
+        (first..=last.min(first + MAX_LOOKUPS))
+            .all(|index| has_slice(edge, stored, &key.for_slice(size, index)))
     })
 }
 
-/// Whether memory or the disk has every slice of `stored`. It counts no use, and reads nothing from the disk.
+/// Whether the cache has everything that the request needs, for `only-if-cached`.
+pub(crate) fn are_here(edge: &Edge, request: &RequestView<'_>, stored: &Stored) -> bool {
+    let StoredBody::Sliced { size, .. } = *stored.body() else { return false };
+    list_wanted(request, stored).iter().all(|range| range.length() <= MAX_LOOKUPS * size)
+        && is_probable_hit(edge, request, stored)
+}
+
+/// Whether the cache has every slice of `stored`.
 pub(crate) fn has_all_slices(edge: &Edge, stored: &Stored) -> bool {
-    is_sliced(stored)
-        && list_keys(stored).all(|key| {
-            let is_usable = |slice: &Stored| {
-                may_combine(&slice.head().validators, &stored.head().validators)
-                    && edge.store.purge_state(key.as_str(), slice) != PurgeState::Purged
-            };
-            match edge.store.variants(key.as_str()).as_slice() {
-                [] => edge.disk.as_ref().is_some_and(|disk| {
-                    disk.is_writing(key.as_str()) || disk.may_have(key.as_str())
-                }),
-                slices => slices.iter().any(is_usable),
-            }
-        })
+    is_sliced(stored) && list_keys(stored).all(|key| has_slice(edge, stored, &key))
+}
+
+/// It counts no use, and reads nothing from the disk, where the slice may turn out to be purged.
+fn has_slice(edge: &Edge, object: &Stored, key: &CacheKey) -> bool {
+    let key = key.as_str();
+    let mut slices = edge.store.variants(key);
+    slices.retain(|slice| !slice.body().is_gone());
+    if slices.is_empty() {
+        return edge.disk.as_ref().is_some_and(|disk| disk.is_writing(key) || disk.may_have(key));
+    }
+    slices.iter().any(|slice| {
+        may_combine(&slice.head().validators, &object.head().validators)
+            && edge.store.purge_state(key, slice) != PurgeState::Purged
+    })
 }
 
 /// Whether the store has all requested slices, so that nothing has to be fetched.
 pub(crate) fn is_here(core: &Arc<Core>, key: &CacheKey, client: &ClientRequest) -> bool {
     let view = RequestView { method: &client.method, headers: &client.headers };
     match core.edge.store.lookup(key.as_str(), &client.headers, core.now()) {
-        Lookup::Found(stored) => are_here(core, key, &view, &stored),
+        Lookup::Found(stored) => are_here(&core.edge, &view, &stored),
         Lookup::UriMiss | Lookup::VaryMiss => false,
     }
 }

@@ -295,9 +295,16 @@ fn decided(core: &Arc<Core>, admitted: Admitted<'_>) -> Answer {
         Decision::Serve { stored, revalidate, .. } => {
             let (is_get, key) = (*view.method == Method::GET, CacheKey::from(key));
             if RequestDirectives::of(view.headers).only_if_cached
-                && !slices::are_here(core, &key, &view, &stored)
+                && !slices::are_here(&core.edge, &view, &stored)
             {
                 Answer::ready(unsatisfiable(core, site, &view))
+            } else if is_get
+                && revalidate.is_none()
+                && slices::is_probable_hit(&core.edge, &view, &stored)
+            {
+                // Rate limits and auth services for misses do not apply.
+                stopped(core, site, &request)
+                    .unwrap_or_else(|| start_shared(core, site, key, request, missing(None), peer))
             } else if is_get {
                 share(core, site, key, request, missing(revalidate), peer)
             } else {
@@ -455,18 +462,29 @@ fn share(
             share(core, site, key, request, forward, peer)
         });
     }
-    let extra = match leave(core, site, &request, peer) {
-        Ok(extra) => extra,
-        Err(refused) => return *refused,
-    };
+    match leave(core, site, &request, peer) {
+        Ok(extra) => start_shared(core, site, key, request, forward, peer).within(extra),
+        Err(refused) => *refused,
+    }
+}
+
+/// The same after the checks for misses.
+#[inline]
+fn start_shared(
+    core: &Arc<Core>,
+    site: &Arc<Site>,
+    key: CacheKey,
+    request: Request<ClientBody>,
+    forward: Forward<Stored>,
+    peer: Peer<'_>,
+) -> Answer {
     let may_own = peer.is_plain
         && request.version() == Version::HTTP_11
         && peer.inner.is_none()
         && site.function.is_none();
     let (context, _empty) = outbound(core, site, request, peer);
     if core.is_rehearsal() {
-        return Answer::later(async move { rehearse_miss(&context, &key, forward).await })
-            .within(extra);
+        return Answer::later(async move { rehearse_miss(&context, &key, forward).await });
     }
     Answer::later(async move {
         if !goes_alone(&context, &key, &forward) {
@@ -476,5 +494,4 @@ fn share(
         learn(&context, &key, response.status(), response.headers());
         response
     })
-    .within(extra)
 }

@@ -312,6 +312,26 @@ async fn a_crowd_is_served_without_memory_for_a_slice() {
 }
 
 #[tokio::test]
+async fn cached_slices_skip_the_checks_for_misses() {
+    let (origin, content) = (ScriptedOrigin::start().await, bytes(SLICE * 40, 1));
+    publish(&origin, "/a", &content, "\"v1\"");
+    origin.script("/auth", ok(""));
+    let edge = EdgeProcess::start(&origin, |edge| {
+        scale_down(edge);
+        let rule = format!(
+            "name = 'bots'\nforward_auth = {{ url = '{}/auth', on = 'misses', timeout = '1m' }}",
+            origin.url()
+        );
+        edge.site[0].rule.push(toml::from_str(&rule).unwrap());
+    })
+    .await;
+    get_slice(&edge, 20).await;
+    origin.script("/auth", status(401));
+    assert!(get_slice(&edge, 20).await == content.slice(20 * SLICE..21 * SLICE));
+    assert_eq!(edge.get("/a").await.status, 401);
+}
+
+#[tokio::test]
 async fn both_tiers_cache_slices() {
     let (tiers, content) = (tiers(scale_down).await, bytes(SLICE * 80, 1));
     publish(&tiers.origin, "/a", &content, "\"v1\"");
