@@ -161,7 +161,10 @@ impl Exchange {
         let mut request = request.header("host", HOST);
         if request.start.starts_with("GET ") {
             // The response may be shared, so it must not depend on what this client accepts.
-            request = request.without("te").header("te", "trailers");
+            request = request.without("te");
+            if request.find_header("range").is_none() {
+                request = request.header("te", "trailers");
+            }
             // A signature may cover `Accept-Encoding`, so that stays as it is with credentials.
             if ["accept-encoding", "authorization"]
                 .iter()

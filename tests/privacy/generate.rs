@@ -197,10 +197,11 @@ pub(super) const RULES: &[Feature] = {
 /// These reach other clients only when the origin fails.
 const OUTAGE_PAGES: [&str; 4] = ["no-ttl", "bare", "no-cache", "public-no-cache"];
 
-const SETTINGS: [&str; 5] = [
+const SETTINGS: [&str; 6] = [
     "default_ttl = \"1h\"",
     "compression = { codings = [\"gzip\"], min_size = \"64B\", uncacheable = true }",
     "range_fill = \"slices\"",
+    "slice_size = \"64KiB\"\nslice_run = \"64KiB\"",
     "spread = true",
     "honour_client_directives = true",
 ];
@@ -324,10 +325,17 @@ pub(super) fn generate_case(seed: u64, site: &Site, number: u64) -> Case {
         false => dice.pick(&PAGES).name,
     };
     let (count, is_concurrent) = (dice.0.random_range(2..=6), dice.chance(0.2));
+    let is_large = dice.chance(0.1);
     let generate_request = |index: usize| {
         let target = &targets[usize::from(dice.chance(0.25))];
         let mut request = generate_client(dice, site, target);
         request.http2 &= !is_concurrent;
+        if is_large {
+            request.headers.set("x-large", Some("1"));
+            request
+                .headers
+                .set("range", dice.pick(&[None, Some("bytes=0-9"), Some("bytes=65536-")]));
+        }
         if OUTAGE_PAGES.contains(&page) && index >= count / 2 {
             request.headers.set("x-fail", Some("1"));
         } else if OUTAGE_PAGES.contains(&page) && dice.chance(0.8) {

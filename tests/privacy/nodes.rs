@@ -23,6 +23,7 @@ const ORIGINS: [&str; 4] = ["main", "api", "backup", "failing"];
 const SETTINGS: &str = r#"
 region = "fra"
 cores = 1
+cache = { max_body = "64KiB" }
 accept = { trusted_proxies = ["127.0.0.1"], drain_timeout = "1s" }
 geoip = { header = "x-country" }
 password_checks = { attempts = 1000000 }

@@ -13,6 +13,9 @@ pub(super) const INPUTS: [&str; 7] =
 /// The start of each body, which a range may cut off. It makes the body worth compressing.
 const PADDING: &str = "................................................................\n";
 
+/// `cache.max_body`. With `x-large`, the echo follows this many bytes, and so is in the second slice.
+pub(super) const SLICE: usize = 64 << 10;
+
 /// How the origin answers for a page. All requests of a case name the same one in `x-page`.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Page {
@@ -133,10 +136,29 @@ pub(super) fn respond(name: &str, request: &RawRequest) -> Bytes {
     }
     let status = if location.is_some() { 307 } else { page.status };
     let echo = format!("echo|{name}|{method}|{target}|{}", lines.join("|"));
-    let length = PADDING.len() + echo.len();
-    let body = if method == "HEAD" { String::new() } else { format!("{PADDING}{echo}") };
+    let (status, mut body) = match headers.get("x-large") {
+        Some(_) if status == 200 => build_large_body(&echo, &headers, &mut head),
+        _ => (status, format!("{PADDING}{echo}")),
+    };
+    let length = body.len();
+    if method == "HEAD" {
+        body.clear();
+    }
     keep(format!(
         "HTTP/1.1 {status} Echo\r\n{head}content-type: text/plain\r\nx-echo: {echo}\r\n\
          content-length: {length}\r\n\r\n{body}"
     ))
+}
+
+/// The status and the requested range of a body of two slices. Adds its headers to `head`.
+fn build_large_body(echo: &str, headers: &Headers, head: &mut String) -> (u16, String) {
+    let body = format!("{}{:.<8000}", ".".repeat(SLICE), format!("{echo}|"));
+    head.push_str("accept-ranges: bytes\r\n");
+    let range =
+        headers.get("range").and_then(|range| range.strip_prefix("bytes=")?.split_once('-'));
+    let Some((first, last)) = range else { return (200, body) };
+    let (first, last) =
+        (first.parse().unwrap_or(0), last.parse().unwrap_or(usize::MAX).min(body.len() - 1));
+    head.push_str(&format!("content-range: bytes {first}-{last}/{}\r\n", body.len()));
+    (206, body[first..=last].to_owned())
 }

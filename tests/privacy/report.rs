@@ -5,6 +5,7 @@ use std::fmt;
 
 use crate::privacy::generate::RULES;
 use crate::privacy::oracle::{Leak, judge};
+use crate::privacy::origin::SLICE;
 use crate::privacy::request::{Case, Request, Response};
 use crate::privacy::site::Site;
 
@@ -45,6 +46,7 @@ pub(super) const OUTCOMES: &[&str] = &[
     "hit at the shield",
     "hit through the function",
     "hit over HTTP/2",
+    "hit in slices",
     "collapsed",
     "revalidated",
     "compressed",
@@ -113,6 +115,7 @@ fn list_outcomes(request: &Request, response: &Response) -> impl Iterator<Item =
         ("hit at the edge", says("edge; hit")),
         ("hit at the shield", says("shield; hit") && says("edge; fwd")),
         ("hit through the function", says("; hit") && response.function.is_some()),
+        ("hit in slices", says("; hit") && response.body.len() > SLICE),
         ("hit over HTTP/2", says("; hit") && request.http2),
         ("collapsed", says("collapsed")),
         ("revalidated", says("fwd-status=304")),
