@@ -7,10 +7,12 @@ use meridian_config::edge::Edge;
 use meridian_config::units::ByteSize;
 use meridian_tests::client::Client;
 use meridian_tests::edge::EdgeProcess;
+use meridian_tests::origin::{ScriptedOrigin, status};
 use meridian_tests::wait::{PATIENCE, eventually};
 use rustix::process::Signal;
+use tokio::process::Command;
 
-use super::{ask, known, lasting, start};
+use super::{ask, known, lasting, start, with_disk};
 use crate::conformance::file::{File, bytes};
 
 fn shrink_memory(edge: &mut Edge) {
@@ -100,4 +102,22 @@ async fn slices_from_before_a_crash_are_not_mixed_with_a_new_version() {
     known(&edge, 9).await;
     file.becomes(new.clone(), "\"v2\"");
     assert!(edge.get("/film").await.body == new);
+}
+
+#[tokio::test]
+async fn the_disk_of_a_release_still_serves_its_slices() {
+    let (origin, folder) = (ScriptedOrigin::start().await, tempfile::tempdir().unwrap());
+    let archive = concat!(env!("CARGO_MANIFEST_DIR"), "/released/6eb5281c/disk.tar.gz");
+    let tar = Command::new("tar").args(["-xzf", archive]).current_dir(folder.path()).status();
+    assert!(tar.await.unwrap().success());
+    let edge = with_disk(&origin, folder.path(), |_| {}).await;
+    known(&edge, 5).await;
+    let film = ["a", "b", "c"].map(|letter| letter.repeat(128 << 10)).concat();
+    for (path, content) in [("/small.bin", "small"), ("/film.bin", &film)] {
+        // They have expired since the recording, and this origin has no content.
+        origin.script_fn(path, |seen| {
+            status(304).header("etag", seen.header("if-none-match").unwrap())
+        });
+        assert!(edge.get(path).await.text() == content, "{path}");
+    }
 }
