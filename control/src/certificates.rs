@@ -3,6 +3,7 @@
 //! - [`plan`] the next step for a site · [`records`] the registers that it is decided from
 //! - [`renewal`] takes the steps, at the leader · [`ticket_secrets`] the same for tickets
 //! - [`ca`] questions and answers of the CA · [`transport`] connections to it
+//! - [`validation`] the challenge type of a host, and its DNS records
 //! - [`failure`] what follows a failed step · [`throttle`] `Retry-After` · [`binding`] external account binding
 //! - [`board`] what all of this needs of a replica · [`views`] what operators see
 //! - [`single_edge`] the same for an edge without a control plane · [`file_board`] its registers
@@ -26,6 +27,7 @@ mod tests;
 mod throttle;
 mod ticket_secrets;
 mod transport;
+mod validation;
 pub(crate) mod views;
 
 use std::sync::Arc;

@@ -45,7 +45,15 @@ pub(crate) fn table(certificates: &[CertificateStatus], all: bool) -> String {
             some(&one.left_out)
         )
     });
-    format!("\n{table}{}", failures.chain(left_out).collect::<String>())
+    let cnames = shown.iter().filter(|one| !one.cnames.is_empty()).map(|one| {
+        let records: Vec<_> = one.cnames.iter().map(ToString::to_string).collect();
+        format!(
+            "\n{}: orders and renewals need these DNS records:\n  {}",
+            one.site,
+            records.join("\n  ")
+        )
+    });
+    format!("\n{table}{}", failures.chain(left_out).chain(cnames).collect::<String>())
 }
 
 /// When the certificates expire by which these nodes know each other: all of them, or those that have to be renewed

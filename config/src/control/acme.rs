@@ -5,12 +5,19 @@ use std::path::{Path, PathBuf};
 use serde::{Deserialize, Serialize};
 
 use crate::control::consistency::{Consistency, Engine};
-use crate::limits::path;
+use crate::control::steering::check_domain;
+use crate::host_pattern::HostPattern;
+use crate::limits::{path, time_limit};
 use crate::role::resolve;
+use crate::units::HumanDuration;
 use crate::violation::{KeyPath, Violation};
 
 /// The profile of a CA for certificates of six days, the only one for IP addresses.
 pub const SHORT_LIVED: &str = "shortlived";
+
+/// Why a control plane cannot use DNS-01.
+pub const NEEDS_DNS_ZONE: &str =
+    "needs acme.dns.zone at the control replicas: the zone that front doors serve with [dns]";
 
 /// Automatic certificates from Let's Encrypt or another ACME CA, for sites with
 /// `certificate = "acme"`. It requires `consistency.config = "cp"`. Without this table no
@@ -29,7 +36,8 @@ pub struct Acme {
     /// `"tlsserver"` allow 25 hosts per certificate, other profiles 100.
     #[serde(default)]
     pub profile: String,
-    /// How the CA validates a name. IP addresses are always validated over HTTP.
+    /// How the CA validates a name, unless its site has a `challenge` or a wildcard host. IP
+    /// addresses are always validated over HTTP.
     #[serde(default)]
     pub challenge: Challenge,
     /// The file with the key that encrypts private keys and site secrets wherever they are stored
@@ -47,6 +55,28 @@ pub struct Acme {
     /// See [`ExternalAccount`].
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub external_account: Option<ExternalAccount>,
+    /// See [`AcmeDns`].
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub dns: Option<AcmeDns>,
+}
+
+/// The DNS-01 challenge, for wildcard hosts and for hosts that do not point at the CDN yet. Front
+/// doors with `[dns]` and `encryption_key_file` serve its TXT records. Each host needs one CNAME
+/// record, which `meridian status` prints.
+#[derive(Debug, Clone, PartialEq, Deserialize, Serialize)]
+pub struct AcmeDns {
+    /// The `dns.zone` of the front doors.
+    /// Example: `"cdn.example"`
+    pub zone: String,
+    /// The time for front doors to fetch a TXT record before the CA queries it. It must be longer
+    /// than their `poll`.
+    /// Range: 10ms to 5m.
+    #[serde(default = "default_propagation_delay")]
+    pub propagation_delay: HumanDuration,
+}
+
+fn default_propagation_delay() -> HumanDuration {
+    HumanDuration::secs(5) // enough for a front door to move to another replica
 }
 
 /// External account binding (EAB), for CAs that issue only to their customers, such as Google Trust
@@ -71,6 +101,16 @@ pub enum Challenge {
     /// By a TLS handshake on port 443 (RFC 8737).
     #[serde(rename = "tls-alpn-01")]
     TlsAlpn01,
+    /// By a TXT record (RFC 8555 §8.4). It requires a control plane with `[acme.dns]`.
+    #[serde(rename = "dns-01")]
+    Dns01,
+}
+
+impl Challenge {
+    /// The challenge of a site with this `challenge` key and these hosts. `None`: that of `[acme]`.
+    pub fn select(written: Option<Self>, hosts: &[HostPattern]) -> Option<Self> {
+        written.or_else(|| hosts.iter().any(HostPattern::is_wildcard).then_some(Self::Dns01))
+    }
 }
 
 impl Acme {
@@ -89,6 +129,14 @@ impl Acme {
         let at = root.key("acme");
         self.check_ca(&at, found);
         path(&at.key("encryption_key_file"), &self.encryption_key_file, found);
+        if let Some(dns) = &self.dns {
+            let (at, max) = (at.key("dns"), HumanDuration::secs(300));
+            check_domain(&at.key("zone"), &dns.zone, found);
+            time_limit(&at.key("propagation_delay"), dns.propagation_delay, max, found);
+        } else if self.challenge == Challenge::Dns01 {
+            let violation = at.key("challenge").breaks(&self.challenge, NEEDS_DNS_ZONE);
+            found.push(violation.with(&at.key("dns")));
+        }
         if consistency.config != Engine::Cp {
             let rule = "must be \"cp\" with [acme]: replicas without consensus would each order \
                         certificates, and exhaust the rate limits of the CA";

@@ -85,12 +85,8 @@ fn default_answers() -> NonZeroU32 {
 impl Dns {
     /// `clients` is the front door's other listener.
     pub(crate) fn check(&self, clients: SocketAddr, at: &KeyPath<'_>, found: &mut Vec<Violation>) {
-        let rule = "must be a domain name: labels of a-z, 0-9 and '-' with dots between them";
-        for (key, name) in [("zone", &self.zone), ("server", &self.server)] {
-            if !is_domain(name) {
-                found.push(at.key(key).breaks(name, rule));
-            }
-        }
+        check_domain(&at.key("zone"), &self.zone, found);
+        check_domain(&at.key("server"), &self.server, found);
         if self.server == self.zone || self.server.ends_with(&format!(".{}", self.zone)) {
             let rule =
                 format!("must be outside the zone {}: names in it resolve to edges", self.zone);
@@ -107,12 +103,15 @@ impl Dns {
     }
 }
 
-fn is_domain(name: &str) -> bool {
+pub(super) fn check_domain(at: &KeyPath<'_>, name: &str, found: &mut Vec<Violation>) {
     let is_label = |label: &str| {
         (1..=63).contains(&label.len())
             && label.bytes().all(|b| b.is_ascii_lowercase() || b.is_ascii_digit() || b == b'-')
             && !label.starts_with('-')
             && !label.ends_with('-')
     };
-    name.len() <= 200 && name.split('.').all(is_label)
+    if name.len() > 200 || !name.split('.').all(is_label) {
+        let rule = "must be a domain name: labels of a-z, 0-9 and '-' with dots between them";
+        found.push(at.breaks(&name, rule));
+    }
 }

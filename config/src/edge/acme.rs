@@ -63,6 +63,7 @@ impl EdgeAcme {
             encryption_key_file: self.encryption_key_file(),
             roots: self.roots.clone(),
             external_account: self.external_account.clone(),
+            dns: None,
         }
     }
 

@@ -6,6 +6,7 @@ use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 
+use crate::control::acme::Challenge;
 use crate::control_loss::{ControlLoss, default_max_lag};
 use crate::edge::client_certificates::ClientCertificates;
 use crate::edge::compression::{Coding, Compression};
@@ -59,6 +60,12 @@ pub struct Site {
     /// Where the site's certificate comes from.
     #[serde(default)]
     pub certificate: CertificateSource,
+    /// How the CA validates the site's hosts, with `certificate = "acme"`. Only `"dns-01"` covers
+    /// wildcards. A single edge accepts only the value of its `acme.challenge`.
+    /// Default: `"dns-01"` with a wildcard host, otherwise `acme.challenge`.
+    /// Example: `"http-01"`
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub challenge: Option<Challenge>,
     /// Its origin, in place of `origins`: the name of an `[[upstream]]` or of an `[[origin]]` of the
     /// edge, or a URL. That is `http://`, `https://` or `h2c://` with an optional base path, or
     /// `unix:/run/app.sock` with an optional `:/path`.

@@ -4,7 +4,6 @@ use crate::edge::Site;
 use crate::host_pattern::HostPattern;
 use crate::origin_url::OriginRef;
 use crate::site_rule::SiteRule;
-use crate::tls::CertificateSource;
 use crate::violation::{KeyPath, Violation};
 
 impl Site {
@@ -22,12 +21,7 @@ impl Site {
                         also be a failover for other requests";
             found.push(at.key("origins").index(index).breaks(name, text));
         }
-        for (index, host) in self.hosts.iter().enumerate() {
-            if host.is_wildcard() && self.certificate == CertificateSource::Acme {
-                let text = "gets no certificate by ACME: a wildcard needs a [[certificate]]";
-                found.push(at.key("hosts").index(index).breaks(host, text));
-            }
-        }
+        self.warn_of_challenge(at, &mut found);
         for (index, rule) in self.rule.iter().enumerate() {
             self.warn_of_conditions(rule, &at.key("rule").index(index), &mut found);
             warn_of_actions(rule, &at.key("rule").index(index), &mut found);

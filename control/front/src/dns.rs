@@ -99,8 +99,15 @@ impl Namer {
             }
             led
         };
+        let find_txt = |name: &str| {
+            self.door
+                .ordered
+                .as_ref()
+                .map(|ordered| ordered.list_txt_values(name))
+                .unwrap_or_default()
+        };
         self.door.metrics.names.inc();
-        self.zone.answer(bytes, from.to_canonical(), way, lead)
+        self.zone.answer(bytes, from.to_canonical(), way, find_txt, lead)
     }
 
     async fn take_datagrams(&self, socket: &Datagrams) {

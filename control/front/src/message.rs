@@ -11,6 +11,7 @@ pub(crate) mod kind {
     pub(crate) const NS: u16 = 2;
     pub(crate) const SOA: u16 = 6;
     pub(crate) const HINFO: u16 = 13;
+    pub(crate) const TXT: u16 = 16;
     pub(crate) const AAAA: u16 = 28;
     pub(crate) const OPT: u16 = 41;
     pub(crate) const IXFR: u16 = 251;
@@ -195,6 +196,15 @@ impl<'q> Query<'q> {
 }
 
 impl Question<'_> {
+    /// The labels of the name, without the empty last one.
+    pub(crate) fn list_labels(&self) -> impl Iterator<Item = &[u8]> {
+        let mut rest = Rest(self.name);
+        std::iter::from_fn(move || {
+            let length = rest.byte().filter(|length| *length > 0)?;
+            rest.take(length.into())
+        })
+    }
+
     /// The length of the name before `zone`; `None` if the name does not end with the zone.
     pub(crate) fn below(&self, zone: &[u8]) -> Option<usize> {
         let mut rest = Rest(self.name);

@@ -1,7 +1,7 @@
 //! Answers DNS queries (RFC 1035, 6891, 7871). Pure.
 //!
 //! The name of the zone and all names below it resolve to edges; the caller chooses them. The zone
-//! has no other records except SOA and NS.
+//! has no other records except SOA, NS, and TXT for the DNS-01 challenges of ACME.
 //!
 //! # Invariants
 //! - No input causes a panic. Only queries get a response, so two servers never answer each other
@@ -18,7 +18,7 @@ use std::net::IpAddr;
 use meridian_config::control::steering::Dns;
 
 use crate::message::{
-    ANY_CLASS, Answer, Code, Head, INTERNET, QUERY, Query, Record, encoded, kind,
+    ANY_CLASS, Answer, Code, Head, INTERNET, QUERY, Query, Question, Record, encoded, kind,
 };
 
 /// The longest UDP packet that passes every network without fragmentation (DNS flag day 2020).
@@ -32,6 +32,9 @@ const SUBNET: u16 = 8;
 
 /// The HINFO record that answers queries for all types (RFC 8482 §4.2).
 const ANYTHING: &[u8] = b"\x07RFC8482\0";
+
+/// Names with one of these labels are for DNS-01 challenges, and have no addresses.
+const CHALLENGE_LABELS: [&[u8]; 2] = [b"_acme", b"_acme-challenge"];
 
 /// The transport of a query.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -87,12 +90,13 @@ impl Zone {
     }
 
     /// The response to `bytes` from a resolver at `from`. `lead` returns the addresses for a name,
-    /// or `None` if there is no usable edge.
+    /// or `None` if there is no usable edge. `find_txt` returns the values of a challenge name.
     pub(crate) fn answer(
         &self,
         bytes: &[u8],
         from: IpAddr,
         way: Way,
+        find_txt: impl FnOnce(&str) -> Vec<String>,
         lead: impl FnOnce(AddressQuery) -> Option<Vec<IpAddr>>,
     ) -> Option<Vec<u8>> {
         let head = Head::read(bytes).filter(|head| !head.is_response())?;
@@ -111,7 +115,7 @@ impl Zone {
                     .map(|reported| (SUBNET, for_all_of(reported)));
                 let client = subnet.filter(|subnet| subnet.bits > 0);
                 let client = client.map_or(from, |subnet| subnet.address);
-                self.fill(&query, client, &mut answer, lead)
+                self.fill(&query, client, &mut answer, find_txt, lead)
             }
         };
         let taken = edns.map_or(MIN_PAYLOAD, |edns| edns.payload.clamp(MIN_PAYLOAD, PAYLOAD));
@@ -126,6 +130,7 @@ impl Zone {
         query: &Query<'_>,
         from: IpAddr,
         answer: &mut Answer<'_>,
+        find_txt: impl FnOnce(&str) -> Vec<String>,
         lead: impl FnOnce(AddressQuery) -> Option<Vec<IpAddr>>,
     ) -> Code {
         let question = &query.question;
@@ -133,9 +138,22 @@ impl Zone {
         if ![INTERNET, ANY_CLASS].contains(&question.class) {
             return Code::Refused;
         }
-        let record = |below, kind, data| Record { below, kind, ttl: self.ttl, data };
+        let is_challenge = question
+            .list_labels()
+            .any(|label| CHALLENGE_LABELS.iter().any(|known| label.eq_ignore_ascii_case(known)));
+        // A cached response, even an empty one, would hide the next challenge from the CA.
+        let ttl = if is_challenge { 0 } else { self.ttl };
+        let record = |below, kind, data| Record { below, kind, ttl, data };
         match question.kind {
-            kind::A | kind::AAAA => {
+            kind::TXT if is_challenge => {
+                let values = format_name(question).map(|name| find_txt(&name)).unwrap_or_default();
+                let data = values.iter().filter_map(|value| {
+                    Some([&[u8::try_from(value.len()).ok()?], value.as_bytes()].concat())
+                });
+                answer.answers.extend(data.map(|data| record(0, kind::TXT, data)));
+            }
+            // Resolvers query A on their way to a challenge (RFC 9156): that must work without edges.
+            kind::A | kind::AAAA if !is_challenge => {
                 let v6 = question.kind == kind::AAAA;
                 let Some(addresses) = lead(AddressQuery { from, v6 }) else {
                     return Code::ServerFailure; // resolvers may continue to use cached records
@@ -163,6 +181,14 @@ impl Zone {
         }
         Code::NoError
     }
+}
+
+/// The name in lower case, with dots. `None`: a label is not text, or has a dot itself.
+fn format_name(question: &Question<'_>) -> Option<String> {
+    let labels = question.list_labels();
+    let labels =
+        labels.map(|label| str::from_utf8(label).ok().filter(|label| !label.contains('.')));
+    Some(labels.collect::<Option<Vec<_>>>()?.join(".").to_ascii_lowercase())
 }
 
 /// The subnet in an option; `None` if it is invalid.

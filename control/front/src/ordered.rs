@@ -66,6 +66,11 @@ impl Ordered {
         tls.names.answer_cas(self.secrets.challenges());
     }
 
+    /// The TXT records of open DNS-01 challenges at `name`.
+    pub(crate) fn list_txt_values(&self, name: &str) -> Vec<String> {
+        self.secrets.list_txt_values(name)
+    }
+
     /// Reads the seal file again. Blocks.
     pub(crate) fn refresh(&self) {
         self.secrets.refresh();
@@ -127,7 +132,8 @@ mod tests {
         let (known, waiting) = (watch::Sender::new(()), Semaphore::new(1));
         let ordered = Ordered { secrets, known, waiting };
         let (key, site, answer) = ("tls/proof/abc", "shop".to_owned(), "abc.xyz".to_owned());
-        let proof = serde_json::to_vec(&Proof { site, answer, host: None }).unwrap();
+        let proof =
+            serde_json::to_vec(&Proof { site, answer, host: None, txt_name: None }).unwrap();
         let sealed = Seals::read(&file).unwrap().seal(key, &proof).unwrap();
         let path = format!("{CHALLENGE}abc");
         let question = ordered.answer(&path);

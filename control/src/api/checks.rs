@@ -3,7 +3,7 @@
 use meridian_config::edge::site_value::site_from_json;
 use meridian_config::renamed::to_stored_site;
 use meridian_config::units::{CODE, CodeName};
-use meridian_config::violation::Violations;
+use meridian_config::violation::{KeyPath, Violations};
 use meridian_control_front::refusal::Refusal;
 use meridian_control_wire::problem::{Broken, ErrorCode};
 use serde_json::Value;
@@ -35,7 +35,9 @@ pub(super) fn check_value(context: &Context, key: &str, value: &Value) -> Result
         return check_code(key, hash, value);
     }
     let Some(name) = key.strip_prefix("site/") else { return Ok(()) };
-    site_from_json(name, value).map(drop).map_err(|found| refuse_site(key, found))
+    let site = site_from_json(name, value).map_err(|found| refuse_site(key, found))?;
+    let refused = site.check_challenge(context.config.acme.as_ref(), &KeyPath::root(key));
+    refused.map_or(Ok(()), |violation| Err(refuse_site(key, violation.into())))
 }
 
 /// Checks a site as the client wrote it, so that errors have its spelling, and returns it as it is stored.

@@ -12,7 +12,7 @@ use instant_acme::{
     Account, AuthorizationStatus, CertificateIdentifier, ChallengeStatus, ChallengeType, Error,
     HttpClient, Identifier, Key, NewOrder, Order, OrderStatus, Problem,
 };
-use meridian_config::control::acme::{self, Acme};
+use meridian_config::control::acme::{self, Acme, AcmeDns};
 use meridian_control_front::error::NodeError;
 use meridian_control_tls::authority::signing_request;
 use tokio_rustls::rustls::pki_types::pem::PemObject;
@@ -22,6 +22,7 @@ use crate::certificates::binding::{Binding, read_hmac_key};
 use crate::certificates::records::Seconds;
 use crate::certificates::throttle::{ThrottleAware, Throttled};
 use crate::certificates::transport::Transport;
+use crate::certificates::validation::Validation;
 use crate::error::RunError;
 
 /// Makes connections to the CA.
@@ -37,23 +38,20 @@ pub(crate) struct Ca {
     pub(crate) directory: String,
     pub(crate) contact: Option<String>,
     pub(crate) profile: String,
-    /// How it checks names.
-    pub(crate) challenge: ChallengeType,
+    /// How it checks names, unless their site has a challenge.
+    pub(crate) challenge: acme::Challenge,
+    pub(crate) dns: Option<AcmeDns>,
     pub(crate) binding: Option<Binding>,
     pub(crate) connect: Connect,
 }
 
-/// What a CA gets at `/.well-known/acme-challenge/` and the token, or within the handshake for `host`.
+/// What a CA gets at `/.well-known/acme-challenge/` and the token, within the handshake for `host`, or at `txt_name`.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Challenge {
     pub(crate) token: String,
     pub(crate) answer: String,
     pub(crate) host: Option<String>,
-}
-
-/// How the CA checks `host`, if it checks others by `usual`: addresses have no name for a handshake.
-fn check_of(host: &str, usual: &ChallengeType) -> ChallengeType {
-    if host.parse::<IpAddr>().is_ok() { ChallengeType::Http01 } else { usual.clone() }
+    pub(crate) txt_name: Option<String>,
 }
 
 /// Why there is no certificate yet.
@@ -146,6 +144,10 @@ fn said(problem: &Problem) -> String {
         "invalidProfile" => "the CA does not offer the profile in acme.profile",
         _ => "",
     };
+    format_problem(advice, problem)
+}
+
+fn format_problem(advice: &str, problem: &Problem) -> String {
     let detail = problem.detail.as_deref().unwrap_or("no details");
     let parts = problem.subproblems.iter().filter_map(|one| {
         let host = one.identifier.as_ref().map(|host| host.authorized(false).to_string());
@@ -175,12 +177,15 @@ impl Ca {
             directory: acme.directory.clone(),
             contact: acme.contact_url(),
             profile: acme.profile.clone(),
-            challenge: match acme.challenge {
-                acme::Challenge::Http01 => ChallengeType::Http01,
-                acme::Challenge::TlsAlpn01 => ChallengeType::TlsAlpn01,
-            },
+            challenge: acme.challenge,
+            dns: acme.dns.clone(),
             connect: Arc::new(move || -> Box<dyn HttpClient> { Box::new(transport.clone()) }),
         })
+    }
+
+    /// The validation of sites without a challenge of their own.
+    pub(crate) fn validation(&self) -> Validation<'_> {
+        Validation { challenge: self.challenge, dns: self.dns.as_ref() }
     }
 
     /// The account with this key at the CA with this directory, which is made if the CA does not know it.
@@ -289,7 +294,7 @@ impl Ca {
 /// The challenges of an order that are not met yet.
 pub(crate) async fn challenges(
     order: &mut Order,
-    usual: &ChallengeType,
+    validation: Validation<'_>,
 ) -> Result<Vec<Challenge>, Trouble> {
     let mut found = Vec::new();
     let mut authorizations = order.authorizations();
@@ -300,11 +305,11 @@ pub(crate) async fn challenges(
             continue; // the CA remembers for a while what was proven
         }
         let host = authorization.identifier().to_string();
-        let kind = check_of(&host, usual);
+        let kind = validation.select_type(&host);
         let in_handshake = (kind == ChallengeType::TlsAlpn01).then(|| host.clone());
         let Some(challenge) = authorization.challenge(kind) else {
             let why = format!(
-                "{host}: the CA does not offer the challenge type in acme.challenge for it"
+                "{host}: the CA does not offer the challenge type of the site or of acme.challenge for it"
             );
             return Err(Trouble::void(why));
         };
@@ -314,13 +319,18 @@ pub(crate) async fn challenges(
             return Err(Trouble::void(format!("{host}: the CA sent an invalid token")));
         }
         let answer = challenge.key_authorization().as_str().to_owned();
-        found.push(Challenge { token, answer, host: in_handshake });
+        found.push(Challenge {
+            token,
+            answer,
+            host: in_handshake,
+            txt_name: validation.find_txt_name(&host),
+        });
     }
     Ok(found)
 }
 
 /// Tells the CA to look at the answers to all challenges.
-async fn look(order: &mut Order, usual: &ChallengeType) -> Result<(), Trouble> {
+async fn look(order: &mut Order, validation: Validation<'_>) -> Result<(), Trouble> {
     let mut authorizations = order.authorizations();
     while let Some(authorization) = authorizations.next().await {
         let mut authorization = authorization
@@ -329,7 +339,7 @@ async fn look(order: &mut Order, usual: &ChallengeType) -> Result<(), Trouble> {
             continue;
         }
         let host = authorization.identifier().to_string();
-        if let Some(mut challenge) = authorization.challenge(check_of(&host, usual))
+        if let Some(mut challenge) = authorization.challenge(validation.select_type(&host))
             && challenge.status == ChallengeStatus::Pending
         {
             let doing = format!("the request to validate {host}");
@@ -346,7 +356,7 @@ pub(crate) async fn finish<P, R>(
     url: &str,
     names: &[String],
     key: &str,
-    usual: &ChallengeType,
+    validation: Validation<'_>,
     prove: impl Fn(Vec<Challenge>) -> P,
     rest: impl Fn(Duration) -> R,
 ) -> Result<String, Trouble>
@@ -360,10 +370,10 @@ where
     for _ in 0..QUESTIONS {
         match order.state().status {
             OrderStatus::Pending if !has_looked => {
-                prove(challenges(&mut order, usual).await?).await?;
+                prove(challenges(&mut order, validation).await?).await?;
                 // The CA may have looked by now, if a leader that died had told it to.
                 order.refresh().await.map_err(trouble)?;
-                look(&mut order, usual).await?;
+                look(&mut order, validation).await?;
                 has_looked = true;
             }
             OrderStatus::Ready => {
@@ -376,7 +386,9 @@ where
                 let chain = order.certificate().await.map_err(trouble)?;
                 return chain.ok_or_else(|| Trouble::passing("the CA has no certificate yet"));
             }
-            OrderStatus::Invalid => return Err(Trouble::void(refusal(&mut order).await)),
+            OrderStatus::Invalid => {
+                return Err(Trouble::void(refusal(&mut order, validation).await));
+            }
             OrderStatus::Pending | OrderStatus::Processing => {}
         }
         rest(pause).await;
@@ -387,14 +399,19 @@ where
 }
 
 /// Why an order became invalid: the names that were not proven.
-async fn refusal(order: &mut Order) -> String {
+async fn refusal(order: &mut Order, validation: Validation<'_>) -> String {
     let whole = order.state().error.as_ref().map(said);
     let mut reasons = Vec::new();
     let mut authorizations = order.authorizations();
     while let Some(Ok(authorization)) = authorizations.next().await {
         let failed = authorization.challenges.iter().find_map(|one| one.error.as_ref());
         if let Some(problem) = failed {
-            reasons.push(format!("{}: {}", authorization.identifier(), said(problem)));
+            let host = authorization.identifier().to_string();
+            let is_lookup = ["dns", "unauthorized", "incorrectResponse"].contains(&kind(problem));
+            let advice = validation.format_advice(&host).filter(|_| is_lookup);
+            let why =
+                advice.map_or_else(|| said(problem), |advice| format_problem(&advice, problem));
+            reasons.push(format!("{host}: {why}"));
         }
     }
     if reasons.is_empty() {

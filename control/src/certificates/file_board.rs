@@ -12,6 +12,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
+use meridian_config::control::acme::Challenge;
 use meridian_control_node::sys;
 use meridian_control_tls::kept_secrets::write_secret;
 use meridian_control_tls::site_tls::{SingleEdge, is_for_edges};
@@ -98,11 +99,12 @@ impl FileBoard {
     }
 
     /// Replaces the sites that want a certificate. Blocks.
-    pub(super) fn set_sites(&self, hosts: &BTreeMap<String, Vec<String>>) {
+    pub(super) fn set_sites(&self, hosts: &BTreeMap<String, Vec<String>>, challenge: Challenge) {
         let _one_at_a_time = self.writing.lock();
         let seq = *self.last.borrow() + 1;
         let sites = hosts.iter().map(|(name, hosts)| {
-            (format!("site/{name}"), Arc::new(Revision { value: Some(describe_site(hosts)), seq }))
+            let value = Some(describe_site(hosts, challenge));
+            (format!("site/{name}"), Arc::new(Revision { value, seq }))
         });
         *self.sites.lock() = sites.collect();
         self.last.send_replace(seq);

@@ -194,7 +194,9 @@ impl MockCa {
         let order = &mut orders[number];
         let host = (self.challenge == "tls-alpn-01").then(|| order.names[0].clone());
         let is_right = proof.is_some_and(|proof| {
-            proof.answer.starts_with(&format!("{token}.")) && proof.host == host
+            proof.answer.starts_with(&format!("{token}."))
+                && proof.host == host
+                && proof.txt_name.is_some() == (self.challenge == "dns-01")
         });
         let wrong = (!is_right).then_some("unauthorized");
         let before = authorization(order, number);

@@ -2,8 +2,8 @@
 //!
 //! # Invariants
 //! - At most [`MAX_SAME`] certificates for the same names in a week, whatever the CA's window says.
-//! - An open order is finished before another one begins, unless its site has other names now, or another CA, or
-//!   the order has failed for hours.
+//! - An open order is finished before another one begins, unless its site has other names now, another CA, has
+//!   switched to or from DNS-01, or the order has failed for hours.
 
 use crate::certificates::records::{Order, Seconds, Site, fingerprint};
 
@@ -69,7 +69,7 @@ fn next_for_names(site: &Site, elsewhere: &[Seconds], now: Seconds) -> Step {
     if order.unwanted_since.is_some() {
         return Step::Note;
     }
-    let is_same = order.names == site.names && order.open.as_ref() == site.order_at_ca();
+    let is_same = site.is_as_ordered() && order.open.as_ref() == site.order_at_ca();
     let not_before = credible(order.not_before, now);
     if is_same && order.open.is_some() {
         return if not_before <= now { Step::Proceed } else { Step::Wait(not_before) };

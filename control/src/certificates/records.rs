@@ -14,7 +14,7 @@ use std::collections::BTreeMap;
 use std::net::IpAddr;
 use std::sync::Arc;
 
-use meridian_config::control::acme::SHORT_LIVED;
+use meridian_config::control::acme::{Challenge, SHORT_LIVED};
 use meridian_config::host_pattern::HostPattern;
 use meridian_config::site_secrets::is_sealed;
 use meridian_control_tls::error::SealError;
@@ -25,6 +25,7 @@ use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 use sha2::{Digest, Sha256};
 
+use crate::certificates::validation::{is_covered_by, strip_wildcard};
 use crate::replication::command::Revision;
 
 /// Seconds since 1970.
@@ -66,6 +67,9 @@ pub(crate) struct Account {
 pub(crate) struct Order {
     /// The names of the open or last order.
     pub(crate) names: Vec<String>,
+    /// Whether the site selected DNS-01 for the open or failed order.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub(crate) is_dns: bool,
     pub(crate) open: Option<Open>,
     /// Failures in a row.
     pub(crate) failures: u32,
@@ -139,6 +143,8 @@ pub(crate) struct Window {
 pub(crate) struct Site {
     /// The names that a certificate is wanted for, in order. Empty: none is wanted.
     pub(crate) names: Vec<String>,
+    /// `None`: `acme.challenge`.
+    pub(crate) challenge: Option<Challenge>,
     /// Its hosts that no certificate can be ordered for.
     pub(crate) left_out: Vec<String>,
     /// Those of them that the CA has rejected.
@@ -154,6 +160,15 @@ pub(crate) struct Site {
 }
 
 impl Site {
+    pub(crate) fn selects_dns(&self) -> bool {
+        self.challenge == Some(Challenge::Dns01)
+    }
+
+    /// Whether the last order was for the same settings, so that its backoff still applies.
+    pub(crate) fn is_as_ordered(&self) -> bool {
+        self.order.names == self.names && self.order.is_dns == self.selects_dns()
+    }
+
     /// The certificate, unless another CA issued it: it is replaced then.
     pub(crate) fn certificate_of_ca(&self) -> Option<&SiteCertificate> {
         self.certificate.as_ref().filter(|one| self.is_of_ca(one.directory.as_ref()))
@@ -172,11 +187,17 @@ impl Site {
                 self.names.extract_if(.., |name| rejected.names.contains(name)).collect();
             self.left_out.extend(self.rejected.iter().cloned());
         }
+        // Let's Encrypt refuses an order with a name that one of its wildcards covers.
+        let wildcards: Vec<_> =
+            self.names.iter().filter(|name| name.starts_with('*')).cloned().collect();
+        self.names.retain(|name| !wildcards.iter().any(|wildcard| is_covered_by(name, wildcard)));
         let max = if SMALL_PROFILES.contains(&profile) { MAX_NAMES_IF_SMALL } else { MAX_NAMES };
         if self.names.len() > max {
             // A new host must not displace one that has HTTPS.
             if let Some(certificate) = &self.certificate {
-                self.names.sort_by_cached_key(|name| !certificate.names.contains(name));
+                self.names.sort_by_cached_key(|name| {
+                    !certificate.names.iter().any(|old| old == name || is_covered_by(old, name))
+                });
             }
             self.left_out.extend(self.names.split_off(max));
             self.names.sort();
@@ -233,23 +254,36 @@ pub(crate) fn sealed(seals: &Seals, key: &str, value: &impl Serialize) -> Result
     Ok(Value::String(seals.seal(key, &plain)?))
 }
 
-/// The names of a site that a CA can prove by HTTP, and its other hosts. The CA refuses the whole order
+fn parse_hosts(site: &Value) -> Vec<HostPattern> {
+    let hosts = site.get("hosts").and_then(Value::as_array).into_iter().flatten();
+    hosts.filter_map(|host| host.as_str()?.parse().ok()).collect()
+}
+
+fn select_challenge(site: &Value) -> Option<Challenge> {
+    let written = site.get("challenge").and_then(|value| Challenge::deserialize(value).ok());
+    Challenge::select(written, &parse_hosts(site))
+}
+
+/// The names of a site that a CA can validate, and its other hosts. The CA refuses the whole order
 /// because of a single wrong name.
 fn names_of(site: &Value, profile: &str) -> (Vec<String>, Vec<String>) {
     if site.get("certificate").and_then(Value::as_str) != Some("acme") {
         return (Vec::new(), Vec::new());
     }
-    let hosts = site.get("hosts").and_then(Value::as_array).into_iter().flatten();
-    let hosts = hosts.filter_map(|host| host.as_str()?.parse::<HostPattern>().ok());
+    let hosts = parse_hosts(site).into_iter();
     let mut hosts: Vec<String> = hosts.map(|host| as_in_certificates(host.as_str())).collect();
     hosts.sort();
     hosts.dedup();
-    hosts.into_iter().partition(|host| is_provable(host, profile))
+    let is_dns = select_challenge(site) == Some(Challenge::Dns01);
+    hosts.into_iter().partition(|host| match strip_wildcard(host) {
+        name if name == host => is_provable(name, profile),
+        parent => is_dns && address(parent).is_none() && is_provable(parent, profile),
+    })
 }
 
 /// The register of a site that wants a certificate for `hosts`.
-pub(crate) fn describe_site(hosts: &[String]) -> Value {
-    json!({"certificate": "acme", "hosts": hosts})
+pub(crate) fn describe_site(hosts: &[String], challenge: Challenge) -> Value {
+    json!({"certificate": "acme", "hosts": hosts, "challenge": challenge})
 }
 
 /// The hosts of a site that are never ordered.
@@ -298,8 +332,8 @@ pub(crate) fn read(
         };
         let (names, left_out) = names_of(value, profile);
         if !names.is_empty() || !left_out.is_empty() {
-            let directory = directory.to_owned();
-            let site = Site { names, left_out, directory, ..Site::default() };
+            let (directory, challenge) = (directory.to_owned(), select_challenge(value));
+            let site = Site { names, challenge, left_out, directory, ..Site::default() };
             all.insert(name.to_owned(), Ok(site));
         }
     }

@@ -281,8 +281,9 @@ impl<B: Board> Renewer<B> {
     async fn begin(&self, name: &str, site: Site) -> Result<(), Halt> {
         let (key, directory) = (Private(new_key()?.serialize_pem()), self.directory.load());
         let open = Some(Open { key, url: None, directory: Some(directory.to_string()) });
-        let failures = if site.order.names == site.names { site.order.failures } else { 0 };
-        let order = Order { names: site.names, open, failures, not_before: 0, ..site.order };
+        let failures = if site.is_as_ordered() { site.order.failures } else { 0 };
+        let (is_dns, names) = (site.selects_dns(), site.names);
+        let order = Order { names, is_dns, open, failures, not_before: 0, ..site.order };
         self.put_order(name, &order, site.ordered_at).await.map(drop)
     }
 
@@ -290,6 +291,8 @@ impl<B: Board> Renewer<B> {
     async fn proceed(&self, name: &str, site: &Site) -> Result<String, Halt> {
         let none = || Trouble::passing("there is no open order");
         let open = site.order.open.clone().ok_or_else(none)?;
+        let validation = self.ca.validation().with_challenge(site.challenge);
+        validation.check_hosts(&site.names).map_err(Trouble::passing)?;
         let client = self.client().await?;
         let url = match open.url.clone() {
             Some(url) => url,
@@ -305,16 +308,17 @@ impl<B: Board> Renewer<B> {
         };
         let prove = |challenges| self.prove(name, challenges);
         let rest = |span| self.board.pause(span);
-        Ok(finish(&client, &url, &site.names, &open.key.0, &self.ca.challenge, prove, rest).await?)
+        Ok(finish(&client, &url, &site.names, &open.key.0, validation, prove, rest).await?)
     }
 
-    /// Lets edges answer the CA.
+    /// Lets edges and front doors answer the CA.
     async fn prove(&self, site: &str, challenges: Vec<Challenge>) -> Result<(), Trouble> {
         let mut last = None;
         let is_in_handshake = challenges.iter().any(|challenge| challenge.host.is_some());
-        for Challenge { token, answer, host } in challenges {
+        let is_dns = challenges.iter().any(|challenge| challenge.txt_name.is_some());
+        for Challenge { token, answer, host, txt_name } in challenges {
             let key = format!("{PROOF}{token}");
-            let proof = Proof { site: site.to_owned(), answer, host };
+            let proof = Proof { site: site.to_owned(), answer, host, txt_name };
             let stored = async {
                 let value = Some(sealed(&self.seals, &key, &proof)?);
                 self.write(&key, value, Condition::Any).await
@@ -325,6 +329,9 @@ impl<B: Board> Renewer<B> {
             self.board.applied(seq, SPREAD).await;
             if is_in_handshake {
                 self.board.pause(FRONT_DOORS).await;
+            } else if let Some(dns) = self.ca.dns.as_ref().filter(|_| is_dns) {
+                // Front doors poll any replica, so the leader cannot see what they have.
+                self.board.pause(dns.propagation_delay.get()).await;
             }
         }
         Ok(())

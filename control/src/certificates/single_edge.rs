@@ -74,7 +74,7 @@ impl EdgeOrders {
 
     /// Those of `hosts` that no certificate is ordered for.
     pub fn list_unprovable(acme: &EdgeAcme, hosts: &[String]) -> Vec<String> {
-        list_unprovable(&describe_site(hosts), &acme.profile)
+        list_unprovable(&describe_site(hosts, acme.challenge), &acme.profile)
     }
 
     /// Gives `edge` the stored certificates at once. The future then orders and renews them, until `stop` or an upgrade.
@@ -111,7 +111,8 @@ impl EdgeOrders {
         };
         // Without its sites, the first pass would mark every certificate as unwanted.
         let mut hosts = edge.list_hosts().unwrap_or_default();
-        board.set_sites(&hosts);
+        let challenge = self.ca.challenge;
+        board.set_sites(&hosts, challenge);
         let renewer = Renewer::new(Arc::clone(&board), self.seals, self.ca, "edge".to_owned());
         let follow_edge = async {
             let mut last = board.last();
@@ -123,7 +124,7 @@ impl EdgeOrders {
                     if let Some(changed) = edge.list_hosts().filter(|now| *now != hosts) {
                         hosts.clone_from(&changed);
                         let board = Arc::clone(&board);
-                        drop(sys::blocking(move || board.set_sites(&changed)).await);
+                        drop(sys::blocking(move || board.set_sites(&changed, challenge)).await);
                     }
                 }
             }
@@ -189,7 +190,7 @@ fn report_problems(renewer: &Renewer<Arc<FileBoard>>, edge: &dyn SingleEdge) {
     let (mut failed, mut incomplete) = (BTreeMap::new(), BTreeMap::new());
     failed.extend(board.write_error.lock().clone().map(|error| (STATE.to_owned(), error)));
     for (name, site) in read(seals, &ca.directory, &ca.profile, &sites, &tls) {
-        let status = view(name.clone(), site);
+        let status = view(name.clone(), site, ca.validation());
         if !status.left_out.is_empty() {
             let why = status.rejection.map(|why| format!(": {why}")).unwrap_or_default();
             let message = format!("the CA cannot validate {}{why}", status.left_out.join(", "));

@@ -1,5 +1,6 @@
 //! The leader's work with a CA in memory and a clock that only moves when the leader waits: leaders that die, renewal, limits, failures.
 
+mod dns;
 mod refusals;
 
 use std::collections::BTreeMap;
@@ -10,7 +11,8 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 
 use arc_swap::ArcSwap;
-use instant_acme::{ChallengeType, HttpClient};
+use instant_acme::HttpClient;
+use meridian_config::control::acme::Challenge;
 use meridian_control_tls::authority::new_key;
 use meridian_control_tls::seal::Seals;
 use meridian_control_tls::site_tls::{Private, Proof, SiteCertificate, TicketSecrets};
@@ -211,7 +213,8 @@ impl World {
             binding: None,
             contact: None,
             profile: String::new(),
-            challenge: ChallengeType::Http01,
+            challenge: Challenge::Http01,
+            dns: None,
             connect: Arc::new(move || -> Box<dyn HttpClient> { Box::new(Line(Arc::clone(&ca))) }),
         };
         Arc::new(Renewer {
@@ -471,7 +474,7 @@ async fn a_ca_may_check_names_within_the_handshake() {
     world.pass(60).await;
     assert_eq!(world.ca.issued(), 0, "it offers nothing else");
     let mut leader = world.leader(&world.seals);
-    Arc::get_mut(&mut leader).unwrap().ca.challenge = ChallengeType::TlsAlpn01;
+    Arc::get_mut(&mut leader).unwrap().ca.challenge = Challenge::TlsAlpn01;
     assert!(!world.work(leader, HOUR).await);
     assert_eq!(world.ca.issued(), 1);
 }

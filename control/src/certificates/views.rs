@@ -10,6 +10,7 @@ use meridian_control_wire::seed::Moment;
 
 use crate::certificates::plan::renewal;
 use crate::certificates::records::{Seconds, Site, Unreadable, directory_in_use, read};
+use crate::certificates::validation::Validation;
 use crate::context::Context;
 
 /// The certificates of all sites that have or want one from the CA.
@@ -21,7 +22,8 @@ pub(crate) fn certificates(context: &Context) -> Vec<CertificateStatus> {
     let (sites, tls) = (store.registers("site/"), store.registers(PREFIX));
     let directory = directory_in_use(seals, &tls).unwrap_or_else(|| acme.directory.clone());
     let sites = read(seals, &directory, &acme.profile, &sites, &tls);
-    sites.into_iter().map(|(name, site)| view(name, site)).filter(is_wanted).collect()
+    let validation = Validation { challenge: acme.challenge, dns: acme.dns.as_ref() };
+    sites.into_iter().map(|(name, site)| view(name, site, validation)).filter(is_wanted).collect()
 }
 
 /// Sites that were removed are no news.
@@ -29,7 +31,11 @@ fn is_wanted(view: &CertificateStatus) -> bool {
     view.failure.is_some() || !view.names.is_empty() || !view.left_out.is_empty()
 }
 
-pub(super) fn view(site: String, known: Result<Site, Unreadable>) -> CertificateStatus {
+pub(super) fn view(
+    site: String,
+    known: Result<Site, Unreadable>,
+    validation: Validation<'_>,
+) -> CertificateStatus {
     let at = |seconds: Seconds| Moment::at(Duration::from_secs(seconds));
     let found = match known {
         Ok(found) => found,
@@ -50,6 +56,7 @@ pub(super) fn view(site: String, known: Result<Site, Unreadable>) -> Certificate
         expires: found.certificate.as_ref().map(|certificate| at(certificate.expires)),
         next: renews.map(at),
         failure: failure.map(|failure| failure.why.clone()),
+        cnames: validation.with_challenge(found.challenge).list_cnames(&found.names),
         names: found.names,
         left_out: found.left_out,
     }

@@ -64,6 +64,7 @@ async fn ordering(authority: &Authority, encryption_key_file: PathBuf) -> Replic
         encryption_key_file,
         roots,
         external_account: None,
+        dns: None,
     });
     replica.resume().await
 }

@@ -176,6 +176,7 @@ async fn secrets_are_sent_sealed_and_never_shown() {
             encryption_key_file,
             roots,
             external_account: None,
+            dns: None,
         });
     })
     .await;

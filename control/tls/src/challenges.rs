@@ -61,7 +61,7 @@ mod tests {
     fn a_ca_sees_what_it_expects_and_only_for_its_host() {
         let proof = |host: Option<&str>| {
             let (site, answer) = ("shop".to_owned(), "token.thumbprint".to_owned());
-            Proof { site, answer, host: host.map(str::to_owned) }
+            Proof { site, answer, host: host.map(str::to_owned), txt_name: None }
         };
         let challenges = Challenges::default();
         challenges.replace([proof(None), proof(Some("shop.example"))].iter());

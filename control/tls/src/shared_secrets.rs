@@ -17,6 +17,9 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use arc_swap::ArcSwap;
+use aws_lc_rs::digest::{SHA256, digest};
+use base64::Engine;
+use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use bytes::Bytes;
 use parking_lot::{Mutex, MutexGuard};
 use serde::de::DeserializeOwned;
@@ -204,6 +207,15 @@ impl SharedSecrets {
         self.proofs.load().get(token).map(|proof| proof.answer.clone().into())
     }
 
+    /// The values of the TXT records at `name`. A host and its wildcard share one name.
+    pub fn list_txt_values(&self, name: &str) -> Vec<String> {
+        let proofs = self.proofs.load();
+        let found = proofs.values().filter(|proof| proof.txt_name.as_deref() == Some(name));
+        found
+            .map(|proof| URL_SAFE_NO_PAD.encode(digest(&SHA256, proof.answer.as_bytes())))
+            .collect()
+    }
+
     /// What this node shows the control plane to prove that it has the seal; `None`: it has none.
     pub fn proof_of_seal(&self) -> Option<String> {
         self.seals.as_ref()?.proof()
@@ -384,7 +396,11 @@ mod tests {
         let folder = tempfile::tempdir().unwrap();
         let told = open(&folder);
         let (key, answer) = ("tls/proof/abc", "abc.xyz".to_owned());
-        let proof = sealed(&told, key, &Proof { site: "shop".to_owned(), answer, host: None });
+        let proof = sealed(
+            &told,
+            key,
+            &Proof { site: "shop".to_owned(), answer, host: None, txt_name: None },
+        );
         told.apply(key, Some(&proof));
         assert_eq!(told.proof("/.well-known/acme-challenge/abc").unwrap(), "abc.xyz");
         for path in ["/.well-known/acme-challenge/", "/.well-known/acme-challenge/ab", "/abc"] {

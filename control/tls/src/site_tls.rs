@@ -76,6 +76,9 @@ pub struct Proof {
     /// The host that the CA asks for, if it asks within the handshake (RFC 8737).
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub host: Option<String>,
+    /// The name of the TXT record that the CA queries, with DNS-01 (RFC 8555 §8.4).
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub txt_name: Option<String>,
 }
 
 /// The secrets of session tickets, which all edges share.

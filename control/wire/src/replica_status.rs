@@ -88,6 +88,25 @@ pub struct CertificateStatus {
     /// Why the CA last rejected some of them. They are ordered again daily.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub rejection: Option<String>,
+    /// The DNS records that its orders and renewals need, with DNS-01.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub cnames: Vec<Cname>,
+}
+
+/// A CNAME record that delegates the DNS-01 challenge of a host to the front doors.
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, JsonSchema)]
+pub struct Cname {
+    /// Its name, without the trailing dot.
+    pub name: String,
+    /// The name that it points to, without the trailing dot.
+    pub target: String,
+}
+
+/// A line of a zone file.
+impl std::fmt::Display for Cname {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        write!(f, "{}. CNAME {}.", self.name, self.target)
+    }
 }
 
 /// One replica, as another one sees it.

@@ -15,6 +15,7 @@ use crate::config::{Value};
 use crate::finding::{Checked, Finding, require, require_equal};
 
 pub(crate) const SEEDS: &[&[u8]] = &[
+    b"id\0\0\0\x01\0\0\0\0\0\0\x01a\x05_acme\x07example\0\0\x10\0\x01",
     b"id\x01\0\0\x01\0\0\0\0\0\0\x03www\x07example\0\0\x01\0\x01",
     b"id\0\0\0\x01\0\0\0\0\0\0\x07EXAMPLE\0\0\x06\0\xff",
     b"id\0\0\0\x01\0\0\0\0\0\x01\x01a\x07example\0\0\x1c\0\x01\
@@ -65,7 +66,8 @@ pub(crate) fn check_input(input: &[u8]) -> Checked {
 
 fn check_exchange(zone: &Zone, input: &[u8], way: Way) -> Checked {
     let (v4, v6) = (IpAddr::from([127, 0, 0, 1]), IpAddr::from([1; 16]));
-    let output = zone.answer(input, v4, way, |query| {
+    let find_txt = |name: &str| vec![name.to_owned(); 2];
+    let output = zone.answer(input, v4, way, find_txt, |query| {
         let addresses = vec![if query.v6 { v6 } else { v4 }; ADDRESSES as usize];
         (input[0] != 0).then_some(addresses)
     });

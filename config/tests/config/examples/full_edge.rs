@@ -203,6 +203,7 @@ pub(crate) fn full_site() -> Site {
         hsts: HumanDuration::secs(1),
         client_certificates: toml::from_str("roots = 'r'\nroots_pem = 'p'").ok(),
         certificate: CertificateSource::Files,
+        challenge: Some(meridian_config::control::acme::Challenge::Http01),
         origin: Some("unix:/o".parse().unwrap()),
         origins: vec!["o".parse().unwrap()],
         backup_origins: vec![],

@@ -86,6 +86,7 @@ pub(crate) fn full_control() -> Control {
                 key_id: "k".to_owned(),
                 hmac_key_file: "h".into(),
             }),
+            dns: Some(toml::from_str("zone = 'cdn.example'").unwrap()),
         }),
         identity: full_identity(),
         limits: control::Limits::default(),

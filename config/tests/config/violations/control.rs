@@ -80,6 +80,17 @@ fn checks_acme() {
         CONTROL,
         &[
             (acme, ""),
+            (&row("acme.challenge = 'dns-01' & acme.dns.zone = 'cdn.example'"), ""),
+            (
+                &row("acme.challenge = 'dns-01'"),
+                "acme.challenge = 'dns-01': needs acme.dns.zone at the control replicas: the zone \
+                 that front doors serve with [dns]",
+            ),
+            (
+                &row("acme.dns.zone = '*.example'"),
+                "acme.dns.zone = '*.example': must be a domain name: labels of a-z, 0-9 and '-' \
+                 with dots between them",
+            ),
             (&row("consistency.purges = 'ap'"), ""),
             (
                 &row("consistency.config = 'ap'"),

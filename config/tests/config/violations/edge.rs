@@ -23,6 +23,23 @@ origins = ["origin-1"]
 const FOLLOWS: &str = "control = { replicas = ['control-1'], token_file = 't' }";
 
 #[test]
+fn a_single_edge_refuses_dns_challenges() {
+    let acme = "tls.listen = '127.0.0.1:3' & acme.contact = 'a@b' & site[0].certificate = 'acme'";
+    let wildcard = "site[0].hosts = ['a.example', '*.a.example']";
+    let rows = [
+        ("acme.challenge = 'dns-01'", "acme.challenge = 'dns-01': needs a control plane"),
+        ("site[0].challenge = 'dns-01'", "site[0].challenge = 'dns-01': needs a control plane"),
+        ("site[0].challenge = 'tls-alpn-01'", "must equal acme.challenge"),
+        (wildcard, "'*.a.example': a wildcard certificate by ACME needs a control plane"),
+    ];
+    for (setting, want) in rows {
+        let found = violations::<Edge>(EDGE, &format!("{setting} & {acme}"));
+        assert!(matches!(&found[..], [one] if one.contains(want)), "{found:?}");
+    }
+    check::<Edge>(EDGE, &[(&format!("{wildcard} & site[0].challenge = 'http-01' & {acme}"), "")]);
+}
+
+#[test]
 fn checks_listeners() {
     let token = "token = [{ name = 't', scopes = ['operate'], file = 't' }]";
     let guarded = format!("admin = '0.0.0.0:9081' & {token}");

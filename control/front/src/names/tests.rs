@@ -53,6 +53,38 @@ fn nowhere(_: AddressQuery) -> Option<Vec<IpAddr>> {
     None
 }
 
+fn no_txt(_: &str) -> Vec<String> {
+    Vec::new()
+}
+
+#[test]
+fn serves_challenges_uncached_and_without_edges() {
+    let find_txt = |name: &str| match name {
+        "a.example._acme.cdn.example" => vec!["x".to_owned(), "y".to_owned()],
+        "_acme-challenge.cdn.example" | "a.example._acme.other.example" => vec!["y".to_owned()],
+        "many._acme.cdn.example" => vec!["y".to_owned(); 40],
+        _ => Vec::new(),
+    };
+    let rows = [
+        // name, type, transport, flags, answers, authorities
+        ("A.eXample._ACME.cdn.example", kind::TXT, Way::Datagram, AUTHORITATIVE, 2, 0),
+        ("_acme-challenge.cdn.example", kind::TXT, Way::Datagram, AUTHORITATIVE, 1, 0),
+        ("b.example._acme.cdn.example", kind::TXT, Way::Datagram, AUTHORITATIVE, 0, 1),
+        ("_acme.cdn.example", kind::A, Way::Datagram, AUTHORITATIVE, 0, 1),
+        ("a.example._acme.other.example", kind::TXT, Way::Datagram, RESPONSE | 5, 0, 0),
+        ("many._acme.cdn.example", kind::TXT, Way::Datagram, AUTHORITATIVE | 0x200, 0, 0),
+        ("many._acme.cdn.example", kind::TXT, Way::Stream, AUTHORITATIVE, 40, 0),
+    ];
+    for (name, kind, way, flags, answers, authorities) in rows {
+        let query = query(0, name, [kind, INTERNET], None);
+        let answer = zone().answer(&query, RESOLVER, way, find_txt, nowhere).unwrap();
+        assert_eq!(reported(&answer), (flags, [answers, authorities, 0]), "{name}");
+        let first_ttl = answer[query.len()..].get(6..10);
+        assert!(first_ttl.is_none_or(|ttl| ttl == [0; 4]), "{name}");
+        assert_eq!(answer.ends_with(b"\0\x02\x01y"), answers > 0, "{name}");
+    }
+}
+
 #[test]
 fn resolves_by_subnet_or_resolver_address() {
     let rows = [
@@ -66,7 +98,7 @@ fn resolves_by_subnet_or_resolver_address() {
     for (name, data, want, scope) in rows {
         let edges = ["192.0.2.1", "192.0.2.2", "192.0.2.3"].map(|ip| ip.parse().unwrap());
         let query = query(0, name, [kind::A, INTERNET], Some((0, &subnet(data))));
-        let answer = zone().answer(&query, RESOLVER, Way::Datagram, |asked| {
+        let answer = zone().answer(&query, RESOLVER, Way::Datagram, no_txt, |asked| {
             assert_eq!((asked.from.to_string(), asked.v6), (want.to_owned(), false), "{name}");
             Some(edges.to_vec())
         });
@@ -93,7 +125,7 @@ fn answers_resolvers_that_request_signatures() {
     let edge = || Some(vec![RESOLVER]);
     for (extended, want) in [(0, 0), (0x8000, 0x8000), (0xffff, 0x8000)] {
         let query = query(0x100, "cdn.example", [kind::A, INTERNET], Some((extended, &[])));
-        let answer = zone().answer(&query, RESOLVER, Way::Datagram, |_| edge()).unwrap();
+        let answer = zone().answer(&query, RESOLVER, Way::Datagram, no_txt, |_| edge()).unwrap();
         assert_eq!(reported(&answer), (AUTHORITATIVE | 0x100, [1, 0, 1]), "{extended:x}");
         let opt = [0, 0, 41, 4, 208, 0, 0, if want > 0 { 0x80 } else { 0 }, 0, 0, 0];
         assert!(answer.ends_with(&opt), "{extended:x}: {answer:?}");
@@ -120,7 +152,7 @@ fn distinguishes_missing_records_from_foreign_names() {
     for (name, kind, flags, answers, authorities) in rows {
         let query = query(0, name, [kind, INTERNET], None);
         let got = zone()
-            .answer(&query, RESOLVER, Way::Datagram, |asked| asked.v6.then(Vec::new))
+            .answer(&query, RESOLVER, Way::Datagram, no_txt, |asked| asked.v6.then(Vec::new))
             .unwrap();
         assert_eq!(reported(&got), (flags, [answers, authorities, 0]), "{name} {kind}");
     }
@@ -132,7 +164,7 @@ fn answers_other_types_with_a_cacheable_no() {
     let kinds = (0..300).chain([32_768, 65_280, 65_534, 65_535]);
     for kind in kinds.filter(|kind| !known.contains(kind)) {
         let query = query(0, "a.cdn.example", [kind, INTERNET], None);
-        let got = zone().answer(&query, RESOLVER, Way::Datagram, nowhere).unwrap();
+        let got = zone().answer(&query, RESOLVER, Way::Datagram, no_txt, nowhere).unwrap();
         assert_eq!(reported(&got), (AUTHORITATIVE, [0, 1, 0]), "TYPE{kind}");
         let numbers = [1_u32, 3_600, 600, 86_400, 20].map(u32::to_be_bytes);
         let (server, person) = (encoded("ns1.example"), encoded("hostmaster.cdn.example"));
@@ -160,7 +192,7 @@ fn rejects_unknown_classes_opcodes_and_versions() {
     for (flags, asked, extended, want, counts, high) in rows {
         let query =
             query(flags, "cdn.example", asked, extended.map(|extended| (extended, &[][..])));
-        let got = zone().answer(&query, RESOLVER, Way::Datagram, nowhere).unwrap();
+        let got = zone().answer(&query, RESOLVER, Way::Datagram, no_txt, nowhere).unwrap();
         assert_eq!(reported(&got), (want, counts), "{flags:x} {asked:?} {extended:?}");
         let version = high.map(|_| got[got.len() - 5]);
         assert_eq!((high.map(|_| got[got.len() - 6]), version), (high, high.map(|_| 0)));
@@ -171,18 +203,18 @@ fn rejects_unknown_classes_opcodes_and_versions() {
 fn reports_malformed_queries_and_ignores_responses() {
     let whole = query(0, "cdn.example", [kind::SOA, INTERNET], Some((0, &subnet(&[0, 1, 0, 0]))));
     assert_eq!(
-        reported(&zone().answer(&whole, RESOLVER, Way::Datagram, nowhere).unwrap()),
+        reported(&zone().answer(&whole, RESOLVER, Way::Datagram, no_txt, nowhere).unwrap()),
         (AUTHORITATIVE, [1, 0, 1])
     );
     for length in 0..whole.len() {
-        let got = zone().answer(&whole[..length], RESOLVER, Way::Datagram, nowhere);
+        let got = zone().answer(&whole[..length], RESOLVER, Way::Datagram, no_txt, nowhere);
         let want = (length >= 12).then_some((RESPONSE | 1, [0, 0, 0]));
         assert_eq!(got.as_deref().map(reported), want, "{length}");
     }
     let changed = |at: usize, value: u8| {
         let mut bytes = whole.clone();
         bytes[at] = value;
-        zone().answer(&bytes, RESOLVER, Way::Datagram, nowhere).as_deref().map(reported)
+        zone().answer(&bytes, RESOLVER, Way::Datagram, no_txt, nowhere).as_deref().map(reported)
     };
     let malformed = Some((RESPONSE | 1, [0, 0, 0]));
     assert_eq!(changed(2, 0x80), None, "a response");
@@ -193,7 +225,7 @@ fn reports_malformed_queries_and_ignores_responses() {
     let mut twice = [&whole[..], opt].concat();
     twice[11] = 2;
     assert_eq!(
-        zone().answer(&twice, RESOLVER, Way::Datagram, nowhere).as_deref().map(reported),
+        zone().answer(&twice, RESOLVER, Way::Datagram, no_txt, nowhere).as_deref().map(reported),
         malformed
     );
 }
@@ -208,7 +240,7 @@ fn truncates_long_responses_for_a_retry_over_tcp() {
         (Way::Stream, None, (AUTHORITATIVE, [20, 0, 0])),
     ] {
         let query = query(0, "cdn.example", [kind::AAAA, INTERNET], opt);
-        let answer = zone.answer(&query, RESOLVER, way, |_| edges()).unwrap();
+        let answer = zone.answer(&query, RESOLVER, way, no_txt, |_| edges()).unwrap();
         assert_eq!(reported(&answer), want, "{way:?} {}", answer.len());
     }
 }
@@ -236,12 +268,12 @@ proptest! {
         let counts = counts.map(|is_one| u16::from(is_one).to_be_bytes());
         let behind_a_head = [&[0, 7, 0, 0], counts.as_flattened(), &bytes].concat();
         for bytes in [bytes, near, behind_a_head] {
-            let answer = zone.answer(&bytes, RESOLVER, Way::Datagram, lead);
+            let answer = zone.answer(&bytes, RESOLVER, Way::Datagram, no_txt, lead);
             let is_query = bytes.len() >= 12 && bytes[2] & 0x80 == 0;
             prop_assert_eq!(answer.is_some(), is_query);
             if let Some(answer) = answer {
                 prop_assert_eq!(&answer[..2], &bytes[..2]);
-                prop_assert!(zone.answer(&answer, RESOLVER, Way::Datagram, lead).is_none());
+                prop_assert!(zone.answer(&answer, RESOLVER, Way::Datagram, no_txt, lead).is_none());
                 prop_assert!(answer.len() <= usize::from(PAYLOAD));
             }
         }

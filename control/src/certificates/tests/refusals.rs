@@ -26,23 +26,23 @@ fn problem(status: u16, kind: &str, mut more: Value) -> Response<Full<Bytes>> {
 }
 
 impl World {
-    fn put_hosts(&self, hosts: &[impl serde::Serialize]) {
+    pub(super) fn put_hosts(&self, hosts: &[impl serde::Serialize]) {
         self.put("site/shop", json!({"certificate": "acme", "hosts": hosts}));
     }
 
-    fn certified(&self) -> Vec<String> {
+    pub(super) fn certified(&self) -> Vec<String> {
         self.read::<SiteCertificate>("tls/cert/shop").unwrap().names
     }
 
-    fn status(&self) -> CertificateStatus {
+    pub(super) fn status(&self) -> CertificateStatus {
         let [sites, tls] =
             ["site/", "tls/"].map(|prefix| super::Board::registers(&self.board, prefix));
         let (name, site) = read(&self.seals, DIRECTORY, "", &sites, &tls).pop_first().unwrap();
-        view(name, site)
+        view(name, site, self.leader(&self.seals).ca.validation())
     }
 
     /// Rejects orders with these names, as Boulder does. Returns the count of rejections.
-    fn reject(&self, names: &'static [&'static str]) -> Arc<AtomicU64> {
+    pub(super) fn reject(&self, names: &'static [&'static str]) -> Arc<AtomicU64> {
         let count = Arc::new(AtomicU64::new(0));
         let counted = Arc::clone(&count);
         *self.ca.intercept.lock() = Box::new(move |_, payload| {

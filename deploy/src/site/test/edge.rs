@@ -74,6 +74,7 @@ impl TestEdge {
             default: true,
             cache_status: true,
             certificate: CertificateSource::Files,
+            challenge: None,
             client_certificates: None,
             // The result must not depend on the time between two steps.
             failure_ttl: Some(HumanDuration::secs(0)),

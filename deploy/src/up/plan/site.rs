@@ -55,6 +55,7 @@ impl Planner<'_> {
         }
         if site.certificate == CertificateSource::Acme {
             site.certificate = CertificateSource::Files; // no CA reaches this machine
+            site.challenge = None;
         }
         site.function = self.function().or(site.function);
         site.rule.extend(self.site_rules());
