@@ -9,6 +9,7 @@
 //! - [`rule_origins`] the origin of a rule is no failover · [`failing_closed`] settings that protect nothing
 //! - [`conditions`] and [`actions`] of rules · [`origin_urls`] origins as URLs, routes, pools
 //! - [`forward_auth`] auth services · [`plugin_purges`] who may purge a site, and what
+//! - [`deltas`] who gets a delta, and from which dictionaries
 //! - [`run_time`] rules that change while edges run; front doors, seeds
 
 #![expect(clippy::unwrap_used, clippy::indexing_slicing, reason = "a panic is a test's verdict")]
@@ -17,6 +18,7 @@ mod actions;
 mod around;
 mod conditions;
 mod cookies;
+pub(crate) mod deltas;
 mod effective_request;
 mod failing_closed;
 mod fixtures;

@@ -32,6 +32,7 @@ pub(crate) mod check;
 pub mod condition;
 pub mod cookies;
 pub mod cors;
+mod delta;
 pub mod error_pages;
 mod field_test;
 pub mod forward_auth;
@@ -213,6 +214,14 @@ pub struct SiteRule {
     /// Example: `["image/avif", "image/webp"]`
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub image_types: Option<Vec<String>>,
+    /// The paths of all versions of this file. A browser that has one version gets the next as a
+    /// delta of it (RFC 9842). `*` matches any text, `$1` to `$9` are the stars of `when.path`, and
+    /// `$path` suits versions that differ in the query. The rule may only depend on the path, which
+    /// is the client's, before any rewrite. `""` cancels an earlier rule.
+    /// Default: the origin's `Use-As-Dictionary`, if any.
+    /// Example: `"/assets/$1-*.js"`
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub delta: Option<String>,
     /// The largest request body.
     /// Default: `site.body_size`.
     /// Example: `"100MiB"`
@@ -356,6 +365,7 @@ impl fmt::Debug for SiteRule {
             variables,
             cookies,
             image_types,
+            delta,
             body_size,
             respond,
             redirects_file: _, // read into `redirects` before an edge gets the rule
@@ -379,12 +389,10 @@ impl fmt::Debug for SiteRule {
         if newer != (&None, &None, &None, &None, &None, &None) {
             fields.field("newer", &newer);
         }
-        if last_resort.is_some() {
-            add!(last_resort);
+        macro_rules! add_if_set {
+            ($($key:ident),*) => { $(if $key.is_some() { add!($key); })* };
         }
-        if image_types.is_some() {
-            fields.field("image_types", image_types);
-        }
+        add_if_set!(last_resort, image_types, delta);
         fields.finish()
     }
 }

@@ -3,6 +3,7 @@
 //! - [`handler`] takes requests from a connection
 //! - [`admit`] all steps before the lookup in the store: [`reject`], site,
 //!   rules, key
+//! - [`delta`] hits for clients that have another version of the file
 //! - [`marks`] requests of the console and of outage rehearsals
 //! - [`https`] which clients have to use HTTPS, or another connection
 //! - [`fast_path`] writes hits without hyper · [`serve`] answers everything else · [`forward`] misses
@@ -11,6 +12,7 @@
 //! - [`side_effects`] changes of the store by uncached responses · [`span`] what traces record
 
 mod admit;
+mod delta;
 pub(crate) mod fast_path;
 mod forward;
 pub(crate) mod handler;

@@ -15,6 +15,7 @@ pub(crate) mod behind;
 pub(crate) mod body;
 pub(crate) mod body_copy;
 pub(crate) mod compressor;
+pub(crate) mod deltas;
 pub(crate) mod disk_body;
 pub(crate) mod encoder;
 pub(crate) mod encodings;

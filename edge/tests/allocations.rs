@@ -79,9 +79,10 @@ fn edge(origin: SocketAddr) -> SocketAddr {
 
 /// Requests `path`. Returns whether the response came from the store.
 fn is_hit(edge: &mut TcpStream, path: &str) -> bool {
+    let coding = if path.ends_with(".js") { "none" } else { "gzip" }; // all bodies keep their length
     let request = format!(
         "GET {path} HTTP/1.1\r\nHost: a.example\r\nUser-Agent: test\r\nAccept: */*\r\n\
-         Accept-Encoding: gzip\r\nAccept-Language: en\r\n\r\n"
+         Accept-Encoding: {coding}\r\nAccept-Language: en\r\n\r\n"
     );
     let (mut response, mut read) = ([0; 4096], 0);
     edge.write_all(request.as_bytes()).unwrap();
@@ -106,12 +107,18 @@ fn held() -> usize {
 #[test]
 fn a_hit_allocates_once() {
     let _alone = alone();
-    let origin = origin("Cache-Control: max-age=600\r\nContent-Type: image/png\r\nETag: \"a\"");
+    check_hits("/a?b=1", "Content-Type: image/png");
+    check_hits("/a-1.js", "Content-Type: text/javascript\r\nUse-As-Dictionary: match=\"/a-*.js\"");
+}
+
+#[expect(clippy::print_stdout, reason = "the figures are in the manual")]
+fn check_hits(path: &str, headers: &str) {
+    let origin = origin(&format!("Cache-Control: max-age=600\r\n{headers}\r\nETag: \"a\""));
     let mut edge = TcpStream::connect(edge(origin)).unwrap();
-    while !is_hit(&mut edge, "/a?b=1") {}
+    while !is_hit(&mut edge, path) {}
     let counted = Region::new(ALLOCATOR);
     for _ in 0..HITS {
-        assert!(is_hit(&mut edge, "/a?b=1"));
+        assert!(is_hit(&mut edge, path));
     }
     let counted = counted.change();
     // One of them is the request of this test.

@@ -121,6 +121,13 @@ impl Site {
             let here = at.key("compression").key("uncacheable");
             found.push(here.breaks(&true, "needs gzip in compression.codings"));
         }
+        let has_deltas = !self.codings().is_empty() && self.compression.max_deltas() > 0;
+        for (index, rule) in self.rule.iter().enumerate().filter(|_| !has_deltas) {
+            if let Some(delta) = rule.delta.as_ref().filter(|delta| !delta.is_empty()) {
+                let needs = "needs compression.codings, and compression.max_deltas above 0";
+                found.push(at.key("rule").index(index).key("delta").breaks(delta, needs));
+            }
+        }
         self.check_cookies(at, found);
         self.check_tag_headers(&at.key("tag_headers"), found);
         self.client_certificates.iter().for_each(|table| table.check(at, found));

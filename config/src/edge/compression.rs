@@ -59,6 +59,13 @@ pub struct Compression {
     /// The compression level for Zstandard.
     /// Range: 1 to 19.
     pub zstd_level: u8,
+    /// Maximum number of deltas of one cached response, each from another version of it. See
+    /// `site.rule.delta`. `0` turns deltas off.
+    /// Range: 0 to 64.
+    /// Default: 4.
+    /// Example: `8`
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub max_deltas: Option<u8>,
     /// Also compresses responses that are not cached, with gzip and as they arrive. Leave it off for
     /// pages that have both a secret and input from the request, unless the secret is masked:
     /// their compressed length can reveal it (BREACH).
@@ -99,6 +106,7 @@ impl Default for Compression {
     fn default() -> Self {
         Self {
             codings: None,
+            max_deltas: None,
             uncacheable: false,
             types: TYPES.into_iter().filter_map(|text| text.parse().ok()).collect(),
             min_size: ByteSize::kib(1), // within one packet nothing is gained
@@ -135,6 +143,11 @@ impl Compressor {
 }
 
 impl Compression {
+    /// `max_deltas`, or its default.
+    pub fn max_deltas(&self) -> u8 {
+        self.max_deltas.unwrap_or(4)
+    }
+
     pub(super) fn check(&self, at: &KeyPath<'_>, found: &mut Vec<Violation>) {
         let codings = self.codings.as_deref().unwrap_or_default();
         unique(&at.key("codings"), None, codings.iter().map(|coding| coding.token()), found);
@@ -151,5 +164,6 @@ impl Compression {
         // Above 9 a body takes seconds and gets hardly smaller.
         within(&at.key("br_level"), self.br_level, 0, 9, found);
         within(&at.key("zstd_level"), self.zstd_level, 1, 19, found);
+        within(&at.key("max_deltas"), self.max_deltas(), 0, 64, found);
     }
 }

@@ -3,6 +3,7 @@
 use crate::control_loss::{MAX_LAG, MIN_LAG};
 use crate::limits::{is_token, is_value, unique, within};
 use crate::site_rule::condition::Condition;
+use crate::site_rule::delta::check_delta;
 use crate::site_rule::forward_auth::AuthScope;
 use crate::site_rule::header_template::{Variable, advise_on_foreign, list_variables};
 use crate::site_rule::image_types::check_image_types;
@@ -76,6 +77,7 @@ pub(crate) fn check_rules(
             check_rate_limits(limits, &at.key("rate_limits"), found);
         }
         check_image_types(rule, &at, found);
+        check_delta(rule, &at, found);
         check_variables(rule, &at, found);
         if let Some(cookies) = &rule.cookies {
             cookies.check(&at.key("cookies"), found);
@@ -126,6 +128,7 @@ fn check_actions(
             ("control_loss", rule.control_loss.is_some()),
             ("max_control_lag", rule.max_control_lag.is_some()),
             ("disk", rule.disk.is_some()),
+            ("delta", rule.delta.as_ref().is_some_and(|delta| !delta.is_empty())),
             ("ttl", rule.ttl.is_some()),
             ("stale_while_revalidate", rule.stale_while_revalidate.is_some()),
             ("stale_if_error", rule.stale_if_error.is_some()),
@@ -156,7 +159,7 @@ fn does_something(rule: &SiteRule) -> bool {
 }
 
 /// What is decided before the cache is asked.
-fn layers(rule: &SiteRule) -> [(&'static str, bool); 13] {
+fn layers(rule: &SiteRule) -> [(&'static str, bool); 14] {
     let has_auth = |scope| rule.forward_auth.as_ref().is_some_and(|auth| auth.replaces(scope));
     [
         ("forward_auth", has_auth(AuthScope::All)),
@@ -167,6 +170,7 @@ fn layers(rule: &SiteRule) -> [(&'static str, bool); 13] {
         ("rewrite", rule.rewrite.is_some()),
         ("networks", rule.networks.is_some()),
         ("cors", rule.cors.is_some()),
+        ("delta", rule.delta.is_some()),
         ("security_headers", rule.security_headers.is_some()),
         ("error_pages", rule.error_pages.is_some()),
         ("basic_auth", rule.basic_auth.is_some()),
@@ -223,7 +227,11 @@ fn check_layers(rule: &SiteRule, at: &KeyPath<'_>, found: &mut Vec<Violation>) {
     }
     if let Some(respond) = &rule.respond {
         respond.check(&at.key("respond"), found);
-        let others = [("redirect", rule.redirect.is_some()), ("rewrite", rule.rewrite.is_some())];
+        let others = [
+            ("redirect", rule.redirect.is_some()),
+            ("rewrite", rule.rewrite.is_some()),
+            ("delta", rule.delta.is_some()),
+        ];
         let others = others.into_iter().chain(of_store(rule));
         let mut unused = others.filter(|(key, is_given)| *is_given && *key != "response_set");
         if let (Some(_), Some((key, _))) = (respond.effective_status(), unused.next()) {

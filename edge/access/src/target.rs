@@ -20,7 +20,7 @@ pub struct Asked<'a> {
 
 /// A text with references, and the path patterns whose stars it names.
 #[derive(Debug)]
-pub(crate) struct Template {
+pub struct Template {
     pieces: Vec<Piece>,
     /// In lower case if `ignore_case` is set.
     paths: Box<[PathPattern]>,
@@ -32,7 +32,7 @@ pub(crate) struct Template {
 
 impl Template {
     /// From a checked text; its rule has these conditions.
-    pub(crate) fn new(text: &str, when: &When) -> Self {
+    pub fn new(text: &str, when: &When) -> Self {
         // A text that was not checked leads nowhere, rather than to a wrong place.
         let pieces = pieces(text).unwrap_or_default();
         let ignore_case = when.ignore_case;
@@ -94,6 +94,26 @@ impl Template {
             _ => {}
         }
         within_host(text)
+    }
+
+    /// The text for `path`, split at its own stars. A star in `path` stays a character.
+    pub fn fill_pattern(&self, path: &str) -> Vec<String> {
+        let stars = self.find_captures(path).unwrap_or_default();
+        let (mut parts, mut part) = (Vec::new(), String::new());
+        for piece in &self.pieces {
+            match piece {
+                Piece::Text(text) => {
+                    let mut between = text.split('*');
+                    part.extend(between.next());
+                    parts.extend(between.map(|next| std::mem::replace(&mut part, next.to_owned())));
+                }
+                Piece::Star(index) => part.extend(stars.get(*index).copied()),
+                Piece::Path => part.push_str(path),
+                Piece::Host | Piece::Query => {}
+            }
+        }
+        parts.push(part);
+        parts
     }
 
     /// A target from which [`Self::fill`] may make `target`. Stars that the text omits are those of

@@ -165,6 +165,14 @@ pub(crate) fn accepts(request: &HeaderMap, coding: &[u8]) -> bool {
     named.or(any).is_some_and(|weight| weight > 0)
 }
 
+/// Whether `request` accepts a coding by its name.
+pub(crate) fn lists(request: &HeaderMap, coding: &str) -> bool {
+    let lines = request.get_all(ACCEPT_ENCODING).iter();
+    let mut members = lines.flat_map(|line| list::members(line.as_bytes()));
+    members.any(|member| preference(member.text).0.eq_ignore_ascii_case(coding.as_bytes()))
+        && accepts(request, coding.as_bytes())
+}
+
 /// `gzip;q=0.5`; the weight is `None` if it is unreadable.
 fn preference(member: &[u8]) -> (&[u8], Option<Weight>) {
     let mut parts = member.split(|byte| *byte == b';').map(<[u8]>::trim_ascii);

@@ -21,6 +21,7 @@ use http::header::{
 use http::{Method, StatusCode};
 
 use crate::coding::{Accepted, Coding, codings_of};
+use crate::dictionary::DCZ;
 use crate::directive::{Known, directives};
 use crate::exchange::RequestView;
 use crate::list;
@@ -71,9 +72,18 @@ pub fn forbids_transformation(headers: &HeaderMap, name: &HeaderName) -> bool {
 /// Adds `Vary: Accept-Encoding` unless it is there. Every form of a compressible response needs it,
 /// the unencoded one too.
 pub fn vary_by_coding(headers: &mut HeaderMap) {
+    add_vary(headers, b"Accept-Encoding");
+}
+
+/// The same for every form of a response that may have deltas (RFC 9842 §6.2).
+pub fn vary_by_dictionary(headers: &mut HeaderMap) {
+    add_vary(headers, b"Available-Dictionary");
+}
+
+fn add_vary(headers: &mut HeaderMap, name: &[u8]) {
     let mut names: Vec<u8> = Vec::new();
     for member in headers.get_all(VARY).iter().flat_map(|line| list::members(line.as_bytes())) {
-        if member.text == b"*" || member.text.eq_ignore_ascii_case(b"accept-encoding") {
+        if member.text == b"*" || member.text.eq_ignore_ascii_case(name) {
             return;
         }
         if !member.text.is_empty() {
@@ -81,7 +91,7 @@ pub fn vary_by_coding(headers: &mut HeaderMap) {
             names.extend_from_slice(b", ");
         }
     }
-    names.extend_from_slice(b"Accept-Encoding");
+    names.extend_from_slice(name);
     if let Ok(value) = HeaderValue::from_maybe_shared(names) {
         headers.insert(VARY, value);
     }
@@ -94,12 +104,30 @@ pub fn derived(
     tag: Option<EntityTag>,
     length: u64,
 ) -> StoredHead {
+    derive_head(base, coding.token(), tag, length)
+}
+
+/// The head of a delta of `base` whose bytes have this digest. Its tag is never taken for that of another form: a
+/// cache would then reuse the delta for a client with another dictionary.
+pub fn derive_delta(base: &StoredHead, digest: u64, length: u64) -> StoredHead {
+    let tag = base.validators.etag.as_ref().map(|tag| derive_tag(tag, DCZ, digest));
+    let mut head = derive_head(base, DCZ, tag, length);
+    vary_by_dictionary(&mut head.headers);
+    head
+}
+
+fn derive_head(
+    base: &StoredHead,
+    coding: &'static str,
+    tag: Option<EntityTag>,
+    length: u64,
+) -> StoredHead {
     let mut head = base.clone();
     let fields = &mut head.headers;
     for name in DIGESTS {
         fields.remove(name);
     }
-    fields.insert(CONTENT_ENCODING, HeaderValue::from_static(coding.token()));
+    fields.insert(CONTENT_ENCODING, HeaderValue::from_static(coding));
     fields.insert(CONTENT_LENGTH, HeaderValue::from(length));
     // An unreadable tag would otherwise identify two forms.
     fields.remove(ETAG);
@@ -118,8 +146,12 @@ const SUM: usize = 8;
 /// The tag for the form of `base` in `coding` whose bytes have this digest. It is strong if that of
 /// `base` is.
 pub fn derived_tag(base: &EntityTag, coding: Coding, digest: u64) -> EntityTag {
+    derive_tag(base, coding.token(), digest)
+}
+
+fn derive_tag(base: &EntityTag, coding: &str, digest: u64) -> EntityTag {
     let mut opaque = base.opaque.to_vec();
-    opaque.extend_from_slice(format!("-{}-{digest:0DIGEST$x}", coding.token()).as_bytes());
+    opaque.extend_from_slice(format!("-{coding}-{digest:0DIGEST$x}").as_bytes());
     let sum = sum(&opaque);
     opaque.extend_from_slice(sum.as_bytes());
     EntityTag { weak: base.weak, opaque: opaque.into() }

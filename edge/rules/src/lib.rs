@@ -14,6 +14,7 @@
 //! | [`vary`], [`language`], [`accept`] | which of several stored responses (§4.1) |
 //! | [`coding`] | which content coding a request gets (RFC 9110 §12.5.3) |
 //! | [`derived`] | whether an edge may compress a response, and the head of the result |
+//! | [`dictionary`] | which response a client has, and whether it may get a delta of it (RFC 9842) |
 //! | [`date`] | dates of all fields (RFC 9110 §5.6.7) |
 //! | [`validate`] | validators, preconditions, 304 (§4.3, RFC 9110 §13) |
 //! | [`ranges`] | which bytes (RFC 9110 §14) |
@@ -52,6 +53,7 @@ pub mod vary;
 
 pub mod coding;
 pub mod derived;
+pub mod dictionary;
 
 pub mod validate;
 

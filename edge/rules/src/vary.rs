@@ -11,6 +11,7 @@
 //!   weights. §4.1 does not call that identical. It is correct because upstream sees only
 //!   [`Codings::token`], or because answers in other codings are not stored
 //!   ([`crate::coding::is_told_apart`]).
+//! - The headers that name a client's dictionary select only deltas: shared requests never have them.
 
 use http::header::{
     ACCEPT_ENCODING, ACCEPT_LANGUAGE, CONTENT_ENCODING, CONTENT_LANGUAGE, HeaderMap, HeaderName,
@@ -18,6 +19,7 @@ use http::header::{
 };
 
 use crate::coding::{Accepted, Coding, accepts, codings_of};
+use crate::dictionary::{is_delta, names_dictionary};
 use crate::language::{Languages, Reading};
 use crate::list;
 
@@ -64,6 +66,9 @@ impl Vary {
             // `HeaderName` accepts `*` as a name.
             let name = HeaderName::from_bytes(member.text).ok().filter(|name| name != "*");
             let name = name.ok_or(VaryAny)?;
+            if names_dictionary(&name) && !is_delta(response) {
+                continue;
+            }
             if !fields.iter().any(|(known, _)| *known == name) {
                 let presented = if name == ACCEPT_LANGUAGE {
                     Presented::Languages(Languages::of(request, response, reading))

@@ -32,6 +32,7 @@ use crate::admin::tls_metrics;
 use crate::downstream::connection::Overdue;
 use crate::site::outcome::Outcome;
 use crate::state::Edge;
+use crate::store::deltas::DeltaStatus;
 use crate::sys::process_metrics;
 
 /// A registry that reads the counters of `edge` on each request.
@@ -81,6 +82,7 @@ impl Collector for Reader {
         }
         self.estimate(&mut encoder)?;
         self.compression(&mut encoder)?;
+        self.encode_deltas(&mut encoder)?;
         self.encode_origins(&mut limits.origins, &mut encoder)?;
         self.purges(&mut encoder)?;
         memory_metrics::encode(&self.0.memory.status.lock().clone(), &mut encoder)?;
@@ -323,6 +325,26 @@ impl Reader {
             None,
             compressor.length(),
         )
+    }
+
+    fn encode_deltas(&self, encoder: &mut DescriptorEncoder<'_>) -> fmt::Result {
+        let counts = &self.0.compressor.counters;
+        let mut metric = encoder.encode_descriptor(
+            "edge_delta_requests",
+            "Hits of clients that have another version of the file, by Delta-Status. A rise of \
+             unknown_dictionary: old versions are no longer cached",
+            None,
+            MetricType::Counter,
+        )?;
+        for (status, count) in DeltaStatus::ALL.iter().zip(&counts.delta_requests) {
+            let labels = [("result", status.token())];
+            ConstCounter::new(load(count)).encode(metric.encode_family(&labels)?)?;
+        }
+        let help =
+            "Deltas created. A rise without a release means that responses are evicted early";
+        counter(encoder, "edge_deltas", help, load(&counts.deltas_made))?;
+        let help = "Bytes that deltas saved, compared with the smallest other cached encoding";
+        counter(encoder, "edge_delta_saved_bytes", help, load(&counts.delta_saved))
     }
 
     fn purges(&self, encoder: &mut DescriptorEncoder<'_>) -> fmt::Result {

@@ -516,6 +516,18 @@ impl Attempts<'_> {
         let withheld = upstream.is_shield.then_some(self.withheld);
         let mut request =
             request_head(client, withheld, target, body, upstream, &sender, self.purpose)?;
+        // Deltas are made from unencoded bodies.
+        let places = client.seen_as.as_ref().map_or(&*client.target, |seen_as| seen_as.as_str());
+        if self.purpose.is_shared()
+            && site.rules.find_delta_pattern(places).is_some()
+            && !client.is_signed()
+        {
+            set(
+                &mut request.fields,
+                &header::ACCEPT_ENCODING,
+                HeaderValue::from_static("identity"),
+            );
+        }
         match edge.nodes.as_ref().filter(|_| upstream.is_shield) {
             Some(nodes) => {
                 let (seen_as, said) = (client.seen_as.as_deref(), client.said.as_deref());

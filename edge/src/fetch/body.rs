@@ -24,7 +24,7 @@ use crate::fetch::storing::{prepare, whole};
 use crate::fetch::task::Fetch;
 use crate::purge::epochs::Mark;
 use crate::purge::tags::labels;
-use crate::respond::negotiate::{self, will_have_forms};
+use crate::respond::negotiate::{self, announce_dictionary, will_have_forms};
 use crate::state::Core;
 use crate::state::request_context::RequestContext;
 use crate::store::Stored;
@@ -90,6 +90,9 @@ impl Fetch {
         let _ending = Ending(&flow);
         let tags = labels(&edge.epochs, &key.resource(), &surrogate, &head.headers);
         let has_forms = will_have_forms(site, head.status, &mut head.headers, length);
+        if has_forms {
+            announce_dictionary(site, key, &mut head.headers);
+        }
         let is_settled = length.is_some_and(|length| has_content_length(&head.headers, length))
             && !head.headers.contains_key(header::TRAILER);
         let lines =

@@ -11,6 +11,7 @@ use meridian_control_node::trace_context::{TRACEPARENT, TRACESTATE};
 use meridian_control_node::trailers::TE_PACKED;
 use meridian_edge_rules::cdn_loop::CDN_LOOP;
 use meridian_edge_rules::derived::{in_own_tags, names_derived};
+use meridian_edge_rules::dictionary::names_dictionary;
 use meridian_edge_rules::forwarded::{Hop, appended};
 use meridian_edge_rules::hop_by_hop::max_forwards;
 use meridian_edge_rules::partial::if_range;
@@ -202,7 +203,7 @@ fn ends_here(name: &HeaderName) -> bool {
 /// Whether to omit a field for a shared response: it could change the response, or refers to the
 /// client's own copy.
 fn is_left_out(name: &HeaderName) -> bool {
-    is_own(name) || is_override(name.as_str())
+    is_own(name) || is_override(name.as_str()) || names_dictionary(name)
 }
 
 /// Replaces the tags of encodings that edges created by the origin's own tags. The origin has no

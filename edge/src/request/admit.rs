@@ -25,6 +25,7 @@ use meridian_control_wire::cursor::Cursor;
 use meridian_control_wire::outage::REHEARSAL_PATH;
 use meridian_edge_access::limit::in_flight::Places;
 use meridian_edge_rules::decide::{Decision, Fwd};
+use meridian_edge_rules::dictionary::remove_if_id_is_path;
 use meridian_edge_rules::exchange::RequestView;
 
 use crate::access_rules::error_pages::ErrorPages;
@@ -46,7 +47,7 @@ use crate::http::unkeyed_input::is_ambiguous;
 use crate::http::withheld::{Withheld, remove_connection_options};
 use crate::request::serve::{self, Admitted, Answer, Answered};
 use crate::request::upgrade::{self, Obstacle};
-use crate::request::{https, marks, purge_method, reject, trial};
+use crate::request::{delta, https, marks, purge_method, reject, trial};
 use crate::respond;
 use crate::site::outcome::Outcome;
 use crate::site::rules::{Matched, Values};
@@ -346,7 +347,10 @@ fn at_cache<R: Answered>(
             decision = anew.unwrap_or(decision);
         }
         trial::note_decision(request, &decision);
-        answer(Admitted { site, request, withheld, peer, extra, key, decision, recalled, now })
+        let mut admitted =
+            Admitted { site, request, withheld, peer, extra, key, decision, recalled, now };
+        delta::select_delta(core, &mut admitted);
+        answer(admitted)
     })
 }
 
@@ -387,7 +391,9 @@ fn handle_subrequest(
         Progress::of_other_site(matched, &clearance)
     };
     let answer = |admitted: Admitted<'_>| serve::answer(core, admitted);
-    Box::pin(at_gate(core, site, &mut request, peer, &[], progress, answer))
+    let answer = at_gate(core, site, &mut request, peer, &[], progress, answer);
+    // The id would show the client which URL the function has fetched.
+    Box::pin(answer.changed(|response| remove_if_id_is_path(response.headers_mut())))
 }
 
 /// Whether only the disk may have an answer.

@@ -202,7 +202,7 @@ fn unchanged<'a>(core: &'a Core, admitted: &'a Admitted<'_>) -> Option<Unchanged
     let status = site.cache_status(&core.edge.name, Some(key));
     let detail = stored.body().source().or(admitted.recalled.source());
     let status = CacheStatus { hit: true, ttl: Some(*ttl), detail, ..status };
-    let form = negotiate::of_stored(core, site, &admitted.view(), stored)?;
+    let form = negotiate::select_for_client(core, site, &admitted.view(), stored)?;
     let head = &*form.head;
     let has = |name: &HeaderName| head.headers.has(name);
     let loses_a_field = !admitted.extra.only_adds(has)

@@ -11,8 +11,9 @@ use std::borrow::Cow;
 use http::{HeaderMap, Method, StatusCode, header};
 use meridian_edge_rules::coding::{Accepted, Choice, Coding, choose};
 use meridian_edge_rules::derived::{
-    ClientCopy, client_copy, derived, forbids_transformation, vary_by_coding,
+    ClientCopy, client_copy, derived, forbids_transformation, vary_by_coding, vary_by_dictionary,
 };
+use meridian_edge_rules::dictionary::{USE_AS_DICTIONARY, add_id, set_pattern};
 use meridian_edge_rules::exchange::RequestView;
 use meridian_edge_rules::stored::StoredHead;
 use meridian_edge_rules::validate::{EntityTag, is_named_by_if_match};
@@ -25,6 +26,7 @@ use crate::store::encoder::Plan;
 use crate::store::encodings::Forms;
 use crate::store::header_lines::{Fields, HeaderLines, closed, opened};
 use crate::store::key::CacheKey;
+use crate::upstream::peer_edges::SITE;
 
 /// The form that a request gets.
 #[derive(Debug)]
@@ -37,6 +39,23 @@ pub(crate) struct Form<'a, B, F: Clone> {
 
 /// The form of `stored` for `request`. `None`: the client accepts none of them.
 pub(crate) fn of_stored<'a>(
+    core: &Core,
+    site: &Site,
+    request: &RequestView<'_>,
+    stored: &'a Stored,
+) -> Option<Form<'a, &'a StoredBody, HeaderLines>> {
+    // An edge behind this shield needs the unencoded body for its own deltas.
+    if stored.is_dictionary()
+        && request.headers.contains_key(SITE)
+        && let Some(Form { head, ranges, .. }) = of_arriving(request, stored.head(), true)
+    {
+        return Some(Form { head, body: stored.body(), ranges });
+    }
+    select_for_client(core, site, request, stored)
+}
+
+/// The same for a request that is not from another edge.
+pub(crate) fn select_for_client<'a>(
     core: &Core,
     site: &Site,
     request: &RequestView<'_>,
@@ -94,7 +113,24 @@ pub(crate) fn first_forms(
     body: &StoredBody,
 ) -> Option<Forms<StoredBody>> {
     let concerned = will_have_forms(site, head.status, &mut head.headers, Some(body.len()));
-    (concerned && body.is_whole()).then(|| Forms::new(key.clone(), body.clone()))
+    (concerned && body.is_whole()).then(|| {
+        announce_dictionary(site, key, &mut head.headers);
+        Forms::new(key.clone(), body.clone())
+    })
+}
+
+/// Makes a response with forms a dictionary for its other versions, if a rule or the origin names them (RFC 9842).
+pub(crate) fn announce_dictionary(site: &Site, key: &CacheKey, headers: &mut HeaderMap) {
+    let resource = key.resource();
+    if let Some(parts) = site.rules.find_delta_pattern(resource.target) {
+        set_pattern(headers, &parts);
+    }
+    if headers.contains_key(USE_AS_DICTIONARY)
+        && site.config.compression.max_deltas() > 0
+        && resource.places().last().is_some_and(|of_client| add_id(headers, of_client.target))
+    {
+        vary_by_dictionary(headers);
+    }
 }
 
 /// Creates the best encoding for requests like this one, after `stored` was stored.

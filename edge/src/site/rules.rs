@@ -27,7 +27,7 @@ use std::collections::hash_map::DefaultHasher;
 use std::hash::{Hash, Hasher};
 
 use http::header::HeaderName;
-use http::{HeaderMap, StatusCode};
+use http::{HeaderMap, Method, StatusCode};
 use meridian_config::origin_url::OriginRef;
 use meridian_config::query::Query;
 use meridian_config::site_rule::SiteRule;
@@ -38,8 +38,10 @@ use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, percent_encode};
 use crate::http::cookies::{find_cookies, list_cookies};
 use crate::http::extra_fields::{Change, Extra};
 use crate::purge::control_lag::Plan;
+use crate::purge::selector::BETWEEN;
 use crate::site::rules::index::RuleIndex;
 use crate::site::rules::rule::Rule;
+use crate::site::visitor::Visitor;
 
 pub(crate) use self::matched::Matched;
 pub(crate) use self::of_response::OfResponse;
@@ -61,6 +63,7 @@ pub(crate) struct SiteRules {
     uses_visitor: bool,
     filters_cookies: bool,
     has_image_types: bool,
+    has_deltas: bool,
     /// Changes with any of the rules.
     set: u64,
     /// Whether any rule sets the behaviour without the control plane.
@@ -110,6 +113,7 @@ impl SiteRules {
                 .iter()
                 .any(|rule| rule.variables == Some(true) || rule.conditions().any(is_of_client)),
             has_image_types: config.iter().any(|rule| rule.image_types.is_some()),
+            has_deltas: config.iter().any(|rule| rule.delta.is_some()),
             filters_cookies: config.iter().any(|rule| rule.cookies.is_some()),
             rules,
             set: hasher.finish(),
@@ -172,6 +176,19 @@ impl SiteRules {
     /// Whether a response to the request may get a `last_resort`.
     pub(crate) fn has_last_resort(&self, matched: Matched) -> bool {
         self.of(matched).any(|rule| rule.ruled.last_resort.is_some_and(|limit| !limit.is_zero()))
+    }
+
+    /// The `delta` pattern, split at its stars, for the last of these URLs: that of the client.
+    pub(crate) fn find_delta_pattern(&self, places: &str) -> Option<Vec<String>> {
+        if !self.has_deltas {
+            return None;
+        }
+        let path = places.rsplit(BETWEEN).next()?.split('?').next()?;
+        let (method, headers, visitor) = (&Method::GET, &HeaderMap::new(), &Visitor::UNKNOWN);
+        let matched =
+            self.matched(&Seen { method, host: None, path, query: None, headers, visitor });
+        let last = self.of(matched).rev().find_map(|rule| rule.delta.as_ref())?;
+        Some(last.as_ref()?.fill_pattern(path))
     }
 
     /// The query parameters in the key, if a rule sets them.

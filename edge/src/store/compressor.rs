@@ -7,6 +7,8 @@
 //! - A job that ends without a result can be ordered again, unless compression would not save
 //!   enough.
 
+mod delta;
+
 use std::collections::VecDeque;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
@@ -21,6 +23,7 @@ use tracing::warn;
 
 use crate::store::Store;
 use crate::store::body::{Rope, StoredBody};
+use crate::store::deltas::{BodyHash, DeltaStatus};
 use crate::store::encoder::{EncodeError, Levels, encode};
 use crate::store::encodings::{Bodies, Coded};
 use crate::store::memory::Memory;
@@ -57,23 +60,52 @@ pub(crate) struct Counters {
     /// Jobs rejected because the queue was full, or for lack of memory.
     pub(crate) shed: AtomicU64,
     pub(crate) failed: AtomicU64,
+    pub(crate) deltas_made: AtomicU64,
+    /// Hits of clients with a dictionary, by [`DeltaStatus`].
+    pub(crate) delta_requests: [AtomicU64; DeltaStatus::ALL.len()],
+    /// Bytes that deltas have saved them.
+    pub(crate) delta_saved: AtomicU64,
+}
+
+#[derive(Debug)]
+enum Job {
+    Coding(CodingJob),
+    Delta(DeltaJob),
 }
 
 /// Compresses one response with one coding.
 #[derive(Debug)]
-struct Job {
+struct CodingJob {
     bodies: Weak<Bodies<StoredBody>>,
     coding: Coding,
     levels: Levels,
     done: bool,
 }
 
-impl Drop for Job {
+impl Drop for CodingJob {
     fn drop(&mut self) {
         if !self.done
             && let Some(bodies) = self.bodies.upgrade()
         {
             bodies.give_back(self.coding);
+        }
+    }
+}
+
+/// Compresses one response with another one as the dictionary.
+#[derive(Debug)]
+struct DeltaJob {
+    bodies: Weak<Bodies<StoredBody>>,
+    dictionary: Weak<Bodies<StoredBody>>,
+    /// What the client claims of the dictionary.
+    hash: BodyHash,
+    levels: Levels,
+}
+
+impl Drop for DeltaJob {
+    fn drop(&mut self) {
+        if let Some(bodies) = self.bodies.upgrade() {
+            bodies.deltas().release();
         }
     }
 }
@@ -103,7 +135,11 @@ impl Compressor {
         if !bodies.order(coding) {
             return;
         }
-        let job = Job { bodies: Arc::downgrade(bodies), coding, levels, done: false };
+        let job = CodingJob { bodies: Arc::downgrade(bodies), coding, levels, done: false };
+        self.enqueue(Job::Coding(job));
+    }
+
+    fn enqueue(&self, job: Job) {
         let mut waiting = self.waiting();
         if waiting.len() < self.most {
             waiting.push_back(job);
@@ -158,18 +194,26 @@ impl Compressor {
     }
 
     fn make(&self, job: Job, store: &Store) {
+        let job = match job {
+            Job::Coding(job) => job,
+            Job::Delta(job) => return self.make_delta(&job, store),
+        };
         let Some(bodies) = job.bodies.upgrade() else { return };
         let needed = ENCODER + bodies.identity.len(); // the output is no longer than the input
+        self.run_within_memory(needed, || self.compress(job, &bodies, store));
+    }
+
+    fn run_within_memory(&self, needed: u64, work: impl FnOnce()) {
         let used = self.used.fetch_add(needed, Ordering::Relaxed) + needed;
         if used <= self.room.load(Ordering::Relaxed) {
-            self.compress(job, &bodies, store);
+            work();
         } else {
             self.counters.shed.fetch_add(1, Ordering::Relaxed);
         }
         self.used.fetch_sub(needed, Ordering::Relaxed);
     }
 
-    fn compress(&self, mut job: Job, bodies: &Arc<Bodies<StoredBody>>, store: &Store) {
+    fn compress(&self, mut job: CodingJob, bodies: &Arc<Bodies<StoredBody>>, store: &Store) {
         let Some(pieces) = bodies.identity.load() else { return };
         let work = || encode(job.coding, job.levels, &pieces, || !self.is_closed());
         // A panic in an encoder must not end the edge.
@@ -191,15 +235,17 @@ impl Compressor {
             }
             Ok(Err(EncodeError::Useless)) => count(&self.counters.useless, 1),
             Ok(Err(EncodeError::GivenUp)) => {}
-            Ok(Err(error @ EncodeError::Encoder(_))) => {
-                warn!(%error, coding = job.coding.token(), "could not compress a response");
-                count(&self.counters.failed, 1);
-            }
-            Err(_panic) => {
-                warn!(coding = job.coding.token(), "encoder panicked");
-                count(&self.counters.failed, 1);
-            }
+            failed => self.record_failure(job.coding.token(), failed.ok().and_then(Result::err)),
         }
+    }
+
+    /// Without an `error`, the encoder has panicked.
+    fn record_failure(&self, coding: &str, error: Option<EncodeError>) {
+        match error {
+            Some(error) => warn!(%error, coding, "could not compress a response"),
+            None => warn!(coding, "encoder panicked"),
+        }
+        self.counters.failed.fetch_add(1, Ordering::Relaxed);
     }
 
     fn is_closed(&self) -> bool {

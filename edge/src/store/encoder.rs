@@ -13,6 +13,13 @@ use meridian_config::media::MediaPattern;
 use meridian_edge_rules::coding::Coding;
 use meridian_edge_rules::derived::{is_transformable, media_type};
 
+use crate::store::deltas::BodyHash;
+
+/// What precedes the hash of the dictionary in a delta: a skippable frame of 32 bytes (RFC 9842 §5).
+const DELTA_START: [u8; 8] = [0x5e, 0x2a, 0x4d, 0x18, 0x20, 0, 0, 0];
+/// The window of a delta: 8 MiB, which every client accepts.
+const DELTA_WINDOW: u32 = 23;
+
 /// Brotli's window: 4 MiB, the maximum at these levels.
 const BROTLI_WINDOW: i32 = 22;
 /// Buffer of brotli's writer.
@@ -27,6 +34,7 @@ pub(crate) struct Plan {
     /// In order of preference; never empty.
     pub(crate) codings: Box<[Coding]>,
     pub(crate) levels: Levels,
+    pub(crate) max_deltas: usize,
     types: Box<[MediaPattern]>,
     min_size: u64,
     max_size: u64,
@@ -49,6 +57,7 @@ impl Plan {
                 br: config.br_level,
                 zstd: config.zstd_level,
             },
+            max_deltas: config.max_deltas().into(),
             types: config.types.clone().into(),
             min_size: config.min_size.get(),
             max_size: config.max_size.get(),
@@ -137,6 +146,28 @@ pub(crate) fn encode(
         return Err(EncodeError::Useless);
     }
     fed.map(|()| out.bytes.into())
+}
+
+/// Encodes `pieces` as `dcz`, for clients that have the `dictionary` with this `hash`.
+///
+/// # Errors
+/// If it is cancelled, or the encoder fails.
+pub(crate) fn encode_delta(
+    dictionary: &[u8],
+    hash: &BodyHash,
+    levels: Levels,
+    pieces: &[Bytes],
+    goes_on: impl Fn() -> bool,
+) -> Result<Vec<u8>, EncodeError> {
+    let out = [&DELTA_START[..], hash].concat();
+    let mut encoder =
+        zstd::stream::write::Encoder::with_ref_prefix(out, levels.zstd.into(), dictionary)?;
+    encoder.set_pledged_src_size(Some(pieces.iter().map(|piece| piece.len() as u64).sum()))?;
+    encoder.window_log(DELTA_WINDOW)?;
+    // The tables of the usual levels index only the end of a large dictionary.
+    encoder.long_distance_matching(dictionary.len() > 1 << 20)?;
+    feed(&mut encoder, pieces, goes_on)?;
+    Ok(encoder.finish()?)
 }
 
 fn feed(

@@ -14,8 +14,12 @@ use meridian_edge_rules::coding::Coding;
 use meridian_edge_rules::derived::{derived, derived_tag};
 use meridian_edge_rules::stored::StoredHead;
 
+use crate::store::deltas::Deltas;
 use crate::store::header_lines::{HeaderLines, closed, opened, share};
 use crate::store::key::CacheKey;
+
+/// Memory of a delta in addition to its bytes.
+const DELTA_OVERHEAD: u64 = 256;
 
 /// The coded forms of a stored response. `B` is a body.
 #[derive(Debug)]
@@ -35,6 +39,8 @@ pub(crate) struct Bodies<B> {
     coded: [OnceLock<Box<Coded<B>>>; Coding::ALL.len()],
     /// One bit for each coding that was ordered, whether or not it is finished.
     ordered: AtomicU8,
+    /// Allocated when a client names a dictionary.
+    deltas: OnceLock<Box<Deltas<Coded<B>>>>,
 }
 
 /// A coded body.
@@ -48,7 +54,13 @@ pub(crate) struct Coded<B> {
 
 impl<B> Forms<B> {
     pub(crate) fn new(key: CacheKey, identity: B) -> Self {
-        let bodies = Bodies { key, identity, coded: Default::default(), ordered: AtomicU8::new(0) };
+        let bodies = Bodies {
+            key,
+            identity,
+            coded: Default::default(),
+            ordered: AtomicU8::new(0),
+            deltas: OnceLock::new(),
+        };
         Self { heads: Default::default(), bodies: Arc::new(bodies) }
     }
 
@@ -88,6 +100,20 @@ impl<B> Bodies<B> {
 
     pub(crate) fn coded(&self, coding: Coding) -> Option<&Coded<B>> {
         self.coded.get(coding.index())?.get().map(Box::as_ref)
+    }
+
+    /// The length of the smallest coded body.
+    pub(crate) fn smallest_coded(&self) -> Option<u64> {
+        self.all().map(|(_, coded)| coded.length).min()
+    }
+
+    pub(crate) fn deltas(&self) -> &Deltas<Coded<B>> {
+        self.deltas.get_or_init(|| Box::new(Deltas::new()))
+    }
+
+    /// The memory of its deltas, in bytes.
+    pub(crate) fn weigh_deltas(&self) -> u64 {
+        self.deltas.get().map_or(0, |deltas| deltas.sum(|delta| delta.length + DELTA_OVERHEAD))
     }
 
     /// Whether a coding is being made. One that does not save enough counts as such for ever.

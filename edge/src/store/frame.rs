@@ -19,7 +19,8 @@ const DATE_HERE: u8 = 2;
 const SECONDS: usize = 5;
 
 /// Fields with values that often differ between responses of an origin. So do identifiers and digests.
-const OWN: [&[u8]; 5] = [b"content-length", b"date", b"etag", b"expires", b"last-modified"];
+const OWN: [&[u8]; 6] =
+    [b"content-length", b"date", b"etag", b"expires", b"last-modified", b"use-as-dictionary"];
 const OWN_ENDS: [&[u8]; 3] = [b"-id", b"digest", b"-md5"];
 
 /// `name: value` lines with a mark in place of each own value.

@@ -5,6 +5,7 @@ use std::sync::atomic::{AtomicU8, Ordering};
 use std::time::{Duration, UNIX_EPOCH};
 
 use http::header::{CONTENT_LENGTH, HeaderMap};
+use meridian_edge_rules::dictionary::USE_AS_DICTIONARY;
 use meridian_edge_rules::stored::StoredHead;
 use meridian_edge_rules::time::Now;
 
@@ -39,6 +40,7 @@ struct Parts {
     forms: Option<Box<Forms<StoredBody>>>,
     /// Whether its fields state the length.
     has_content_length: bool,
+    is_dictionary: bool,
     /// A [`Copied`].
     copied: AtomicU8,
     weight: u32,
@@ -70,12 +72,22 @@ impl Stored {
         let bytes = OVERHEAD + fields + usize::try_from(body.weight()).unwrap_or(usize::MAX);
         let weight = u32::try_from(bytes).unwrap_or(u32::MAX);
         let copied = AtomicU8::new(Copied::No as u8);
-        Self(Arc::new(Parts { head, body, mark, forms: None, has_content_length, copied, weight }))
+        Self(Arc::new(Parts {
+            head,
+            body,
+            mark,
+            forms: None,
+            has_content_length,
+            is_dictionary: false,
+            copied,
+            weight,
+        }))
     }
 
     /// Adds coded forms. Call it before the response is shared.
     pub(crate) fn with_forms(mut self, forms: Option<Forms<StoredBody>>) -> Self {
         if let Some(parts) = Arc::get_mut(&mut self.0) {
+            parts.is_dictionary = forms.is_some() && parts.head.headers.has(&USE_AS_DICTIONARY);
             parts.forms = forms.map(Box::new);
         }
         self
@@ -181,6 +193,11 @@ impl Stored {
         self.0.has_content_length
     }
 
+    /// Whether it may have deltas, and be the dictionary for those of others.
+    pub(crate) fn is_dictionary(&self) -> bool {
+        self.0.is_dictionary
+    }
+
     pub(crate) fn surrogate(&self) -> HeaderMap {
         self.head().headers.apart()
     }
@@ -201,7 +218,8 @@ impl Stored {
             let bytes = usize::try_from(coded.length).unwrap_or(usize::MAX);
             u32::try_from(bytes.saturating_add(heads)).unwrap_or(u32::MAX)
         });
-        made.fold(self.0.weight, u32::saturating_add)
+        let deltas = u32::try_from(forms.bodies().weigh_deltas()).unwrap_or(u32::MAX);
+        made.fold(self.0.weight.saturating_add(deltas), u32::saturating_add)
     }
 
     pub(super) fn has(&self, bodies: &Arc<Bodies<StoredBody>>) -> bool {

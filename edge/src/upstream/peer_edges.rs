@@ -39,7 +39,7 @@ const SECRET: HeaderName = HeaderName::from_static("meridian-secret");
 /// The name of the sender, in both directions.
 const NODE: HeaderName = HeaderName::from_static("meridian-node");
 /// The site of the request.
-const SITE: HeaderName = HeaderName::from_static("meridian-site");
+pub(crate) const SITE: HeaderName = HeaderName::from_static("meridian-site");
 /// The last purge that the child knows.
 const NEED: HeaderName = HeaderName::from_static("meridian-need-cursor");
 /// Where the client sees the response, if a rule has rewritten the path.

@@ -256,6 +256,7 @@ pub(crate) fn full_site() -> Site {
         compression: Compression {
             codings: Some(vec![Coding::Zstd]),
             uncacheable: true,
+            max_deltas: Some(8),
             ..Compression::default()
         },
         query: full_query(),
@@ -360,6 +361,7 @@ pub(crate) fn full_rule() -> SiteRule {
             htpasswd_file: Some("h".into()),
         }),
         image_types: Some(one("image/webp")),
+        delta: Some("/assets/$1-*.js".to_owned()),
         signed: Some(Signed {
             is_blank: false,
             keys: one("k"),

@@ -27,6 +27,7 @@ const PUBLIC: &[&str] = &[
     "rule.cors.headers",
     "rule.cors.methods",
     "rule.cors.origins",
+    "rule.delta",
     "rule.error_pages.5xx",
     "rule.forward_auth.copy_headers",
     "rule.forward_auth.on_401",

@@ -459,3 +459,20 @@ fn image_types_are_few_and_exact() {
         assert!(found.len() == 1 && found[0].contains(want), "{value}: {found:?}");
     }
 }
+
+#[test]
+fn deltas_name_paths() {
+    check_rules(&[("delta = ''", ""), ("delta = '$path'", ""), ("delta = '/app-*.js'", "")]);
+    let rows = [
+        ("'app-*.js'", "must be a URL-encoded path"),
+        ("'/app.js?v=*'", "without host and query"),
+        ("'/$1-*.js'", "has $1"),
+        ("'/*' & bypass = true", "has no effect"),
+        ("'/*' & when.cookie = ['a']", "the path only"),
+        ("'/*' & when.status = ['200']", "before there is a response"),
+    ];
+    for (value, want) in rows {
+        let found = violations::<Edge>(EDGE, &rule(&format!("delta = {value}")));
+        assert!(found.len() == 1 && found[0].contains(want), "{value}: {found:?}");
+    }
+}

@@ -13,6 +13,7 @@ use meridian_config::site_rule::cookies::Cookies;
 use meridian_config::site_rule::header_template::Variable;
 use meridian_config::site_rule::image_types::MAX_IMAGE_TYPES;
 use meridian_config::site_rule::{SetCookie, SiteRule, field_line};
+use meridian_edge_access::target::Template as PathTemplate;
 use meridian_edge_rules::accept::ImageTypes;
 use meridian_edge_rules::policy::Ruled;
 
@@ -57,6 +58,8 @@ pub(super) struct Rule {
     pub(super) keyed_variables: Box<[Variable]>,
     pub(super) cookies: Option<Cookies>,
     pub(super) image_types: Option<ImageTypes>,
+    /// `Some(None)` cancels an earlier rule.
+    pub(super) delta: Option<Option<PathTemplate>>,
     pub(super) body_size: Option<u64>,
 }
 
@@ -159,6 +162,10 @@ impl Rule {
             keyed_variables,
             cookies: config.cookies.clone(),
             image_types: config.image_types.as_deref().map(compile_image_types),
+            delta: config
+                .delta
+                .as_ref()
+                .map(|text| (!text.is_empty()).then(|| PathTemplate::new(text, &config.when))),
             body_size: config.body_size.map(|size| size.get()),
         };
         rule.in_key = rule.affects_key && rule.shapes_what_is_stored();
@@ -283,6 +290,9 @@ impl Rule {
             self.image_types
                 .as_ref()
                 .map(|types| format!("image_types [{}]", types.names().join(", "))),
+            self.delta
+                .as_ref()
+                .map(|delta| if delta.is_some() { "delta" } else { "no delta" }.to_owned()),
             self.body_size.map(|size| format!("body_size {size} bytes")),
         ]
         .into_iter()

@@ -1,0 +1,207 @@
+//! Answers a hit with a delta of the version that the client has (RFC 9842), or orders one for later clients.
+//!
+//! The `id` of a dictionary is its URL at the client ([`crate::respond::negotiate::announce_dictionary`]), so the
+//! store needs no index of hashes.
+//!
+//! # Invariants
+//! - Id and hash come from the client. They only reach cached dictionaries of the same site that need no credentials,
+//!   and never cause a request to an origin.
+//! - Functions and other edges get no deltas: they do not have the client's dictionary.
+
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+
+use base64::Engine as _;
+use base64::engine::general_purpose::STANDARD;
+use http::{HeaderMap, HeaderName, HeaderValue, Method, Uri, header};
+use meridian_edge_rules::coding::Accepted;
+use meridian_edge_rules::decide::{Decision, Lookup};
+use meridian_edge_rules::derived::{client_copy, derive_delta, forbids_transformation};
+use meridian_edge_rules::dictionary::{
+    accepts_delta, is_readable, read_hash, read_id, read_pattern,
+};
+use meridian_edge_rules::validate::Precondition;
+
+use crate::fetch::recall::{self, Recalled};
+use crate::http::{extra_fields, host};
+use crate::purge::epochs::Mark;
+use crate::request::serve::Admitted;
+use crate::site::access_rules::AccessRules;
+use crate::site::outcome::Outcome;
+use crate::site::rules::Matched;
+use crate::site::visitor::Visitor;
+use crate::site::{Site, evaluate};
+use crate::state::Core;
+use crate::store::body::StoredBody;
+use crate::store::deltas::{BodyHash, DeltaStatus};
+use crate::store::encoder::Plan;
+use crate::store::encodings::{Bodies, Coded};
+use crate::store::header_lines::{Fields as _, opened};
+use crate::store::{Stored, key};
+
+/// Why a request with a dictionary did or did not get a delta.
+const DELTA_STATUS: HeaderName = HeaderName::from_static("delta-status");
+
+/// The client's headers that may select a dictionary. None of them identifies it.
+const SELECTING: [HeaderName; 4] =
+    [header::ACCEPT, header::ACCEPT_ENCODING, header::ACCEPT_LANGUAGE, header::ORIGIN];
+
+/// Replaces the response of a hit, if the client has a dictionary for it.
+#[inline]
+pub(super) fn select_delta(core: &Arc<Core>, admitted: &mut Admitted<'_>) {
+    if let Decision::Serve { stored, .. } = &admitted.decision
+        && stored.is_dictionary()
+        && let Some(selected) = build_response(core, admitted, stored)
+        && let Decision::Serve { stored, .. } = &mut admitted.decision
+    {
+        *stored = selected;
+    }
+}
+
+/// The response for this request alone: a delta, or `stored` with the reason why there is none.
+#[inline(never)]
+fn build_response(core: &Arc<Core>, admitted: &Admitted<'_>, stored: &Stored) -> Option<Stored> {
+    let (site, request) = (admitted.site, admitted.view());
+    let hash = STANDARD.decode(read_hash(request.headers)?).ok()?.try_into().ok()?;
+    let plan = site.compression.as_ref().filter(|plan| plan.max_deltas > 0)?;
+    let forms = stored.forms().filter(|_| wants_delta(admitted, stored))?;
+    let (bodies, mut head) = (forms.bodies(), opened(stored.head()));
+    let found = find_delta(core, admitted, plan, bodies, &head.headers, hash);
+    let status = found.as_ref().err().copied().unwrap_or(DeltaStatus::Hit);
+    let counters = &core.edge.compressor.counters;
+    if let Some(count) = counters.delta_requests.get(status as usize) {
+        count.fetch_add(core.is_counted().into(), Ordering::Relaxed);
+    }
+    if !site.cache_status(&core.edge.name, None).hidden {
+        head.headers.insert(DELTA_STATUS, HeaderValue::from_static(status.token()));
+    }
+    let mark = Mark::new(stored.mark().stamp(), stored.mark().tags().clone());
+    let build = |head, body: &StoredBody| {
+        Stored::new(&bodies.key, head, &HeaderMap::new(), body.clone(), mark)
+    };
+    let Ok(delta) = found else {
+        return Some(build(&head, stored.body()).with_forms(Some(forms.renewed())));
+    };
+    let head = derive_delta(&head, delta.digest, delta.length);
+    if *request.method == Method::GET
+        && head.precondition(&request) == Precondition::Proceed
+        && core.is_counted()
+    {
+        let otherwise = bodies.smallest_coded().unwrap_or(stored.body().len());
+        counters.delta_saved.fetch_add(otherwise.saturating_sub(delta.length), Ordering::Relaxed);
+    }
+    Some(build(&head, &delta.body))
+}
+
+/// A range refers to the unencoded form, and a 304 for the client's own copy is shorter than any delta.
+fn wants_delta(admitted: &Admitted<'_>, stored: &Stored) -> bool {
+    let request = admitted.view();
+    admitted.peer.child.is_none()
+        && admitted.peer.inner.is_none()
+        && accepts_delta(request.headers)
+        && !request.headers.contains_key(header::RANGE)
+        && !forbids_transformation(request.headers, &header::CACHE_CONTROL)
+        && client_copy(&request, stored.head(), Accepted::of(request.headers)).is_none()
+}
+
+/// The delta of the response with these `bodies` and `headers`. Orders it if it is missing.
+fn find_delta(
+    core: &Arc<Core>,
+    admitted: &Admitted<'_>,
+    plan: &Plan,
+    bodies: &Arc<Bodies<StoredBody>>,
+    headers: &HeaderMap,
+    hash: BodyHash,
+) -> Result<Arc<Coded<StoredBody>>, DeltaStatus> {
+    // A `cors` rule overrides the origin's headers.
+    let sent = extra_fields::applied(
+        admitted.extra.to_vec(),
+        headers.clone(),
+        Outcome::Hit.words(),
+        |_| false,
+    );
+    if !is_readable(admitted.request.headers(), &sent) {
+        return Err(DeltaStatus::CrossOrigin);
+    }
+    if let Some(delta) = bodies.deltas().find(&hash, plan.max_deltas)? {
+        return Ok(delta);
+    }
+    let old = find_dictionary(core, admitted)?;
+    // Unrelated files must not use up `max_deltas`.
+    let is_version =
+        old.is_dictionary() && read_pattern(&old.head().headers.to_map()) == read_pattern(headers);
+    let old = old.forms().filter(|_| is_version).ok_or(DeltaStatus::UnknownDictionary)?.bodies();
+    if old.deltas().hash.get().is_some_and(|known| *known != hash) {
+        return Err(DeltaStatus::UnknownDictionary);
+    }
+    core.edge.compressor.order_delta(bodies, old, hash, plan);
+    Err(DeltaStatus::Pending)
+}
+
+/// The response that `Dictionary-ID` names, from memory or disk.
+fn find_dictionary(core: &Arc<Core>, admitted: &Admitted<'_>) -> Result<Stored, DeltaStatus> {
+    let Admitted { site, request, now, .. } = admitted;
+    let selecting = request.headers().iter().filter(|(name, _)| SELECTING.contains(name));
+    let mut anonymous: HeaderMap =
+        selecting.map(|(name, value)| (name.clone(), value.clone())).collect();
+    if let Some(Ok(host)) =
+        host::authority(request.uri(), request.headers()).map(HeaderValue::from_str)
+    {
+        anonymous.insert(header::HOST, host);
+    }
+    let key = build_key(admitted, &anonymous).ok_or(DeltaStatus::UnknownDictionary)?;
+    if let Recalled::Soon(_) = recall::begin(core, site, &key) {
+        return Err(DeltaStatus::Pending);
+    }
+    match core.edge.store.lookup(&key, &anonymous, *now) {
+        Lookup::Found(stored) if !stored.head().authorized => Ok(stored),
+        Lookup::Found(_) | Lookup::UriMiss | Lookup::VaryMiss => {
+            Err(DeltaStatus::UnknownDictionary)
+        }
+    }
+}
+
+/// The key of a request for the dictionary with the `anonymous` headers; `None` if its URL is protected.
+fn build_key(admitted: &Admitted<'_>, anonymous: &HeaderMap) -> Option<String> {
+    let Admitted { site, request, peer, .. } = admitted;
+    let mut parts = request.uri().clone().into_parts();
+    parts.path_and_query =
+        Some(read_id(request.headers()).filter(|id| id.starts_with('/'))?.parse().ok()?);
+    let target = Uri::from_parts(parts).ok()?;
+    // The delta is shared, so it is not enough that this client is let in.
+    let match_rules = |target: &Uri| {
+        match_public(site, target, anonymous, &Visitor::UNKNOWN)?;
+        match_public(site, target, request.headers(), peer.visitor)?;
+        match_public(site, target, anonymous, peer.visitor)
+    };
+    let (scheme, matched) = (peer.scheme(request.headers()), match_rules(&target)?);
+    let mut key = String::new();
+    match evaluate::rewritten(site, matched, scheme, &target, anonymous, None) {
+        Some((to, seen_as)) => {
+            evaluate::write_key(&mut key, site, scheme, &to, anonymous, match_rules(&to)?);
+            key::add_seen(&mut key, Some(&seen_as));
+        }
+        None => evaluate::write_key(&mut key, site, scheme, &target, anonymous, matched),
+    }
+    if peer.trusted {
+        key::add_public_url(&mut key, &peer.read_public_url(request.headers()));
+    }
+    Some(key)
+}
+
+/// The rules that match a GET; `None` if a function or an access rule other than a rate limit applies to it.
+fn match_public(
+    site: &Site,
+    target: &Uri,
+    headers: &HeaderMap,
+    visitor: &Visitor,
+) -> Option<Matched> {
+    let matched = evaluate::matched(site, &Method::GET, target, headers, visitor);
+    let required = AccessRules::select(site, matched, &Method::GET, target, headers, visitor);
+    let has_function = site
+        .function
+        .as_ref()
+        .is_some_and(|function| function.is_for(&Method::GET, target, headers));
+    let is_open = AccessRules { limits: Matched::NONE, ..required } == AccessRules::default();
+    (is_open && !has_function).then_some(matched)
+}

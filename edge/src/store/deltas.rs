@@ -1,0 +1,120 @@
+//! The deltas of a stored response (RFC 9842): its body, compressed with that of another version as the dictionary.
+//!
+//! They are in memory only, and go with their response like its other [encodings](crate::store::encodings).
+//!
+//! # Invariants
+//! - A response has at most one job at a time, and each dictionary is tried once. Nothing is replaced, so clients
+//!   cannot keep the compressor busy.
+//! - Only hashes that the edge has computed are kept.
+
+use std::sync::{Arc, OnceLock};
+
+use parking_lot::Mutex;
+
+/// The SHA-256 of a body.
+pub(crate) type BodyHash = [u8; 32];
+
+/// Max dictionaries of one response whose delta was too large.
+const MAX_USELESS: usize = 16;
+
+/// What became of a request with a dictionary, for `Delta-Status` and metrics.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum DeltaStatus {
+    Hit,
+    Pending,
+    /// Not cached, not public, of another file, or with another hash.
+    UnknownDictionary,
+    NoSaving,
+    MaxDeltas,
+    CrossOrigin,
+}
+
+impl DeltaStatus {
+    pub(crate) const ALL: [Self; 6] = [
+        Self::Hit,
+        Self::Pending,
+        Self::UnknownDictionary,
+        Self::NoSaving,
+        Self::MaxDeltas,
+        Self::CrossOrigin,
+    ];
+
+    pub(crate) const fn token(self) -> &'static str {
+        match self {
+            Self::Hit => "hit",
+            Self::Pending => "pending",
+            Self::UnknownDictionary => "unknown_dictionary",
+            Self::NoSaving => "no_saving",
+            Self::MaxDeltas => "max_deltas",
+            Self::CrossOrigin => "cross_origin",
+        }
+    }
+}
+
+/// See the module. `D` is a delta.
+#[derive(Debug)]
+pub(crate) struct Deltas<D> {
+    /// Of the response itself, once a job has used it as a dictionary.
+    pub(crate) hash: OnceLock<BodyHash>,
+    state: Mutex<State<D>>,
+}
+
+#[derive(Debug)]
+struct State<D> {
+    made: Vec<(BodyHash, Arc<D>)>,
+    useless: Vec<BodyHash>,
+    is_claimed: bool,
+}
+
+impl<D> Deltas<D> {
+    pub(crate) fn new() -> Self {
+        let state = State { made: Vec::new(), useless: Vec::new(), is_claimed: false };
+        Self { hash: OnceLock::new(), state: Mutex::new(state) }
+    }
+
+    /// The delta for a dictionary; `None` if it can still be made.
+    ///
+    /// # Errors
+    /// Why there will be none.
+    pub(crate) fn find(&self, hash: &BodyHash, max: usize) -> Result<Option<Arc<D>>, DeltaStatus> {
+        self.state.lock().find(hash, max)
+    }
+
+    /// Claims the work for a dictionary, until [`Self::release`]. `false` if there is none, or another job runs.
+    pub(crate) fn claim(&self, hash: &BodyHash, max: usize) -> bool {
+        let mut state = self.state.lock();
+        let is_free = !state.is_claimed && matches!(state.find(hash, max), Ok(None));
+        state.is_claimed |= is_free;
+        is_free
+    }
+
+    pub(crate) fn release(&self) {
+        self.state.lock().is_claimed = false;
+    }
+
+    /// Records the result of a job.
+    pub(crate) fn put(&self, hash: BodyHash, delta: Option<D>) {
+        let mut state = self.state.lock();
+        match delta {
+            Some(delta) => state.made.push((hash, Arc::new(delta))),
+            None => state.useless.push(hash),
+        }
+    }
+
+    pub(crate) fn sum(&self, weigh: impl Fn(&D) -> u64) -> u64 {
+        self.state.lock().made.iter().map(|(_, delta)| weigh(delta)).sum()
+    }
+}
+
+impl<D> State<D> {
+    fn find(&self, hash: &BodyHash, max: usize) -> Result<Option<Arc<D>>, DeltaStatus> {
+        match self.made.iter().find(|(known, _)| known == hash) {
+            Some((_, delta)) => Ok(Some(Arc::clone(delta))),
+            None if self.useless.len() >= MAX_USELESS || self.useless.contains(hash) => {
+                Err(DeltaStatus::NoSaving)
+            }
+            None if self.made.len() >= max => Err(DeltaStatus::MaxDeltas),
+            None => Ok(None),
+        }
+    }
+}
