@@ -2,9 +2,11 @@
 //!
 //! In order: [`folder`] the files · `meridian-origin-release` names and references · [`cargo`] the
 //! upload · [`origin`] one origin · [`rollout`] the switch, then the purge · [`verify`] the
-//! responses for clients · [`result`] the output. [`serves`] names the current release.
+//! responses for clients · [`deltas`] from the previous release · [`result`] the output.
+//! [`serves`] names the current release.
 
 mod cargo;
+mod deltas;
 pub(crate) mod folder;
 pub(crate) mod origin;
 mod result;
@@ -51,7 +53,9 @@ pub(crate) fn publish(args: &PublishArgs) -> Result<(), CommandError> {
     let published = runtime(1)?.block_on(async {
         let sent = send(&rollout, &cargo).await?;
         let rolled = rollout.roll(Some(Arc::new(cargo.manifest.clone()))).await?;
-        Ok::<_, CommandError>(Published::new(&release, sent, rolled))
+        let deltas =
+            deltas::order_deltas(&rollout, rolled.before.as_deref(), &cargo.manifest).await;
+        Ok::<_, CommandError>(Published::new(&release, sent, rolled, deltas.unwrap_or_default()))
     })?;
     write_result(&published, format, result::published)?;
     judge(&published.rolled, &args.rollout)

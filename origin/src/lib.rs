@@ -9,7 +9,8 @@
 //!   versions of a file; [`synthetic`]: bytes of a trace's objects; `representation`: the result of
 //!   a lookup, with its type ([`media`]) and [`charset`]; `listing`: lists of paths;
 //!   [`private_key`]: files that are left out
-//! - [`releases`]: published sites, which replace the content; [`manifest`]: the files of a release
+//! - [`releases`]: published sites, which replace the content; [`manifest`]: the files of a release;
+//!   [`versioned_name`]: which of them are versions of each other
 //! - `answer`: conditions and ranges; `caching`: header fields; `body`: sends the bytes; `hex`: digits
 //! - `orders`: an order book with idempotent writes; `idempotency`, `turns`: keys and their locks;
 //!   `received`: bodies of requests; `moment`: times
@@ -36,6 +37,8 @@ mod folder;
 pub mod private_key;
 mod sample;
 mod trace;
+
+pub mod versioned_name;
 
 pub mod manifest;
 pub mod releases;

@@ -34,6 +34,7 @@ use crate::releases::{Releases, Served};
 use crate::representation::Found;
 use crate::settings::Current;
 use crate::target::Target;
+use crate::versioned_name::announce_dictionary;
 
 /// `Server`.
 pub(crate) const SERVER_NAME: HeaderValue = HeaderValue::from_static("meridian-origin");
@@ -246,6 +247,9 @@ fn released(
     let mut response = answer_found(caching, asked, target, found);
     if is_there {
         caching.release(&target.path, is_immutable, response.headers_mut());
+    }
+    if is_there && is_immutable {
+        announce_dictionary(&target.path, response.headers_mut());
     }
     add_tags(&tags, response.headers_mut());
     response

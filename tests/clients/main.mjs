@@ -12,6 +12,7 @@ import { browse } from './browser.mjs'
 import { PYTHON, Stage } from './cdn.mjs'
 import { Chromium } from './chromium.mjs'
 import { curl } from './curl.mjs'
+import { deltas } from './deltas.mjs'
 import { django } from './django.mjs'
 import { flask } from './flask.mjs'
 import { aioquic, browser, ngtcp2 } from './http3.mjs'
@@ -52,6 +53,8 @@ const THERE = {
   skopeo: program('skopeo'),
   'apt-utils': program('apt-ftparchive'),
   'routers from npm': fs.existsSync(path.join(options.packages, 'hono')),
+  zstd: program('zstd'),
+  'Vue from npm': fs.existsSync(path.join(options.packages, 'vue-new')),
   'network namespaces': Machine.possible()
 }
 
@@ -68,6 +71,7 @@ const CHECKS = [
   { name: 'HTTP/3 by ngtcp2', check: ngtcp2, needs: ['ngtcp2-client'] },
   { name: 'HTTP/3 by a browser', check: browser, needs: ['chromium'] },
   { name: 'routers from npm, in a function', check: routers, needs: ['routers from npm'] },
+  { name: 'deltas', check: deltas, needs: ['chromium', 'curl', 'zstd', 'Vue from npm'] },
   { name: 'Django', check: django, needs: ['chromium', 'python3-django'] },
   { name: 'fonts and modules', check: assets, needs: ['chromium', 'python3-django'] },
   { name: 'a blog with rules', check: plainBlog, needs: ['chromium'] },

@@ -1,5 +1,5 @@
 //! Publishes a release under load: requests after the command get the new page, and clients with
-//! the old page still get its assets.
+//! the old page still get its assets. Returning browsers get the changed file as a delta.
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -9,7 +9,7 @@ use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use meridian_origin_release::loaded;
-use serde_json::json;
+use serde_json::{Value, json};
 use tempfile::TempDir;
 
 use crate::client::Client;
@@ -20,7 +20,7 @@ use crate::demo::wait::connect;
 use crate::error::CommandError;
 
 /// A site whose style sheets and modules import each other.
-const SITE: [(&str, &str); 10] = [
+const SITE: [(&str, &str); 9] = [
     (
         "index.html",
         "<!doctype html><title>Shop</title><link rel=stylesheet href=css/app.css>\
@@ -29,7 +29,6 @@ const SITE: [(&str, &str); 10] = [
     ("about.html", "<!doctype html><title>About</title><link rel=stylesheet href=/css/app.css>"),
     (PLAIN, "<!doctype html><title>Terms</title><p>Nothing is loaded here."),
     ("css/app.css", "@import \"base.css\";\nbody { background: url(../img/logo.svg) }\n"),
-    (STYLE, "body { color: black }\n"),
     ("js/main.js", "import { view } from './lib/view.js';\nview(document.title);\n"),
     ("js/lib/view.js", "import { name } from './name.js';\nexport const view = (t) => name(t);\n"),
     ("js/lib/name.js", "import './view.js';\nexport const name = (text) => text.trim();\n"),
@@ -71,7 +70,7 @@ pub(crate) async fn play(running: Option<&Stage>, story: &mut Story) -> Result<(
         return Err(CommandError::Usage(text.to_owned()));
     }
     let shop = Shop::open(story).await?;
-    let files = SITE.len();
+    let files = SITE.len() + 1; // with STYLE
     story.narrate(
         "published",
         &format!(
@@ -118,6 +117,7 @@ impl Shop {
         for (name, text) in SITE {
             write(folder.path(), name, text)?;
         }
+        write(folder.path(), STYLE, &build_style("black"))?;
         let edges = stage.cluster.edges.iter().map(|edge| connect(&edge.url, None));
         let edges = edges.collect::<Result<_, _>>()?;
         let watched =
@@ -144,7 +144,7 @@ impl Shop {
         let outdated = self.page().await?;
         let text = format!("One line of {STYLE} changes, and the site is published again.");
         story.narrate("changed", &text)?;
-        write(self.folder.path(), STYLE, "body { color: rebeccapurple }\n")?;
+        write(self.folder.path(), STYLE, &build_style("rebeccapurple"))?;
         let begun = Instant::now();
         let output = self.stage.meridian(&["publish", &self.site(), "--wait", self.wait]).await?;
         let done = Instant::now();
@@ -154,6 +154,12 @@ impl Shop {
         let exact = f64::from(u8::from(changed == json!(CHANGED)));
         let claim = "changed: purged exactly the files with new content";
         story.count(claim, exact, "", Bound::Exactly(1.0));
+        let size = |key| output.pointer(key).and_then(Value::as_f64);
+        let sizes = size("/deltas/0/bytes").zip(size("/deltas/0/full_bytes"));
+        let (delta, full) =
+            sizes.ok_or_else(|| CommandError::Failed("no edge made a delta".to_owned()))?;
+        let claim = "changed: bytes of the delta for a returning browser";
+        story.count(claim, delta, &format!("of {full}"), Bound::AtMost((full / 10.0).floor()));
         let mut fetched = 0;
         for edge in &self.edges {
             let status = edge.cache_status(&format!("/{PLAIN}")).await?;
@@ -211,6 +217,13 @@ impl Shop {
             }
         })
     }
+}
+
+/// A style sheet of 60 kB, of which only the first line depends on `color`.
+fn build_style(color: &str) -> String {
+    let rules = (0..2_000_u32)
+        .map(|n| format!(".item-{n} {{ color: #{:06x} }}\n", n.wrapping_mul(0x9e37_79b1) >> 8));
+    format!("body {{ color: {color} }}\n{}", rules.collect::<String>())
 }
 
 fn write(folder: &Path, name: &str, text: &str) -> Result<(), CommandError> {

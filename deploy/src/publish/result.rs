@@ -8,6 +8,7 @@ use serde::Serialize;
 use crate::cli::publish::RolloutArgs;
 use crate::error::CommandError;
 use crate::publish::cargo::Cargo;
+use crate::publish::deltas::Delta;
 use crate::publish::origin::{Known, Sent};
 use crate::publish::rollout::{FOLDER, Rolled};
 use crate::table::Table;
@@ -26,13 +27,19 @@ pub(crate) struct Published {
     versioned: usize,
     /// Uploaded data per origin.
     sent: Vec<Sent>,
+    deltas: Vec<Delta>,
     references: Report,
 }
 
 impl Published {
-    pub(crate) fn new(release: &Release, sent: Vec<Sent>, rolled: Rolled) -> Self {
+    pub(crate) fn new(
+        release: &Release,
+        sent: Vec<Sent>,
+        rolled: Rolled,
+        deltas: Vec<Delta>,
+    ) -> Self {
         let (files, versioned) = counts(release);
-        Self { rolled, files, versioned, sent, references: release.report.clone() }
+        Self { rolled, files, versioned, sent, deltas, references: release.report.clone() }
     }
 }
 
@@ -93,14 +100,22 @@ fn counts(release: &Release) -> (usize, usize) {
 }
 
 pub(crate) fn published(published: &Published) -> String {
-    let Published { rolled: done, files, versioned, sent, references } = published;
+    let Published { rolled: done, files, versioned, sent, deltas, references } = published;
     let bytes: u64 = sent.iter().map(|sent| sent.bytes).sum();
     let left = match references.left.len() {
         0 => String::new(),
         left => format!("{left} references are not rewritten: --dry-run lists them\n"),
     };
+    let saving = match deltas.len() {
+        0 => String::new(),
+        files => format!(
+            "deltas for {files} of them: returning browsers download {} bytes instead of {}\n",
+            deltas.iter().map(|delta| delta.bytes).sum::<u64>(),
+            deltas.iter().map(|delta| delta.full_bytes).sum::<u64>(),
+        ),
+    };
     format!(
-        "{}{files} files, {versioned} of them with a versioned name; {bytes} bytes sent\n{left}",
+        "{}{files} files, {versioned} of them with a versioned name; {bytes} bytes sent\n{saving}{left}",
         rolled(done),
     )
 }

@@ -1,0 +1,51 @@
+//! Names with a content hash, from `meridian publish` (`app.3f9a1c2e.js`) or a bundler (`app-Bx_3a-9Z.js`). Each
+//! version of such a file is a compression dictionary for the others (RFC 9842).
+
+use http::HeaderMap;
+use meridian_edge_rules::dictionary::set_pattern;
+
+use crate::manifest::written;
+
+/// The usual length of a hash. Longer ones have only letters and digits.
+const MIN_HASH: usize = 8;
+/// Files that change a little with each release, and are not compressed already.
+const EXTENSIONS: [&str; 6] = [".css", ".js", ".json", ".mjs", ".svg", ".wasm"];
+
+/// The parts of `path` before and after its hash, if it is worth a delta.
+pub fn split_at_hash(path: &str) -> Option<[&str; 2]> {
+    let (stem, extension) = path.split_at(path.rfind('.')?);
+    let long = stem.trim_end_matches(|letter: char| letter.is_ascii_alphanumeric()).len();
+    let (before, hash) = stem.split_at_checked(long.min(stem.len().checked_sub(MIN_HASH)?))?;
+    let is_hash = hash.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"-_".contains(&byte));
+    (is_hash && before.ends_with(['.', '-']) && EXTENSIONS.contains(&extension))
+        .then_some([before, extension])
+}
+
+/// Adds `Use-As-Dictionary` for the immutable file at `path`. The pattern is relative, so that it survives a rewrite.
+pub(crate) fn announce_dictionary(path: &str, headers: &mut HeaderMap) {
+    if let Some(parts) = path.rsplit('/').next().and_then(split_at_hash) {
+        set_pattern(headers, &parts.map(written));
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn finds_the_hashes_of_publish_and_bundlers() {
+        let rows = [
+            ("/js/app.min.3f9a1c2e.js", Some(["/js/app.min.", ".js"])),
+            ("/my-app-Bx_3a-9Z.css", Some(["/my-app-", ".css"])),
+            ("/main-0123456789abcdef0123.js", Some(["/main-", ".js"])),
+            ("/logo.3f9a1c2e.png", None),
+            ("/0123456789abcdef.js", None),
+            ("/a-b/app-12.js", None),
+            ("/ééééé1.js", None),
+            ("/a.js", None),
+        ];
+        for (path, want) in rows {
+            assert_eq!(split_at_hash(path), want, "{path}");
+        }
+    }
+}
