@@ -26,15 +26,16 @@ mod origin;
 mod rows;
 
 use std::sync::Arc;
+use std::time::Duration;
 
-use meridian_tests::wait::{PATIENCE, scaled};
+use meridian_tests::wait::{PATIENCE, pause, scaled};
 use rand::RngExt;
 use tokio::task::JoinSet;
 use tokio::time::timeout;
 
 use crate::matrix::client::{Client, PROTOCOLS, Received};
 use crate::matrix::compare::{Cell, Difference, compare_exchange, format_report};
-use crate::matrix::exchange::Row;
+use crate::matrix::exchange::{Exchange, Failure, Row};
 use crate::matrix::nodes::{Nodes, ROUTES};
 use crate::matrix::origin::{Origin, OriginProtocol, Scripts};
 
@@ -108,6 +109,24 @@ async fn run_matrix(
     differences
 }
 
+/// Repeats an exchange while the edge reports that it is making a delta.
+async fn run_until_settled(
+    client: &mut Client,
+    exchange: &Exchange,
+    received: &mut Received,
+) -> Result<(), Failure> {
+    loop {
+        client.run_exchange(exchange, received).await?;
+        if received.response.as_ref().and_then(|head| head.find_header("delta-status"))
+            != Some("pending")
+        {
+            return Ok(());
+        }
+        *received = Received::default();
+        pause(Duration::from_millis(10)).await;
+    }
+}
+
 async fn run_cell(
     cell: Cell,
     number: usize,
@@ -124,7 +143,8 @@ async fn run_cell(
             scripts.set_script(&id, &exchange);
             let mut received = Received::default();
             let result =
-                timeout(scaled(PATIENCE), client.run_exchange(&exchange, &mut received)).await;
+                timeout(scaled(PATIENCE), run_until_settled(&mut client, &exchange, &mut received))
+                    .await;
             received.failure = match result {
                 Ok(result) => result.err().map(|error| error.to_string()),
                 Err(_elapsed) => {

@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::hash::{DefaultHasher, Hasher};
 
+use crate::access::deltas::{decode_delta, make_bundle};
 use crate::matrix::client::{Protocol, Received};
 use crate::matrix::exchange::{Exchange, Message};
 use crate::matrix::nodes::Route;
@@ -100,6 +101,11 @@ fn describe_response(exchange: &Exchange, received: &Received) -> Vec<String> {
         return describe_message("client", &Message::new(&head.start));
     }
     let mut response = head.clone().streamed(received.body.clone().unwrap_or_default());
+    if head.find_header("content-encoding") == Some("dcz") {
+        // Its bytes, and so its tag and length, depend on the version of zstd.
+        let decoded = decode_delta(&response.body, make_bundle("app-1.js").as_bytes());
+        response = response.without("etag").without("content-length").streamed(decoded);
+    }
     let is_trailers_only = head.find_header("grpc-status").is_some();
     if is_trailers_only && head.find_header("content-length") == Some("0") {
         response = response.without("content-length"); // HTTP/1.1 has no other way to end there

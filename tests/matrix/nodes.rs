@@ -89,6 +89,10 @@ signed = { keys = ['0123456789abcdef0123456789abcdef'] }
 image_types = ['image/webp']
 
 [[rule]]
+when = { path = ['*/app-*.js'] }
+delta = '/*/app-*.js'
+
+[[rule]]
 redirects = '/moved,/new,308'
 
 [[rule]]

@@ -6,6 +6,7 @@ use bytes::Bytes;
 use flate2::Compression;
 use flate2::write::GzEncoder;
 
+use crate::access::deltas::{make_bundle, name_dictionary};
 use crate::matrix::exchange::{Exchange, Message, Row, Timing, make_body};
 
 pub(super) fn list_rows() -> Vec<Row> {
@@ -20,6 +21,7 @@ pub(super) fn list_rows() -> Vec<Row> {
         list_outages(),
         list_slices(),
         list_media(),
+        list_deltas(),
         list_function_calls(),
         list_refusals(),
     ];
@@ -74,6 +76,42 @@ fn list_targets() -> Vec<Row> {
         Row::new("rewrite with redirect", [rewritten]),
         Row::new("dropped parameter with redirect", [dropped]),
     ]
+}
+
+/// Also through a rewrite. Deltas are compared decoded.
+fn list_deltas() -> Vec<Row> {
+    let row = |seen: &str, fetched: &str| {
+        let request = |folder: &str, name: &str| Message::new(&format!("GET {folder}/$ID/{name}"));
+        let bundle = |name: &str| {
+            cached("200").header("content-type", "text/javascript").sized(make_bundle(name))
+        };
+        let announced = |name: &str| {
+            bundle(name).header("vary", "Accept-Encoding, Available-Dictionary").header(
+                "use-as-dictionary",
+                &format!("match=\"/*/app-*.js\", id=\"{seen}/$ID/{name}\""),
+            )
+        };
+        let miss = |sent, name| {
+            Exchange::forward(sent, bundle(name))
+                .origin_gets(request(fetched, name))
+                .client_gets(announced(name))
+        };
+        let mut returning = request(seen, "app-2.js").header("accept-encoding", "dcz");
+        for (name, value) in
+            name_dictionary(&format!("{seen}/$ID/app-1.js"), make_bundle("app-1.js").as_bytes())
+        {
+            returning = returning.header(name, &value);
+        }
+        let delta = announced("app-2.js").without("etag").without("content-length");
+        let delta = delta.header("content-encoding", "dcz").header("delta-status", "hit");
+        let exchanges = [
+            miss(request(seen, "app-1.js"), "app-1.js"),
+            miss(returning.clone(), "app-2.js"),
+            Exchange::hit(returning, delta),
+        ];
+        Row::new(&format!("delta at {seen}/"), exchanges)
+    };
+    vec![row("", ""), row("/a", "/b")]
 }
 
 fn list_rule_actions() -> Vec<Row> {

@@ -9,25 +9,32 @@ use bytes::Bytes;
 use flate2::read::GzDecoder;
 use meridian_tests::client::Client;
 use meridian_tests::raw_client::{Next, RawClient};
+use meridian_tests::wait::pause;
 use tokio::net::TcpStream;
 use tokio::time::timeout;
 
+use crate::access::deltas::{decode_delta, name_dictionary};
 use crate::privacy::nodes::Addresses;
 use crate::privacy::request::{Case, Request, Response};
 
 /// After this time a request has no response. It is below the limit at which [`RawClient`] panics.
 const TIMEOUT: Duration = Duration::from_secs(15);
 
+/// A page that is replaced at each request never gets its delta.
+const MAX_DELTA_POLLS: usize = 10;
+
 /// Idle connections.
 pub(super) struct Connections {
     addresses: Addresses,
     http1: HashMap<SocketAddr, Vec<RawClient>>,
     http2: HashMap<(SocketAddr, String), Client>,
+    /// Id and body of the last dictionary. All clients know it, even if it was private.
+    dictionary: Option<(String, String)>,
 }
 
 impl Connections {
     pub(super) fn new(addresses: Addresses) -> Self {
-        Self { addresses, http1: HashMap::new(), http2: HashMap::new() }
+        Self { addresses, http1: HashMap::new(), http2: HashMap::new(), dictionary: None }
     }
 
     /// The responses, in the order of the case's requests.
@@ -40,11 +47,8 @@ impl Connections {
         for request in requests {
             if case.is_concurrent {
                 pending.push((request, self.send_http1(request).await));
-            } else if request.http2 {
-                responses.push(self.exchange_http2(request).await.unwrap_or_default());
             } else {
-                let connection = self.send_http1(request).await;
-                responses.push(self.receive_http1(request, connection).await);
+                responses.push(self.exchange_with_dictionary(request.clone()).await);
             }
         }
         for (request, connection) in pending {
@@ -54,6 +58,33 @@ impl Connections {
             responses.reverse();
         }
         responses
+    }
+
+    async fn exchange_with_dictionary(&mut self, mut request: Request) -> Response {
+        if let Some((id, body)) = &self.dictionary {
+            let codings = request.headers.get("accept-encoding").map_or("dcz", |_| "gzip, dcz");
+            request.headers.set("accept-encoding", Some(codings));
+            for (name, value) in name_dictionary(id, body.as_bytes()) {
+                request.headers.set(name, Some(&value));
+            }
+        }
+        let mut response = Response::default();
+        for _ in 0..MAX_DELTA_POLLS {
+            response = if request.http2 {
+                self.exchange_http2(&request).await.unwrap_or_default()
+            } else {
+                let connection = self.send_http1(&request).await;
+                self.receive_http1(&request, connection).await
+            };
+            if response.delta_status != "pending" {
+                break;
+            }
+            pause(Duration::from_millis(10)).await;
+        }
+        if let (Some(id), 200, "GET") = (&response.dictionary_id, response.status, request.method) {
+            self.dictionary = Some((id.clone(), response.body.clone()));
+        }
+        response
     }
 
     fn address(&self, request: &Request) -> SocketAddr {
@@ -79,7 +110,7 @@ impl Connections {
             self.http1.entry(self.address(request)).or_default().push(connection);
         }
         let headers = answer.head.lines().filter_map(|line| line.split_once(':'));
-        decode_response(request, answer.status, headers, &answer.body)
+        decode_response(request, answer.status, headers, &answer.body, self.dictionary.as_ref())
     }
 
     async fn exchange_http2(&mut self, request: &Request) -> Option<Response> {
@@ -104,7 +135,13 @@ impl Connections {
         self.http2.insert(key, client);
         let headers =
             reply.headers.iter().map(|(name, value)| (name.as_str(), value.to_str().unwrap()));
-        Some(decode_response(request, reply.status.as_u16(), headers, &reply.body))
+        Some(decode_response(
+            request,
+            reply.status.as_u16(),
+            headers,
+            &reply.body,
+            self.dictionary.as_ref(),
+        ))
     }
 }
 
@@ -113,6 +150,7 @@ fn decode_response<'a>(
     status: u16,
     headers: impl Iterator<Item = (&'a str, &'a str)>,
     body: &[u8],
+    dictionary: Option<&(String, String)>,
 ) -> Response {
     let mut response = Response { status, ..Response::default() };
     for (name, value) in headers {
@@ -120,12 +158,18 @@ fn decode_response<'a>(
             "cache-status" => response.cache_status += value,
             "content-encoding" => response.is_compressed = !body.is_empty(),
             "x-echo" if request.method == "HEAD" => response.body += value,
+            "delta-status" => response.delta_status += value.trim(),
+            "use-as-dictionary" => {
+                response.dictionary_id = value.rsplit('"').nth(1).map(str::to_owned)
+            }
             "x-client" => response.client = Some(value.trim().to_owned()),
             "x-function" => response.function = Some(value.trim().to_owned()),
             _ => {}
         }
     }
-    if response.is_compressed {
+    if response.is_compressed && response.delta_status == "hit" {
+        response.body = decode_delta(body, dictionary.unwrap().1.as_bytes());
+    } else if response.is_compressed {
         GzDecoder::new(body).read_to_string(&mut response.body).unwrap();
     } else {
         response.body += &String::from_utf8_lossy(body);

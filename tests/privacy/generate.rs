@@ -166,6 +166,7 @@ pub(super) const RULES: &[Feature] = {
         feature("show-client", 0.25, AREAS_OR_ALL, ANY, &[ShowClient]),
         feature("last-resort", 0.6, &["/*"], ALWAYS, &[LastResort]),
         feature("image-types", 0.25, AREAS_OR_ALL, ALWAYS, &[ImageTypes]),
+        feature("delta", 0.5, &["/*"], ALWAYS, &[Delta]),
         feature("upload-limit", 0.1, AREAS_OR_ALL, ANY, &[LimitUploads]),
         feature(
             "by-client",

@@ -224,6 +224,7 @@ fn change_headers(action: Action, headers: &mut Headers) -> Option<(&'static str
         | Action::Route(_)
         | Action::ShowClient
         | Action::LimitUploads
+        | Action::Delta
         | Action::LastResort
         | Action::CheckMisses
         | Action::ErrorPage(_) => {}

@@ -50,6 +50,7 @@ pub(super) const OUTCOMES: &[&str] = &[
     "collapsed",
     "revalidated",
     "compressed",
+    "delta",
     "edge that read from its disk",
     "edge that left its frozen shield",
 ];
@@ -119,6 +120,7 @@ fn list_outcomes(request: &Request, response: &Response) -> impl Iterator<Item =
         ("hit over HTTP/2", says("; hit") && request.http2),
         ("collapsed", says("collapsed")),
         ("revalidated", says("fwd-status=304")),
+        ("delta", response.delta_status == "hit"),
         ("compressed", response.is_compressed),
         ("refused by the guard", response.function.as_deref() == Some("refused")),
     ];

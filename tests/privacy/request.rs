@@ -41,7 +41,7 @@ pub(super) struct Case {
     pub(super) is_concurrent: bool,
 }
 
-#[derive(Debug)]
+#[derive(Debug, Clone)]
 pub(super) struct Request {
     pub(super) method: &'static str,
     pub(super) host: String,
@@ -56,7 +56,7 @@ pub(super) struct Request {
     pub(super) at_shield: bool,
 }
 
-#[derive(Debug)]
+#[derive(Debug, Clone)]
 pub(super) struct Signature {
     pub(super) key: usize,
     /// The path that it is for; `None`: all paths.
@@ -76,6 +76,9 @@ pub(super) struct Response {
     pub(super) body: String,
     pub(super) is_compressed: bool,
     pub(super) cache_status: String,
+    pub(super) delta_status: String,
+    /// The `id` in `Use-As-Dictionary`.
+    pub(super) dictionary_id: Option<String>,
     /// The header `x-client`.
     pub(super) client: Option<String>,
     /// The report of the function, if it ran: `refused`, or the URL that it got, the last one that it

@@ -99,6 +99,8 @@ pub(super) enum Action {
     LimitUploads,
     LastResort,
     ImageTypes,
+    /// Makes each page a dictionary for all others.
+    Delta,
     /// Forward auth for misses, which must not replace that of [`Credential::Login`].
     CheckMisses,
 }
@@ -193,6 +195,7 @@ impl Action {
                 format!("forward_auth = {{ url = \"{AUTH_URL}/bots\", on = \"misses\" }}")
             }
             Self::ImageTypes => "image_types = [\"image/webp\"]".to_owned(),
+            Self::Delta => "delta = \"/*\"".to_owned(),
             Self::LastResort => "last_resort = \"1d\"".to_owned(),
             Self::LimitUploads => "body_size = \"1KiB\"".to_owned(),
         }
