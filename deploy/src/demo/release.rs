@@ -1,5 +1,5 @@
 //! Publishes a release under load: requests after the command get the new page, and clients with
-//! the old page still get its assets. Returning browsers get the changed file as a delta.
+//! the old page still get its assets. Then a large file changes, and returning browsers get a delta.
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -20,7 +20,7 @@ use crate::demo::wait::connect;
 use crate::error::CommandError;
 
 /// A site whose style sheets and modules import each other.
-const SITE: [(&str, &str); 9] = [
+const SITE: [(&str, &str); 10] = [
     (
         "index.html",
         "<!doctype html><title>Shop</title><link rel=stylesheet href=css/app.css>\
@@ -29,6 +29,7 @@ const SITE: [(&str, &str); 9] = [
     ("about.html", "<!doctype html><title>About</title><link rel=stylesheet href=/css/app.css>"),
     (PLAIN, "<!doctype html><title>Terms</title><p>Nothing is loaded here."),
     ("css/app.css", "@import \"base.css\";\nbody { background: url(../img/logo.svg) }\n"),
+    (STYLE, "body { color: black }\n"),
     ("js/main.js", "import { view } from './lib/view.js';\nview(document.title);\n"),
     ("js/lib/view.js", "import { name } from './name.js';\nexport const view = (t) => name(t);\n"),
     ("js/lib/name.js", "import './view.js';\nexport const name = (text) => text.trim();\n"),
@@ -37,6 +38,8 @@ const SITE: [(&str, &str); 9] = [
 ];
 /// The file that changes.
 const STYLE: &str = "css/base.css";
+/// A file that is large enough for a delta.
+const THEME: &str = "css/theme.css";
 /// A page that does not change.
 const PLAIN: &str = "terms.html";
 /// The original names whose content changes with it.
@@ -70,7 +73,7 @@ pub(crate) async fn play(running: Option<&Stage>, story: &mut Story) -> Result<(
         return Err(CommandError::Usage(text.to_owned()));
     }
     let shop = Shop::open(story).await?;
-    let files = SITE.len() + 1; // with STYLE
+    let files = SITE.len() + 1; // with THEME
     story.narrate(
         "published",
         &format!(
@@ -106,7 +109,8 @@ pub(crate) async fn play(running: Option<&Stage>, story: &mut Story) -> Result<(
     }
     let errors = visits.iter().filter(|visits| visits.result.is_none()).count() as f64;
     story.count("whole demo: errors", errors, &format!("of {}", visits.len()), none);
-    Ok(())
+    // After the clients have stopped: edges compress with a lower priority than they serve.
+    if story.broken { Ok(()) } else { shop.measure_delta(story).await }
 }
 
 impl Shop {
@@ -117,7 +121,7 @@ impl Shop {
         for (name, text) in SITE {
             write(folder.path(), name, text)?;
         }
-        write(folder.path(), STYLE, &build_style("black"))?;
+        write(folder.path(), THEME, &build_theme("black"))?;
         let edges = stage.cluster.edges.iter().map(|edge| connect(&edge.url, None));
         let edges = edges.collect::<Result<_, _>>()?;
         let watched =
@@ -144,7 +148,7 @@ impl Shop {
         let outdated = self.page().await?;
         let text = format!("One line of {STYLE} changes, and the site is published again.");
         story.narrate("changed", &text)?;
-        write(self.folder.path(), STYLE, &build_style("rebeccapurple"))?;
+        write(self.folder.path(), STYLE, "body { color: rebeccapurple }\n")?;
         let begun = Instant::now();
         let output = self.stage.meridian(&["publish", &self.site(), "--wait", self.wait]).await?;
         let done = Instant::now();
@@ -154,12 +158,6 @@ impl Shop {
         let exact = f64::from(u8::from(changed == json!(CHANGED)));
         let claim = "changed: purged exactly the files with new content";
         story.count(claim, exact, "", Bound::Exactly(1.0));
-        let size = |key| output.pointer(key).and_then(Value::as_f64);
-        let sizes = size("/deltas/0/bytes").zip(size("/deltas/0/full_bytes"));
-        let (delta, full) =
-            sizes.ok_or_else(|| CommandError::Failed("no edge made a delta".to_owned()))?;
-        let claim = "changed: bytes of the delta for a returning browser";
-        story.count(claim, delta, &format!("of {full}"), Bound::AtMost((full / 10.0).floor()));
         let mut fetched = 0;
         for edge in &self.edges {
             let status = edge.cache_status(&format!("/{PLAIN}")).await?;
@@ -168,6 +166,22 @@ impl Shop {
         let claim = "changed: edges that lost an unchanged page";
         story.count(claim, f64::from(fetched), "", Bound::Exactly(0.0));
         Ok(Step { begun, done, outdated })
+    }
+
+    async fn measure_delta(&self, story: &mut Story) -> Result<(), CommandError> {
+        story.narrate(
+            "delta",
+            &format!("One of 2,000 lines of {THEME} changes. Browsers have the old version."),
+        )?;
+        write(self.folder.path(), THEME, &build_theme("teal"))?;
+        let output = self.stage.meridian(&["publish", &self.site()]).await?;
+        let size = |key| output.pointer(key).and_then(Value::as_f64);
+        let sizes = size("/deltas/0/bytes").zip(size("/deltas/0/full_bytes"));
+        let (delta, full) =
+            sizes.ok_or_else(|| CommandError::Failed("no edge made a delta".to_owned()))?;
+        let claim = "delta: bytes that a returning browser downloads";
+        story.count(claim, delta, &format!("of {full}"), Bound::AtMost((full / 10.0).floor()));
+        Ok(())
     }
 
     async fn roll_back(&self, story: &mut Story) -> Result<Step, CommandError> {
@@ -220,8 +234,8 @@ impl Shop {
 }
 
 /// A style sheet of 60 kB, of which only the first line depends on `color`.
-fn build_style(color: &str) -> String {
-    let rules = (0..2_000_u32)
+fn build_theme(color: &str) -> String {
+    let rules = (1..2_000_u32)
         .map(|n| format!(".item-{n} {{ color: #{:06x} }}\n", n.wrapping_mul(0x9e37_79b1) >> 8));
     format!("body {{ color: {color} }}\n{}", rules.collect::<String>())
 }

@@ -17,7 +17,7 @@ use meridian_origin::manifest::{Entry, Manifest, written};
 use meridian_origin::versioned_name::split_at_hash;
 use serde::Serialize;
 use tokio::task::JoinSet;
-use tokio::time::{Instant, sleep, timeout_at};
+use tokio::time::{sleep, timeout_at};
 
 use crate::client::Client;
 use crate::output::notice;
@@ -25,8 +25,7 @@ use crate::publish::rollout::Rollout;
 
 /// Only the largest files; visitors order the deltas of the others.
 const MAX_FILES: usize = 20;
-const TIMEOUT: Duration = Duration::from_secs(10);
-const POLL_INTERVAL: Duration = Duration::from_millis(20);
+const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
 /// What a browser with the previous release downloads of one file.
 #[derive(Debug, Serialize)]
@@ -57,7 +56,7 @@ pub(crate) async fn order_deltas(
     if pairs.is_empty() {
         return None;
     }
-    let deadline = rollout.deadline().min(Instant::now() + TIMEOUT);
+    let deadline = rollout.deadline();
     let mut tasks = JoinSet::new();
     for edge in rollout.target.edges().await.ok()? {
         let Ok(mut client) = Client::of_site(&edge.url, None) else { continue };
@@ -67,6 +66,15 @@ pub(crate) async fn order_deltas(
         let pairs = pairs.clone();
         tasks.spawn(async move {
             let mut deltas = Vec::new();
+            // An edge that hangs costs the timeout of one request, not of one for each file.
+            let probe = pairs.first().map_or("/", |pair| &pair.new);
+            if fetch_headers(&client, Method::HEAD, probe, &HeaderMap::new()).await.is_none() {
+                notice(&format!(
+                    "{}: could not fetch {probe}; its deltas are made on demand",
+                    edge.name
+                ));
+                return deltas;
+            }
             for pair in pairs {
                 let Ok(delta) = timeout_at(deadline, order_delta(&client, pair)).await else {
                     notice(&format!(
