@@ -188,6 +188,23 @@ pub(crate) fn tokens(root: &KeyPath<'_>, tokens: &[Token], found: &mut Vec<Viola
             found.push(at.key("scopes").breaks(&token.scopes, "must have at least one scope"));
         }
         path(&at.key("file"), &token.file, found);
+        let Some(sites) = &token.sites else { continue };
+        if sites.is_empty() {
+            found.push(at.key("sites").breaks(sites, "must name at least one site"));
+        } else if token.scopes.iter().any(|scope| !matches!(scope, Scope::Purge | Scope::Config)) {
+            let rule = "can limit only the scopes \"purge\" and \"config\"";
+            found.push(at.key("sites").breaks(sites, rule).with(&at.key("scopes")));
+        }
+    }
+}
+
+/// Checks `[[token]]` of a role that has no operation for a single site.
+pub(crate) fn refuse_site_tokens(root: &KeyPath<'_>, tokens: &[Token], found: &mut Vec<Violation>) {
+    for (index, token) in tokens.iter().enumerate() {
+        if let Some(sites) = &token.sites {
+            let rule = "works only at control replicas and edges: remove this token here";
+            found.push(root.key("token").index(index).key("sites").breaks(sites, rule));
+        }
     }
 }
 

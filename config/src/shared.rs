@@ -7,7 +7,7 @@ use std::str::FromStr;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-use crate::units::{Address, NodeName};
+use crate::units::{Address, NodeName, SiteName};
 
 pub mod traces;
 
@@ -26,6 +26,12 @@ pub struct Token {
     /// Its permissions.
     /// Example: `["operate"]`
     pub scopes: Vec<Scope>,
+    /// Limits the token to the sites with these names, at control replicas and edges. Only the scopes
+    /// `purge` and `config` can be limited.
+    /// Default: all sites.
+    /// Example: `["shop"]`
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub sites: Option<Vec<SiteName>>,
     /// The file with the token: one line of at least 16 visible characters.
     /// Example: `"token"`
     pub file: PathBuf,

@@ -6,6 +6,7 @@
 //!   `tls`, `admin` the handlers, one file per resource · `config`, `siblings` registers in `cp` and `ap`
 //!   mode · `exchange` calls between replicas in `ap` mode
 //! - `site_secrets` what is sealed in requests and answers · `checks` what values have to be
+//! - `caller::site_tokens` tokens that are limited to sites
 //! - `caller` certificates and read tokens · `levels` the consistency of answers · `conditions` `Idempotency-Key`, `If-Match` · `forward`
 //!   requests that the leader must answer · `input` bodies and parameters with their limits · `span` traces
 //!
@@ -137,6 +138,7 @@ async fn answered(
         }
     };
     caller::check(&context.identity, &route.endpoint, connection)?;
+    caller::site_tokens::check_route(context, route, name, request.headers())?;
     caller::authorize_read(context, route, request.headers(), connection)?;
     let begun = sys::now();
     let is_local = route.levels == Levels::Edges && levels::is_local(request.headers());

@@ -26,6 +26,7 @@ use crate::metrics::ControlMetrics;
 use crate::metrics::pacelc::Pacelc;
 use crate::net::replica_client::Peers;
 use crate::replication::ap::store::ApStore;
+use crate::replication::command::Revision;
 use crate::replication::data_classes::Stores;
 use crate::replication::quorum_status::AgreementView;
 use crate::replication::raft::engine::Replication;
@@ -89,6 +90,20 @@ impl Context {
     /// The store of a class of data if that is in `ap` mode.
     pub(crate) fn exchanged(&self, class: Class) -> Option<&Arc<ApStore>> {
         self.ap.as_ref().filter(|_| self.config.consistency.of(class) == Engine::Ap)
+    }
+
+    /// The configuration registers with this key prefix. One in conflict has its effective value.
+    pub(crate) fn list_config(&self, prefix: &str) -> Vec<(String, Arc<Revision>)> {
+        let Some(store) = self.exchanged(Class::Config) else {
+            return self.store(Class::Config).registers(prefix);
+        };
+        let all = store.log.all_registers();
+        let found = all.iter().filter(|(key, one)| key.starts_with(prefix) && one.is_there());
+        let found = found.map(|(key, one)| {
+            let (value, seq) = (store.log.counting(key, one), store.log.revision(one));
+            (key.clone(), Arc::new(Revision { value, seq }))
+        });
+        found.collect()
     }
 
     /// The state of the replication with other replicas, including the staleness of `ap` data;

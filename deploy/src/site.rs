@@ -14,6 +14,7 @@ use meridian_config::units::SiteName;
 use meridian_config::violation::KeyPath;
 use meridian_control_wire::register::{Register, Registers};
 use meridian_control_wire::selector::Selector;
+use meridian_control_wire::site_purge::pick_host;
 use serde::Serialize;
 use serde_json::{Value, json};
 
@@ -109,6 +110,9 @@ async fn write_site(
     }
     let result = json!({"site": site.name, "edges": edges, "purged": purges});
     write_result(&result, Format::of(args.target.json), |_| {
+        if edges.is_empty() {
+            return format!("site {} is written; no edge has confirmed it", site.name);
+        }
         format!(
             "site {} is in use at {} edge{}",
             site.name,
@@ -120,12 +124,7 @@ async fn write_site(
 
 /// Purges all responses of `site`, and waits for the edges.
 pub(crate) async fn purge_site(control: &Client, site: &Site) -> Result<(), CommandError> {
-    // A name that is reserved and that no other site has leads to the default site.
-    let host = site
-        .hosts
-        .first()
-        .map_or("default.invalid".to_owned(), |host| host.as_str().replace('*', "wildcard"));
-    let order = json!({"selectors": [Selector::host(host).map_err(CommandError::Failed)?]});
+    let order = json!({"selectors": [Selector::Host(pick_host(&site.hosts))]});
     control.post::<Value>("/v1/purges?ack=effective&timeout=5s", &order).await?;
     Ok(())
 }

@@ -4,7 +4,7 @@
 //! - [`purge_stream`] receives purges and site changes, in order · [`site_updates`] applies site
 //!   changes · [`site_building`] makes what requests use · [`stored_sites`] keeps them on disk
 //! - [`function_updates`] takes over the code of functions · [`stored_code`] keeps it on disk
-//! - [`sealed_values`] opens the secrets of sites · [`selector_hosts`] finds the host of a purge
+//! - [`sealed_values`] opens the secrets of sites
 //! - [`resume`] goes on after a restart · [`purge_relay`] sends the purges of plugins
 //! - [`limit_exchange`] limits that the edges of a region count together
 //! - [`seed_orders`] fetches URLs before clients request them
@@ -21,7 +21,6 @@ mod replica_rotation;
 pub(crate) mod resume;
 mod sealed_values;
 pub(crate) mod seed_orders;
-mod selector_hosts;
 pub(crate) mod site_building;
 pub(crate) mod site_updates;
 mod stored_code;

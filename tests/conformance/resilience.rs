@@ -158,7 +158,7 @@ async fn changes_beyond_loopback_need_a_token() {
     let token = |name: &str, secret: &str, scope| {
         let file = home.path().join(name);
         std::fs::write(&file, secret).unwrap();
-        Token { name: name.to_owned(), scopes: vec![scope], file }
+        Token { name: name.to_owned(), scopes: vec![scope], sites: None, file }
     };
     let (boss, purger) = ("0123456789abcdef", "fedcba9876543210");
     let tokens = vec![token("boss", boss, Scope::Operate), token("purger", purger, Scope::Purge)];

@@ -4,6 +4,7 @@ mod connection_auth;
 mod proxy_protocol;
 mod read_token;
 mod refused_edge;
+mod site_tokens;
 
 use std::fs;
 use std::net::SocketAddr;

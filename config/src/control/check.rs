@@ -8,7 +8,7 @@ use crate::control::etcd::CpEngine;
 use crate::control::{Control, Front, Health, Journal, Limits, Prefix, Stream};
 use crate::limits::{
     guarded, listener_apart, listeners_differ, path, proxy_protocol, reachable, read_token,
-    replicas, time_limit, tokens, unique, within,
+    refuse_site_tokens, replicas, time_limit, tokens, unique, within,
 };
 use crate::reload;
 use crate::role::{Role, resolve};
@@ -254,6 +254,7 @@ impl Role for Front {
         listeners_differ(at, self.listen, self.admin, found);
         guarded(at, "admin", self.admin, &self.token, found);
         tokens(at, &self.token, found);
+        refuse_site_tokens(at, &self.token, found);
         read_token(at, self.require_read_token, &self.token, found);
         proxy_protocol(at, self.proxy_protocol, &self.trusted_proxies, found);
         if let Some(file) = &self.token_file {

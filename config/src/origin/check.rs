@@ -3,7 +3,9 @@
 use std::num::NonZeroU32;
 use std::path::Path;
 
-use crate::limits::{guarded, listeners_differ, path, time_limit, tokens, within};
+use crate::limits::{
+    guarded, listeners_differ, path, refuse_site_tokens, time_limit, tokens, within,
+};
 use crate::origin::{Content, Limits, Orders, Origin, Releases, Rule};
 use crate::reload;
 use crate::role::{Role, resolve};
@@ -21,6 +23,7 @@ impl Role for Origin {
         listeners_differ(at, self.listen, self.admin, found);
         guarded(at, "admin", self.admin, &self.token, found);
         tokens(at, &self.token, found);
+        refuse_site_tokens(at, &self.token, found);
         self.content.check(&at.key("content"), found);
         for (index, rule) in self.rule.iter().enumerate() {
             rule.check(&at.key("rule").index(index), found);

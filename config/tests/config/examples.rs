@@ -117,6 +117,8 @@ fn disabled_lines_have_valid_values() {
         "so redirect has no effect",
         "cannot combine conditions",
         "needs spread = true",
+        "can limit only the scopes",
+        "works only at control replicas and edges",
         "must be https:// exactly if",
         "applies before there is a response",
         "may depend on the path only",

@@ -62,7 +62,7 @@ impl From<Denied> for Refusal {
     fn from(denied: Denied) -> Self {
         let code = match denied {
             Denied::NoToken | Denied::UnknownToken => ErrorCode::Unauthorized,
-            Denied::MissingScope { .. } => ErrorCode::Forbidden,
+            Denied::MissingScope { .. } | Denied::OtherSite { .. } => ErrorCode::Forbidden,
         };
         Self::new(code, denied.to_string())
     }

@@ -136,7 +136,7 @@ impl From<Denied> for Problem {
     fn from(denied: Denied) -> Self {
         let code = match denied {
             Denied::NoToken | Denied::UnknownToken => Code::Unauthorized,
-            Denied::MissingScope { .. } => Code::Forbidden,
+            Denied::MissingScope { .. } | Denied::OtherSite { .. } => Code::Forbidden,
         };
         Self::new(code, denied.to_string())
     }

@@ -3,6 +3,7 @@
 //! # Invariants
 //! - Only the SHA-256 of a secret is stored. A presented secret is compared with every token in
 //!   constant time, so that timing reveals nothing about it.
+//! - [`Tokens::authorize`] refuses a token that is limited to sites. An operation opts in with [`Tokens::grant`].
 //! - Secrets never appear in logs or messages.
 
 use std::path::{Path, PathBuf};
@@ -12,6 +13,7 @@ use http::header::AUTHORIZATION;
 use http::{HeaderMap, HeaderValue};
 use meridian_config::shared::{Scope, Token};
 use meridian_config::text::{TextError, text_in};
+use meridian_config::units::SiteName;
 use parking_lot::RwLock;
 use serde::{Deserialize, Serialize};
 use sha2::{Digest, Sha256};
@@ -70,11 +72,54 @@ impl CurrentTokens {
         let tokens = Arc::clone(&self.0.read());
         tokens.authorize(headers, scope).map(ToOwned::to_owned)
     }
+
+    /// Like [`Tokens::grant`].
+    ///
+    /// # Errors
+    /// Why the request is not allowed.
+    pub fn grant(&self, headers: &HeaderMap, scope: Scope) -> Result<Grant, Denied> {
+        self.0.read().grant(headers, scope).cloned()
+    }
+
+    /// Like [`Tokens::find_site_token`].
+    pub fn find_site_token(&self, headers: &HeaderMap) -> Option<Grant> {
+        self.0.read().find_site_token(headers).cloned()
+    }
+}
+
+/// An accepted token, and the sites that it may act on.
+#[derive(Debug, Clone)]
+pub struct Grant {
+    /// The token's name.
+    pub name: String,
+    /// `None`: all sites.
+    pub sites: Option<Arc<[SiteName]>>,
+}
+
+impl Grant {
+    /// Checks an operation on `site`; `None` for one that does not belong to a single site.
+    ///
+    /// # Errors
+    /// If the token is limited to other sites.
+    pub fn check_site(&self, site: Option<&str>) -> Result<(), Denied> {
+        match &self.sites {
+            Some(own) if own.iter().all(|name| Some(name.as_str()) != site) => {
+                Err(self.deny("this request affects more than that"))
+            }
+            _ => Ok(()),
+        }
+    }
+
+    /// The error for an operation that goes beyond the token's sites.
+    pub fn deny(&self, why: &str) -> Denied {
+        let sites = self.sites.as_deref().unwrap_or_default().iter().map(ToString::to_string);
+        Denied::OtherSite { name: self.name.clone(), sites: sites.collect(), why: why.to_owned() }
+    }
 }
 
 #[derive(Debug)]
 struct Known {
-    name: String,
+    grant: Grant,
     scopes: Vec<Scope>,
     fingerprint: Fingerprint,
 }
@@ -108,20 +153,25 @@ pub enum Denied {
         /// The required scope.
         scope: Scope,
     },
+    /// It goes beyond the sites of its token.
+    #[error("the token {name:?} is limited to sites = {sites:?}: {why}")]
+    OtherSite {
+        /// The token's name.
+        name: String,
+        /// The token's sites.
+        sites: Vec<String>,
+        /// What goes beyond them.
+        why: String,
+    },
 }
 
 impl Tokens {
     /// Reads the files of `tokens`. Blocks.
     ///
     /// # Errors
-    /// If a file holds no valid secret.
+    /// If a file holds no valid secret, or a token for sites shares its secret, which would lift the limit.
     pub fn read(tokens: &[Token]) -> Result<Self, TokenError> {
-        let known = |token: &Token| {
-            let secret = secret_in(&token.file).map_err(|why| token_error(token, why))?;
-            let (name, scopes) = (token.name.clone(), token.scopes.clone());
-            Ok(Known { name, scopes, fingerprint: Fingerprint::of(&secret) })
-        };
-        tokens.iter().map(known).collect::<Result<_, TokenError>>().map(Self)
+        Self::read_files(tokens, |token| token.grant.sites.is_none())
     }
 
     /// Like [`Self::read`], but each token needs its own secret, so that logs can name who changed
@@ -130,23 +180,55 @@ impl Tokens {
     /// # Errors
     /// If a file holds no valid secret, or that of another token.
     pub fn read_distinct(tokens: &[Token]) -> Result<Self, TokenError> {
-        let all = Self::read(tokens)?;
-        for (at, (token, known)) in tokens.iter().zip(&all.0).enumerate() {
-            let mut before = all.0.iter().take(at);
-            if let Some(other) = before.find(|other| other.fingerprint == known.fingerprint) {
-                let why = format!("has the same secret as token {}", other.name);
-                return Err(token_error(token, why));
-            }
-        }
-        Ok(all)
+        Self::read_files(tokens, |_| false)
     }
 
-    /// The name of the token in `headers`, if it has `scope`. If several tokens share a secret, one
+    fn read_files(tokens: &[Token], may_share: fn(&Known) -> bool) -> Result<Self, TokenError> {
+        let mut all: Vec<Known> = Vec::new();
+        for token in tokens {
+            let secret = secret_in(&token.file).map_err(|why| token_error(token, why))?;
+            let grant =
+                Grant { name: token.name.clone(), sites: token.sites.as_deref().map(Arc::from) };
+            let known = Known {
+                grant,
+                scopes: token.scopes.clone(),
+                fingerprint: Fingerprint::of(&secret),
+            };
+            let same = all.iter().find(|other| other.fingerprint == known.fingerprint);
+            if let Some(other) = same.filter(|other| !may_share(other) || !may_share(&known)) {
+                let why = format!("has the same secret as token {}", other.grant.name);
+                return Err(token_error(token, why));
+            }
+            all.push(known);
+        }
+        Ok(Self(all))
+    }
+
+    /// The name of the token in `headers`, if it has `scope` for all sites. If several tokens share a secret, one
     /// with the scope suffices.
     ///
     /// # Errors
     /// Why the request is not allowed.
     pub fn authorize(&self, headers: &HeaderMap, scope: Scope) -> Result<&str, Denied> {
+        let grant = self.grant(headers, scope)?;
+        grant.check_site(None)?;
+        Ok(&grant.name)
+    }
+
+    /// The token in `headers`, if it is limited to sites.
+    pub fn find_site_token(&self, headers: &HeaderMap) -> Option<&Grant> {
+        let shown = Fingerprint::of(bearer(headers).ok()?);
+        let limited = self.0.iter().filter(|token| token.grant.sites.is_some());
+        limited.fold(None, |found, token| {
+            token.fingerprint.is(&shown).then_some(&token.grant).or(found)
+        })
+    }
+
+    /// Like [`Self::authorize`], but also accepts a token for sites. The caller enforces its limit.
+    ///
+    /// # Errors
+    /// Why the request is not allowed.
+    pub fn grant(&self, headers: &HeaderMap, scope: Scope) -> Result<&Grant, Denied> {
         let shown = Fingerprint::of(bearer(headers)?);
         let (mut allowed, mut known) = (None, None);
         for token in &self.0 {
@@ -156,8 +238,10 @@ impl Tokens {
             }
         }
         match (allowed, known) {
-            (Some(token), _) => Ok(&token.name),
-            (None, Some(token)) => Err(Denied::MissingScope { name: token.name.clone(), scope }),
+            (Some(token), _) => Ok(&token.grant),
+            (None, Some(token)) => {
+                Err(Denied::MissingScope { name: token.grant.name.clone(), scope })
+            }
             (None, None) => Err(Denied::UnknownToken),
         }
     }
@@ -217,7 +301,7 @@ mod tests {
     fn token(folder: &TempDir, name: &str, text: &str, scope: Scope) -> Token {
         let file = folder.path().join(name);
         std::fs::write(&file, text).unwrap();
-        Token { name: name.to_owned(), scopes: vec![scope], file }
+        Token { name: name.to_owned(), scopes: vec![scope], sites: None, file }
     }
 
     #[test]
@@ -297,5 +381,8 @@ mod tests {
         assert!(error.ends_with("has the same secret as token a"), "{error}");
         assert!(Tokens::read_distinct(&twice[..1]).is_ok());
         assert!(Tokens::read(&twice).is_ok());
+        let [all, one] = twice;
+        let one = Token { sites: Some(vec!["shop".parse().unwrap()]), ..one };
+        assert!(Tokens::read(&[all, one]).is_err());
     }
 }

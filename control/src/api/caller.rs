@@ -5,6 +5,8 @@
 //! - The replica that receives a read checks it, and so does the leader if it is forwarded. The certificate of the
 //!   forwarding replica does not authorize its client.
 
+pub(super) mod site_tokens;
+
 use http::HeaderMap;
 use meridian_config::shared::Scope;
 use meridian_control_front::refusal::Refusal;
@@ -71,7 +73,7 @@ pub(super) fn authorize_read(
         "config" => Some(Scope::Config),
         _ => None,
     };
-    if own.is_none_or(|scope| context.tokens.authorize(headers, scope).is_err()) {
+    if own.is_none_or(|scope| context.tokens.grant(headers, scope).is_err()) {
         context.tokens.authorize(headers, Scope::Read)?;
     }
     Ok(())

@@ -50,7 +50,7 @@ pub(super) fn check_site(context: &Context, key: &str, site: &Value) -> Result<V
     Ok(stored)
 }
 
-fn refuse_site(key: &str, found: Violations) -> Refusal {
+pub(super) fn refuse_site(key: &str, found: Violations) -> Refusal {
     let violations: Vec<Broken> = found
         .into_iter()
         .map(|one| Broken { key: one.key, value: one.value, rule: one.rule })

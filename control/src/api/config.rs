@@ -21,6 +21,7 @@ use meridian_control_wire::problem::ErrorCode;
 use meridian_control_wire::register::{NewValue, SingleValue};
 use serde_json::Value;
 
+use crate::api::caller::site_tokens::check_write;
 use crate::api::conditions::condition;
 use crate::api::input::body_of;
 use crate::api::levels::denied;
@@ -51,12 +52,14 @@ pub(super) async fn read(call: Call<'_>) -> Result<Answer, Refusal> {
 /// `PUT /v1/config/{key}`.
 pub(super) async fn put(call: Call<'_>) -> Result<Answer, Refusal> {
     let Call { context, name: key, request, begun, .. } = call;
-    let by = context.tokens.authorize(request.headers(), Scope::Config)?;
+    let grant = context.tokens.grant(request.headers(), Scope::Config)?;
     check_change(key)?;
     let condition = condition(request.headers())?;
     let trace = TraceContext::of(request.headers());
     let NewValue { value } = body_of(context, request).await?;
     let Storable { value, clear } = Storable::new(context, key, value).await?;
+    check_write(context, &grant, key, &value).await?;
+    let by = grant.name;
     let change = Change { key: key.to_owned(), value: Some(value), condition, by: by.clone() };
     let revision = if key.starts_with(SECRETS) {
         set_unless_secret(context, &change).await?

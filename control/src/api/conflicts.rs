@@ -70,7 +70,7 @@ async fn purge(context: &Context, id: &str) -> Result<RepeatedPurge, Refusal> {
 /// `If-Match`.
 pub(super) async fn resolve(call: Call<'_>) -> Result<Answer, Refusal> {
     let Call { context, name: key, request, level, .. } = call;
-    let by = context.tokens.authorize(request.headers(), Scope::Config)?;
+    let grant = context.tokens.grant(request.headers(), Scope::Config)?;
     check_key(key)?;
     let none = || Refusal::new(ErrorCode::NotFound, format!("{key} has no conflict"));
     let store = context.exchanged(Class::Config).ok_or_else(none)?;
@@ -83,7 +83,7 @@ pub(super) async fn resolve(call: Call<'_>) -> Result<Answer, Refusal> {
     };
     let NewValue { value } = body_of(context, request).await?;
     let value = Some(Storable::new(context, key, value).await?);
-    let write = RegisterWrite { key, value, precondition, by };
+    let write = RegisterWrite { key, value, precondition, grant };
     let register = write_register(context, store, write, level).await?;
     Ok(view(context, store, key, &register))
 }

@@ -11,6 +11,7 @@ use meridian_control_front::refusal::Refusal;
 use meridian_control_node::client_body::ClientBody;
 use meridian_control_node::response::{Answer, json};
 use meridian_control_node::sys;
+use meridian_control_node::tokens::Grant;
 use meridian_control_node::trace_context::TraceContext;
 use meridian_control_wire::EdgeState;
 use meridian_control_wire::cursor::Position;
@@ -22,6 +23,7 @@ use meridian_control_wire::purge::{
 use meridian_control_wire::wait::Wait;
 use sha2::{Digest, Sha256};
 
+use crate::api::caller::site_tokens::confine_purge;
 use crate::api::conditions::repeat_key;
 use crate::api::input::{body_of, only, parameter};
 use crate::api::levels::{denied, durable};
@@ -86,7 +88,7 @@ fn acknowledgement(context: &Context, query: Option<&str>) -> Result<Acknowledge
 /// applied it or the wait takes too long. `edges` lists them.
 pub(super) async fn purge(call: Call<'_>) -> Result<Answer, Refusal> {
     let Call { context, request, begun, level, .. } = call;
-    let by = context.tokens.authorize(request.headers(), Scope::Purge)?;
+    let grant = context.tokens.grant(request.headers(), Scope::Purge)?;
     let Acknowledgement { wait, timeout } = acknowledgement(context, request.uri().query())?;
     if let Wait::Region(region) = &wait
         && !context.ledger.register().members().iter().any(|(_, home)| home == region)
@@ -97,7 +99,10 @@ pub(super) async fn purge(call: Call<'_>) -> Result<Answer, Refusal> {
     let key = repeat_key(request.headers())?;
     let trace = TraceContext::of(request.headers());
     let order: PurgeOrder = body_of(context, request).await?;
-    let key = key.map(|key| RepeatKey { key, fingerprint: fingerprint(&order) });
+    let key =
+        key.map(|key| RepeatKey { key: scope_key(&grant, key), fingerprint: fingerprint(&order) });
+    let order = confine_purge(context, &grant, order).await?;
+    let by = grant.name;
     let (selectors, soft) = (order.selectors.len(), order.soft);
     let purge = PurgeRequest { order, by: by.clone(), key };
     let numbering = context.store(Class::Purges).numbering();
@@ -154,6 +159,14 @@ async fn fetch_members(context: &Context) -> Result<(), Refusal> {
     Ok(())
 }
 
+/// Gives each token for sites its own idempotency keys, so that two teams can both use `deploy-1`.
+fn scope_key(grant: &Grant, key: [u8; 32]) -> [u8; 32] {
+    match grant.sites {
+        Some(_) => Sha256::new_with_prefix(key).chain_update(&grant.name).finalize().into(),
+        None => key,
+    }
+}
+
 /// A hash of the normalized order.
 fn fingerprint(order: &PurgeOrder) -> [u8; 32] {
     Sha256::digest(serde_json::to_vec(order).unwrap_or_default()).into()
@@ -161,7 +174,8 @@ fn fingerprint(order: &PurgeOrder) -> [u8; 32] {
 
 /// `GET /v1/purges/{id}`.
 pub(super) async fn one(call: Call<'_>) -> Result<Answer, Refusal> {
-    let Call { context, name: id, .. } = call;
+    let Call { context, name: id, request, .. } = call;
+    let reader = context.tokens.find_site_token(request.headers());
     let none = || {
         let detail = format!("purge {id} is not in the history");
         Refusal::new(ErrorCode::NotFound, detail)
@@ -177,6 +191,11 @@ pub(super) async fn one(call: Call<'_>) -> Result<Answer, Refusal> {
         .find_map(|entry| Some((entry.seq, purge_of(entry)?)))
         .filter(|(_, purge)| purge.id == id)
         .ok_or_else(none)?;
+    if let Some(grant) =
+        reader.filter(|grant| context.config.require_read_token && grant.name != purge.by)
+    {
+        return Err(grant.deny("it can read only its own purges").into());
+    }
     fetch_members(context).await?;
     let members = context.ledger.register().members();
     let edges = context.hub.delivery(seq, &members);

@@ -18,6 +18,7 @@ use crate::api::site_secrets::Secrets;
 use crate::api::{config, siblings};
 use crate::disk_histories::PREFIX as DISKS;
 use crate::replication::store::ControlStore;
+use crate::sealing::SITE;
 use crate::seeding::PREFIX;
 
 /// A page ends with the register that reaches this size in bytes.
@@ -27,7 +28,7 @@ const PAGE: usize = 4 << 20;
 /// leaves out the values.
 pub(super) async fn list(call: Call<'_>) -> Result<Answer, Refusal> {
     let Call { context, request, .. } = call;
-    context.tokens.authorize(request.headers(), Scope::Config)?;
+    let grant = context.tokens.grant(request.headers(), Scope::Config)?;
     let query = request.uri().query();
     only(query, &["after", "only", "secrets"])?;
     let after = parameter(query, "after").transpose()?.unwrap_or_default();
@@ -47,14 +48,15 @@ pub(super) async fn list(call: Call<'_>) -> Result<Answer, Refusal> {
             return Err(Refusal::new(ErrorCode::BadRequest, detail));
         }
     };
+    let is_listed = |key: &str| grant.check_site(key.strip_prefix(SITE)).is_ok();
     let mut page = if let Some(store) = context.exchanged(Class::Config) {
         store.catch_up().await.map_err(denied)?; // a copy needs what only other replicas have
-        page(store.log.registers(), &after, |key, held| {
-            siblings::shown(context, store, key, held, secrets)
-        })
+        let mut all = store.log.registers();
+        all.retain(|(key, _)| is_listed(key));
+        page(all, &after, |key, held| siblings::shown(context, store, key, held, secrets))
     } else {
         let mut all = context.store(Class::Config).registers("");
-        all.retain(|(key, revision)| !config::is_secret(key, revision));
+        all.retain(|(key, revision)| is_listed(key) && !config::is_secret(key, revision));
         page(all, &after, |key, held| Register::Single(config::shown(context, key, held, secrets)))
     };
     if only_keys {

@@ -12,6 +12,7 @@ use http::{HeaderValue, StatusCode};
 use meridian_config::shared::Scope;
 use meridian_control_front::refusal::Refusal;
 use meridian_control_node::response::{Answer, empty, json};
+use meridian_control_node::tokens::Grant;
 use meridian_control_wire::cursor::{At, Cursor, Point, Position};
 use meridian_control_wire::problem::ErrorCode;
 use meridian_control_wire::register::{
@@ -19,6 +20,7 @@ use meridian_control_wire::register::{
 };
 use serde_json::Value;
 
+use crate::api::caller::site_tokens::check_write;
 use crate::api::conditions::{RequestCondition, request_condition};
 use crate::api::config::check_key;
 use crate::api::input::body_of;
@@ -38,8 +40,7 @@ pub(super) struct RegisterWrite<'k> {
     /// `None`: remove the register.
     pub(super) value: Option<Storable>,
     pub(super) precondition: Precondition,
-    /// The name of the token.
-    pub(super) by: String,
+    pub(super) grant: Grant,
 }
 
 /// The precondition of a change, and the writes that the client has read.
@@ -60,11 +61,11 @@ pub(super) fn read(context: &Context, store: &ApStore, key: &str) -> Result<Answ
 pub(super) async fn put(store: &ApStore, call: Call<'_>) -> Result<Answer, Refusal> {
     let Call { context, name: key, request, level, .. } = call;
     check_key(key)?;
-    let by = context.tokens.authorize(request.headers(), Scope::Config)?;
+    let grant = context.tokens.grant(request.headers(), Scope::Config)?;
     let precondition = precondition(request_condition(request.headers())?)?;
     let NewValue { value } = body_of(context, request).await?;
     let value = Some(Storable::new(context, key, value).await?);
-    let write = RegisterWrite { key, value, precondition, by };
+    let write = RegisterWrite { key, value, precondition, grant };
     let register = write_register(context, store, write, level).await?;
     Ok(view(context, store, key, &register))
 }
@@ -73,9 +74,9 @@ pub(super) async fn put(store: &ApStore, call: Call<'_>) -> Result<Answer, Refus
 pub(super) async fn delete(store: &ApStore, call: Call<'_>) -> Result<Answer, Refusal> {
     let Call { context, name: key, request, level, .. } = call;
     check_key(key)?;
-    let by = context.tokens.authorize(request.headers(), Scope::Config)?;
+    let grant = context.tokens.grant(request.headers(), Scope::Config)?;
     let precondition = precondition(request_condition(request.headers())?)?;
-    let write = RegisterWrite { key, value: None, precondition, by };
+    let write = RegisterWrite { key, value: None, precondition, grant };
     write_register(context, store, write, level).await?;
     Ok(empty(StatusCode::NO_CONTENT))
 }
@@ -88,7 +89,12 @@ pub(super) async fn write_register(
     level: Level,
 ) -> Result<Arc<Register>, Refusal> {
     let numbering = store.log.numbering();
-    let RegisterWrite { key, value, precondition: Precondition { demand, seen }, by } = write;
+    let RegisterWrite { key, value, precondition: Precondition { demand, seen }, grant } = write;
+    match &value {
+        Some(new) => check_write(context, &grant, key, &new.value).await?,
+        None => grant.check_site(None)?,
+    }
+    let by = grant.name;
     let (value, clear) = value.map_or((None, None), |value| (Some(value.value), value.clear));
     let done = match store.write(key, value, seen.clone(), demand, by.clone()).await {
         Err(Denied::Older(_)) if clear.is_some() => {

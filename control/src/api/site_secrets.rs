@@ -6,6 +6,8 @@
 //! - A site is stored with the old names of renamed keys, which all releases read.
 
 use meridian_config::control::consistency::Class;
+use meridian_config::edge::Site;
+use meridian_config::edge::site_value::stored_site_from_json;
 use meridian_config::site_secrets::has_sealed;
 use meridian_control_front::refusal::Refusal;
 use meridian_control_tls::redacted_sites::{is_redacted, redact, restore};
@@ -13,7 +15,7 @@ use meridian_control_tls::sealed_sites::{conceal, opened};
 use meridian_control_wire::problem::ErrorCode;
 use serde_json::Value;
 
-use crate::api::checks::{check_site, check_value};
+use crate::api::checks::{check_site, check_value, refuse_site};
 use crate::api::levels::denied;
 use crate::context::Context;
 use crate::sealing::SITE;
@@ -55,8 +57,16 @@ impl Storable {
     }
 }
 
+/// Decrypts and parses a stored site, as edges do.
+pub(super) fn parse_site(context: &Context, name: &str, value: &Value) -> Result<Site, Refusal> {
+    let clear = opened(context.seals.as_deref(), name, value)
+        .map_err(|error| Refusal::new(ErrorCode::InvalidValue, error.to_string()))?;
+    stored_site_from_json(name, &clear)
+        .map_err(|found| refuse_site(&format!("{SITE}{name}"), found))
+}
+
 /// The stored value of a register, or all values that are in conflict.
-async fn read_stored(context: &Context, key: &str) -> Result<Vec<Value>, Refusal> {
+pub(super) async fn read_stored(context: &Context, key: &str) -> Result<Vec<Value>, Refusal> {
     if let Some(store) = context.exchanged(Class::Config) {
         let register = store.log.register(key);
         let siblings = register.iter().flat_map(|register| register.siblings());

@@ -29,7 +29,7 @@ pub(super) fn begin(
         request.headers_mut().remove(TRACEPARENT); // other replicas record nothing either
         return None;
     };
-    let has_token = |fields: &HeaderMap| context.tokens.authorize(fields, scope).is_ok();
+    let has_token = |fields: &HeaderMap| context.tokens.grant(fields, scope).is_ok();
     let Some(mut span) = tracer.serve(request.headers_mut(), has_token) else {
         decline(request.headers_mut()); // the leader may be another replica
         return None;

@@ -224,7 +224,7 @@ pub(crate) fn control_config(folder: &Path) -> Control {
     let token = |name: &str, secret: &str, scope| {
         let file = folder.join(name);
         std::fs::write(&file, format!("{secret}\n")).unwrap();
-        Token { name: name.to_owned(), scopes: vec![scope], file }
+        Token { name: name.to_owned(), scopes: vec![scope], sites: None, file }
     };
     Control {
         name: "control-1".parse().unwrap(),

@@ -3,7 +3,7 @@
 //! - this file: registration and pings of edges; views of edges and regions
 //! - [`selector`], [`operation`], [`purge`]: purges as ordered, logged and delivered;
 //!   [`wait`]: which edges a purge waits for; [`tag`]: the syntax of tags
-//! - [`dialect`]: purges as plugins send them; [`pattern`]: their URL patterns
+//! - [`dialect`]: purges as plugins send them; [`pattern`]: their URL patterns; [`site_purge`]: their sites
 //! - [`frame`]: the stream to an edge. [`cursor`]: an edge's position in it
 //! - [`observation`]: the state of an edge as seen by single replicas
 //! - [`front_tls`]: certificates of sites for front doors
@@ -57,6 +57,7 @@ pub mod replica_status;
 pub mod secret;
 pub mod seed;
 pub mod selector;
+pub mod site_purge;
 pub mod steering;
 pub mod tag;
 pub mod traffic;

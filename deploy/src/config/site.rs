@@ -5,12 +5,14 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
+use http::StatusCode;
 use serde_json::Value;
 
+use crate::client::error::ClientError;
 use crate::client::{Client, query_value};
 use crate::error::{CommandError, chain};
 use crate::output::notice;
-use crate::target::Target;
+use crate::target::{EdgeAddress, Target};
 
 /// Prefix of the keys that hold sites.
 pub(crate) const KEY: &str = "site/";
@@ -40,6 +42,19 @@ pub(crate) async fn in_force(
     Ok(None)
 }
 
+/// The edges, or none if the token may not list them. A token for sites can still write its sites.
+pub(crate) async fn list_visible_edges(target: &Target) -> Result<Vec<EdgeAddress>, CommandError> {
+    match target.edges().await {
+        Err(CommandError::Client(ClientError::Refused {
+            status: StatusCode::FORBIDDEN, ..
+        })) => {
+            notice("not checking the edges: this token cannot list them");
+            Ok(Vec::new())
+        }
+        edges => edges,
+    }
+}
+
 /// Refuses a site with an origin that no edge has: all edges would reject it.
 pub(crate) async fn check_origins(
     target: &Target,
@@ -51,7 +66,7 @@ pub(crate) async fn check_origins(
         return Ok(());
     }
     let mut known = BTreeSet::new();
-    for edge in target.edges().await? {
+    for edge in list_visible_edges(target).await? {
         let client = target.edge_reader(&edge)?.within(ASK);
         let Ok(status) = client.get::<Value>("/v1/status").await else { continue };
         known.extend(origins_in(&status));

@@ -10,6 +10,7 @@ use serde_json::Value;
 use tokio::time::sleep;
 
 use crate::client::Client;
+use crate::config::site::list_visible_edges;
 use crate::error::{CommandError, chain};
 use crate::output::notice;
 use crate::target::Target;
@@ -31,7 +32,7 @@ struct Edge {
 
 /// The names of the sites at the first edge that answers.
 pub(super) async fn list_site_names(target: &Target) -> Result<Vec<String>, CommandError> {
-    for edge in target.edges().await? {
+    for edge in list_visible_edges(target).await? {
         if let Ok(status) = target.edge_reader(&edge)?.get::<EdgeStatus>("/v1/status").await {
             return Ok(status.sites.into_iter().map(|site| site.name).collect());
         }
@@ -56,7 +57,7 @@ impl<'c> Confirmation<'c> {
     /// Call it before the site is written. Edges that cannot be asked are left out, with a notice.
     pub(super) async fn begin(target: &Target, site: &'c SiteName) -> Result<Self, CommandError> {
         let mut edges = Vec::new();
-        for edge in target.edges().await? {
+        for edge in list_visible_edges(target).await? {
             let (name, client) =
                 (edge.name.to_string(), Client::of_edge(&edge.admin, target.edge_token())?);
             match find_rejection(&client, site).await {

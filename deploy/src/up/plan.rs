@@ -458,7 +458,7 @@ fn console_at(listen: SocketAddr) -> Node {
 fn tokens(dir: &ClusterDir) -> Vec<Token> {
     let scopes =
         vec![Scope::Read, Scope::Purge, Scope::Publish, Scope::Config, Scope::Operate, Scope::Edge];
-    vec![Token { name: TOKEN_NAME.to_owned(), scopes, file: dir.token_file() }]
+    vec![Token { name: TOKEN_NAME.to_owned(), scopes, sites: None, file: dir.token_file() }]
 }
 
 /// A configuration table from `text`, with defaults for the other keys.

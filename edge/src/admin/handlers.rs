@@ -158,11 +158,11 @@ impl Admin {
     pub(super) async fn set_breaker(self, change: Change) -> Response<Body> {
         let Change { request, name, .. } = change;
         let method = request.method().clone();
-        let Some(upstream) = self.origin(&name) else { return no_origin(&method, &name) };
         let by = match self.authorize(request.headers(), Scope::Operate) {
             Ok(by) => by,
             Err(denial) => return denied(&method, &denial),
         };
+        let Some(upstream) = self.origin(&name) else { return no_origin(&method, &name) };
         let rule = "must be {\"state\":\"auto\"}, \"open\" or \"closed\"";
         let order = read_order(request.into_body()).await;
         let Some(forced) = order.and_then(|order| Forced::of(&order.state)) else {
@@ -190,12 +190,17 @@ impl Admin {
         }
     }
 
-    /// The name of the token that authorizes a change; loopback needs none, unless reads do.
+    /// The name of the token that authorizes a change; loopback needs none, unless reads do. A token for
+    /// sites keeps its limit there too.
     pub(super) fn authorize(&self, fields: &HeaderMap, scope: Scope) -> Result<String, Denied> {
-        if self.guard.is_loopback() && !self.require_read_token {
+        let tokens = &self.edge.settings().tokens;
+        if self.guard.is_loopback()
+            && !self.require_read_token
+            && tokens.find_site_token(fields).is_none()
+        {
             return Ok("loopback".to_owned());
         }
-        self.edge.settings().tokens.authorize(fields, scope).map(ToOwned::to_owned)
+        tokens.authorize(fields, scope).map(ToOwned::to_owned)
     }
 
     pub(super) fn ready(&self, call: &Call<'_>) -> Response<Body> {
@@ -350,7 +355,9 @@ async fn read_order(body: ClientBody) -> Option<BreakerOrder> {
 pub(super) fn denied(method: &Method, denied: &Denied) -> Response<Body> {
     let (status, code) = match denied {
         Denied::NoToken | Denied::UnknownToken => (StatusCode::UNAUTHORIZED, "unauthorized"),
-        Denied::MissingScope { .. } => (StatusCode::FORBIDDEN, "forbidden"),
+        Denied::MissingScope { .. } | Denied::OtherSite { .. } => {
+            (StatusCode::FORBIDDEN, "forbidden")
+        }
     };
     let mut response = problem(method, status, code, &denied.to_string());
     if status == StatusCode::UNAUTHORIZED {

@@ -56,7 +56,9 @@ impl Sender {
                     return Ok(serde_json::from_slice(&receipt).unwrap_or_default());
                 }
                 Ok((StatusCode::UNAUTHORIZED | StatusCode::FORBIDDEN, _)) => {
-                    let detail = format!("{whose} needs the scope purge at the control plane");
+                    let detail = format!(
+                        "{whose} needs the scope purge at the control plane, for this site"
+                    );
                     return Err(RelayError::Denied(detail));
                 }
                 Ok((status, body)) => {

@@ -90,11 +90,12 @@ fn authorize(
 ) -> Result<Option<HeaderValue>, Refusal> {
     let (headers, settings) = (request.headers(), core.edge.settings());
     let forbid = |detail: String| Err((StatusCode::FORBIDDEN, "forbidden", detail));
-    match settings.tokens.authorize(headers, Scope::Purge) {
+    let grant = settings.tokens.grant(headers, Scope::Purge);
+    match grant.and_then(|grant| grant.check_site(Some(&site.name))) {
         Err(Denied::NoToken | Denied::UnknownToken) => {}
         _ if !takes_tokens(&core.edge, peer) => return forbid(IN_CLEAR_TEXT.to_owned()),
-        Ok(_) => return Ok(headers.get(header::AUTHORIZATION).cloned()),
-        Err(denied @ Denied::MissingScope { .. }) => return forbid(denied.to_string()),
+        Ok(()) => return Ok(headers.get(header::AUTHORIZATION).cloned()),
+        Err(denied) => return forbid(denied.to_string()),
     }
     let address = client(core, headers, peer);
     // The address of an unknown proxy, such as one on the same machine, says nothing about the sender.

@@ -51,7 +51,8 @@ async fn changes_beyond_loopback_need_a_token() {
         fs::write(&file, "0123456789abcdef\n").unwrap();
         let mut config = config(sample());
         config.admin = "0.0.0.0:0".parse().unwrap();
-        config.token = vec![Token { name: "boss".into(), scopes: vec![Scope::Operate], file }];
+        config.token =
+            vec![Token { name: "boss".into(), scopes: vec![Scope::Operate], sites: None, file }];
         config
     })
     .await;

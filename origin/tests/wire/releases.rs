@@ -19,7 +19,12 @@ pub(crate) fn publishing(dir: &Path) -> Origin {
     let file = dir.join("token");
     fs::write(&file, SECRET).unwrap();
     fs::write(dir.join("other"), "fedcba9876543210").unwrap();
-    let token = |name: &str, scope, file| Token { name: name.into(), scopes: vec![scope], file };
+    let token = |name: &str, scope, file| Token {
+        name: name.into(),
+        scopes: vec![scope],
+        sites: None,
+        file,
+    };
     Origin {
         releases: Releases { folder: Some(dir.join("releases")), ..Releases::default() },
         token: vec![

@@ -21,7 +21,7 @@ fn tokens(home: &TempDir) -> Vec<Token> {
     let token = |scope: Scope| {
         let file = home.path().join(scope.as_str());
         std::fs::write(&file, format!("a-token-of-scope-{}", scope.as_str())).unwrap();
-        Token { name: scope.as_str().to_owned(), scopes: vec![scope], file }
+        Token { name: scope.as_str().to_owned(), scopes: vec![scope], sites: None, file }
     };
     vec![token(Scope::Purge), token(Scope::Publish)]
 }

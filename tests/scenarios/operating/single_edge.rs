@@ -84,7 +84,7 @@ async fn commands_use_tokens_and_tls() {
     tls::write_files(home.path(), "fra-1", identity);
     let edge = EdgeProcess::start(&origin, |edge| {
         let scopes = vec![Scope::Read, Scope::Purge, Scope::Operate];
-        edge.token = vec![Token { name: "operator".to_owned(), scopes, file }];
+        edge.token = vec![Token { name: "operator".to_owned(), scopes, sites: None, file }];
         edge.require_read_token = true;
         edge.identity = Some(Identity { own, authority: authority.clone(), strict: true });
     })

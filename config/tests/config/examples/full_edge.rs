@@ -42,7 +42,8 @@ pub(crate) fn some(n: u32) -> NonZeroU32 {
 }
 
 pub(crate) fn tokens() -> Vec<Token> {
-    vec![Token { name: "t".to_owned(), scopes: vec![Scope::Purge], file: "t".into() }]
+    let sites = Some(vec!["shop".parse().unwrap()]);
+    vec![Token { name: "t".to_owned(), scopes: vec![Scope::Purge], sites, file: "t".into() }]
 }
 
 pub(crate) fn full_identity() -> Option<Identity> {

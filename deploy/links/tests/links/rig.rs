@@ -46,7 +46,7 @@ impl Rig {
         let token = |name: &str, secret: &str, scope| {
             let file = files.path().join(name);
             std::fs::write(&file, format!("{secret}\n")).unwrap();
-            Token { name: name.to_owned(), scopes: vec![scope], file }
+            Token { name: name.to_owned(), scopes: vec![scope], sites: None, file }
         };
         let tokens =
             vec![token("boss", SECRET, Scope::Operate), token("purger", PURGER, Scope::Purge)];

@@ -16,12 +16,12 @@ use meridian_control_node::sys;
 use meridian_control_wire::frame::{Bye, Frame};
 use meridian_control_wire::operation::Operation;
 use meridian_control_wire::selector::Selector;
+use meridian_control_wire::site_purge::find_host;
 
 use crate::control_plane::function_updates::prepare;
 use crate::control_plane::purge_stream::Stream;
 use crate::control_plane::purge_stream::batch::{Batch, ReadyDelay};
 use crate::control_plane::replica_connection::CallError;
-use crate::control_plane::selector_hosts::find_host;
 
 /// A quarter of what the journal queues for the disk.
 const MAX_SIZE: usize = 2 << 20;

@@ -18,11 +18,11 @@ use meridian_config::load;
 use meridian_config::tls::CertificateSource;
 use meridian_config::units::{CODE, CodeName};
 use meridian_control_wire::frame::Frame;
+use meridian_control_wire::site_purge::find_host;
 use serde_json::Value;
 use tracing::info;
 
 use crate::control_plane::function_updates;
-use crate::control_plane::selector_hosts::find_host;
 use crate::control_plane::site_building::Builder;
 use crate::control_plane::site_updates::{
     KEY, REJECTED, Refusal, SiteBook, count_origins, fail_closed, outdated, report_refusal,

@@ -1,0 +1,232 @@
+//! Tokens with `sites`: no route of any role lets one act on another site.
+
+use std::fs;
+
+use http::Method;
+use meridian_config::shared::{Scope, Token};
+use meridian_tests::client::{Client, Reply};
+use meridian_tests::cluster::Cluster;
+use meridian_tests::control::Control;
+use meridian_tests::edge::EdgeProcess;
+use meridian_tests::origin::{ScriptedOrigin, ok};
+use meridian_tests::process::{Ended, Process};
+use serde_json::{Value, json};
+
+use crate::fail_closed::{edit_node, reconfigure, run};
+
+/// Limited to the site `shop`.
+const SHOP: &str = "shop-0123456789abcdef";
+/// The broken variant: the same scopes without the limit.
+const UNLIMITED: &str = "unlimited-0123456789abcdef";
+/// The site `blog` is inside the wildcard of `shop`.
+const BLOG_HOST: &str = "blog.shop.example";
+
+async fn start_origin() -> ScriptedOrigin {
+    let origin = ScriptedOrigin::start().await;
+    origin.otherwise(ok("page").header("cache-control", "max-age=600").header("cache-tag", "t"));
+    origin
+}
+
+/// Two sites, and nodes that know both tokens and require one for reads.
+async fn start(origin: &ScriptedOrigin, mode: &str) -> Cluster {
+    let arguments = ["--regions", "fra", "--replicas", "1", "--consistency", mode];
+    let (mut cluster, url) = (Cluster::start(&arguments).await, origin.url());
+    let tokens = [("shop-ci", SHOP), ("ci", UNLIMITED)].map(|(name, secret)| {
+        let file = cluster.home().join(name);
+        fs::write(&file, secret).unwrap();
+        let sites = (secret == SHOP).then(|| vec!["shop".parse().unwrap()]);
+        let scopes = vec![Scope::Purge, Scope::Config];
+        toml::Value::try_from(Token { name: name.to_owned(), scopes, sites, file }).unwrap()
+    });
+    reconfigure(&mut cluster, |node| {
+        node.insert("require_read_token".to_owned(), true.into());
+        node["token"].as_array_mut().unwrap().extend(tokens.clone());
+    })
+    .await;
+    run(&cluster, &["site", "add", "shop", "*.shop.example", "shop.example", "--origin", &url])
+        .await;
+    run(&cluster, &["site", "add", "blog", BLOG_HOST, "--origin", &url]).await;
+    cluster
+}
+
+async fn send(node: &str, token: &str, line: &str, body: &Value) -> Reply {
+    let (method, target) = line.split_once(' ').unwrap();
+    let (method, node) = (method.parse().unwrap(), Control::at(node, token));
+    let body = if method == Method::GET { String::new() } else { body.to_string() };
+    node.send(method, target, &[], body).await.unwrap()
+}
+
+async fn run_as_shop(cluster: &Cluster, words: &[&str]) -> Ended {
+    let url = cluster.file().controls[0].url.clone();
+    Process::run_with(&[("MERIDIAN_TOKEN", SHOP)], &[words, &["--control", &url]].concat()).await
+}
+
+/// Calls each route in the table of `role` for the site `blog`, and returns those that accept `token`.
+async fn list_open_routes(role: &str, node: &str, token: &str, purge: &str) -> Vec<String> {
+    let document: Value = serde_json::from_str(&Process::run(&["api", role]).await.stdout).unwrap();
+    let mut open = Vec::new();
+    for (path, methods) in document["paths"].as_object().unwrap() {
+        if role == "console" && path == "/v1/live" {
+            continue; // never ends, and like all reads of a console needs no key on loopback
+        }
+        let target = path.replace("{key}", "site/blog").replace("{name}", "blog");
+        let target = target.replace("{id}", purge).replace(['{', '}'], "");
+        for method in methods.as_object().unwrap().keys().map(|name| name.to_uppercase()) {
+            let reply =
+                send(node, token, &format!("{method} {target}"), &json!({"host": BLOG_HOST})).await;
+            if ![401, 403].contains(&reply.status.as_u16()) {
+                open.push(format!("{method} {path}"));
+            }
+        }
+    }
+    open
+}
+
+/// Whether `shop` and `blog` have `/a` in the cache. Afterwards both do.
+async fn read_hits(edge: &str) -> [bool; 2] {
+    let is_hit = async |host| {
+        Client::get_with(&format!("{edge}/a"), &[("host", host)])
+            .await
+            .cache_status()
+            .contains("; hit")
+    };
+    [is_hit("shop.example").await, is_hit(BLOG_HOST).await]
+}
+
+/// Sends each kind of purge to the API at `node`, and checks what `edge` still has.
+async fn assert_purges_are_confined(node: &str, line: &str, edge: &str) {
+    read_hits(edge).await;
+    for (order, is_accepted) in [
+        (json!({"all": true}), true),
+        (json!({"tag": "t"}), true),
+        (json!({"prefix": "/"}), true),
+        (json!({"host": "www.shop.example"}), true),
+        (json!({"url": "http://shop.example/a"}), true),
+        (json!({"url": "/a"}), false),
+        (json!({"url": "BLOG.shop.example.:80/a"}), false),
+        (json!({"prefix": "blog.shop.example/"}), false),
+        (json!({"host": "unknown.example"}), false),
+        (json!({"tag": "t", "site": "blog"}), false),
+        (json!({"selectors": [{"host": "shop.example"}, {"tag": "t"}]}), false),
+    ] {
+        let reply = send(node, SHOP, line, &order).await;
+        assert_eq!(reply.status != 403, is_accepted, "{order}: {reply:?}");
+        assert_eq!(read_hits(edge).await, [!is_accepted, true], "{order}");
+    }
+    let (edge, method) = (Control::at(edge, SHOP), Method::from_bytes(b"PURGE").unwrap());
+    for (host, status) in [(BLOG_HOST, 403), ("shop.example", 200)] {
+        let reply = edge.send(method.clone(), "/a", &[("host", host)], "").await.unwrap();
+        assert_eq!(reply.status, status, "{reply:?}");
+    }
+}
+
+#[tokio::test]
+async fn every_route_refuses_a_token_of_another_site() {
+    let origin = start_origin().await;
+    let cluster = start(&origin, "cp").await;
+    let (control, edge) = (Control::of(&cluster), cluster.edge("fra"));
+    let line = "POST /v1/purges?ack=effective&timeout=10s";
+    assert_purges_are_confined(control.url(), line, &edge.url).await;
+    let purge = control.purge(&json!({"host": BLOG_HOST}), "").await;
+    let walk = async |role, node, token| {
+        list_open_routes(role, node, token, purge["id"].as_str().unwrap()).await
+    };
+
+    assert_eq!(
+        walk("control", control.url(), SHOP).await,
+        ["GET /healthz", "GET /readyz", "GET /v1/config"]
+    );
+    let listed = send(control.url(), SHOP, "GET /v1/config?secrets=stored", &Value::Null).await;
+    assert!(listed.text().contains("site/shop") && !listed.text().contains("blog"), "{listed:?}");
+    assert_eq!(walk("edge", edge.admin(), SHOP).await, ["GET /healthz", "GET /readyz"]);
+    let console = cluster.file().console.unwrap().url;
+    let open = walk("console", &console, SHOP).await;
+    assert!(open.iter().all(|route| route.starts_with("GET ")), "{open:?}");
+
+    for (role, node) in [("edge", edge.admin()), ("control", control.url())] {
+        assert!(walk(role, node, UNLIMITED).await.contains(&"POST /v1/purges".to_owned()));
+    }
+
+    // Other roles and scopes have no operation for one site, and so no such token.
+    for (node, scope, sites, want) in [
+        ("front", "purge", &["shop"][..], "works only at control replicas and edges"),
+        ("origin-1", "purge", &["shop"], "works only at control replicas and edges"),
+        ("control-1", "operate", &["shop"], "can limit only the scopes"),
+        ("control-1", "purge", &[], "must name at least one site"),
+    ] {
+        let token = json!([{"name": "a", "scopes": [scope], "sites": sites, "file": "a"}]);
+        edit_node(&cluster, node, |file| {
+            file.insert("token".to_owned(), toml::Value::try_from(token).unwrap());
+        });
+        let file = cluster.dir().join(format!("nodes/{node}.toml"));
+        let ended = Process::run(&["check", file.to_str().unwrap()]).await;
+        assert!(ended.stdout.contains(want), "{ended:?}");
+    }
+}
+
+#[tokio::test]
+async fn a_site_token_changes_rules_but_not_routing() {
+    for mode in ["cp", "ap"] {
+        let origin = start_origin().await;
+        let cluster = start(&origin, mode).await;
+        let (file, control) = (cluster.home().join("shop.toml"), Control::of(&cluster));
+        let site = run_as_shop(&cluster, &["site", "get", "shop"]).await.stdout;
+        fs::write(&file, format!("default_ttl = \"1m\"\n{site}")).unwrap();
+        for words in [
+            &["site", "put", "shop", file.to_str().unwrap(), "--purge"][..],
+            &["site", "list"],
+            &["purge", "--all", "--wait", "effective", "--idempotency-key", "deploy-1"],
+        ] {
+            let ended = run_as_shop(&cluster, words).await;
+            assert!(ended.status.success(), "{words:?}: {ended:?}");
+        }
+        run(&cluster, &["purge", "--host", BLOG_HOST, "--idempotency-key", "deploy-1"]).await;
+
+        let stored =
+            send(control.url(), SHOP, "GET /v1/config/site/shop", &Value::Null).await.json();
+        let put = async |site: &Value| {
+            send(control.url(), SHOP, "PUT /v1/config/site/shop", &json!({"value": site})).await
+        };
+        let other = format!("{}/blog", origin.url());
+        for (key, value) in [
+            ("hosts", json!(["shop.example", "new.example"])),
+            ("default", json!(true)),
+            ("origins", json!([other])),
+            ("backup_origins", json!(["origin-1"])),
+            ("rule", json!([{"origin": other}])),
+            ("rule", json!([{"forward_auth": {"url": "http://auth.invalid/"}}])),
+        ] {
+            let mut site = stored["value"].clone();
+            site[key] = value;
+            let reply = put(&site).await;
+            assert!(
+                reply.status == 403 && reply.text().contains("cannot change"),
+                "{key}: {reply:?}"
+            );
+        }
+        assert!(!run_as_shop(&cluster, &["site", "remove", "shop"]).await.status.success());
+        run(&cluster, &["site", "remove", "shop"]).await;
+        assert_eq!(put(&stored["value"]).await.status, 403);
+    }
+}
+
+#[tokio::test]
+async fn a_single_edge_confines_purges_also_over_loopback() {
+    let (origin, home) = (start_origin().await, tempfile::tempdir().unwrap());
+    let file = home.path().join("token");
+    fs::write(&file, SHOP).unwrap();
+    let edge = EdgeProcess::start(&origin, |edge| {
+        let sites = Some(vec!["shop".parse().unwrap()]);
+        edge.token = vec![Token { name: "ci".to_owned(), scopes: vec![Scope::Purge], sites, file }];
+        for (name, hosts) in
+            [("shop", &["*.shop.example", "shop.example"][..]), ("blog", &[BLOG_HOST])]
+        {
+            let site = json!({"name": name, "hosts": hosts, "origin": origin.url()});
+            edge.site.push(serde_json::from_value(site).unwrap());
+        }
+    })
+    .await;
+    assert_purges_are_confined(edge.admin(), "POST /v1/purges", edge.url()).await;
+    let open = list_open_routes("edge", edge.admin(), SHOP, "").await;
+    assert!(open.iter().all(|route| route.starts_with("GET ")), "{open:?}");
+}
