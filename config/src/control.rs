@@ -213,12 +213,16 @@ pub struct Journal {
     /// Range: 1 to 100000000.
     pub max_keys: NonZeroU32,
     /// Maximum number of configuration registers, including deleted ones that edges have yet to
-    /// learn about. A site uses one, and two more with an ACME certificate.
+    /// learn about. A site uses two with its history, and two more with an ACME certificate.
     /// Range: 1 to 100000.
     pub max_registers: NonZeroU32,
     /// Maximum size of one register, such as a site, as JSON.
     /// Range: 1KiB to 1MiB.
     pub register_size: ByteSize,
+    /// Number of revisions in the history of each site. A history also has at most 512KiB, and at
+    /// most half of `limits.body_size`.
+    /// Range: 2 to 1000.
+    pub site_revisions: NonZeroU32,
     /// Maximum number of changes waiting for the disk. Further ones wait at the API.
     /// Range: 1 to 65536.
     pub max_queue: NonZeroU32,
@@ -239,8 +243,9 @@ impl Default for Journal {
             max_folded: some(50_000), // about 10 MB of memory
             key_expiry: HumanDuration::secs(86_400), // a later repetition is a new order
             max_keys: some(1_000_000), // a day at eleven per second
-            max_registers: some(50_000), // 10,000 sites with their certificates and functions
+            max_registers: some(60_000), // 10,000 sites with histories, certificates and functions
             register_size: ByteSize::kib(64), // a site with long lists takes a few KiB
+            site_revisions: some(20), // as many as the versions of a function
             max_queue: some(1_024), // one sync writes this many
             page_cache: ByteSize::mib(16), // tables are read at startup and later only written
             min_free: ByteSize::mib(16), // a full write-ahead log, and its move to the database

@@ -6,7 +6,8 @@
 //!   `tls`, `admin` the handlers, one file per resource · `config`, `siblings` registers in `cp` and `ap`
 //!   mode · `exchange` calls between replicas in `ap` mode
 //! - `site_secrets` what is sealed in requests and answers · `checks` what values have to be
-//! - `caller::site_tokens` tokens that are limited to sites
+//! - `caller::site_tokens` tokens that are limited to sites · `registers::sites` history and rollback
+//! - `config::site_recorder` adds changes to the history
 //! - `caller` certificates and read tokens · `levels` the consistency of answers · `conditions` `Idempotency-Key`, `If-Match` · `forward`
 //!   requests that the leader must answer · `input` bodies and parameters with their limits · `span` traces
 //!
@@ -87,7 +88,7 @@ impl Answers for Api {
                 Found::Nothing => (UNKNOWN, config.limits.call_timeout.get()),
             };
             let wait = match resource {
-                "purges" => purges::wait_of(&context, &request),
+                "purges" | "site_rollback" => purges::wait_of(&context, &request),
                 _ => Duration::ZERO,
             };
             let limit = limit.saturating_add(wait);

@@ -59,6 +59,8 @@ pub(crate) struct Context {
     pub(crate) seeds: Mutex<Desk>,
     /// What edges have told each other of clients that ask often.
     pub(crate) limits: Mutex<LimitBoard>,
+    /// Orders the changes of a site and its history. Sites share these by the hash of their name.
+    pub(crate) site_locks: [tokio::sync::Mutex<()>; 32],
     pub(crate) started: Instant,
 }
 

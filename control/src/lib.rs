@@ -8,6 +8,7 @@
 //! - [`disk_histories`] notices disks of edges that were put back from older copies
 //! - [`certificates`] certificates for sites, ordered from a CA
 //! - [`sealing`] seals the secrets of sites that were stored in clear text
+//! - [`site_history`] the revisions of sites
 //! - [`context`] the shared state of API resources
 //! - [`edges`] the state of edges, and their change streams
 //! - [`replication`] orders, replicates and stores changes
@@ -40,6 +41,7 @@ mod replication;
 pub mod replication;
 mod sealing;
 mod seeding;
+mod site_history;
 
 use std::sync::Arc;
 

@@ -199,6 +199,7 @@ pub async fn bind(config: Control) -> Result<Bound, RunError> {
         seals,
         seeds: Mutex::default(),
         limits: Mutex::new(LimitBoard::new(sys::random_u64())),
+        site_locks: Default::default(),
         started: sys::now(),
     });
     Ok(Bound { context, listener, address, among, engines })

@@ -14,14 +14,14 @@ use meridian_config::control::consistency::Class;
 use meridian_control_node::sys;
 use meridian_control_tls::error::SealError;
 use meridian_control_tls::seal::Seals;
-use meridian_control_tls::sealed_sites::{conceal, opened};
+use meridian_control_tls::sealed_sites::reseal;
 use meridian_control_wire::frame::Mode;
-use serde_json::Value;
 use tokio_util::sync::CancellationToken;
 
 use crate::context::Context;
 use crate::replication::command::{Change, Condition, Refused};
 use crate::replication::store::{ControlStore, Denied};
+use crate::site_history::Resealer;
 
 /// Prefix of the registers with sites.
 pub(crate) const SITE: &str = "site/";
@@ -69,6 +69,7 @@ fn warn_once(is_broken: &mut bool, error: &SealError) {
 
 async fn seal_all(context: &Context, seals: &Seals) {
     let (mut done, mut unreadable) = (None, BTreeSet::new());
+    let mut histories = Resealer::default();
     loop {
         tokio::time::sleep(sys::jittered(LOOK)).await;
         let store = context.store(Class::Config);
@@ -80,10 +81,11 @@ async fn seal_all(context: &Context, seals: &Seals) {
         if done == Some(now) {
             continue;
         }
-        let (mut is_whole, mut damaged) = (true, BTreeSet::new());
+        let (mut is_whole, mut damaged) =
+            (histories.reseal_all(context, seals).await, BTreeSet::new());
         for (key, value) in store.sites(u64::MAX) {
             let (Some(site), Some(value)) = (key.strip_prefix(SITE), value) else { continue };
-            match sealed_anew(seals, site, &value) {
+            match reseal(seals, site, &value) {
                 Ok(None) => {}
                 Ok(Some(_)) => is_whole &= seal(context, seals, &key).await,
                 Err(error) => {
@@ -108,13 +110,6 @@ fn newest(store: &dyn ControlStore) -> (u64, usize) {
     (sites.iter().map(|(_, revision)| revision.seq).max().unwrap_or_default(), sites.len())
 }
 
-/// The value with all secrets sealed by the first secret of the file; `None`: it is so already.
-fn sealed_anew(seals: &Seals, site: &str, value: &Value) -> Result<Option<Value>, SealError> {
-    let mut sealed = opened(Some(seals), site, value)?.into_owned();
-    conceal(seals, site, &mut sealed);
-    Ok((sealed != *value).then_some(sealed))
-}
-
 /// Seals the secrets in a register, and returns whether that is done.
 async fn seal(context: &Context, seals: &Seals, key: &str) -> bool {
     let is_in_conflict = context.exchanged(Class::Config).is_some_and(|store| {
@@ -127,7 +122,7 @@ async fn seal(context: &Context, seals: &Seals, key: &str) -> bool {
         let store = context.store(Class::Config);
         let Some(held) = store.register(key).await? else { return Ok(()) };
         let site = key.strip_prefix(SITE).unwrap_or(key);
-        let sealed = held.value.as_ref().map(|value| sealed_anew(seals, site, value));
+        let sealed = held.value.as_ref().map(|value| reseal(seals, site, value));
         let Some(Ok(Some(value))) = sealed else { return Ok(()) };
         let condition = Condition::Revisions(vec![held.seq]);
         let by = context.config.name.to_string();

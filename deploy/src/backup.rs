@@ -9,6 +9,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 use std::time::SystemTime;
 
+use http::StatusCode;
 use meridian_config::control::consistency::Engine;
 use meridian_config::site_secrets::hidden;
 use meridian_config::text::text_in;
@@ -16,15 +17,18 @@ use meridian_config::units::Region;
 use meridian_control_tls::redacted_sites::is_redacted;
 use meridian_control_wire::register::{Register, Registers};
 use meridian_control_wire::replica_status::ReplicaStatus;
+use meridian_control_wire::site_history::HISTORY_PREFIX;
 use meridian_control_wire::{Intent, IntentOrder, Regions};
 use serde::{Deserialize, Serialize, Serializer};
 use serde_json::{Value, json};
 
 use crate::cli::backup::{BackupArgs, RestoreArgs};
+use crate::client::error::ClientError;
 use crate::client::{Client, query_value};
 use crate::cluster::write_atomically;
-use crate::error::CommandError;
-use crate::output::{Format, write_result};
+use crate::config::path;
+use crate::error::{CommandError, chain};
+use crate::output::{Format, notice, write_result};
 use crate::run::runtime;
 use crate::target::Target;
 
@@ -55,12 +59,22 @@ struct Backup {
 impl Backup {
     /// The current state of the control plane.
     async fn of(control: &Client) -> Result<Self, CommandError> {
-        let backup = Self::fetch(control, None).await?;
-        if !backup.registers().values().flatten().any(|value| is_redacted(value)) {
-            return Ok(backup);
+        match Self::fetch(control, Some("secrets=stored")).await {
+            // Older replicas refuse the parameter, and list everything without it.
+            Err(CommandError::Client(ClientError::Refused {
+                status: StatusCode::BAD_REQUEST,
+                ..
+            })) => {
+                let backup = Self::fetch(control, None).await?;
+                if backup.registers().values().flatten().any(|value| is_redacted(value)) {
+                    return Err(CommandError::Failed(
+                        "replicas of two versions answered: try again".to_owned(),
+                    ));
+                }
+                Ok(backup)
+            }
+            backup => backup,
         }
-        // Only now: older replicas refuse the parameter.
-        Self::fetch(control, Some("secrets=stored")).await
     }
 
     async fn fetch(control: &Client, parameter: Option<&str>) -> Result<Self, CommandError> {
@@ -107,11 +121,11 @@ impl Backup {
         serde_json::from_value(content).map_err(|error| error.to_string())
     }
 
-    /// All values of each register.
+    /// All values of each register, except histories: a restore adds to them, and replaces none.
     fn registers(&self) -> BTreeMap<&str, Vec<&Value>> {
         let several = self.conflicts.iter().map(|(key, all)| (key.as_str(), all.iter().collect()));
         let single = self.config.iter().map(|(key, value)| (key.as_str(), vec![value]));
-        several.chain(single).collect()
+        several.chain(single).filter(|(key, _)| !key.starts_with(HISTORY_PREFIX)).collect()
     }
 }
 
@@ -188,7 +202,7 @@ impl<'c> Changes<'c> {
 
 /// The path of a register, and its entity tag if it exists.
 async fn held(control: &Client, key: &str) -> Result<(String, Option<String>), CommandError> {
-    let path = format!("/v1/config/{}", query_value(key));
+    let path = path(key);
     match control.get_tagged(&path).await {
         Ok((_, tag)) => Ok((path, tag)),
         Err(error) if error.is_missing() => Ok((path, None)),
@@ -236,6 +250,7 @@ pub(crate) fn restore(args: &RestoreArgs) -> Result<(), CommandError> {
     }
     runtime.block_on(async {
         refuse_conflicts(&target.control, &changes, &args.file).await?;
+        restore_histories(&target.control, &now, &copy).await;
         changes.make(&target.control).await
     })?;
     write_result(&changes, Format::of(args.target.json), |changes| {
@@ -250,6 +265,18 @@ pub(crate) fn restore(args: &RestoreArgs) -> Result<(), CommandError> {
             copy.at
         )
     })
+}
+
+/// Restores the histories that the control plane lacks. A failure must not keep the sites from being restored.
+async fn restore_histories(control: &Client, now: &Backup, copy: &Backup) {
+    for (key, value) in &copy.config {
+        if key.starts_with(HISTORY_PREFIX)
+            && !now.config.contains_key(key)
+            && let Err(error) = control.put(&path(key), &json!({ "value": value })).await
+        {
+            notice(&format!("{key} is not restored: {}", chain(&error)));
+        }
+    }
 }
 
 /// Refuses several values for a register where there can be only one.

@@ -1,6 +1,7 @@
 //! `meridian site`: adds, shows and removes the sites of the control plane, and tests site files.
 
 mod confirm;
+mod history;
 pub(crate) mod test;
 mod trial;
 
@@ -41,6 +42,9 @@ pub(crate) fn site(args: &SiteArgs) -> Result<(), CommandError> {
             SiteCommand::Get(args) => print_site(args).await,
             SiteCommand::Put(args) => put_site(args).await,
             SiteCommand::Remove(args) => remove_site(args).await,
+            SiteCommand::History(args) => history::print_history(args).await,
+            SiteCommand::Diff(args) => history::print_diff(args).await,
+            SiteCommand::Rollback(args) => history::roll_back(args).await,
             SiteCommand::Test(args) => test::run_tests(args).await,
             SiteCommand::Try(args) => {
                 trial::try_site(args, read_site(&args.name, &args.file)?).await

@@ -2,6 +2,7 @@
 //!
 //! - [`content`] what answers again, with the control plane and without
 //! - [`purges`] each selector, while the edge runs, is away, and is back
+//! - [`rollback`] what a bad revision of a site has cached
 //! - [`alone`] edges that do not know of all purges, behind a shield, and with a folder from a copy
 //!
 //! While an edge is away, `up` is stopped: it would start the edge again within a second.
@@ -9,6 +10,7 @@
 mod alone;
 mod content;
 mod purges;
+mod rollback;
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};

@@ -190,6 +190,7 @@ impl Journal {
         time_limit(&key("key_expiry"), self.key_expiry, max, found);
         within(&key("max_keys"), self.max_keys, one, count(100_000_000), found);
         within(&key("max_registers"), self.max_registers, one, count(100_000), found);
+        within(&key("site_revisions"), self.site_revisions, count(2), count(1_000), found);
         // A value must fit into a frame of the stream, together with its key.
         let (min, max) = (ByteSize::kib(1), ByteSize::mib(1));
         within(&key("register_size"), self.register_size, min, max, found);

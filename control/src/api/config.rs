@@ -4,6 +4,8 @@
 //! - Secrets of the control plane, which are sealed, can be removed, but are neither shown nor overwritten, also not
 //!   if they come while the register is set.
 
+pub(super) mod site_recorder;
+
 use std::sync::Arc;
 use std::time::Instant;
 
@@ -23,6 +25,7 @@ use serde_json::Value;
 
 use crate::api::caller::site_tokens::check_write;
 use crate::api::conditions::condition;
+use crate::api::config::site_recorder::Recorder;
 use crate::api::input::body_of;
 use crate::api::levels::denied;
 use crate::api::route::Call;
@@ -58,24 +61,37 @@ pub(super) async fn put(call: Call<'_>) -> Result<Answer, Refusal> {
     let trace = TraceContext::of(request.headers());
     let NewValue { value } = body_of(context, request).await?;
     let Storable { value, clear } = Storable::new(context, key, value).await?;
+    let recorder = Recorder::begin(context, key).await?;
     check_write(context, &grant, key, &value).await?;
     let by = grant.name;
     let change = Change { key: key.to_owned(), value: Some(value), condition, by: by.clone() };
     let revision = if key.starts_with(SECRETS) {
         set_unless_secret(context, &change).await?
     } else {
-        let store = context.store(Class::Config);
-        let changed = match store.change(change.clone()).await {
-            Err(Denied::Older(_)) if clear.is_some() => {
-                store.change(Change { value: clear, ..change }).await
-            }
-            changed => changed,
-        };
-        changed.map_err(denied)?
+        change_register(context, change, clear).await?
     };
     tracing::info!(token = by, key, revision = revision.seq, "configuration key set");
     trace_site(context, trace, &revision, key, begun);
+    if let Some(recorder) = recorder {
+        recorder.finish(revision.value.as_ref(), &by, None).await;
+    }
     Ok(view(context, key, &revision))
+}
+
+/// Applies `change`, with the value `clear` while a replica cannot read encrypted secrets.
+pub(super) async fn change_register(
+    context: &Context,
+    change: Change,
+    clear: Option<Value>,
+) -> Result<Arc<Revision>, Refusal> {
+    let store = context.store(Class::Config);
+    let changed = match store.change(change.clone()).await {
+        Err(Denied::Older(_)) if clear.is_some() => {
+            store.change(Change { value: clear, ..change }).await
+        }
+        changed => changed,
+    };
+    changed.map_err(denied)
 }
 
 /// Sets a register below `tls/`, unless the control plane has or needs it.
@@ -125,9 +141,13 @@ pub(super) async fn delete(call: Call<'_>) -> Result<Answer, Refusal> {
     check_change(key)?;
     let condition = condition(headers)?;
     let change = Change { key: key.to_owned(), value: None, condition, by: by.clone() };
+    let recorder = Recorder::begin(context, key).await?;
     let revision = context.store(Class::Config).change(change).await.map_err(denied)?;
     tracing::info!(token = by, key, revision = revision.seq, "configuration key removed");
     trace_site(context, TraceContext::of(headers), &revision, key, begun);
+    if let Some(recorder) = recorder {
+        recorder.finish(None, &by, None).await;
+    }
     Ok(empty(StatusCode::NO_CONTENT))
 }
 

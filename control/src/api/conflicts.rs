@@ -9,6 +9,7 @@ use meridian_control_front::refusal::Refusal;
 use meridian_control_node::response::{Answer, json};
 use meridian_control_wire::problem::ErrorCode;
 use meridian_control_wire::register::{Conflict, Conflicts, NewValue, RepeatedPurge};
+use meridian_control_wire::site_history::HISTORY_PREFIX;
 
 use crate::api::conditions::{RequestCondition, request_condition};
 use crate::api::config::check_key;
@@ -31,7 +32,8 @@ pub(super) async fn list(context: &Context) -> Result<Answer, Refusal> {
         return Ok(json(StatusCode::OK, &Conflicts { conflicts: Vec::new() }));
     };
     let (mut registers, mismatches) = (store.log.conflicts(), store.log.mismatches());
-    registers.retain(|(key, _)| !key.starts_with(DISKS)); // no operator has to choose there
+    // No operator has to choose there.
+    registers.retain(|(key, _)| !key.starts_with(DISKS) && !key.starts_with(HISTORY_PREFIX));
     let mut conflicts: Vec<Conflict> = registers
         .iter()
         .map(|(key, register)| Conflict::Siblings {
@@ -73,7 +75,10 @@ pub(super) async fn resolve(call: Call<'_>) -> Result<Answer, Refusal> {
     let grant = context.tokens.grant(request.headers(), Scope::Config)?;
     check_key(key)?;
     let none = || Refusal::new(ErrorCode::NotFound, format!("{key} has no conflict"));
-    let store = context.exchanged(Class::Config).ok_or_else(none)?;
+    let store = context
+        .exchanged(Class::Config)
+        .filter(|_| !key.starts_with(HISTORY_PREFIX))
+        .ok_or_else(none)?;
     let register = store.log.register(key).filter(|one| one.is_in_conflict()).ok_or_else(none)?;
     let precondition = match request_condition(request.headers())? {
         RequestCondition::Nothing | RequestCondition::Exists => {

@@ -1,7 +1,7 @@
 //! `/v1/purges`: purges and their progress on each edge.
 
 use std::collections::BTreeSet;
-use std::time::{Duration, UNIX_EPOCH};
+use std::time::{Duration, Instant, UNIX_EPOCH};
 
 use http::{HeaderName, HeaderValue, Request, StatusCode};
 use meridian_config::control::consistency::Class;
@@ -15,6 +15,7 @@ use meridian_control_node::tokens::Grant;
 use meridian_control_node::trace_context::TraceContext;
 use meridian_control_wire::EdgeState;
 use meridian_control_wire::cursor::Position;
+use meridian_control_wire::endpoint::Parameter;
 use meridian_control_wire::problem::ErrorCode;
 use meridian_control_wire::purge::{
     Delivery, DeliveryCount, DeliveryState, ListedPurge, PurgeEntry, PurgeHistory, PurgeOrder,
@@ -26,7 +27,7 @@ use sha2::{Digest, Sha256};
 use crate::api::caller::site_tokens::confine_purge;
 use crate::api::conditions::repeat_key;
 use crate::api::input::{body_of, only, parameter};
-use crate::api::levels::{denied, durable};
+use crate::api::levels::{Level, denied, durable};
 use crate::api::route::Call;
 use crate::context::Context;
 use crate::replication::command::{Accepted, PurgeRequest, RepeatKey};
@@ -46,10 +47,39 @@ const DEFAULT_WAIT: Duration = Duration::from_secs(2);
 
 const REPLAYED: HeaderName = HeaderName::from_static("idempotency-replayed");
 
+pub(super) const ACK: Parameter =
+    Parameter::query("ack", "Wait for edges: none, quorum, region:R or effective");
+pub(super) const TIMEOUT: Parameter =
+    Parameter::query("timeout", "Timeout of the wait for edges, such as 2s");
+
 /// The parameters `?ack=` and `?timeout=`.
 struct Acknowledgement {
     wait: Wait,
     timeout: Duration,
+}
+
+/// What a request says about the delivery of its purge.
+pub(super) struct PurgeOptions {
+    wait: Wait,
+    timeout: Duration,
+    trace: Option<TraceContext>,
+    begun: Instant,
+    level: Level,
+}
+
+impl PurgeOptions {
+    pub(super) fn parse(call: &Call<'_>) -> Result<Self, Refusal> {
+        let Call { context, request, .. } = call;
+        let Acknowledgement { wait, timeout } = acknowledgement(context, request.uri().query())?;
+        if let Wait::Region(region) = &wait
+            && !context.ledger.register().members().iter().any(|(_, home)| home == region)
+        {
+            let detail = format!("ack=region:{region}: no edge of that region is registered");
+            return Err(Refusal::new(ErrorCode::BadRequest, detail));
+        }
+        let trace = TraceContext::of(request.headers());
+        Ok(Self { wait, timeout, trace, begun: call.begun, level: call.level })
+    }
 }
 
 /// Additional time limit of a purge, since it waits for edges.
@@ -87,24 +117,30 @@ fn acknowledgement(context: &Context, query: Option<&str>) -> Result<Acknowledge
 /// `POST /v1/purges`: answered when the purge is durable, and when the edges in `?ack=` have
 /// applied it or the wait takes too long. `edges` lists them.
 pub(super) async fn purge(call: Call<'_>) -> Result<Answer, Refusal> {
-    let Call { context, request, begun, level, .. } = call;
-    let grant = context.tokens.grant(request.headers(), Scope::Purge)?;
-    let Acknowledgement { wait, timeout } = acknowledgement(context, request.uri().query())?;
-    if let Wait::Region(region) = &wait
-        && !context.ledger.register().members().iter().any(|(_, home)| home == region)
-    {
-        let detail = format!("ack=region:{region}: no edge of that region is registered");
-        return Err(Refusal::new(ErrorCode::BadRequest, detail));
-    }
+    let grant = call.context.tokens.grant(call.request.headers(), Scope::Purge)?;
+    let options = PurgeOptions::parse(&call)?;
+    let Call { context, request, .. } = call;
     let key = repeat_key(request.headers())?;
-    let trace = TraceContext::of(request.headers());
     let order: PurgeOrder = body_of(context, request).await?;
     let key =
         key.map(|key| RepeatKey { key: scope_key(&grant, key), fingerprint: fingerprint(&order) });
     let order = confine_purge(context, &grant, order).await?;
-    let by = grant.name;
-    let (selectors, soft) = (order.selectors.len(), order.soft);
-    let purge = PurgeRequest { order, by: by.clone(), key };
+    let receipt = submit(context, PurgeRequest { order, by: grant.name, key }, options).await?;
+    let mut answer = json(StatusCode::ACCEPTED, &receipt);
+    if receipt.replayed {
+        answer.headers_mut().insert(REPLAYED, HeaderValue::from_static("true"));
+    }
+    Ok(answer)
+}
+
+/// Logs a purge, and waits for the edges that `options` names.
+pub(super) async fn submit(
+    context: &Context,
+    purge: PurgeRequest,
+    options: PurgeOptions,
+) -> Result<PurgeReceipt, Refusal> {
+    let PurgeOptions { wait, timeout, trace, begun, level } = options;
+    let (by, selectors, soft) = (purge.by.clone(), purge.order.selectors.len(), purge.order.soft);
     let numbering = context.store(Class::Purges).numbering();
     let Accepted { id, seq, replayed } =
         context.store(Class::Purges).purge(purge).await.map_err(denied)?;
@@ -142,12 +178,7 @@ pub(super) async fn purge(call: Call<'_>) -> Result<Answer, Refusal> {
     if edges.total == 0 {
         tracing::warn!(purge = id, "the purge reached no edge: none is registered");
     }
-    let receipt = PurgeReceipt { id, position: Position::of(place.seq), replayed, edges };
-    let mut answer = json(StatusCode::ACCEPTED, &receipt);
-    if replayed {
-        answer.headers_mut().insert(REPLAYED, HeaderValue::from_static("true"));
-    }
-    Ok(answer)
+    Ok(PurgeReceipt { id, position: Position::of(place.seq), replayed, edges })
 }
 
 /// Fetches the registered edges of a majority. If registrations are not in `cp` mode, this replica

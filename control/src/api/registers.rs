@@ -3,6 +3,8 @@
 //!
 //! Only `cp` mode has registers to hide: `[acme]` needs it. Both seal the secrets of sites.
 
+pub(super) mod sites;
+
 use http::StatusCode;
 use meridian_config::control::consistency::Class;
 use meridian_config::shared::Scope;
@@ -10,6 +12,8 @@ use meridian_control_front::refusal::Refusal;
 use meridian_control_node::response::{Answer, json};
 use meridian_control_wire::problem::ErrorCode;
 use meridian_control_wire::register::{Register, Registers};
+use meridian_control_wire::site_history::HISTORY_PREFIX;
+use serde_json::json;
 
 use crate::api::input::{only, parameter};
 use crate::api::levels::denied;
@@ -17,9 +21,11 @@ use crate::api::route::Call;
 use crate::api::site_secrets::Secrets;
 use crate::api::{config, siblings};
 use crate::disk_histories::PREFIX as DISKS;
+use crate::replication::command::Revision;
 use crate::replication::store::ControlStore;
 use crate::sealing::SITE;
 use crate::seeding::PREFIX;
+use crate::site_history::revisions::Revisions;
 
 /// A page ends with the register that reaches this size in bytes.
 const PAGE: usize = 4 << 20;
@@ -48,12 +54,23 @@ pub(super) async fn list(call: Call<'_>) -> Result<Answer, Refusal> {
             return Err(Refusal::new(ErrorCode::BadRequest, detail));
         }
     };
-    let is_listed = |key: &str| grant.check_site(key.strip_prefix(SITE)).is_ok();
+    let is_listed = |key: &str| {
+        grant.check_site(key.strip_prefix(SITE)).is_ok()
+            && (secrets == Secrets::Stored || !key.starts_with(HISTORY_PREFIX))
+    };
     let mut page = if let Some(store) = context.exchanged(Class::Config) {
         store.catch_up().await.map_err(denied)?; // a copy needs what only other replicas have
         let mut all = store.log.registers();
         all.retain(|(key, _)| is_listed(key));
-        page(all, &after, |key, held| siblings::shown(context, store, key, held, secrets))
+        page(all, &after, |key, held| {
+            if !key.starts_with(HISTORY_PREFIX) {
+                return siblings::shown(context, store, key, held, secrets);
+            }
+            let merged =
+                Revisions::merge(held.siblings().iter().filter_map(|one| one.value.as_ref()));
+            let merged = Revision { value: Some(json!(merged)), seq: store.state().last };
+            Register::Single(config::shown(context, key, &merged, secrets))
+        })
     } else {
         let mut all = context.store(Class::Config).registers("");
         all.retain(|(key, revision)| is_listed(key) && !config::is_secret(key, revision));
@@ -88,6 +105,10 @@ fn page<T>(all: Vec<(String, T)>, after: &str, shown: impl Fn(&str, &T) -> Regis
 
 /// `GET /v1/config/{key}`.
 pub(super) async fn read(call: Call<'_>) -> Result<Answer, Refusal> {
+    if let Some(site) = call.name.strip_prefix(HISTORY_PREFIX) {
+        let detail = format!("a history may contain secrets: use /v1/sites/{site}/history");
+        return Err(Refusal::new(ErrorCode::Forbidden, detail));
+    }
     match call.context.exchanged(Class::Config) {
         Some(store) => siblings::read(call.context, store, call.name),
         None => config::read(call).await,
@@ -96,6 +117,9 @@ pub(super) async fn read(call: Call<'_>) -> Result<Answer, Refusal> {
 
 /// `PUT /v1/config/{key}`.
 pub(super) async fn put(call: Call<'_>) -> Result<Answer, Refusal> {
+    if let Some(site) = call.name.strip_prefix(HISTORY_PREFIX) {
+        return sites::import_history(call, site).await;
+    }
     match call.context.exchanged(Class::Config) {
         Some(store) => siblings::put(store, call).await,
         None => config::put(call).await,

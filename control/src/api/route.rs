@@ -61,6 +61,8 @@ pub(super) enum Data {
     Agreed,
     /// Purges and registers: in `ap` mode, two purges with one `Idempotency-Key` are in conflict.
     Conflicts,
+    /// Both are changed, which needs the leader if either is in `cp` mode.
+    ConfigAndPurges,
 }
 
 /// The replica that answers.
@@ -109,7 +111,8 @@ impl Data {
                 [Class::Config, Class::Health].into_iter().find(agreed).unwrap_or(Class::Purges)
             }
             Self::Conflicts if classes.exchanges_beside_purges(Class::Config) => Class::Config,
-            Self::Conflicts => Class::Purges,
+            Self::ConfigAndPurges if classes.config == Engine::Cp => Class::Config,
+            Self::Conflicts | Self::ConfigAndPurges => Class::Purges,
         }
     }
 }

@@ -26,6 +26,7 @@ use meridian_control_wire::{
 use serde_json::Value;
 
 use crate::api::exchange::Exchange;
+use crate::api::registers::sites;
 use crate::api::route::{AnsweredBy, Data, Levels, Route};
 use crate::api::{
     admin, conflicts, edges, exchange, price, purges, regions, registers, seeds, status, steer, tls,
@@ -189,12 +190,7 @@ pub(super) static ROUTES: &[Route] = &[
     },
     Route {
         endpoint: Endpoint::change("POST", "/v1/purges", PURGE, "Purges cached responses")
-            .parameters(&[
-                Parameter::query("ack", "Wait for edges: none, quorum, region:R or effective"),
-                Parameter::query("timeout", "Timeout of the wait for edges, such as 2s"),
-                ONCE,
-                CONSISTENCY,
-            ])
+            .parameters(&[purges::ACK, purges::TIMEOUT, ONCE, CONSISTENCY])
             .takes::<PurgeOrder>()
             .statuses(&[202])
             .returns::<PurgeReceipt>(),
@@ -220,7 +216,7 @@ pub(super) static ROUTES: &[Route] = &[
             .parameters(&[
                 Parameter::query("after", "The key after which the page starts"),
                 Parameter::query("only", "`keys`: without the values"),
-                Parameter::query("secrets", "`stored`: no placeholders for secrets, for a backup"),
+                Parameter::query("secrets", "`stored`: with secrets and histories, for a backup"),
                 CONSISTENCY,
             ])
             .returns::<Registers>(),
@@ -261,6 +257,9 @@ pub(super) static ROUTES: &[Route] = &[
         levels: Levels::Log,
         handler: |call| Box::pin(registers::delete(call)),
     },
+    sites::HISTORY,
+    sites::DIFF,
+    sites::ROLLBACK,
     Route {
         endpoint: Endpoint::get("/v1/conflicts", "Lists conflicting concurrent writes")
             .parameters(&[CONSISTENCY])

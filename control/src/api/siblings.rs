@@ -23,6 +23,7 @@ use serde_json::Value;
 use crate::api::caller::site_tokens::check_write;
 use crate::api::conditions::{RequestCondition, request_condition};
 use crate::api::config::check_key;
+use crate::api::config::site_recorder::Recorder;
 use crate::api::input::body_of;
 use crate::api::levels::{Level, denied, durable};
 use crate::api::route::Call;
@@ -90,13 +91,14 @@ pub(super) async fn write_register(
 ) -> Result<Arc<Register>, Refusal> {
     let numbering = store.log.numbering();
     let RegisterWrite { key, value, precondition: Precondition { demand, seen }, grant } = write;
+    let recorder = Recorder::begin(context, key).await?;
     match &value {
         Some(new) => check_write(context, &grant, key, &new.value).await?,
         None => grant.check_site(None)?,
     }
     let by = grant.name;
     let (value, clear) = value.map_or((None, None), |value| (Some(value.value), value.clear));
-    let done = match store.write(key, value, seen.clone(), demand, by.clone()).await {
+    let done = match store.write(key, value.clone(), seen.clone(), demand, by.clone()).await {
         Err(Denied::Older(_)) if clear.is_some() => {
             store.write(key, clear, seen, demand, by.clone()).await
         }
@@ -105,6 +107,9 @@ pub(super) async fn write_register(
     let (register, seq) = done.map_err(denied)?;
     let siblings = register.siblings().len();
     tracing::info!(token = by, key, siblings, "configuration key written");
+    if let Some(recorder) = recorder {
+        recorder.finish(value.as_ref(), &by, None).await;
+    }
     durable(context, level, LogPosition { numbering, seq }).await?;
     Ok(register)
 }

@@ -13,12 +13,14 @@ use meridian_control_front::refusal::Refusal;
 use meridian_control_tls::redacted_sites::{is_redacted, redact, restore};
 use meridian_control_tls::sealed_sites::{conceal, opened};
 use meridian_control_wire::problem::ErrorCode;
-use serde_json::Value;
+use meridian_control_wire::site_history::HISTORY_PREFIX;
+use serde_json::{Value, json};
 
 use crate::api::checks::{check_site, check_value, refuse_site};
 use crate::api::levels::denied;
 use crate::context::Context;
 use crate::sealing::SITE;
+use crate::site_history::revisions::Revisions;
 
 /// A checked value of a register.
 pub(super) struct Storable {
@@ -86,6 +88,11 @@ pub(super) enum Secrets {
 
 /// The value of the register `key` as clients see it.
 pub(super) fn shown(context: &Context, key: &str, mut value: Value, secrets: Secrets) -> Value {
+    if let (Some(site), Some(seals)) = (key.strip_prefix(HISTORY_PREFIX), &context.seals) {
+        let mut revisions = Revisions::merge([&value]);
+        revisions.reseal(seals, site);
+        return json!(revisions);
+    }
     match (key.strip_prefix(SITE), &context.seals, secrets) {
         (Some(site), Some(seals), _) => conceal(seals, site, &mut value),
         (Some(_), None, Secrets::Redacted) => redact(&mut value),

@@ -41,6 +41,7 @@ mod registers;
 mod renewing;
 mod secrets;
 mod site;
+mod site_history;
 mod start;
 mod stream;
 mod upgrading;

@@ -65,7 +65,7 @@ async fn told(address: std::net::SocketAddr, edge: &FakeEdge) -> Value {
 }
 
 /// The classes of data to test: an external engine has no `ap` mode.
-fn modes() -> &'static [&'static str] {
+pub(crate) fn modes() -> &'static [&'static str] {
     if is_ordered_elsewhere() { &["cp"] } else { &["cp", "ap"] }
 }
 
@@ -196,6 +196,33 @@ async fn old_sites_are_sealed_and_sealed_again_with_a_new_secret() {
         assert_eq!((again.status, &again.json()["value"]), (200, &before), "{again:?}");
         replica.stop().await;
     }
+}
+
+#[tokio::test]
+async fn a_history_hides_secrets_and_follows_the_encryption_key() {
+    let mut replica = Replica::start().await;
+    put(&replica, SITE, &site(&[&credentials()]), "").await;
+    put(&replica, SITE, &site(&["Authorization: other"]), "").await;
+    let get = |target| ask(replica.address, "GET", target).bearer(CONFIGURER).send();
+    let diff = "/v1/sites/shop/diff";
+    for target in [diff, "/v1/sites/shop/history", "/v1/config/site_history/shop", "/v1/config"] {
+        assert!(!get(target).await.text().contains(SECRET), "{target}");
+    }
+    assert!(get(diff).await.text().contains("(secret 2)"));
+    for lines in [OLD.to_owned(), format!("{NEW}\n{OLD}")] {
+        let before = replica.get(SITE).await.header("etag").to_owned();
+        replica = replica.restart_with(|config| seal(config, &lines)).await;
+        // Histories are encrypted before sites.
+        eventually("the site is encrypted", async || {
+            (replica.get(SITE).await.header("etag") != before).then_some(())
+        })
+        .await;
+    }
+    let replica = replica.restart_with(|config| seal(config, NEW)).await;
+    let rollback = ask(replica.address, "POST", "/v1/sites/shop/rollback").bearer(CONFIGURER);
+    let answer = rollback.body(json!({"to": 1})).send().await;
+    assert!(answer.json()["revision"] == 3 && !answer.text().contains(SECRET), "{answer:?}");
+    replica.stop().await;
 }
 
 #[tokio::test]

@@ -56,6 +56,16 @@ pub fn opened<'v>(
     Ok(Cow::Owned(value))
 }
 
+/// The value with all secrets sealed by the first secret of the file; `None`: it is so already.
+///
+/// # Errors
+/// If a secret cannot be decrypted.
+pub fn reseal(seals: &Seals, site: &str, value: &Value) -> Result<Option<Value>, SealError> {
+    let mut sealed = opened(Some(seals), site, value)?.into_owned();
+    conceal(seals, site, &mut sealed);
+    Ok((sealed != *value).then_some(sealed))
+}
+
 #[cfg(test)]
 mod tests {
     use std::fs::{self, Permissions};

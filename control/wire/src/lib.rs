@@ -8,7 +8,7 @@
 //! - [`observation`]: the state of an edge as seen by single replicas
 //! - [`front_tls`]: certificates of sites for front doors
 //! - [`limits`]: clients that ask often, as edges of a region tell each other
-//! - [`register`], [`seed`], [`steering`], [`pacelc`], [`members`], [`replica_status`]: other
+//! - [`register`], [`site_history`], [`seed`], [`steering`], [`pacelc`], [`members`], [`replica_status`]: other
 //!   resources of the control API
 //! - [`edge_status`], [`explain`], [`function`], [`edge_admin`]: the admin listener of an edge
 //! - [`traffic`]: why requests miss, top lists and the tail. [`trial`]: a proposed site in live traffic
@@ -57,6 +57,7 @@ pub mod replica_status;
 pub mod secret;
 pub mod seed;
 pub mod selector;
+pub mod site_history;
 pub mod site_purge;
 pub mod steering;
 pub mod tag;

@@ -37,10 +37,50 @@ pub(crate) enum SiteCommand {
     Put(SitePutArgs),
     /// Remove a site and its cached responses
     Remove(SiteNameArgs),
+    /// List the revisions of a site, with time and author
+    History(SiteNameArgs),
+    /// Show what changed between two revisions of a site
+    Diff(SiteDiffArgs),
+    /// Restore an earlier revision of a site, and purge the site
+    Rollback(SiteRollbackArgs),
     /// Test how a site file caches an application; needs no running CDN
     Test(SiteTestArgs),
     /// Predict the effect of a site file on live traffic, without applying it
     Try(SiteTryArgs),
+}
+
+/// `meridian site diff`.
+#[derive(Debug, Args)]
+pub(crate) struct SiteDiffArgs {
+    /// The name of the site
+    pub(crate) name: SiteName,
+    /// The old revision [default: the one before the newest]
+    pub(crate) from: Option<u64>,
+    /// The new revision [default: the newest]
+    pub(crate) to: Option<u64>,
+    #[command(flatten)]
+    pub(crate) target: TargetArgs,
+}
+
+/// `meridian site rollback`.
+#[derive(Debug, Args)]
+#[command(after_help = "\
+Each rollback without --to goes one change further back. With --to, it is safe to repeat.
+
+Examples:
+  meridian site rollback shop
+  meridian site rollback shop --to 41")]
+pub(crate) struct SiteRollbackArgs {
+    /// The name of the site
+    pub(crate) name: SiteName,
+    /// The revision to restore [default: the one before the last change]
+    #[arg(long, value_name = "REVISION")]
+    pub(crate) to: Option<u64>,
+    /// Do not purge: responses that the undone rules cached stay until their TTL ends
+    #[arg(long)]
+    pub(crate) keep_cached: bool,
+    #[command(flatten)]
+    pub(crate) write: SiteWriteArgs,
 }
 
 /// `meridian site try`.
@@ -144,7 +184,7 @@ pub(crate) struct SiteWriteArgs {
     pub(crate) target: TargetArgs,
 }
 
-/// `meridian site get|remove`.
+/// `meridian site get|remove|history`.
 #[derive(Debug, Args)]
 pub(crate) struct SiteNameArgs {
     /// The name of the site

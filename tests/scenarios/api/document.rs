@@ -23,6 +23,7 @@ const CONTROL: &str = "\
     GET /v1/pacelc, GET /v1/purges, POST /v1/purges, GET /v1/purges/{id}, GET /v1/regions, \
     PUT /v1/regions/{region}/intent, POST /v1/reload, GET /v1/seeds, POST /v1/seeds, DELETE /v1/seeds/{id}, \
     GET /v1/seeds/{id}, GET /v1/status, GET /v1/steer, GET /v1/tls, \
+    GET /v1/sites/{name}/history, GET /v1/sites/{name}/diff, POST /v1/sites/{name}/rollback, \
     GET /v1/tls/hosts";
 
 /// Every endpoint of an edge's admin listener.
@@ -152,6 +153,10 @@ async fn control_replicas_match_their_document() {
     let seed = replica.check(Method::POST, "/v1/seeds", "/v1/seeds", Some(seed)).await;
     let value = Some(json!({"value": {"b": [1, null]}}));
     replica.check(Method::PUT, "/v1/config/{key}", "/v1/config/notes/a", value).await;
+    let site = Some(json!({"value": {"hosts": ["a.example"], "origins": ["origin-1"]}}));
+    replica.check(Method::PUT, "/v1/config/{key}", "/v1/config/site/a", site).await;
+    let order = Some(json!({"to": 1}));
+    replica.check(Method::POST, "/v1/sites/{name}/rollback", "/v1/sites/a/rollback", order).await;
     let intent = "/v1/regions/{region}/intent";
     for state in ["drained", "active"] {
         let order = Some(json!({ "state": state }));
@@ -166,6 +171,8 @@ async fn control_replicas_match_their_document() {
         ("/v1/edges/{id}/explain", "/v1/edges/fra-1/explain?url=/"),
         ("/v1/purges/{id}", &format!("/v1/purges/{purge}")),
         ("/v1/seeds/{id}", &format!("/v1/seeds/{seed}")),
+        ("/v1/sites/{name}/history", "/v1/sites/a/history"),
+        ("/v1/sites/{name}/diff", "/v1/sites/a/diff"),
         ("/v1/steer", "/v1/steer?from=fra"),
     ];
     replica.check_reads(&values).await;

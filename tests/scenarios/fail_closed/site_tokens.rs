@@ -175,6 +175,8 @@ async fn a_site_token_changes_rules_but_not_routing() {
         for words in [
             &["site", "put", "shop", file.to_str().unwrap(), "--purge"][..],
             &["site", "list"],
+            &["site", "diff", "shop"],
+            &["site", "rollback", "shop"],
             &["purge", "--all", "--wait", "effective", "--idempotency-key", "deploy-1"],
         ] {
             let ended = run_as_shop(&cluster, words).await;
@@ -204,6 +206,9 @@ async fn a_site_token_changes_rules_but_not_routing() {
                 "{key}: {reply:?}"
             );
         }
+        run(&cluster, &["config", "set", "site/shop", "hosts=[\"shop.example\"]"]).await;
+        let ended = run_as_shop(&cluster, &["site", "rollback", "shop"]).await;
+        assert!(ended.stderr.contains("cannot change hosts"), "{ended:?}");
         assert!(!run_as_shop(&cluster, &["site", "remove", "shop"]).await.status.success());
         run(&cluster, &["site", "remove", "shop"]).await;
         assert_eq!(put(&stored["value"]).await.status, 403);

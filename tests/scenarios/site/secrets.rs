@@ -105,6 +105,9 @@ async fn by_commands(cluster: &Cluster, good: &Value) -> Vec<String> {
         (&["config", "conflicts"], true),
         (&["backup", backup], true),
         (&["config", "set", "site/shop", "stale_max=3d"], true),
+        (&["site", "history", "shop", "--json"], true),
+        (&["site", "diff", "shop", "0"], true),
+        (&["site", "rollback", "shop", "--to", "1", "--json"], true),
         (&["restore", backup, "--replace", "--json"], true),
     ] {
         let ended = Process::run(&[words, &["--dir", dir]].concat()).await;

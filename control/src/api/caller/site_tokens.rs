@@ -47,6 +47,8 @@ pub(in crate::api) fn check_route(
         ("GET" | "PUT", "/v1/config/{key}") | ("POST", "/v1/conflicts/{key}/resolve") => {
             grant.check_site(name.strip_prefix(SITE))
         }
+        ("GET", "/v1/sites/{name}/history" | "/v1/sites/{name}/diff")
+        | ("POST", "/v1/sites/{name}/rollback") => grant.check_site(Some(name)),
         _ => grant.check_site(None),
     }
 }

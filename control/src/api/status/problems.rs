@@ -7,6 +7,7 @@ use meridian_config::units::NodeName;
 use meridian_control_node::sys;
 use meridian_control_wire::node_problem::{NodeProblem, Problems};
 use meridian_control_wire::replica_status::CertificateStatus;
+use meridian_control_wire::site_history::HISTORY_PREFIX;
 use meridian_control_wire::{EdgeState, Intent};
 
 use crate::context::Context;
@@ -65,7 +66,11 @@ pub(crate) fn list_all(
     }
     check_certificates(certificates, &mut problems);
     let conflicts = context.exchanged(Class::Config).map(|store| store.log.conflicts());
-    for (key, _) in conflicts.iter().flatten().filter(|(key, _)| !key.starts_with(DISKS)) {
+    for (key, _) in conflicts
+        .iter()
+        .flatten()
+        .filter(|(key, _)| !key.starts_with(DISKS) && !key.starts_with(HISTORY_PREFIX))
+    {
         problems.add("config_conflict", key, "has concurrent values: meridian config conflicts");
     }
     for (node, _) in reported.drain(MAX_REPORTING_NODES.min(reported.len())..) {

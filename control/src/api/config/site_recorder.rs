@@ -1,0 +1,101 @@
+//! Adds the changes of sites to their histories. Every write of a site goes through a [`Recorder`].
+//!
+//! # Invariants
+//! - A history that cannot be written fails no change of a site, which may be urgent.
+
+use meridian_config::control::consistency::Class;
+use meridian_control_front::refusal::Refusal;
+use meridian_control_node::sys;
+use meridian_control_tls::sealed_sites::opened;
+use serde_json::Value;
+
+use crate::api::levels::denied;
+use crate::api::site_secrets::read_stored;
+use crate::context::Context;
+use crate::sealing::SITE;
+use crate::site_history::revisions::Record;
+use crate::site_history::{History, prune_removed};
+
+/// A site and its history, locked for one change.
+pub(in crate::api) struct Recorder<'c> {
+    context: &'c Context,
+    site: &'c str,
+    /// Includes the current value of the site.
+    pub(in crate::api) history: History<'c>,
+    /// That value is not in the stored history yet.
+    is_unsaved: bool,
+}
+
+impl<'c> Recorder<'c> {
+    /// Reads the history of `site`.
+    pub(in crate::api) async fn open(context: &'c Context, site: &'c str) -> Result<Self, Refusal> {
+        if context.exchanged(Class::Config).is_none() {
+            context.store(Class::Config).catch_up().await.map_err(denied)?;
+        }
+        let history = History::open(context, site).await.map_err(denied)?;
+        let mut recorder = Self { context, site, history, is_unsaved: false };
+        let mut stored = read_stored(context, &format!("{SITE}{site}")).await?;
+        stored.dedup();
+        if let [current] = stored.as_slice() {
+            recorder.is_unsaved = recorder.add(Some(current), Record::default());
+        }
+        Ok(recorder)
+    }
+
+    /// Call it before a write to the register `key`. `None`: that is not a site.
+    pub(in crate::api) async fn begin(
+        context: &'c Context,
+        key: &'c str,
+    ) -> Result<Option<Self>, Refusal> {
+        let Some(site) = key.strip_prefix(SITE) else { return Ok(None) };
+        let mut recorder = Self::open(context, site).await?;
+        if recorder.is_unsaved {
+            recorder.save().await; // a crash after the write must not lose the value to return to
+        }
+        Ok(Some(recorder))
+    }
+
+    /// Records that the token `by` wrote `value` or removed the site, and returns the newest revision.
+    pub(in crate::api) async fn finish(
+        mut self,
+        value: Option<&Value>,
+        by: &str,
+        restores: Option<u64>,
+    ) -> u64 {
+        let at = humantime::format_rfc3339_millis(std::time::UNIX_EPOCH + sys::wall()).to_string();
+        if self.add(
+            value,
+            Record { at: Some(at), by: Some(by.to_owned()), restores, ..Record::default() },
+        ) {
+            self.save().await;
+        }
+        if value.is_none()
+            && let Err(denied) = prune_removed(self.context).await
+        {
+            tracing::warn!(%denied, "cannot delete the histories of removed sites");
+        }
+        self.history.revisions.newest
+    }
+
+    /// Whether two values of the site are equal, however their secrets are encrypted.
+    pub(in crate::api) fn is_same(&self, a: Option<&Value>, b: Option<&Value>) -> bool {
+        let open = |value| opened(self.context.seals.as_deref(), self.site, value).ok();
+        a == b || a.and_then(open).is_some_and(|a| Some(a) == b.and_then(open))
+    }
+
+    /// Adds a revision unless it changes nothing, so that repeated deployments displace no history.
+    fn add(&mut self, value: Option<&Value>, record: Record) -> bool {
+        let last = self.history.revisions.records.last().and_then(Record::parse_value);
+        let is_new = !self.is_same(last.as_ref(), value);
+        if is_new {
+            self.history.revisions.push(Record { site: value.map(Value::to_string), ..record });
+        }
+        is_new
+    }
+
+    async fn save(&mut self) {
+        if let Err(denied) = self.history.save().await {
+            tracing::warn!(site = self.site, %denied, "cannot write the history of a site");
+        }
+    }
+}

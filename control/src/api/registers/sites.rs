@@ -1,0 +1,278 @@
+//! `/v1/sites/{name}/...`: the history of a site, diffs and rollbacks.
+//!
+//! # Invariants
+//! - A rollback purges after its write, and never softly: cached responses keep the TTL of the rule that stored them,
+//!   and a stale one could be served on errors.
+
+use std::borrow::Cow;
+use std::collections::HashMap;
+use std::convert::Infallible;
+
+use http::StatusCode;
+use meridian_config::control::consistency::Class;
+use meridian_config::edge::Site;
+use meridian_config::edge::site_value::{format_site_file, without_defaults};
+use meridian_config::shared::Scope;
+use meridian_config::site_secrets::replace_secrets;
+use meridian_config::units::SiteName;
+use meridian_control_front::refusal::Refusal;
+use meridian_control_node::response::{Answer, json};
+use meridian_control_node::tokens::Grant;
+use meridian_control_tls::sealed_sites::opened;
+use meridian_control_wire::cursor::Position;
+use meridian_control_wire::endpoint::{Access, Endpoint, Parameter};
+use meridian_control_wire::problem::ErrorCode;
+use meridian_control_wire::purge::PurgeOrder;
+use meridian_control_wire::register::{NewValue, SingleValue};
+use meridian_control_wire::selector::Selector;
+use meridian_control_wire::site_history::{
+    RollbackOrder, RollbackReceipt, SiteDiff, SiteHistory, SiteRevision,
+};
+use meridian_control_wire::site_purge::pick_host;
+use serde_json::json;
+
+use crate::api::caller::site_tokens::check_write;
+use crate::api::config::change_register;
+use crate::api::config::site_recorder::Recorder;
+use crate::api::input::{body_of, only, parameter};
+use crate::api::levels::denied;
+use crate::api::purges::{self, PurgeOptions};
+use crate::api::route::{AnsweredBy, Call, Data, Levels, Route};
+use crate::api::site_secrets::{Secrets, parse_site, shown};
+use crate::context::Context;
+use crate::replication::command::{Change, Condition, PurgeRequest, Refused};
+use crate::replication::store::Denied;
+use crate::sealing::SITE;
+use crate::site_history::History;
+use crate::site_history::diff::format_diff;
+use crate::site_history::revisions::{Record, Revisions};
+
+const CONFIG: &[Access] = &[Access::Token(Scope::Config)];
+
+pub(in crate::api) const HISTORY: Route = Route {
+    endpoint: Endpoint::get("/v1/sites/{name}/history", "Lists the revisions of a site")
+        .access(CONFIG)
+        .returns::<SiteHistory>(),
+    resource: "site_history",
+    data: Data::Config,
+    answered_by: AnsweredBy::Any,
+    levels: Levels::None,
+    handler: |call| Box::pin(list_revisions(call)),
+};
+
+pub(in crate::api) const DIFF: Route = Route {
+    endpoint: Endpoint::get("/v1/sites/{name}/diff", "Compares two revisions of a site")
+        .access(CONFIG)
+        .parameters(&[
+            Parameter::query("from", "The old revision; default: the one before `to`"),
+            Parameter::query("to", "The new revision; default: the newest"),
+        ])
+        .returns::<SiteDiff>(),
+    resource: "site_diff",
+    handler: |call| Box::pin(compare_revisions(call)),
+    ..HISTORY
+};
+
+pub(in crate::api) const ROLLBACK: Route = Route {
+    endpoint: Endpoint::change(
+        "POST",
+        "/v1/sites/{name}/rollback",
+        CONFIG,
+        "Restores a revision of a site, and purges the site",
+    )
+    .parameters(&[purges::ACK, purges::TIMEOUT])
+    .takes::<RollbackOrder>()
+    .returns::<RollbackReceipt>(),
+    resource: "site_rollback",
+    data: Data::ConfigAndPurges,
+    answered_by: AnsweredBy::Leader,
+    levels: Levels::None,
+    handler: |call| Box::pin(roll_back(call)),
+};
+
+fn authorize(call: &Call<'_>) -> Result<Grant, Refusal> {
+    let grant = call.context.tokens.grant(call.request.headers(), Scope::Config)?;
+    grant.check_site(Some(call.name))?;
+    Ok(grant)
+}
+
+async fn read_revisions(context: &Context, site: &str) -> Result<Revisions, Refusal> {
+    let revisions = Recorder::open(context, site).await?.history.revisions;
+    if revisions.records.is_empty() {
+        let detail = format!(
+            "the control plane has no site {site}; sites in the files of edges have no history"
+        );
+        return Err(Refusal::new(ErrorCode::NotFound, detail));
+    }
+    Ok(revisions)
+}
+
+fn find_record(revisions: &Revisions, number: u64) -> Result<&Record, Refusal> {
+    revisions.records.iter().find(|record| record.revision == number).ok_or_else(|| {
+        let detail = format!("revision {number} is not in the history (journal.site_revisions)");
+        Refusal::new(ErrorCode::NotFound, detail)
+    })
+}
+
+async fn list_revisions(call: Call<'_>) -> Result<Answer, Refusal> {
+    authorize(&call)?;
+    let Call { context, name, .. } = call;
+    let (all, key) = (read_revisions(context, name).await?, format!("{SITE}{name}"));
+    let previous = all.find_previous();
+    let revisions = all.records.into_iter().rev().map(|record| {
+        let value =
+            record.parse_value().map(|value| shown(context, &key, value, Secrets::Redacted));
+        let Record { revision, at, by, restores, .. } = record;
+        SiteRevision { revision, at, by, restores, value }
+    });
+    Ok(json(StatusCode::OK, &SiteHistory { revisions: revisions.collect(), previous }))
+}
+
+fn parse_revision(query: Option<&str>, name: &str) -> Result<Option<u64>, Refusal> {
+    let number = parameter(query, name).transpose()?.map(|text| text.parse()).transpose();
+    number.map_err(|error| {
+        Refusal::new(ErrorCode::BadRequest, format!("{name} must be a revision: {error}"))
+    })
+}
+
+async fn compare_revisions(call: Call<'_>) -> Result<Answer, Refusal> {
+    authorize(&call)?;
+    let Call { context, name, request, .. } = call;
+    let all = read_revisions(context, name).await?;
+    let query = request.uri().query();
+    only(query, &["from", "to"])?;
+    let to = parse_revision(query, "to")?.unwrap_or(all.newest);
+    let from = parse_revision(query, "from")?.unwrap_or(to.saturating_sub(1));
+    let mut secrets = HashMap::new();
+    let mut print = |number| match number {
+        0 => Ok(String::new()),
+        _ => format_record(context, name, find_record(&all, number)?, &mut secrets),
+    };
+    let diff = format_diff(&print(from)?, &print(to)?);
+    Ok(json(StatusCode::OK, &SiteDiff { from, to, diff }))
+}
+
+/// A revision as a site file. Secrets get their number in `secrets`, which shows only whether they have changed.
+fn format_record(
+    context: &Context,
+    name: &str,
+    record: &Record,
+    secrets: &mut HashMap<String, usize>,
+) -> Result<String, Refusal> {
+    let Some(value) = record.parse_value() else { return Ok(String::new()) };
+    let mut site = parse_site(context, name, &value).map_or(value, |site| without_defaults(&site));
+    let Ok(()) = replace_secrets::<Infallible>(&mut site, &mut |place, text| {
+        let next = secrets.len() + 1;
+        Ok(Some(format!("(secret {})", secrets.entry(format!("{place} {text}")).or_insert(next))))
+    });
+    format_site_file(&site)
+        .map_err(|error| Refusal::new(ErrorCode::InvalidValue, error.to_string()))
+}
+
+async fn roll_back(call: Call<'_>) -> Result<Answer, Refusal> {
+    let (grant, options) = (authorize(&call)?, PurgeOptions::parse(&call)?);
+    let Call { context, name, request, .. } = call;
+    let order: RollbackOrder = body_of(context, request).await?;
+    if context.config.consistency.exchanges_beside_purges(Class::Config) {
+        // The leader of purges may lack what the client has read at another replica.
+        context.store(Class::Config).catch_up().await.map_err(denied)?;
+    }
+    let (site, revision) = restore_revision(context, name, &grant, &order).await?;
+    let mut purge = None;
+    if !order.keep_cached {
+        let order = PurgeOrder::new(vec![Selector::Host(pick_host(&site.hosts))], false);
+        let request = PurgeRequest { order, by: grant.name, key: None };
+        purge = Some(purges::submit(context, request, options).await.map_err(|refusal| {
+            let detail = format!(
+                "the site is rolled back, but its purge failed ({:?}): repeat the request",
+                refusal.code()
+            );
+            Refusal::new(ErrorCode::OutcomeUnknown, detail)
+        })?);
+    }
+    let value =
+        shown(context, &format!("{SITE}{name}"), without_defaults(&site), Secrets::Redacted);
+    Ok(json(StatusCode::OK, &RollbackReceipt { revision, value, purge }))
+}
+
+/// Writes an old revision again. Returns the site and its new revision.
+async fn restore_revision(
+    context: &Context,
+    name: &str,
+    grant: &Grant,
+    order: &RollbackOrder,
+) -> Result<(Site, u64), Refusal> {
+    let (key, store, to) = (format!("{SITE}{name}"), context.store(Class::Config), order.to);
+    let recorder = Recorder::open(context, name).await?;
+    let current = store.register(&key).await.map_err(denied)?;
+    let siblings = context.exchanged(Class::Config).and_then(|store| store.log.register(&key));
+    if siblings.is_some_and(|register| register.is_in_conflict()) {
+        let detail = format!("{key} has conflicting values: use `meridian config resolve` first");
+        return Err(Refusal::new(ErrorCode::RevConflict, detail));
+    }
+    let (revisions, present) =
+        (&recorder.history.revisions, current.as_ref().and_then(|one| one.value.as_ref()));
+    let newest = revisions.newest;
+    // The rollback itself may have displaced the revision that a repeated request names.
+    let repeated = revisions.records.last().filter(|last| last.restores == Some(to));
+    let value = repeated.map_or_else(|| find_record(revisions, to), Ok)?.parse_value().ok_or_else(
+        || {
+            let detail = format!("revision {to} removed the site: use `meridian site remove`");
+            Refusal::new(ErrorCode::BadRequest, detail)
+        },
+    )?;
+    let site = parse_site(context, name, &value)?;
+    if recorder.is_same(present, Some(&value)) {
+        return Ok((site, newest));
+    } else if order.from.is_some_and(|from| from != newest) {
+        let detail = format!("the site was changed meanwhile, and has revision {newest}");
+        return Err(Refusal::new(ErrorCode::RevConflict, detail));
+    }
+    check_write(context, grant, &key, &value).await?;
+    check_code_exists(context, &site).await?;
+    let condition = current.map_or(Condition::Absent, |one| Condition::Revisions(vec![one.seq]));
+    let stored = Some(shown(context, &key, value.clone(), Secrets::Stored));
+    let change = Change { key, value: stored, condition, by: grant.name.clone() };
+    let clear = opened(context.seals.as_deref(), name, &value).ok().map(Cow::into_owned);
+    change_register(context, change, clear).await?;
+    tracing::info!(token = grant.name, site = name, to, "site rolled back");
+    Ok((site, recorder.finish(Some(&value), &grant.name, Some(to)).await))
+}
+
+/// Edges would reject a site whose code is gone, and keep the bad version.
+async fn check_code_exists(context: &Context, site: &Site) -> Result<(), Refusal> {
+    let Some(function) = &site.function else { return Ok(()) };
+    let keys: Vec<_> = function.codes().map(|code| code.register()).collect();
+    for key in keys {
+        if context.store(Class::Config).register(&key).await.map_err(denied)?.is_none() {
+            let detail =
+                format!("this revision needs {key}, which was removed: deploy that function again");
+            return Err(Refusal::new(ErrorCode::InvalidValue, detail));
+        }
+    }
+    Ok(())
+}
+
+/// `PUT /v1/config/site_history/{site}`: the history from a backup. It never replaces an existing one.
+pub(in crate::api) async fn import_history(call: Call<'_>, site: &str) -> Result<Answer, Refusal> {
+    let Call { context, name: key, request, .. } = call;
+    let by = context.tokens.authorize(request.headers(), Scope::Config)?;
+    let NewValue { value } = body_of(context, request).await?;
+    let revisions = Revisions::merge([&value]);
+    if revisions.newest == 0 || site.parse::<SiteName>().is_err() {
+        let detail = format!("{key} must be the history of a site, from `meridian backup`");
+        return Err(Refusal::new(ErrorCode::InvalidValue, detail));
+    }
+    let mut history = History::open(context, site).await.map_err(denied)?;
+    if history.revisions.newest > 0 {
+        return Err(denied(Denied::Refused(Refused::There)));
+    }
+    history.revisions = revisions;
+    history.save().await.map_err(denied)?;
+    tracing::info!(token = by, site, "site history restored");
+    let position = Position::of(context.store(Class::Config).state().last);
+    Ok(json(
+        StatusCode::OK,
+        &SingleValue { key: key.to_owned(), value: json!(history.revisions), position },
+    ))
+}

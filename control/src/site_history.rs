@@ -1,0 +1,145 @@
+//! The history of each site, in the register `site_history/<name>`.
+//!
+//! An ordinary register needs no new format: all engines and all releases replicate it and put it into snapshots, and
+//! edges never get it. It is a second write, so a crash or an older leader may leave a change out. The site's current
+//! value then becomes a revision without author and time.
+//!
+//! - [`revisions`] the content of the register · [`diff`] compares two revisions
+//!
+//! # Invariants
+//! - With an encryption key, a history is written with encrypted secrets only.
+
+pub(crate) mod diff;
+pub(crate) mod revisions;
+
+use std::collections::BTreeMap;
+
+use meridian_config::control::consistency::Class;
+use meridian_control_tls::seal::Seals;
+use meridian_control_wire::site_history::HISTORY_PREFIX;
+use serde_json::json;
+use tokio::sync::MutexGuard;
+
+use crate::context::Context;
+use crate::replication::ap::draft::Demand;
+use crate::replication::ap::vector::Vector;
+use crate::replication::command::{Change, Condition};
+use crate::replication::store::Denied;
+use crate::site_history::revisions::Revisions;
+
+/// Max size of a history in bytes, well below what etcd accepts.
+const MAX_SIZE: usize = 512 << 10;
+/// Max histories of removed sites. Short-lived sites would fill `journal.max_registers` otherwise.
+const MAX_REMOVED: usize = 100;
+
+/// The history of one site. No other task of this replica changes the site while it is open.
+pub(crate) struct History<'c> {
+    context: &'c Context,
+    site: &'c str,
+    pub(crate) revisions: Revisions,
+    /// What a write replaces in `cp` mode.
+    condition: Condition,
+    /// The same in `ap` mode.
+    seen: Option<Vector>,
+    _lock: Option<MutexGuard<'c, ()>>,
+}
+
+impl<'c> History<'c> {
+    /// Reads the history of `site`. Concurrent ones of `ap` mode are merged.
+    pub(crate) async fn open(context: &'c Context, site: &'c str) -> Result<Self, Denied> {
+        let hash =
+            site.bytes().fold(0_usize, |sum, byte| sum.wrapping_mul(11).wrapping_add(byte.into()));
+        let lock = match context.site_locks.get(hash % context.site_locks.len()) {
+            Some(lock) => Some(lock.lock().await),
+            None => None,
+        };
+        let (key, mut condition, mut seen) =
+            (format!("{HISTORY_PREFIX}{site}"), Condition::Absent, None);
+        let revisions = if let Some(store) = context.exchanged(Class::Config) {
+            let register = store.log.register(&key).unwrap_or_default();
+            seen = register.is_there().then(|| register.seen().clone());
+            Revisions::merge(register.siblings().iter().filter_map(|one| one.value.as_ref()))
+        } else if let Some(stored) = context.store(Class::Config).register(&key).await? {
+            condition = Condition::Revisions(vec![stored.seq]);
+            Revisions::merge(&stored.value)
+        } else {
+            Revisions::default()
+        };
+        Ok(Self { context, site, revisions, condition, seen, _lock: lock })
+    }
+
+    /// Writes the history within its limits.
+    pub(crate) async fn save(&mut self) -> Result<(), Denied> {
+        let (context, config) = (self.context, &self.context.config);
+        if let Some(seals) = &context.seals {
+            self.revisions.reseal(seals, self.site);
+        }
+        // Raft messages and `meridian restore` are limited by `limits.body_size`.
+        let max_size = MAX_SIZE.min(config.limits.body_size.to_usize() / 2);
+        self.revisions.trim(config.journal.site_revisions.get(), max_size);
+        let (key, by) = (format!("{HISTORY_PREFIX}{}", self.site), config.name.to_string());
+        let value = Some(json!(self.revisions));
+        if let Some(store) = context.exchanged(Class::Config) {
+            let (register, _) =
+                store.write(&key, value, self.seen.clone(), Demand::Nothing, by).await?;
+            // A sibling that arrived meanwhile is not merged yet, and must survive the next write.
+            if register.siblings().len() == 1 {
+                self.seen = Some(register.seen().clone());
+            }
+        } else {
+            let change = Change { key, value, condition: self.condition.clone(), by };
+            let written = context.store(Class::Config).change(change).await?;
+            self.condition = Condition::Revisions(vec![written.seq]);
+        }
+        Ok(())
+    }
+}
+
+/// Deletes the oldest histories of removed sites beyond [`MAX_REMOVED`].
+pub(crate) async fn prune_removed(context: &Context) -> Result<(), Denied> {
+    let (store, mut removed) = (context.store(Class::Config), Vec::new());
+    for (key, history) in context.list_config(HISTORY_PREFIX) {
+        if store.register(&key.replacen(HISTORY_PREFIX, "site/", 1)).await?.is_none() {
+            removed.push((history.seq, key));
+        }
+    }
+    removed.sort_unstable();
+    // A few at a time keep the request short.
+    removed.truncate(removed.len().saturating_sub(MAX_REMOVED).min(2));
+    for (seq, key) in removed {
+        let (condition, by) = (Condition::Revisions(vec![seq]), context.config.name.to_string());
+        store.change(Change { key, value: None, condition, by }).await?;
+    }
+    Ok(())
+}
+
+/// Keeps histories encrypted with the newest key, so that a rollback works after the old key is gone.
+#[derive(Default)]
+pub(crate) struct Resealer {
+    /// The revision of each register when it was checked, and the id of the key then.
+    checked: BTreeMap<String, (u64, Option<[u8; 8]>)>,
+}
+
+impl Resealer {
+    /// Returns whether all histories are done.
+    pub(crate) async fn reseal_all(&mut self, context: &Context, seals: &Seals) -> bool {
+        let before = std::mem::take(&mut self.checked);
+        for (key, stored) in context.list_config(HISTORY_PREFIX) {
+            let state = (stored.seq, seals.present());
+            let site = key.strip_prefix(HISTORY_PREFIX).unwrap_or_default();
+            if before.get(&key) != Some(&state)
+                && let Err(denied) = reseal_history(context, seals, site).await
+            {
+                tracing::warn!(site, %denied, "cannot encrypt the history of a site; retrying");
+                return false;
+            }
+            self.checked.insert(key, state);
+        }
+        true
+    }
+}
+
+async fn reseal_history(context: &Context, seals: &Seals, site: &str) -> Result<(), Denied> {
+    let mut history = History::open(context, site).await?;
+    if history.revisions.reseal(seals, site) { history.save().await } else { Ok(()) }
+}

@@ -1,0 +1,110 @@
+//! The revisions of one site, as stored. Pure state.
+//!
+//! # Invariants
+//! - Numbers grow. Only a merge of concurrent histories changes the number of a revision.
+
+use meridian_control_tls::seal::Seals;
+use meridian_control_tls::sealed_sites::reseal;
+use serde::{Deserialize, Serialize};
+use serde_json::{Value, json};
+
+/// The value of a history register.
+#[derive(Debug, Default, Serialize, Deserialize)]
+pub(crate) struct Revisions {
+    /// The oldest first.
+    pub(crate) records: Vec<Record>,
+    /// The highest number so far. It outlives a site that is too large to record.
+    pub(crate) newest: u64,
+}
+
+/// One change.
+#[derive(Debug, Default, Serialize, Deserialize)]
+pub(crate) struct Record {
+    pub(crate) revision: u64,
+    pub(crate) at: Option<String>,
+    pub(crate) by: Option<String>,
+    pub(crate) restores: Option<u64>,
+    /// JSON text, which needs far less memory than its tree. `None`: the site was removed.
+    pub(crate) site: Option<String>,
+}
+
+impl Record {
+    pub(crate) fn parse_value(&self) -> Option<Value> {
+        serde_json::from_str(self.site.as_ref()?).ok()
+    }
+
+    /// Whether both are copies of one change. Their numbers and encryption may differ.
+    fn is_same_change(&self, other: &Self) -> bool {
+        self.at == other.at
+            && self.by == other.by
+            && (self.at.is_some() || self.revision == other.revision)
+    }
+}
+
+impl Revisions {
+    /// The union of stored histories.
+    pub(crate) fn merge<'v>(stored: impl IntoIterator<Item = &'v Value>) -> Self {
+        let mut all = Self::default();
+        for mut one in stored.into_iter().filter_map(|value| Self::deserialize(value).ok()) {
+            one.records.retain(|new| !all.records.iter().any(|old| old.is_same_change(new)));
+            all.records.append(&mut one.records);
+            all.newest = all.newest.max(one.newest);
+        }
+        all.records.sort_by(|a, b| (a.revision, &a.at).cmp(&(b.revision, &b.at)));
+        let mut last = 0_u64;
+        for record in &mut all.records {
+            last = record.revision.max(last.saturating_add(1));
+            record.revision = last;
+        }
+        Self { newest: all.newest.max(last), ..all }
+    }
+
+    /// Adds `record` with the next number.
+    pub(crate) fn push(&mut self, record: Record) {
+        self.newest = self.newest.saturating_add(1);
+        self.records.push(Record { revision: self.newest, ..record });
+    }
+
+    /// The revision that undoes the last change. A second rollback goes further back, never to what the first undid.
+    pub(crate) fn find_previous(&self) -> Option<u64> {
+        let mut current = self.records.last()?.revision;
+        for record in self.records.iter().rev() {
+            if record.revision == current {
+                current = record.restores.unwrap_or(current);
+            } else if record.revision < current && record.site.is_some() {
+                return Some(record.revision);
+            }
+        }
+        None
+    }
+
+    /// Drops the oldest records beyond the limits. One that is too large by itself does not displace the others.
+    pub(crate) fn trim(&mut self, max_count: u32, max_size: usize) {
+        let (mut count, mut total) = (0, 0);
+        self.records.reverse();
+        self.records.retain(|record| {
+            let size = json!(record).to_string().len() + 1;
+            if size > max_size {
+                return false;
+            }
+            (count, total) = (count + 1, total + size);
+            count <= max_count && total <= max_size
+        });
+        self.records.reverse();
+    }
+
+    /// Encrypts all secrets with the newest key, and returns whether any has changed. A revision whose key is gone
+    /// stays as it is, and a rollback to it fails.
+    pub(crate) fn reseal(&mut self, seals: &Seals, site: &str) -> bool {
+        let mut has_changed = false;
+        for record in &mut self.records {
+            if let Some(Ok(Some(value))) =
+                record.parse_value().map(|value| reseal(seals, site, &value))
+            {
+                record.site = Some(value.to_string());
+                has_changed = true;
+            }
+        }
+        has_changed
+    }
+}

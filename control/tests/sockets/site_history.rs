@@ -1,0 +1,155 @@
+//! The history of sites and rollbacks, with every engine.
+
+use std::net::SocketAddr;
+
+use serde_json::{Value, json};
+
+use crate::cluster::Cluster;
+use crate::kit::{Answer, CONFIGURER, Replica, ask, count, eventually};
+use crate::secrets::modes;
+
+const SITE: &str = "/v1/config/site/shop";
+
+fn build_site(days: u32) -> Value {
+    json!({"hosts": ["shop.example"], "origins": ["o"], "stale_max": format!("{days}d")})
+}
+
+async fn send(at: SocketAddr, method: &str, target: &str) -> Answer {
+    ask(at, method, target).bearer(CONFIGURER).send().await
+}
+
+async fn put_site(at: SocketAddr, site: Value) {
+    let read = send(at, "GET", SITE).await;
+    let put = ask(at, "PUT", SITE).bearer(CONFIGURER).body(json!({"value": site}));
+    let put = if read.status == 200 { put.header("if-match", read.header("etag")) } else { put };
+    assert_eq!(put.send().await.status, 200);
+}
+
+async fn roll_back(at: SocketAddr, order: Value) -> Answer {
+    ask(at, "POST", "/v1/sites/shop/rollback").bearer(CONFIGURER).body(order).send().await
+}
+
+/// Number, author and value of each revision, and the target of the next rollback.
+async fn read_history(at: SocketAddr) -> String {
+    let history = send(at, "GET", "/v1/sites/shop/history").await.json();
+    let all = history["revisions"].as_array().into_iter().flatten();
+    let all =
+        all.map(|one| format!("{} {} {}", one["revision"], one["by"], one["value"]["stale_max"]));
+    format!("{} -> {}", Vec::from_iter(all).join(", "), history["previous"]).replace('"', "")
+}
+
+async fn await_history(at: SocketAddr, want: &str) {
+    eventually(want, async || (read_history(at).await == want).then_some(())).await;
+}
+
+#[tokio::test]
+async fn rollbacks_go_further_back_and_can_be_repeated() {
+    for mode in modes() {
+        let replica = Replica::start_with(|config| {
+            config.consistency = mode.parse().unwrap();
+            config.journal.site_revisions = count(4);
+            config.journal.keep = count(1); // the log cannot be the source
+        })
+        .await;
+        for days in [1, 2, 3, 3] {
+            put_site(replica.address, build_site(days)).await;
+        }
+        let replica = replica.restart_with(|_| ()).await;
+        let at = replica.address;
+        assert_eq!(read_history(at).await, "3 ops 3d, 2 ops 2d, 1 ops 1d -> 2");
+        assert_eq!(roll_back(at, json!({"to": 1, "from": 2})).await.status, 412);
+        assert_eq!(roll_back(at, json!({"to": 9})).await.status, 404);
+        roll_back(at, json!({"to": 2})).await;
+        assert_eq!(read_history(at).await, "4 ops 2d, 3 ops 3d, 2 ops 2d, 1 ops 1d -> 1");
+        for _ in 0..2 {
+            let receipt = roll_back(at, json!({"to": 1, "from": 4})).await.json();
+            assert!(receipt["revision"] == 5 && receipt["purge"].is_object(), "{receipt}");
+        }
+        send(at, "DELETE", SITE).await;
+        assert_eq!(read_history(at).await, "6 ops null, 5 ops 1d, 4 ops 2d, 3 ops 3d -> 5");
+        assert_eq!(roll_back(at, json!({"to": 6})).await.status, 400);
+        roll_back(at, json!({"to": 5})).await;
+        assert_eq!(replica.get(SITE).await.json()["value"], build_site(1));
+
+        // The state that an older release leaves: a site without a history.
+        send(at, "DELETE", "/v1/config/site_history/shop").await;
+        let mut site = build_site(2);
+        site["function"] = json!({"code": format!("sha256:{}", "0".repeat(64))});
+        put_site(at, site).await;
+        assert_eq!(read_history(at).await, "2 ops 2d, 1 null 1d -> 1");
+        assert_eq!(roll_back(at, json!({"to": 1})).await.status, 200);
+        assert_eq!(roll_back(at, json!({"to": 2})).await.status, 422, "its code is missing");
+        replica.stop().await;
+    }
+}
+
+#[tokio::test]
+async fn histories_are_bounded_and_fail_no_change() {
+    let replica = Replica::start_with(|config| config.journal.max_registers = count(1)).await;
+    put_site(replica.address, build_site(1)).await;
+    let replica = replica.restart_with(|config| {
+        config.journal.max_registers = count(1_000);
+        config.limits.body_size = "4KiB".parse().unwrap();
+    });
+    let replica = replica.await;
+    let at = replica.address;
+    for days in 2..=20 {
+        put_site(at, build_site(days)).await;
+    }
+    for n in 0..101 {
+        let target = format!("/v1/config/site/s{n}");
+        ask(at, "PUT", &target)
+            .bearer(CONFIGURER)
+            .body(json!({"value": build_site(1)}))
+            .send()
+            .await;
+        send(at, "DELETE", &target).await;
+    }
+    assert_eq!(send(at, "GET", "/v1/sites/s0/history").await.status, 404);
+    assert_eq!(send(at, "GET", "/v1/sites/s1/history").await.status, 200);
+    let history = read_history(at).await;
+    assert!(history.starts_with("20 ops 20d, 19 ops") && !history.contains(" 2d"), "{history}");
+    replica.stop().await;
+}
+
+#[tokio::test]
+async fn any_replica_rolls_back_while_one_states_an_old_version() {
+    for classes in ["cp", "config=ap", "purges=ap"] {
+        let cluster =
+            Cluster::configured(3, |config| config.consistency = classes.parse().unwrap()).await;
+        cluster.hide_versions(2, true);
+        (0..3).for_each(|n| cluster.resume(n));
+        let leader = cluster.leader().await;
+        put_site(cluster.address(leader), build_site(1)).await;
+        put_site(cluster.address(leader), build_site(2)).await;
+        let [follower, other] = [1, 2].map(|n| cluster.address((leader + n) % 3));
+        await_history(follower, "2 ops 2d, 1 ops 1d -> 1").await;
+        let answer = roll_back(follower, json!({"to": 1, "from": 2})).await;
+        assert_eq!(answer.status, 200, "{classes}: {answer:?}");
+        await_history(other, "3 ops 1d, 2 ops 2d, 1 ops 1d -> null").await;
+        cluster.stop_all().await;
+    }
+}
+
+#[tokio::test]
+async fn both_sides_of_a_partition_stay_in_the_history() {
+    let cluster = Cluster::start_with(3, |config| {
+        config.consistency = "purges=ap,config=ap".parse().unwrap()
+    })
+    .await;
+    let (here, there) = (cluster.address(0), cluster.address(2));
+    put_site(here, build_site(1)).await;
+    await_history(there, "1 ops 1d -> null").await;
+    cluster.isolate(2, true);
+    put_site(here, build_site(2)).await;
+    put_site(there, build_site(3)).await;
+    cluster.isolate(2, false);
+    for at in [here, there] {
+        await_history(at, "3 ops 3d, 2 ops 2d, 1 ops 1d -> 2").await;
+    }
+    assert!(!send(here, "GET", "/v1/conflicts").await.text().contains("site_history"));
+    assert_eq!(roll_back(here, json!({"to": 1})).await.status, 412);
+    put_site(here, build_site(4)).await;
+    await_history(there, "4 ops 4d, 3 ops 3d, 2 ops 2d, 1 ops 1d -> 3").await;
+    cluster.stop_all().await;
+}

@@ -1,0 +1,69 @@
+//! A rollback removes what the bad revision has cached, in memory and on disk; backups have the history.
+
+use meridian_tests::origin::ok;
+use meridian_tests::process::Process;
+
+use crate::fail_closed::run;
+use crate::restart::{World, get, loaded};
+
+/// Lets a bad rule cache Ann's page. The origin then answers with Bob's.
+async fn cache_private_page(mode: &str) -> World {
+    let world =
+        World::start(&["--regions", "fra", "--replicas", "1", "--direct", "--consistency", mode])
+            .await;
+    let edge = world.cluster.edge("fra");
+    world.be_patient("fra-1");
+    let file = world.cluster.home().join("site.toml");
+    for rule in ["", "default_ttl = '1h'"] {
+        std::fs::write(&file, format!("origin = 'origin-1'\n{rule}")).unwrap();
+        run(&world.cluster, &["site", "put", "default", file.to_str().unwrap()]).await;
+    }
+    world.origin.script("/account", ok("Ann"));
+    world.keep(&edge, &["/account"]).await;
+    world.origin.script("/account", ok("Bob"));
+    world
+}
+
+#[tokio::test]
+async fn a_rollback_purges_memory_and_disk() {
+    // The last row is the broken variant.
+    for (mode, flags, want) in
+        [("cp", &[][..], "Bob"), ("ap", &[], "Bob"), ("cp", &["--keep-cached"], "Ann")]
+    {
+        let mut world = cache_private_page(mode).await;
+        run(&world.cluster, &[&["site", "rollback", "default"], flags].concat()).await;
+        assert_eq!(get(&world.cluster.edge("fra"), "/account").await.text(), want, "{mode}");
+        let killed = world.cluster.kill("fra-1");
+        let edge = world.cluster.restarted(&killed).await;
+        loaded(&edge).await;
+        assert_eq!(get(&edge, "/account").await.text(), want, "{mode}, from disk");
+    }
+}
+
+#[tokio::test]
+async fn an_edge_that_missed_a_rollback_does_not_serve_from_its_disk() {
+    let mut world = cache_private_page("cp").await;
+    let away = world.kill("fra-1").await;
+    let dir = world.cluster.dir().to_str().unwrap();
+    let ended = Process::run(&["site", "rollback", "default", "--dir", dir]).await;
+    assert!(ended.stderr.contains("not yet applied at fra-1"), "{ended:?}");
+    let killed = away.killed.clone();
+    drop(away);
+    let edge = world.cluster.restarted(&killed).await;
+    loaded(&edge).await;
+    assert_eq!(get(&edge, "/account").await.text(), "Bob");
+}
+
+#[tokio::test]
+async fn a_backup_brings_the_history_to_a_new_cluster() {
+    let (old, new) = (cache_private_page("ap").await.cluster, World::direct().await.cluster);
+    let file = old.home().join("backup.json");
+    let (file, history) = (file.to_str().unwrap(), ["site", "history", "default"]);
+    run(&old, &["backup", file]).await;
+    run(&new, &["restore", file]).await;
+    assert_eq!(run(&new, &history).await, run(&old, &history).await);
+    assert!(run(&new, &["site", "diff", "default"]).await.contains("\n+default_ttl = \"1h\"\n"));
+    run(&new, &["site", "rollback", "default"]).await;
+    run(&new, &["restore", file, "--replace"]).await;
+    assert!(run(&new, &history).await.contains("rollback to 1"));
+}
