@@ -1,4 +1,4 @@
-"""Which node runs with which file and environment, from compose files and Kubernetes manifests.
+"""Which node runs with which file and environment, from compose files.
 
 A line for each: what it is, its file in deploy/config, and NAME=VALUE as often as needed, with tabs between.
 """
@@ -20,13 +20,3 @@ for path in sys.argv[1:]:
         for name, service in document.get("services", {}).items():
             if "environment" in service:  # who holds a port for others has no file
                 tell(f"{path} {name}", dict(service["environment"]))
-        pod = document.get("spec", {}).get("template", {}).get("spec", {})
-        for container in pod.get("containers", []):
-            # What only a running pod has gets a value that fits.
-            given = {"metadata.name": "control-1", "status.podIP": "192.0.2.1"}
-            values = {}
-            for variable in container["env"]:
-                source = variable.get("valueFrom")
-                value = given[source["fieldRef"]["fieldPath"]] if source else variable["value"]
-                values[variable["name"]] = value.replace("$(POD_IP)", given["status.podIP"])
-            tell(f"{path} {container['name']}", values)

@@ -1,0 +1,73 @@
+{{/* Objects that several roles have. Each takes name, and the arguments of "meridian.pod". */}}
+
+{{- define "meridian.deployment" }}
+---
+apiVersion: apps/v1
+kind: Deployment
+metadata:
+  name: {{ .name }}
+  labels: {{ include "meridian.labels" . }}
+spec:
+  replicas: {{ (.region).replicas | default .values.replicas | default 1 }}
+  strategy: {rollingUpdate: {maxUnavailable: 0, maxSurge: 1}}
+  # The load balancer finds a new pod before an old one stops.
+  minReadySeconds: 20
+  selector: {matchLabels: {{ include "meridian.labels" . }}}
+  template:
+    {{- include "meridian.pod" . | nindent 4 }}
+{{- end }}
+
+{{- define "meridian.statefulSet" }}
+---
+apiVersion: apps/v1
+kind: StatefulSet
+metadata:
+  name: {{ .name }}
+  labels: {{ include "meridian.labels" . }}
+spec:
+  serviceName: {{ .name }}
+  selector: {matchLabels: {{ include "meridian.labels" . }}}
+  template:
+    {{- include "meridian.pod" . | nindent 4 }}
+  volumeClaimTemplates:
+    - metadata: {name: data}
+      spec:
+        accessModes: [ReadWriteOnce]
+        resources: {requests: {storage: {{ quote .values.storage }}}}
+        {{- with .values.storageClass }}
+        storageClassName: {{ quote . }}
+        {{- end }}
+{{- end }}
+
+{{- define "meridian.disruptionBudget" }}
+---
+apiVersion: policy/v1
+kind: PodDisruptionBudget
+metadata:
+  name: {{ .name }}
+spec:
+  maxUnavailable: 1
+  selector: {matchLabels: {{ include "meridian.labels" . }}}
+{{- end }}
+
+{{- define "meridian.clientService" }}
+{{- $service := (.region | default .values).service | default dict }}
+{{- $type := $service.type | default "LoadBalancer" }}
+---
+apiVersion: v1
+kind: Service
+metadata:
+  name: {{ .name }}
+  annotations: {{ $service.annotations | default dict | toJson }}
+spec:
+  type: {{ $type }}
+  {{- if ne $type "ClusterIP" }}
+  externalTrafficPolicy: Local # keeps client addresses, for steering, rate limits and access rules
+  {{- end }}
+  selector: {{ include "meridian.labels" . }}
+  ports:
+    - {name: http, port: 80, targetPort: http}
+    {{- if .root.Values.tls.secrets }}
+    - {name: https, port: 443, targetPort: https}
+    {{- end }}
+{{- end }}

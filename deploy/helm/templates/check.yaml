@@ -1,0 +1,43 @@
+{{- /* Running edges would reject a bad site, but no new pod could start. So check a copy before anything changes. */}}
+{{- $check := dict "root" . "role" "check" "values" .Values.edge }}
+apiVersion: v1
+kind: ConfigMap
+metadata:
+  name: meridian-check
+  annotations:
+    helm.sh/hook: pre-install,pre-upgrade
+    helm.sh/hook-weight: "-1"
+    helm.sh/hook-delete-policy: before-hook-creation,hook-succeeded
+data:
+  {{- include "meridian.files" . | nindent 2 }}
+---
+apiVersion: batch/v1
+kind: Job
+metadata:
+  name: meridian-check
+  annotations:
+    helm.sh/hook: pre-install,pre-upgrade
+    helm.sh/hook-delete-policy: before-hook-creation,hook-succeeded
+spec:
+  backoffLimit: 0
+  template:
+    metadata:
+      labels: {{ include "meridian.labels" $check }}
+    spec:
+      {{- include "meridian.podSettings" $check | nindent 6 }}
+      restartPolicy: Never
+      containers:
+        - {{- include "meridian.containerSettings" $check | nindent 10 }}
+          args: [check, --skip-files, /etc/meridian/control.toml, /etc/meridian/edge.toml, /etc/meridian/front.toml]
+          env:
+            {{- include "meridian.edgeEnvironment" (first .Values.regions) | nindent 12 }}
+          volumeMounts:
+            - {name: config, mountPath: /etc/meridian, readOnly: true}
+            {{- range .Values.edge.volumeMounts }}
+            - {{ toJson . }}
+            {{- end }}
+      volumes:
+        - {name: config, configMap: {name: meridian-check}}
+        {{- range .Values.edge.volumes }}
+        - {{ toJson . }}
+        {{- end }}

@@ -1,0 +1,110 @@
+# Manual: meridian help start/kubernetes
+
+# The image of deploy/build-image, in your registry.
+image: localhost/meridian
+imagePullSecrets: []
+
+# The Secret of `deploy/prepare --kubernetes`.
+secret: meridian
+
+# The site "default". Set `url` or `builtin`, or use only `sites`.
+origin:
+  # Your application, such as http://web.shop.svc:8000.
+  url: ""
+  # The domains of the site. If empty, it serves all hosts that no other site has.
+  hosts: []
+  # wordpress, drupal, django, nextjs or spa.
+  preset: ""
+  # Sends the client's Host header to `url`. Turn it off for a bucket or a hosting platform.
+  preserveHost: true
+  # Runs Meridian's origin server, for `meridian publish`, with the settings below.
+  builtin: false
+  region: iad
+  storage: 10Gi
+  storageClass: ""
+  resources:
+    requests: {cpu: 250m, memory: 128Mi}
+    limits: {memory: 512Mi}
+
+# Site files by name: --set-file sites.blog=blog.toml. Changes apply without a restart.
+sites: {}
+
+# Clients of unknown location go to the first region. Each region may have:
+#   replicas       the number of edges. Default: edge.replicas
+#   nodeSelector   default: {topology.kubernetes.io/region: NAME}; {} allows any node
+#   service        {type, annotations}: a Service for this region alone, for GeoDNS or a global load balancer
+#   url            where clients reach that Service; only for front.mode: redirect
+regions:
+  - name: iad
+  - name: fra
+  - name: nrt
+
+tls:
+  # Secrets of type kubernetes.io/tls. With any, port 443 serves HTTPS.
+  secrets: []
+  # Then redirects HTTP requests for the site "default". Site files have their own key, `https`.
+  redirect: true
+
+# In edge, front and control, `config` is TOML with keys and tables that the chart's file lacks.
+# `volumes` and `volumeMounts` supply the files that it or a site refers to.
+edge:
+  replicas: 2
+  # Keep the memory limit 512Mi above it, for bodies in flight and compression.
+  memoryCache: 256MiB
+  diskCacheGiB: 10
+  # Where the origins of `meridian site put` may be. The sites above are not restricted.
+  originNetworks: [public]
+  resources:
+    requests: {cpu: 500m, memory: 512Mi}
+    limits: {memory: 768Mi}
+  config: ""
+  volumes: []
+  volumeMounts: []
+  tolerations: []
+
+front:
+  # proxy: browsers stay on one address. redirect: a 307 to the `url` of the nearest region.
+  mode: proxy
+  replicas: 2
+  service: {type: LoadBalancer, annotations: {}}
+  resources:
+    requests: {cpu: 100m, memory: 64Mi}
+    limits: {memory: 256Mi}
+  config: ""
+  volumes: []
+  volumeMounts: []
+  tolerations: []
+
+# Three replicas.
+control:
+  # Timeouts for nodes on different continents. With false, failover is about three times as fast.
+  wideArea: true
+  region: iad
+  storage: 2Gi
+  storageClass: ""
+  resources:
+    requests: {cpu: 250m, memory: 256Mi}
+    limits: {memory: 512Mi}
+  config: ""
+  volumes: []
+  volumeMounts: []
+  tolerations: []
+
+console:
+  enabled: true
+  resources:
+    requests: {cpu: 50m, memory: 64Mi}
+    limits: {memory: 256Mi}
+
+networkPolicy:
+  enabled: true
+  # Egress rules from edges to your origins. The chart adds the rule for origin.url if its host
+  # is SERVICE.NAMESPACE.svc or an IPv4 address.
+  origins: []
+  # Egress rules for all pods. Add a node-local DNS cache or a trace collector here.
+  egress:
+    - to: [{namespaceSelector: {matchLabels: {kubernetes.io/metadata.name: kube-system}}}]
+      ports: [{protocol: UDP, port: 53}, {protocol: TCP, port: 53}]
+  # The peers that may connect to the ports with metrics.
+  prometheus:
+    - namespaceSelector: {matchLabels: {kubernetes.io/metadata.name: monitoring}}
