@@ -46,6 +46,8 @@ pub mod origin_tls;
 pub mod password_checks;
 pub mod purge;
 pub mod resilience;
+pub mod s3;
+pub mod s3_key;
 pub mod seeding;
 pub mod shield;
 mod site;

@@ -23,3 +23,12 @@ pub fn read_text(path: &Path) -> Result<String, Violations> {
     })?;
     expanded(&file, &text, |name| std::env::var(name).ok())
 }
+
+/// Reads a file that a configuration refers to.
+pub(crate) fn read_regular_file(path: &Path) -> Result<String, String> {
+    // A pipe would block a reload.
+    if path.exists() && !path.is_file() {
+        return Err(format!("{} is not a regular file", path.display()));
+    }
+    text_in(path, MAX_SIZE.get()).map_err(|error| format!("{}: {error}", path.display()))
+}

@@ -20,6 +20,8 @@ pub enum Transport {
     H2c,
     /// `unix:`
     Unix,
+    /// `s3://`
+    S3,
 }
 
 /// The URL of an origin.
@@ -28,7 +30,7 @@ pub struct OriginUrl {
     text: String,
     /// Its scheme.
     pub transport: Transport,
-    /// `host:port`, or the path of the socket.
+    /// `host:port`, the path of the socket, or the name of the bucket.
     pub address: String,
     /// The prefix of all request paths, without a trailing slash. May be empty.
     pub base_path: String,
@@ -38,6 +40,11 @@ impl OriginUrl {
     /// As it was written.
     pub fn as_str(&self) -> &str {
         &self.text
+    }
+
+    /// Whether it is an `s3://` URL.
+    pub fn is_bucket(&self) -> bool {
+        self.transport == Transport::S3
     }
 
     /// Its host, unless it is a socket.
@@ -71,20 +78,36 @@ impl FromStr for OriginUrl {
             "https" => (Transport::Https, 443),
             "h2c" => (Transport::H2c, 80),
             "unix" => (Transport::Unix, 0),
+            "s3" => (Transport::S3, 0),
             _ if !text.contains("://") => {
                 return Err(format!("must be a URL: write http://{text}"));
             }
-            _ => return Err("must start with http://, https://, h2c:// or unix:".to_owned()),
+            _ => return Err("must start with http://, https://, h2c://, s3:// or unix:".to_owned()),
         };
         let (address, path) = if transport == Transport::Unix {
             split_socket(rest)?
         } else {
             let rest = rest.strip_prefix("//").ok_or("must have // after the scheme")?;
             let (authority, path) = rest.split_at(rest.find('/').unwrap_or(rest.len()));
-            (parse_authority(authority, default_port)?, path)
+            if transport != Transport::S3 {
+                (parse_authority(authority, default_port)?, path)
+            } else if is_bucket_name(authority) && !path.contains('%') {
+                (authority.to_owned(), path)
+            } else {
+                let rule =
+                    "must be s3://BUCKET or s3://BUCKET/PREFIX, without a server, key or '%'";
+                return Err(rule.to_owned());
+            }
         };
         Ok(Self { text: text.to_owned(), transport, address, base_path: parse_base_path(path)? })
     }
+}
+
+/// Allows more than Amazon S3 does for new buckets, as other stores do.
+pub(crate) fn is_bucket_name(text: &str) -> bool {
+    text.len() <= 255
+        && text.starts_with(|first: char| first.is_ascii_alphanumeric())
+        && text.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"-_.".contains(&byte))
 }
 
 /// The socket and the base path in `/run/app.sock:/v2`.

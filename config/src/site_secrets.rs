@@ -30,12 +30,14 @@ pub struct Place {
 }
 
 /// All places. A key that gets a secret needs a line here.
-pub const SECRETS: [Place; 5] = [
+pub const SECRETS: [Place; 7] = [
     field("rule.request_set"), // such as the `Authorization` of an origin
     text("rule.passwords.users.*"),
     text("rule.passwords.htpasswd"),
     text("rule.signed.keys"),
     text("function.secrets.*"),
+    text("s3.key"),
+    text("upstream.s3.key"),
 ];
 
 const fn text(path: &'static str) -> Place {
@@ -166,6 +168,8 @@ pub(crate) fn touched(key: &Key) -> Option<Touched> {
     }
     let names: Vec<&str> = key.names().collect();
     let names = names.strip_prefix(&["site"]).unwrap_or(&names);
+    // The bucket of an edge's `[[origin]]` has the same table as a site.
+    let names = names.strip_prefix(&["origin"]).filter(|rest| !rest.is_empty()).unwrap_or(names);
     let touches =
         |place: &&Place| place.path.split('.').zip(names).all(|(step, name)| fits(step, name));
     let place = SECRETS.iter().find(touches)?;

@@ -201,9 +201,13 @@ Examples:
 
 Ctrl-C stops all nodes gracefully; a second Ctrl-C stops them immediately.")]
 pub(crate) struct UpArgs {
-    /// A site file, a directory to serve, or the URL of an origin server: http://, https:// or h2c://
-    /// [default: a sample site]
+    /// A site file, a directory to serve, or the URL of an origin server: http://, https://, h2c:// or
+    /// s3://BUCKET/PREFIX [default: a sample site]
     pub(crate) site: Option<String>,
+    /// The server of an s3:// bucket; the key is read from the AWS environment variables
+    /// [default: Amazon S3]
+    #[arg(long, value_name = "URL")]
+    pub(crate) endpoint: Option<String>,
     /// Regions to run edges in, as three-letter codes
     #[arg(long, value_name = "CODES", value_delimiter = ',', default_value = "iad,fra,nrt")]
     pub(crate) regions: Vec<String>,

@@ -57,6 +57,9 @@ pub(crate) enum FetchError {
     /// The response is invalid for this request.
     #[error("{upstream} violated the protocol: {reason}")]
     HttpProtocolError { upstream: String, reason: &'static str },
+    /// A bucket does not accept the key or the settings of the edge.
+    #[error("the bucket {upstream} answered {cause}")]
+    BucketRefused { upstream: String, cause: String },
     /// The request body exceeded `accept.body_size` while it was forwarded.
     #[error("the request body is larger than {limit} bytes")]
     RequestTooLarge { limit: u64 },
@@ -88,7 +91,7 @@ impl FetchError {
             Self::HttpResponseIncomplete { .. } => "http_response_incomplete",
             Self::ConnectionLimitReached { .. } => "connection_limit_reached",
             Self::DestinationUnavailable { .. } => "destination_unavailable",
-            Self::HttpProtocolError { .. } => "http_protocol_error",
+            Self::BucketRefused { .. } | Self::HttpProtocolError { .. } => "http_protocol_error",
             Self::RequestTooLarge { .. } | Self::HttpRequestError { .. } => "http_request_error",
             Self::SharedFailure { .. } => "destination_unavailable",
             Self::ProxyInternalError => "proxy_internal_error",
@@ -132,6 +135,7 @@ impl FetchError {
             | Self::DnsError { .. }
             | Self::NoTls { .. }
             | Self::HttpProtocolError { .. }
+            | Self::BucketRefused { .. }
             | Self::HttpResponseHeaderSectionSize { .. }
             | Self::HttpResponseIncomplete { .. }
             | Self::ConnectionTerminated { .. } => StatusCode::BAD_GATEWAY,
@@ -152,6 +156,7 @@ impl FetchError {
             | Self::HttpResponseIncomplete { .. }
             | Self::HttpResponseHeaderSectionSize { .. }
             | Self::HttpProtocolError { .. }
+            | Self::BucketRefused { .. }
             | Self::ConnectionLimitReached { .. }
             | Self::DestinationUnavailable { .. }
             | Self::RequestTooLarge { .. }
@@ -176,6 +181,7 @@ impl FetchError {
             | Self::HttpResponseIncomplete { .. }
             | Self::ConnectionLimitReached { .. }
             | Self::HttpProtocolError { .. }
+            | Self::BucketRefused { .. }
             | Self::RequestTooLarge { .. }
             | Self::HttpRequestError { .. }
             | Self::SharedFailure { .. }
@@ -198,6 +204,7 @@ impl FetchError {
             | Self::ConnectionLimitReached { upstream, .. }
             | Self::DestinationUnavailable { upstream, .. }
             | Self::HttpProtocolError { upstream, .. }
+            | Self::BucketRefused { upstream, .. }
             | Self::SharedFailure { upstream, .. } => Some(upstream),
             Self::RequestTooLarge { .. }
             | Self::HttpRequestError { .. }
@@ -226,6 +233,9 @@ impl FetchError {
             }
             Self::HttpProtocolError { reason, .. } | Self::HttpRequestError { reason } => {
                 Some((*reason).to_owned())
+            }
+            Self::BucketRefused { .. } => {
+                Some("the bucket refused the edge: see its log".to_owned())
             }
             Self::RequestTooLarge { limit } => Some(format!("over accept.body_size ({limit})")),
             Self::DestinationUnavailable { .. } => Some("its breaker is open".to_owned()),
@@ -259,6 +269,7 @@ impl FetchError {
             | Self::ConnectionLimitReached { .. }
             | Self::DestinationUnavailable { .. }
             | Self::HttpProtocolError { .. }
+            | Self::BucketRefused { .. }
             | Self::RequestTooLarge { .. }
             | Self::HttpRequestError { .. }
             | Self::ProxyInternalError => None,
@@ -402,6 +413,14 @@ pub enum RunError {
         value: String,
         /// The cause.
         source: Box<TlsError>,
+    },
+    /// The key of a bucket cannot be used.
+    #[error("s3.key_file of {origin}: {why}")]
+    BucketKey {
+        /// The name of the origin.
+        origin: String,
+        /// The cause.
+        why: String,
     },
     /// A thread could not be started.
     #[error("cannot start the thread {name}: {source}")]

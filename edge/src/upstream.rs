@@ -3,7 +3,7 @@
 //! - [`exchange`] one request, up to the response head · [`request`] its form · [`body`] response
 //!   bodies
 //! - [`connect`] a connection for a request · [`origin_tls`] files for its TLS · [`networks`] where it may be
-//! - [`http1`] HTTP/1.1 · [`http2`](mod@http2) HTTP/2
+//! - [`http1`] HTTP/1.1 · [`http2`](mod@http2) HTTP/2 · [`s3`] private buckets
 //! - [`pinned`] connections that belong to one client · [`pin_key`] their owners
 //! - [`repeat`] which requests may be sent more than once · [`subrequest`] those of the edge itself
 //! - [`resilience`] breaker, retries, limits, deadlines · [`checks`] active health checks
@@ -25,6 +25,7 @@ pub(crate) mod pinned;
 pub(crate) mod repeat;
 pub(crate) mod request;
 pub(crate) mod resilience;
+pub(crate) mod s3;
 pub(crate) mod shield_response;
 pub(crate) mod shields;
 pub(crate) mod stale_patience;
@@ -39,6 +40,7 @@ use std::time::{Duration, Instant};
 use http::{HeaderName, HeaderValue};
 use meridian_config::edge::origin_tls::Scheme;
 use meridian_config::edge::resilience::Health;
+use meridian_config::edge::s3::BucketStyle;
 use meridian_config::edge::shield::Shield;
 use meridian_config::edge::{Edge as EdgeConfig, Upstream as UpstreamConfig};
 use meridian_config::origin_url::Transport;
@@ -63,6 +65,7 @@ use crate::upstream::resilience::bulkhead::{Bulkhead, Size};
 use crate::upstream::resilience::deadline::Deadline;
 use crate::upstream::resilience::guard::Guard;
 use crate::upstream::resilience::silence::Silence;
+use crate::upstream::s3::Bucket;
 
 /// An origin server.
 pub(crate) struct Upstream {
@@ -74,6 +77,8 @@ pub(crate) struct Upstream {
     pub(crate) is_unix: bool,
     /// The prefix of the paths of all requests; may be empty.
     pub(crate) base_path: String,
+    /// Set if it is a private bucket.
+    pub(crate) bucket: Option<Bucket>,
     /// Its share among the origins of a site.
     pub(crate) weight: u16,
     /// Where it may be, if the control plane has named it.
@@ -282,12 +287,9 @@ impl Upstream {
         let address = url.map(|url| url.address.as_str()).or(peer.map(Address::as_str));
         let address = address.ok_or_else(|| breaks("must be a name in [peers]"))?;
         let is_unix = url.is_some_and(|url| url.transport == Transport::Unix);
-        let own = if is_unix { "localhost" } else { address };
-        let own = own
-            .strip_suffix(":80")
-            .filter(|_| url.is_some() && config.secured().is_none())
-            .unwrap_or(own);
-        let authority = config.authority.as_ref().map_or(own, Address::as_str);
+        let base_path = url.map_or("", |url| &url.base_path);
+        let bucket = config.s3.as_ref().map(|s3| Bucket::open(name, s3, base_path)).transpose()?;
+        let authority = &*format_authority(config, if is_unix { "localhost" } else { address });
         let host = without_port(authority).unwrap_or(authority);
         let tls = config.secured().map(|tls| OriginTls::open(name, tls, host));
         let tls = tls.transpose()?;
@@ -305,7 +307,8 @@ impl Upstream {
             is_shield,
             address: address.to_owned(),
             is_unix,
-            base_path: url.map(|url| url.base_path.clone()).unwrap_or_default(),
+            base_path: if bucket.is_some() { "" } else { base_path }.to_owned(),
+            bucket,
             weight: config.weight.map_or(1, u16::from),
             allowed: None,
             authority: HeaderValue::from_str(authority)
@@ -360,6 +363,7 @@ impl Upstream {
     /// Takes over changed files of `[origin.tls]` for new connections, and lets those of HTTP/2 end with their
     /// requests. `now` counts since 1970. Reads files.
     pub(crate) fn renew(&self, now: Duration) {
+        self.bucket.iter().for_each(|bucket| bucket.reload_key(&self.name));
         let is_new = self.tls.as_ref().is_some_and(|tls| tls.renew(now));
         if let Some(http2) = self.http2.as_ref().filter(|_| is_new) {
             http2.retire();
@@ -390,6 +394,16 @@ impl Upstream {
             info!(target: "event", origin = self.name, "origin requests succeed again");
         }
     }
+}
+
+/// The `Host` for the server at `address`.
+fn format_authority(config: &UpstreamConfig, address: &str) -> String {
+    let is_http_url = config.url.is_some() && config.secured().is_none();
+    let own = address.strip_suffix(":80").filter(|_| is_http_url).unwrap_or(address);
+    let server = config.authority.as_ref().map_or(own, Address::as_str);
+    let s3 = config.s3.as_ref().filter(|s3| s3.style == BucketStyle::Host);
+    s3.and_then(|s3| s3.bucket.as_ref())
+        .map_or_else(|| server.to_owned(), |bucket| format!("{bucket}.{server}"))
 }
 
 /// The liveness of the upstream `name`, if it is a shield.

@@ -153,9 +153,8 @@ impl Role for Edge {
                 }
             }
             "origin" => {
-                let origin = self.origin.get_mut(index);
-                if let Some(tls) = origin.and_then(|origin| origin.tls.as_mut()) {
-                    tls.resolve(folder);
+                if let Some(origin) = self.origin.get_mut(index) {
+                    origin.resolve(folder);
                 }
             }
             "certificate" => {
@@ -412,6 +411,11 @@ impl Purge {
 }
 
 impl Upstream {
+    pub(super) fn resolve(&mut self, folder: &Path) {
+        self.tls.iter_mut().for_each(|tls| tls.resolve(folder));
+        self.s3.iter_mut().for_each(|s3| s3.resolve(folder));
+    }
+
     pub(super) fn check(&self, at: &KeyPath<'_>, found: &mut Vec<Violation>) {
         let (minute, hour) = (HumanDuration::secs(60), HumanDuration::secs(3_600));
         time_limit(&at.key("connect_timeout"), self.connect_timeout, minute, found);
@@ -436,7 +440,9 @@ impl Upstream {
         if let Some(tls) = &self.tls {
             tls.check(&at.key("tls"), found);
         }
-        let is_https = self.url.as_ref().map(|url| url.transport == Transport::Https);
+        self.check_bucket(at, found);
+        let is_https =
+            self.clone().with_endpoint().url.map(|url| url.transport == Transport::Https);
         if self.tls.is_some()
             && is_https.is_some_and(|is_https| is_https != self.secured().is_some())
         {

@@ -54,6 +54,10 @@ impl Shield {
                 let rule = "has url, which is for origins: the address of an edge is in [peers]";
                 found.push(place.breaks(name, rule).with(&at.key("origin")));
             }
+            if edge.origin.iter().any(|origin| origin.name == *name && origin.s3.is_some()) {
+                let rule = "has [origin.s3], which is for origins: a shield signs with its own key";
+                found.push(place.breaks(name, rule).with(&at.key("origin")));
+            }
             self.check_apart(edge, name, &place, at, found);
         }
     }

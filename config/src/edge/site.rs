@@ -10,6 +10,7 @@ use crate::control::acme::Challenge;
 use crate::control_loss::{ControlLoss, default_max_lag};
 use crate::edge::client_certificates::ClientCertificates;
 use crate::edge::compression::{Coding, Compression};
+use crate::edge::s3::S3;
 use crate::edge::statuses::Statuses;
 use crate::edge::upstream::Upstream;
 use crate::host_pattern::HostPattern;
@@ -68,7 +69,7 @@ pub struct Site {
     pub challenge: Option<Challenge>,
     /// Its origin, in place of `origins`: the name of an `[[upstream]]` or of an `[[origin]]` of the
     /// edge, or a URL. That is `http://`, `https://` or `h2c://` with an optional base path, or
-    /// `unix:/run/app.sock` with an optional `:/path`.
+    /// `unix:/run/app.sock` with an optional `:/path`, or `s3://BUCKET/PREFIX` with `[s3]`.
     /// Example: `"http://127.0.0.1:8000"`
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub origin: Option<OriginRef>,
@@ -316,6 +317,9 @@ pub struct Site {
     /// See [`ClientCertificates`].
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub client_certificates: Option<ClientCertificates>,
+    /// See [`S3`].
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub s3: Option<S3>,
     /// See [`Query`].
     #[serde(default)]
     pub query: Query,

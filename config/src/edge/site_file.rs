@@ -1,7 +1,7 @@
 //! A site in a file of its own, and the files that a site refers to.
 //!
 //! # Invariants
-//! - Files of redirects, users and CAs are read with the site, and their content replaces the path. So a reload sees
+//! - Files of redirects, users, bucket keys and CAs are read with the site, and their content replaces the path. So a reload sees
 //!   their changes, and neither the control plane nor an edge opens a path that came over the network.
 
 use std::borrow::Cow;
@@ -13,14 +13,13 @@ use toml::de::{DeTable, DeValue};
 
 use crate::edge::Site;
 use crate::edge::origin_tls::OriginTls;
-use crate::file::MAX_SIZE;
+use crate::file::read_regular_file;
 use crate::origin_url::OriginUrl;
 use crate::role::{Role, resolve};
-use crate::text::text_in;
 use crate::violation::{KeyPath, Violation};
 
 /// The keys whose files are read with the site.
-const FILE_KEYS: [&str; 3] = ["redirects_file", "htpasswd_file", "roots"];
+const FILE_KEYS: [&str; 4] = ["key_file", "redirects_file", "htpasswd_file", "roots"];
 
 /// A loaded site file.
 #[derive(Debug, Clone, PartialEq)]
@@ -48,7 +47,7 @@ pub(crate) fn add_defaults(root: &mut DeTable<'_>, has_acme: bool) {
     let mut defaults = vec![("name", text("default")), ("default", DeValue::Boolean(!has_hosts))];
     // An application compares `Host` with `Origin` and writes it into links. A public server expects its own name.
     if !root.contains_key("default_host")
-        && find_first_url(root).is_some_and(|url| !url.has_domain())
+        && find_first_url(root).is_some_and(|url| !url.has_domain() && !url.is_bucket())
     {
         defaults.push(("preserve_host", DeValue::Boolean(true)));
     }
@@ -90,14 +89,6 @@ pub(crate) fn collect_files(table: &DeTable<'_>, paths: &mut Vec<PathBuf>) {
     }
 }
 
-fn read_file(path: &Path) -> Result<String, String> {
-    // A pipe would block a reload.
-    if path.exists() && !path.is_file() {
-        return Err(format!("{} is not a regular file", path.display()));
-    }
-    text_in(path, MAX_SIZE.get()).map_err(|error| format!("{}: {error}", path.display()))
-}
-
 impl Role for Site {
     const NAME: &'static str = "site";
     const LIVE: &'static [&'static str] = &[];
@@ -114,20 +105,19 @@ impl Role for Site {
         let function = self.function.as_mut().and_then(|function| function.file.as_mut());
         let roots = self.client_certificates.as_mut().and_then(|table| table.roots.as_mut());
         of_rules.chain(function).chain(roots).for_each(|path| resolve(path, folder));
-        for tls in self.upstream.iter_mut().flat_map(|upstream| &mut upstream.tls) {
-            tls.resolve(folder);
-        }
+        self.upstream.iter_mut().for_each(|upstream| upstream.resolve(folder));
+        self.s3.iter_mut().for_each(|s3| s3.resolve(folder));
     }
 
     fn read_files(&mut self, at: &KeyPath<'_>, found: &mut Vec<Violation>) {
         if let Some(Err(why)) =
-            self.client_certificates.as_mut().map(|table| table.read_roots(read_file))
+            self.client_certificates.as_mut().map(|table| table.read_roots(read_regular_file))
         {
             found.push(at.key("client_certificates").key("roots").lacks(why));
         }
         for (index, rule) in self.rule.iter_mut().enumerate() {
             if let Some(path) = rule.redirects_file.take() {
-                match read_file(&path).and_then(|text| text.parse()) {
+                match read_regular_file(&path).and_then(|text| text.parse()) {
                     Ok(table) => rule.redirects = Some(table),
                     Err(why) => {
                         found.push(at.key("rule").index(index).key("redirects_file").lacks(why))
@@ -137,7 +127,7 @@ impl Role for Site {
             let Some(auth) = &mut rule.basic_auth else { continue };
             let Some(path) = auth.htpasswd_file.take() else { continue };
             let here = at.key("rule").index(index).key("basic_auth");
-            match read_file(&path) {
+            match read_regular_file(&path) {
                 Ok(text) => {
                     auth.htpasswd = text;
                     auth.check_users("htpasswd_file", &here, found);
@@ -145,9 +135,13 @@ impl Role for Site {
                 Err(why) => found.push(here.key("htpasswd_file").lacks(why)),
             }
         }
+        self.s3.iter_mut().for_each(|s3| s3.inline_key(&at.key("s3"), found));
         for (index, upstream) in self.upstream.iter_mut().enumerate() {
+            if let Some(s3) = &mut upstream.s3 {
+                s3.inline_key(&at.key("upstream").index(index).key("s3"), found);
+            }
             let Some(tls) = &mut upstream.tls else { continue };
-            match tls.roots_file().map(read_file) {
+            match tls.roots_file().map(read_regular_file) {
                 Some(Ok(pem)) => {
                     (tls.roots, tls.roots_pem) = (OriginTls::default().roots, Some(pem))
                 }
@@ -180,7 +174,13 @@ impl Site {
                 );
             }
         }
+        if self.s3.as_ref().is_some_and(|s3| s3.key_file.is_some()) {
+            found.push(at.key("s3").key("key_file").lacks(rule));
+        }
         for (index, upstream) in self.upstream.iter().enumerate() {
+            if upstream.s3.as_ref().is_some_and(|s3| s3.key_file.is_some()) {
+                found.push(at.key("upstream").index(index).key("s3").key("key_file").lacks(rule));
+            }
             let Some(tls) = &upstream.tls else { continue };
             let here = at.key("upstream").index(index).key("tls");
             found.extend(tls.roots_file().map(|_| here.key("roots").lacks(rule)));

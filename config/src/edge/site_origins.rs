@@ -5,6 +5,7 @@
 
 use std::borrow::Cow;
 
+use crate::edge::s3::S3;
 use crate::edge::{Site, Upstream};
 use crate::limits::{is_token, unique};
 use crate::origin_url::{OriginRef, OriginUrl};
@@ -48,7 +49,10 @@ impl Site {
     /// The settings of `origin`, if the site brings it. `None`: it is an `[[origin]]` of the edge.
     pub fn find_upstream(&self, origin: &OriginRef) -> Option<Cow<'_, Upstream>> {
         match origin {
-            OriginRef::Url(url) => Some(Cow::Owned(Upstream::of_url(url.clone()))),
+            OriginRef::Url(url) => {
+                let s3 = self.s3.clone().filter(|_| url.is_bucket());
+                Some(Cow::Owned(Upstream { s3, ..Upstream::of_url(url.clone()) }))
+            }
             OriginRef::Name(name) => {
                 self.upstream.iter().find(|upstream| upstream.name == *name).map(Cow::Borrowed)
             }
@@ -65,9 +69,28 @@ impl Site {
         }
     }
 
-    /// The URLs of all origins that it brings.
+    /// The URLs of all origins that it brings; for a bucket, that of its endpoint if it names one.
     pub fn list_urls(&self) -> impl Iterator<Item = &OriginUrl> {
-        self.ordered_origins().into_iter().filter_map(|origin| self.find_url(origin))
+        self.ordered_origins().into_iter().filter_map(|origin| {
+            self.find_bucket(origin).and_then(|s3| s3.endpoint.as_ref()).or(self.find_url(origin))
+        })
+    }
+
+    /// The settings of `origin`, if it is a bucket that the site brings.
+    fn find_bucket(&self, origin: &OriginRef) -> Option<&S3> {
+        match origin {
+            OriginRef::Url(url) => self.s3.as_ref().filter(|_| url.is_bucket()),
+            OriginRef::Name(name) => {
+                self.upstream.iter().find(|upstream| upstream.name == *name)?.s3.as_ref()
+            }
+        }
+    }
+
+    /// Whether one of its origins is written as an `s3://` URL, to which `s3` applies.
+    pub fn has_bucket_url(&self) -> bool {
+        self.ordered_origins()
+            .iter()
+            .any(|origin| matches!(origin, OriginRef::Url(url) if url.is_bucket()))
     }
 
     /// Each origin outside of rules, with its place in the site at `at`.
@@ -106,6 +129,12 @@ impl Site {
             }
         }
         self.check_upstreams(at, found);
+        if self.has_bucket_url() {
+            self.s3.clone().unwrap_or_default().check(true, &at.key("s3"), found);
+        } else if self.s3.is_some() {
+            let rule = "needs an s3:// URL as an origin; an [[upstream]] has its own s3 table";
+            found.push(at.key("s3").lacks(rule));
+        }
         for (index, rule) in self.rule.iter().enumerate() {
             self.check_rule_origin(rule, at, &at.key("rule").index(index), found);
         }
@@ -145,6 +174,11 @@ impl Site {
             found.push(
                 at.key("forward_auth").key("url").breaks(service, text).with(&site.key("upstream")),
             );
+        }
+        if let Some(service) =
+            find_auth_service(rule).filter(|name| self.find_bucket(name).is_some())
+        {
+            found.push(at.key("forward_auth").key("url").breaks(service, "cannot be a bucket"));
         }
         let Some(origin) = &rule.origin else { return };
         let mut listed = self.origin.iter().chain(&self.origins).chain(&self.backup_origins);

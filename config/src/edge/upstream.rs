@@ -7,6 +7,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::edge::origin_tls::OriginTls;
 use crate::edge::resilience::{Adaptive, Breaker, FirstByte, Health, Retry};
+use crate::edge::s3::S3;
 use crate::origin_url::{OriginUrl, Transport};
 use crate::units::{Address, ByteSize, HumanDuration, NodeName, Ratio};
 
@@ -157,6 +158,9 @@ pub struct Upstream {
     /// See [`OriginTls`].
     #[serde(default)]
     pub tls: Option<OriginTls>,
+    /// See [`S3`].
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub s3: Option<S3>,
 }
 
 /// As nginx, Varnish and load balancers wait: reports and long polls take this long.
@@ -177,12 +181,13 @@ impl Upstream {
     /// With the settings that the scheme of `url` implies.
     #[must_use]
     pub fn with_url_defaults(mut self) -> Self {
+        self = self.with_endpoint();
         match self.url.as_ref().map(|url| url.transport) {
             Some(Transport::Https) => {
                 self.tls.get_or_insert_with(|| OriginTls { http2: true, ..OriginTls::default() });
             }
             Some(Transport::H2c) => self.h2c = true,
-            Some(Transport::Http | Transport::Unix) | None => {}
+            Some(Transport::Http | Transport::Unix | Transport::S3) | None => {}
         }
         self
     }

@@ -1,5 +1,6 @@
 //! Configuration files: the examples, generated files, properties of parsing, and invalid values.
 
+mod buckets;
 mod examples;
 mod generated;
 mod include;

@@ -14,6 +14,7 @@
 //! - With a disk, where responses stay for long, so is a site that loses a host or all of its origins: purges
 //!   of that host go to another site from then on, and other origins have other content.
 
+mod buckets;
 mod draft;
 mod reload;
 
@@ -44,6 +45,9 @@ use xxhash_rust::xxh3::xxh3_64;
 use crate::control_plane::function_updates::{self, Unready};
 use crate::control_plane::sealed_values::SealedValues;
 use crate::control_plane::site_building::Builder;
+use crate::control_plane::site_updates::buckets::{
+    describe_own_buckets, hash_buckets, list_moved_sites,
+};
 use crate::control_plane::stored_code::StoredCode;
 use crate::control_plane::stored_sites::{self, FILE, StoredSites, Unreadable};
 use crate::error::RunError;
@@ -334,9 +338,10 @@ impl SiteBook {
         self.swap(edge, fail_closed(&after.site), build)?;
         edge.look_at_certificates();
         if edge.journal.has_facts() {
-            self.note_keys(edge, &after.site);
+            self.note_keys(edge, after);
         } else {
-            for name in rewritten(&before.site, &after.site) {
+            let moved = list_moved_sites(&hash_buckets(before), after);
+            for name in rewritten(&before.site, &after.site).into_iter().chain(moved) {
                 edge.purges.purge_site(name);
             }
         }
@@ -371,16 +376,19 @@ impl SiteBook {
     pub(crate) fn end_resuming(&self, edge: &Edge) {
         self.is_resuming.store(false, Ordering::Relaxed);
         let named = self.named.lock();
-        self.note_keys(edge, &self.with(&named).site);
+        self.note_keys(edge, &self.with(&named));
     }
 
     /// Notes for the next start how sites write their keys, and purges those that did it differently before.
-    fn note_keys(&self, edge: &Edge, sites: &[SiteConfig]) {
+    fn note_keys(&self, edge: &Edge, config: &EdgeConfig) {
         if !edge.journal.has_facts() || self.is_resuming.load(Ordering::Relaxed) {
             return;
         }
-        let (before, now) = (edge.journal.keys(), rules_of_keys(sites));
-        for site in outdated(&before, &now).into_iter().chain(untrusted(&before, sites)) {
+        let (before, mut now) = (edge.journal.keys(), rules_of_keys(&config.site));
+        now.extend(hash_buckets(config));
+        let changed = outdated(&before, &now).into_iter().chain(list_moved_sites(&before, config));
+        let known = changed.filter(|site| before.contains_key(*site));
+        for site in known.chain(untrusted(&before, &config.site)) {
             edge.purges.purge_site(site);
         }
         edge.journal.writes_keys(&now);
@@ -439,6 +447,7 @@ fn rewritten<'s>(
             new.query != old.query
                 || new.preserves_host() != old.preserves_host()
                 || has_other_urls(old, new)
+                || describe_own_buckets(old) != describe_own_buckets(new)
                 || new.harmless_cookies != old.harmless_cookies
                 || !in_keys(&new.rule).eq(in_keys(&old.rule))
         })
@@ -467,6 +476,7 @@ fn rules_of_keys<'s>(sites: impl IntoIterator<Item = &'s SiteConfig>) -> BTreeMa
         text.extend(site.harmless_cookies.join(" ").bytes());
         text.extend(site.tag_headers.iter().flat_map(|name| format!("\n{name}").into_bytes()));
         text.extend(site.store_with_cookies.filter(|stores| !stores).map(|_| 0));
+        text.extend(describe_own_buckets(site).bytes());
         entries.insert(name.to_string(), xxh3_64(&text));
         let hosts = site.hosts.iter().map(|host| host.as_str()).chain(site.default.then_some("*"));
         entries.extend(hosts.map(|host| (format!("{name}{HOST}{host}"), 0)));

@@ -28,7 +28,7 @@ use crate::downstream::tunnel::{Far, is_to};
 use crate::downstream::uncounted::UNCOUNTED;
 use crate::error::{BodyError, FetchError};
 use crate::fetch::affinity::offer_cookie;
-use crate::fetch::origin_path::OriginPath;
+use crate::fetch::origin_path::{OriginPath, refuse_for_bucket};
 use crate::fetch::priority::{Need, Priority};
 use crate::fetch::request_head::{Purpose, Sender, request_head};
 use crate::fetch::span;
@@ -54,6 +54,8 @@ use crate::upstream::resilience::guard::Call;
 use crate::upstream::resilience::permit::Permit;
 use crate::upstream::resilience::retry::{Ended, Next, Tries, next};
 use crate::upstream::resilience::slow_call::CallTimer;
+use crate::upstream::s3::fetch::fetch_object;
+use crate::upstream::s3::filter_request_headers;
 use crate::upstream::shield_response::Fill;
 use crate::upstream::shields::wait_until_abandoned;
 
@@ -300,6 +302,9 @@ impl Attempts<'_> {
         deadline: Deadline,
         earlier: u32,
     ) -> Result<Response<UpstreamBody>, Failed> {
+        if let Some(refusal) = refuse_for_bucket(self.site, self.client, upstream) {
+            return Ok(refusal);
+        }
         let Turn { mut call, since, at } = turn;
         let tries = upstream.is_shield.then(|| self.tries(upstream, at, 0));
         let can_move = tries.is_some_and(|tries| tries.is_repeatable) && body.again().is_some();
@@ -386,8 +391,12 @@ impl Attempts<'_> {
         upstream.counters.requests.fetch_add(core.is_counted().into(), Ordering::Relaxed);
         let slow_at = began.checked_add(upstream.guard.slow_call()).filter(|_| is_timed);
         let mut timer = CallTimer { began, deadline, slow_at, call, clock: &*core.edge.clock };
-        let (response, lease) =
-            exchange(upstream, index, place, request, &interims, &mut timer, tasks).await?;
+        let (response, lease) = if let Some(bucket) = &upstream.bucket {
+            Box::pin(fetch_object(bucket, upstream, index, place, request, &mut timer, tasks))
+                .await?
+        } else {
+            exchange(upstream, index, place, request, &interims, &mut timer, tasks).await?
+        };
         let now = core.mono();
         let took = now.saturating_duration_since(began);
         let mut response = self.received(upstream, response, lease, need.as_ref(), now)?;
@@ -527,6 +536,9 @@ impl Attempts<'_> {
                 &header::ACCEPT_ENCODING,
                 HeaderValue::from_static("identity"),
             );
+        }
+        if upstream.bucket.is_some() {
+            filter_request_headers(&mut request.fields);
         }
         match edge.nodes.as_ref().filter(|_| upstream.is_shield) {
             Some(nodes) => {

@@ -2,7 +2,7 @@
 //!
 //! Both happen at the edge that talks to the origin, so cached responses, shields and purges know only client paths.
 
-use http::{HeaderMap, HeaderValue};
+use http::{HeaderMap, HeaderValue, Response};
 use meridian_edge_access::rewrite::Rewrite;
 use meridian_edge_access::target::{Asked, split_query};
 
@@ -13,6 +13,19 @@ use crate::http::unkeyed_input::is_ambiguous;
 use crate::site::Site;
 use crate::site::origin_links::{is_origin_host, is_site_host};
 use crate::upstream::Upstream;
+use crate::upstream::body::UpstreamBody;
+
+/// The edge's own response, if `origin` is a bucket and the request reads none of its objects.
+pub(super) fn refuse_for_bucket(
+    site: &Site,
+    client: &ClientRequest,
+    origin: &Upstream,
+) -> Option<Response<UpstreamBody>> {
+    let bucket = origin.bucket.as_ref()?;
+    let routed = OriginPath::of(site, client, origin).map(|path| path.map_target(&client.target));
+    bucket
+        .refuse_request(&client.method, routed.transpose().ok()?.as_ref().unwrap_or(&client.target))
+}
 
 /// How the paths of one origin differ from those of a client.
 pub(super) struct OriginPath<'a> {
@@ -42,7 +55,7 @@ impl<'a> OriginPath<'a> {
             scheme: self.client.scheme,
             host: self.client.authority.as_deref().unwrap_or_default(),
             path,
-            query,
+            query: query.filter(|_| self.origin.bucket.is_none()), // it is not in the cache key
         }
     }
 

@@ -17,6 +17,7 @@ use meridian_edge_rules::last_resort;
 use meridian_edge_rules::storable::NotStorable;
 use meridian_edge_rules::stored::StoredHead;
 use meridian_edge_rules::time::Now;
+use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
 
 use crate::http::host;
 use crate::http::signed::keeps_codings;
@@ -29,6 +30,7 @@ use crate::site::visitor::Visitor;
 use crate::store::Stored;
 use crate::store::header_lines::{Fields as _, HeaderLines, opened};
 use crate::store::key::{Parts, resource, spelled, write_key_with};
+use crate::upstream::s3::object_path::fold_path;
 
 /// The rules of `site` that match a request, before the response is known.
 pub(crate) fn matched(
@@ -79,6 +81,16 @@ pub(crate) fn matched_by_url(site: &Site, target: &Uri) -> Matched {
     matched(site, &Method::GET, target, &HeaderMap::new(), &Visitor::UNKNOWN)
 }
 
+/// Whether any origin of `site` is a bucket.
+pub(crate) fn has_bucket(site: &Site) -> bool {
+    site.origins.iter().any(|origin| origin.bucket.is_some())
+}
+
+/// Whether only buckets serve these requests. They get neither queries nor cookies.
+fn is_for_bucket(site: &Site, matched: Matched) -> bool {
+    has_bucket(site) && site.origins_for(matched).iter().all(|origin| origin.bucket.is_some())
+}
+
 /// The query parameters that are part of the key.
 pub(crate) fn query(site: &Site, matched: Matched) -> &Query {
     let ruled = if matched.is_empty() { None } else { site.rules.query(matched) };
@@ -115,7 +127,44 @@ pub(crate) fn write_key_at(
         path: target.path(),
         query: target.query(),
     };
-    write_key_with(into, &parts, query(site, matched), |into| {
+    if !is_for_bucket(site, matched) {
+        return write_parts(into, site, &parts, None, fields, matched);
+    }
+    let written = spelled(parts.path);
+    let path = &*fold_path(&written);
+    // Rules may treat the spellings differently, so those then share purges, but no response.
+    let spelling = Some(&*written).filter(|written| *written != path && !site.rules.is_empty());
+    write_parts(into, site, &Parts { path, query: None, ..parts }, spelling, fields, matched);
+}
+
+/// The keys that a purge of `target` covers. A purge does not know whether a request went to a bucket.
+pub(crate) fn list_purge_keys(site: &Site, host: Option<&str>, target: &Uri) -> Vec<String> {
+    let (host, matched) = (host.filter(|_| site.preserve_host), matched_by_url(site, target));
+    let format_key = |path: &str, query: Option<&str>| {
+        let (mut key, parts) =
+            (String::new(), Parts { site: &site.name, scheme: "http", host, path, query });
+        write_parts(&mut key, site, &parts, None, &HeaderMap::new(), matched);
+        key
+    };
+    let mut keys = vec![format_key(target.path(), target.query())];
+    keys.extend(has_bucket(site).then(|| format_key(&fold_path(&spelled(target.path())), None)));
+    keys.dedup();
+    keys
+}
+
+fn write_parts(
+    into: &mut String,
+    site: &Site,
+    parts: &Parts<'_>,
+    spelling: Option<&str>,
+    fields: &HeaderMap,
+    matched: Matched,
+) {
+    write_key_with(into, parts, query(site, matched), |into| {
+        if let Some(spelling) = spelling {
+            into.push_str(";path=");
+            into.extend(utf8_percent_encode(spelling, NON_ALPHANUMERIC));
+        }
         if !matched.is_empty() {
             site.rules.write_key(into, matched, fields);
         }
@@ -246,8 +295,8 @@ pub(crate) fn build_head(
         head
     };
     // Applications send personal pages, and personal error pages, without any caching header.
-    let may_be_personal =
-        site.config.store_with_cookies == Some(false) || is_shared_by_default(&head);
+    let may_be_personal = site.config.store_with_cookies == Some(false)
+        || is_shared_by_default(&head) && !is_for_bucket(site, matched);
     if may_be_personal && has_personal_cookie(site, matched, request.headers) {
         return Err(NotStorable::Cookie);
     }

@@ -12,7 +12,7 @@ use std::collections::{HashSet, VecDeque};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
-use http::{HeaderMap, Uri};
+use http::Uri;
 use meridian_config::loopback::is_address;
 use meridian_config::signed_path::strip_token;
 use meridian_control_wire::operation::Operation;
@@ -29,6 +29,7 @@ use crate::site::Sites;
 use crate::site::evaluate;
 use crate::site::signatures::without_signature;
 use crate::store::key;
+use crate::upstream::s3::object_path::fold_prefix;
 
 /// The purge state of this edge.
 pub(crate) struct Purges {
@@ -65,22 +66,34 @@ struct Known {
 enum Named {
     All,
     Site(String),
-    Url(String),
+    Url(Vec<String>),
     Prefix(Option<String>, String),
     Tag(String),
     SiteTag(String, String),
 }
 
 impl Named {
-    fn selector(&self) -> Selector<'_> {
-        match self {
+    fn list_selectors(&self) -> Vec<Selector<'_>> {
+        let only = match self {
             Self::All => Selector::All,
             Self::Site(site) => Selector::Site(site),
-            Self::Url(key) => Selector::Url(key::resource(key)),
+            Self::Url(keys) => {
+                return keys.iter().map(|key| Selector::Url(key::resource(key))).collect();
+            }
             Self::Prefix(site, path) => Selector::Prefix { site: site.as_deref(), path },
             Self::Tag(tag) => Selector::Tag(tag),
             Self::SiteTag(site, tag) => Selector::SiteTag { site, tag },
-        }
+        };
+        vec![only]
+    }
+
+    /// The same prefix as the keys of buckets spell it, if that differs.
+    fn fold_for_buckets(&self, sites: &Sites) -> Option<Self> {
+        let Self::Prefix(name, path) = self else { return None };
+        let folded = Some(fold_prefix(path)).filter(|folded| folded != path)?;
+        let mut purged =
+            sites.all().iter().filter(|site| name.as_ref().is_none_or(|name| *name == site.name));
+        purged.any(|site| evaluate::has_bucket(site)).then(|| Self::Prefix(name.clone(), folded))
     }
 }
 
@@ -155,8 +168,12 @@ impl Purges {
             _ => None,
         });
         let named: Vec<Named> = named.chain(literal).collect();
+        let folded: Vec<Named> =
+            named.iter().filter_map(|one| one.fold_for_buckets(sites)).collect();
         let strength = if soft { Strength::Soft } else { Strength::Hard };
-        let epoch = self.epochs.apply(named.iter().map(Named::selector), strength);
+        let epoch = self
+            .epochs
+            .apply(named.iter().chain(&folded).flat_map(Named::list_selectors), strength);
         self.changed.notify_one();
         epoch
     }
@@ -228,11 +245,8 @@ fn named(sites: &Sites, selector: &WireSelector) -> Result<Option<Named>, http::
             at(authority).map(|site| {
                 // An address is only one of those that lead to a site: the URL is meant at all of them.
                 let authority = authority.filter(|host| !is_address(host));
-                let (mut key, fields) = (String::new(), HeaderMap::new());
                 let uri = &without_signature(site, &uri).unwrap_or_else(|| uri.clone());
-                let matched = evaluate::matched_by_url(site, uri);
-                evaluate::write_key_at(&mut key, site, "http", authority, uri, &fields, matched);
-                Named::Url(key)
+                Named::Url(evaluate::list_purge_keys(site, authority, uri))
             })
         }
     })
@@ -314,7 +328,7 @@ mod tests {
     #[test]
     fn selectors_match_the_keys_of_requests() {
         let site = |name: &str| Some(Named::Site(name.to_owned()));
-        let url = |key: &str| Some(Named::Url(key.to_owned()));
+        let url = |key: &str| Some(Named::Url(vec![key.to_owned()]));
         let prefix = |site: Option<&str>, path: &str| {
             Some(Named::Prefix(site.map(str::to_owned), path.to_owned()))
         };

@@ -63,7 +63,11 @@ async fn run_check(upstream: &Arc<Upstream>, path: &str, host: &HeaderValue) -> 
     let answer = deadline.bound(now, timeout, ask(upstream, path, host, deadline)).await;
     let late = |_limit| format!("no response within origin.health.timeout ({timeout:?})");
     match answer.map_err(late)??.status().as_u16() {
+        300..400 if upstream.bucket.is_some() => Err("a redirect: see s3.region".to_owned()),
         0..400 => Ok(()),
+        status @ 400..500 if upstream.bucket.is_some() => {
+            Err(format!("status {status}: see origin.health.path and the key of the bucket"))
+        }
         status @ 400..500 => Err(format!("status {status}: see origin.health.path and host")),
         status => Err(format!("status {status}")),
     }
@@ -82,6 +86,9 @@ async fn ask(
         (header::CONNECTION, HeaderValue::from_static("close")),
     ];
     let mut request = OriginRequest::get(target.to_string(), fields);
+    if let Some(bucket) = &upstream.bucket {
+        request = bucket.sign_request(upstream, &request).map_err(|error| error.to_string())?;
+    }
     let connected = connect(upstream, Offer::Http2, deadline).await;
     let answered = match connected.map_err(|error| error.to_string())? {
         Connected::Http1(mut wire) => {

@@ -66,11 +66,16 @@ impl Lease {
     }
 
     /// Returns the connection for reuse after a complete exchange.
-    pub(crate) fn release(self, now: Instant) {
+    pub(crate) fn release(mut self, now: Instant) {
         self.upstream.recovered();
-        if let Some(call) = self.call {
+        if let Some(call) = self.call.take() {
             call.whole(now);
         }
+        drop(self.into_permit(now));
+    }
+
+    /// Keeps the permit for another request. The connection is reused if the whole response was read.
+    pub(crate) fn into_permit(self, now: Instant) -> Permit {
         if let Line::Http1(wire) = self.line
             && let Some(wire) = wire.into_idle()
         {
@@ -81,6 +86,7 @@ impl Lease {
                 Reuse::Close => {}
             }
         }
+        self.place
     }
 
     pub(crate) fn now(&self) -> Instant {

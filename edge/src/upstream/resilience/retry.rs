@@ -69,6 +69,7 @@ pub(crate) fn next(retry: &Retry, tries: &Tries, ended: Ended<'_>) -> Next {
             | FetchError::HttpResponseIncomplete { .. }
             | FetchError::HttpResponseHeaderSectionSize { .. }
             | FetchError::HttpProtocolError { .. }
+            | FetchError::BucketRefused { .. }
             | FetchError::RequestTooLarge { .. }
             | FetchError::HttpRequestError { .. }
             | FetchError::SharedFailure { .. }

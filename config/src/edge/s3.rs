@@ -1,0 +1,199 @@
+//! A private S3 bucket as an origin.
+
+use std::path::{Path, PathBuf};
+
+use serde::{Deserialize, Serialize};
+
+use crate::edge::Upstream;
+use crate::edge::s3_key::S3Key;
+use crate::file::read_regular_file;
+use crate::limits::path;
+use crate::origin_url::{OriginUrl, Transport, is_bucket_name};
+use crate::role::resolve;
+use crate::site_secrets::SecretText;
+use crate::violation::{KeyPath, Violation};
+
+/// The longest name of an object in S3.
+pub const MAX_OBJECT_NAME: usize = 1_024;
+
+/// A private bucket with the S3 API. The edge signs its requests (Signature Version 4), and only
+/// reads objects. The table of a site applies to the `s3://` URLs in its origins and rules.
+#[derive(Debug, Clone, PartialEq, Eq, Deserialize, Serialize)]
+#[serde(default)]
+pub struct S3 {
+    /// The server for an `s3://` URL.
+    /// Default: Amazon S3 in `region`.
+    /// Example: `"http://127.0.0.1:8333"`
+    pub endpoint: Option<OriginUrl>,
+    /// The bucket, for an origin without an `s3://` URL. A change purges its sites.
+    /// Example: `"media"`
+    pub bucket: Option<String>,
+    /// The directory of `bucket` that is served. Clients cannot reach objects outside it.
+    /// Example: `"public/"`
+    pub prefix: Option<String>,
+    /// The region in signatures.
+    pub region: String,
+    /// Where requests name the bucket.
+    pub style: BucketStyle,
+    /// The object for paths that end with `/`. Without it they get a 404.
+    /// Example: `"index.html"`
+    pub index: Option<String>,
+    /// A file with the access key ID, the secret key and optionally a session token, one per line.
+    /// AWS credentials files with one profile and `.env` files work too.
+    /// Example: `"media-key"`
+    pub key_file: Option<PathBuf>,
+    /// The key itself, in place of `key_file`. The control plane stores it encrypted.
+    /// Example: `"ID:SECRET"`
+    pub key: Option<SecretText>,
+}
+
+/// Where a request names its bucket.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Deserialize, Serialize)]
+#[serde(rename_all = "snake_case")]
+pub enum BucketStyle {
+    /// In the path: `s3.example/media/a.jpg`.
+    Path,
+    /// In the host: `media.s3.example/a.jpg`.
+    Host,
+}
+
+impl Default for S3 {
+    fn default() -> Self {
+        Self {
+            endpoint: None,
+            bucket: None,
+            prefix: None,
+            region: "us-east-1".to_owned(),
+            style: BucketStyle::Path,
+            index: None,
+            key_file: None,
+            key: None,
+        }
+    }
+}
+
+impl S3 {
+    /// Reads `key_file` or `key`.
+    ///
+    /// # Errors
+    /// Why there is no usable key, without any part of it.
+    pub fn read_key(&self) -> Result<S3Key, String> {
+        match &self.key_file {
+            Some(file) => read_regular_file(file)?
+                .parse()
+                .map_err(|rule| format!("{} {rule}", file.display())),
+            None => self.key.as_deref().unwrap_or_default().parse(),
+        }
+    }
+
+    /// `endpoint` or its default. `None`: the region is invalid.
+    pub fn find_endpoint(&self) -> Option<OriginUrl> {
+        let amazon = || format!("https://s3.{}.amazonaws.com", self.region).parse().ok();
+        self.endpoint.clone().or_else(amazon)
+    }
+
+    /// `prefix` with a slash at its end and none at its start, or empty.
+    pub fn directory(&self) -> String {
+        match self.prefix.as_deref().unwrap_or_default().trim_matches('/') {
+            "" => String::new(),
+            prefix => format!("{prefix}/"),
+        }
+    }
+
+    pub(super) fn resolve(&mut self, folder: &Path) {
+        self.key_file.iter_mut().for_each(|file| resolve(file, folder));
+    }
+
+    /// Replaces `key_file` by its key.
+    pub(super) fn inline_key(&mut self, at: &KeyPath<'_>, found: &mut Vec<Violation>) {
+        match self.key_file.as_ref().map(|_| self.read_key()) {
+            Some(Ok(key)) => (self.key, self.key_file) = (Some(key.to_text()), None),
+            Some(Err(why)) => found.push(at.key("key_file").lacks(why)),
+            None => {}
+        }
+    }
+
+    /// `has_url`: an `s3://` URL names the bucket.
+    pub(super) fn check(&self, has_url: bool, at: &KeyPath<'_>, found: &mut Vec<Violation>) {
+        let mut require = |key: &str, is_valid: bool, rule: &str| {
+            found.extend((!is_valid).then(|| at.key(key).lacks(rule.to_owned())));
+        };
+        if has_url {
+            let rule = "cannot be combined with an s3:// URL: write s3://BUCKET/PREFIX";
+            require("bucket", self.bucket.is_none(), rule);
+            require("prefix", self.prefix.is_none(), rule);
+        } else {
+            let rule = "must be a bucket name: letters, digits, '-', '_' and '.'";
+            require("bucket", self.bucket.as_deref().is_some_and(is_bucket_name), rule);
+            let rule = "needs an s3:// URL: otherwise the origin's url is the server";
+            require("endpoint", self.endpoint.is_none(), rule);
+        }
+        let is_server =
+            |url: &OriginUrl| matches!(url.transport, Transport::Http | Transport::Https);
+        let rule = "must be an http:// or https:// URL";
+        require("endpoint", self.endpoint.as_ref().is_none_or(is_server), rule);
+        let is_region = (1..=63).contains(&self.region.len())
+            && self.region.bytes().all(|byte| byte.is_ascii_alphanumeric() || byte == b'-');
+        let rule = "must be letters, digits and '-', such as \"us-east-1\"";
+        require("region", is_region && self.find_endpoint().is_some(), rule);
+        let directory = self.directory();
+        let is_plain =
+            directory.len() < MAX_OBJECT_NAME && directory.split_terminator('/').all(is_segment);
+        require("prefix", is_plain, "must be a directory such as \"public/\", without '.' or '..'");
+        let rule = "must be a file name, such as \"index.html\"";
+        require("index", self.index.as_deref().is_none_or(is_segment), rule);
+        match (&self.key_file, &self.key) {
+            (Some(file), None) => path(&at.key("key_file"), file, found),
+            (None, Some(_)) => {
+                found.extend(self.read_key().err().map(|why| at.key("key").lacks(why)))
+            }
+            (Some(_), Some(_)) => require("key", false, "cannot be combined with key_file"),
+            (None, None) => {
+                require("key_file", false, "or key is required: edges do not look for credentials")
+            }
+        }
+    }
+}
+
+fn is_segment(text: &str) -> bool {
+    !["", ".", ".."].contains(&text)
+        && !text.contains(|c: char| c.is_control() || "/\\".contains(c))
+}
+
+impl Upstream {
+    /// Moves the bucket and prefix of an `s3://` URL to `s3`, and makes the endpoint its `url`.
+    #[must_use]
+    pub fn with_endpoint(mut self) -> Self {
+        if let Some(url) = self.url.take_if(|url| url.is_bucket()) {
+            let s3 = self.s3.get_or_insert_default();
+            self.url = s3.find_endpoint();
+            (s3.endpoint, s3.bucket, s3.prefix) = (None, Some(url.address), Some(url.base_path));
+        }
+        self
+    }
+
+    /// The settings that decide which object a path names, if it is a bucket.
+    pub fn describe_bucket(&self) -> Option<String> {
+        self.s3.as_ref()?;
+        let Self { url, s3, .. } = self.clone().with_endpoint();
+        let (server, s3) = (url.map(|url| url.address + &url.base_path).unwrap_or_default(), s3?);
+        let directory = s3.directory();
+        Some(format!("{server}/{}/{directory}{}\n", s3.bucket?, s3.index.unwrap_or_default()))
+    }
+
+    /// Checks `s3`, and the keys that depend on it.
+    pub fn check_bucket(&self, at: &KeyPath<'_>, found: &mut Vec<Violation>) {
+        let has_url = self.url.as_ref().is_some_and(OriginUrl::is_bucket);
+        let Some(s3) = self.s3.clone().or_else(|| has_url.then(S3::default)) else { return };
+        s3.check(has_url, &at.key("s3"), found);
+        let health = at.key("health");
+        if let Some(host) = &self.health.host {
+            found.push(health.key("host").breaks(host, "cannot be combined with s3"));
+        }
+        if let Some(path) = &self.health.path
+            && (path.contains('?') || path.ends_with('/') && s3.index.is_none())
+        {
+            found.push(health.key("path").breaks(path, "must name an object of the bucket"));
+        }
+    }
+}

@@ -1,0 +1,117 @@
+//! One attempt at a bucket, which takes a second request where S3 differs from a web server.
+
+use std::future::poll_fn;
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+
+use http::{HeaderValue, Method, Response, StatusCode, header};
+use tokio_util::task::TaskTracker;
+
+use crate::error::FetchError;
+use crate::upstream::Upstream;
+use crate::upstream::exchange::{Failed, Lease, exchange, failure};
+use crate::upstream::request::{OriginRequest, remove, set};
+use crate::upstream::resilience::deadline::Deadline;
+use crate::upstream::resilience::permit::Permit;
+use crate::upstream::resilience::slow_call::CallTimer;
+use crate::upstream::s3::Bucket;
+use crate::upstream::s3::response::{
+    filter_error_headers, filter_object_headers, is_directory, is_listing, map_error,
+};
+
+/// The largest body of an error.
+const MAX_ERROR: usize = 64 << 10;
+
+/// Like [`exchange`], for the `bucket` of `upstream`. Errors have no body.
+pub(crate) async fn fetch_object(
+    bucket: &Bucket,
+    upstream: &Arc<Upstream>,
+    core: usize,
+    permit: Permit,
+    mut request: OriginRequest,
+    timer: &mut CallTimer<'_>,
+    tasks: &TaskTracker,
+) -> Result<(Response<()>, Lease), Failed> {
+    let refused = |cause| FetchError::BucketRefused { upstream: upstream.name.clone(), cause };
+    let signed = bucket.sign_request(upstream, &request)?;
+    let (mut response, mut lease) =
+        exchange(upstream, core, permit, signed, &|_, _| {}, timer, tasks).await?;
+    // Only the body tells a missing object from a wrong key or bucket.
+    let needs_code =
+        request.method == Method::HEAD && matches!(response.status().as_u16(), 400 | 403 | 404);
+    if needs_code || has_ignored_if_range(&request, &response) {
+        remove(&mut request.fields, &header::IF_RANGE);
+        remove(&mut request.fields, &header::RANGE);
+        if needs_code {
+            request.method = Method::GET;
+            set(&mut request.fields, &header::RANGE, HeaderValue::from_static("bytes=0-0"));
+        }
+        let (first, signed) = (response.status(), bucket.sign_request(upstream, &request)?);
+        let permit = lease.into_permit(upstream.clock.mono());
+        upstream.counters.requests.fetch_add(1, Ordering::Relaxed);
+        (response, lease) =
+            exchange(upstream, core, permit, signed, &|_, _| {}, timer, tasks).await?;
+        if needs_code && response.status().is_success() {
+            // The object is new, or the client's range was at fault.
+            *response.status_mut() =
+                if first == StatusCode::FORBIDDEN { StatusCode::NOT_FOUND } else { first };
+        }
+    }
+    let status =
+        if is_directory(response.headers()) { StatusCode::NOT_FOUND } else { response.status() };
+    if status.is_success() && is_listing(response.headers()) {
+        return Err(
+            refused("XML without an ETag, which is no object: check s3.style".to_owned()).into()
+        );
+    } else if status.is_success() || status == StatusCode::NOT_MODIFIED {
+        *response.headers_mut() = filter_object_headers(response.headers());
+    } else {
+        let body = read_error(upstream, &mut lease, timer.deadline).await?;
+        *response.status_mut() = map_error(status, &body).map_err(refused)?;
+        *response.headers_mut() = filter_error_headers(response.headers());
+    }
+    Ok((response, lease))
+}
+
+/// `If-Range` is not part of the S3 API, so a server may send a range of another version.
+fn has_ignored_if_range(request: &OriginRequest, response: &Response<()>) -> bool {
+    let is_current = |value: &HeaderValue| {
+        [header::ETAG, header::LAST_MODIFIED]
+            .iter()
+            .any(|name| response.headers().get(name) == Some(value))
+    };
+    matches!(response.status(), StatusCode::PARTIAL_CONTENT | StatusCode::RANGE_NOT_SATISFIABLE)
+        && request
+            .fields
+            .iter()
+            .any(|(name, value)| *name == header::IF_RANGE && !is_current(value))
+}
+
+async fn read_error(
+    upstream: &Upstream,
+    lease: &mut Lease,
+    deadline: Deadline,
+) -> Result<Vec<u8>, FetchError> {
+    let reading = async {
+        let mut body = Vec::new();
+        while !lease.is_end_stream()
+            && let Some(frame) = poll_fn(|context| lease.poll_frame(context)).await
+        {
+            let frame = frame.map_err(|broken| failure(upstream, broken))?;
+            body.extend_from_slice(&frame.into_data().unwrap_or_default());
+            if body.len() > MAX_ERROR {
+                let reason = "its error document is larger than 64KiB";
+                return Err(FetchError::HttpProtocolError {
+                    upstream: upstream.name.clone(),
+                    reason,
+                });
+            }
+        }
+        Ok(body)
+    };
+    let read = deadline.bound(upstream.clock.mono(), upstream.limits.between_bytes, reading).await;
+    read.map_err(|limit| FetchError::HttpResponseTimeout {
+        upstream: upstream.name.clone(),
+        limit,
+    })?
+}

@@ -1,0 +1,48 @@
+//! From the path of a client to the name of an object: decoded once, and encoded once.
+
+use std::borrow::Cow;
+
+use percent_encoding::{
+    AsciiSet, NON_ALPHANUMERIC, PercentEncode, percent_decode_str, utf8_percent_encode,
+};
+
+use crate::http::unkeyed_input::is_ambiguous;
+
+/// What Signature Version 4 encodes in a path.
+const IN_REQUESTS: &AsciiSet =
+    &NON_ALPHANUMERIC.remove(b'-').remove(b'.').remove(b'_').remove(b'~').remove(b'/');
+
+/// Leaves what is common in file names, so that most hits allocate nothing.
+const IN_KEYS: &AsciiSet = &IN_REQUESTS
+    .remove(b'+')
+    .remove(b'@')
+    .remove(b'(')
+    .remove(b')')
+    .remove(b',')
+    .remove(b':')
+    .remove(b'=');
+
+/// `None`: it is not UTF-8, or a server might resolve it to a path outside the prefix.
+pub(super) fn decode_path(path: &str) -> Option<Cow<'_, str>> {
+    let decoded = percent_decode_str(path).decode_utf8().ok()?;
+    let has_dots = decoded.split('/').any(|segment| matches!(segment, "." | ".."));
+    (!has_dots && !is_ambiguous(path)).then_some(decoded)
+}
+
+pub(super) fn encode_name(name: &str) -> PercentEncode<'_> {
+    utf8_percent_encode(name, IN_REQUESTS)
+}
+
+/// One spelling for all normalized paths that name the same object, such as `/a+b` and `/a%2Bb`.
+pub(crate) fn fold_path(path: &str) -> Cow<'_, str> {
+    match decode_path(path) {
+        Some(Cow::Borrowed(plain)) => utf8_percent_encode(plain, IN_KEYS).into(),
+        Some(Cow::Owned(_)) => fold_prefix(path).into(),
+        None => path.into(),
+    }
+}
+
+/// The same for the start of a path, which may end within a character or a segment.
+pub(crate) fn fold_prefix(prefix: &str) -> String {
+    percent_encoding::percent_encode(&Cow::from(percent_decode_str(prefix)), IN_KEYS).to_string()
+}
