@@ -411,7 +411,9 @@ impl Running {
         let (sender, mut orders): (_, mpsc::Receiver<Waiting>) = mpsc::channel(1);
         let mut hearing = JoinSet::new(); // stops the listener for orders when this function returns
         hearing.spawn(listener.serve(sender));
-        if let Site::Server(server) = &yard.options.site {
+        if let Site::Server(server) = &yard.options.site
+            && yard.options.bucket.is_none()
+        {
             hearing.spawn(Advisor::new(server, yard.options, yard.ground.site).print_advice());
         }
         let (sender, mut saves) = mpsc::channel(1);

@@ -100,6 +100,7 @@ pub(crate) fn build_site(
         (site.affinity_cookie, site.spread) = (None, false);
         let used: Vec<String> = site.ordered_origins().iter().map(ToString::to_string).collect();
         site.upstream.retain(|upstream| used.iter().any(|name| name == upstream.name.as_str()));
+        site.s3 = site.s3.take().filter(|_| site.has_bucket_url());
     }
     let mut found = Vec::new();
     site.preset = preset;

@@ -98,7 +98,7 @@ impl ClusterDir {
         if start == Start::Fresh {
             self.empty()?;
         }
-        for (name, mode) in [(NODES, 0o755), (LOG, 0o755), (DATA, 0o700)] {
+        for (name, mode) in [(NODES, 0o700), (LOG, 0o755), (DATA, 0o700)] {
             let folder = self.path.join(name);
             fs::DirBuilder::new()
                 .recursive(true)
@@ -106,6 +106,10 @@ impl ClusterDir {
                 .create(&folder)
                 .map_err(UpError::file("create the folder", &folder))?;
         }
+        // The files of edges may hold keys, and earlier releases let everyone read them.
+        let nodes = self.path.join(NODES);
+        fs::set_permissions(&nodes, fs::Permissions::from_mode(0o700))
+            .map_err(UpError::file("protect", nodes))?;
         self.drop_half_authority()
     }
 

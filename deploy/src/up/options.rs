@@ -10,6 +10,7 @@ use std::path::{Path, PathBuf};
 use meridian_config::control::consistency::Consistency;
 use meridian_config::edge::Profile;
 use meridian_config::edge::origin_networks::OriginNetwork;
+use meridian_config::edge::s3::S3;
 use meridian_config::loopback::is_address;
 use meridian_config::network::Network;
 use meridian_config::places::{Place, named_place, places};
@@ -24,6 +25,7 @@ use crate::error::CommandError;
 use crate::function::module::loadable;
 use crate::output::Format;
 use crate::up::error::UpError;
+use crate::up::options::bucket::read_bucket;
 use crate::up::options::settings::{ControlSettings, read_origin_settings};
 use crate::up::remembered::Remembered;
 use crate::up::watched_site::WatchedSite;
@@ -48,6 +50,8 @@ pub(crate) struct Options {
     pub(crate) site: Site,
     /// The site file, if SITE is one. `site` is then its first origin.
     pub(crate) site_file: Option<WatchedSite>,
+    /// The bucket, if SITE is one. `site` is then its endpoint.
+    pub(crate) bucket: Option<S3>,
     /// Where the origins of sites from the control plane may be.
     pub(crate) origin_networks: Vec<OriginNetwork>,
     /// The cache defaults of the site.
@@ -133,7 +137,11 @@ impl Options {
             let text = format!("--replicas {}: at most {MAX_REPLICAS}", args.replicas);
             return Err(UpError::Option(text).into());
         }
-        let (mut site, site_file) = read_site(args)?;
+        let bucket = read_bucket(args)?;
+        let (mut site, site_file) = match &bucket {
+            Some(bucket) => (server(bucket.endpoint.as_str())?, None),
+            None => read_site(args)?,
+        };
         refuse_inside(&args.dir, &site)?;
         let mut origin_settings =
             args.origin_settings.as_deref().map_or(Ok(Table::new()), read_origin_settings)?;
@@ -144,7 +152,9 @@ impl Options {
             preserve_host: match (args.preserve_host, &site) {
                 (Some(answer), _) => answer == YesNo::Yes,
                 // Clients use another address than this one, and applications compare the two.
-                (None, Site::Server(server)) => is_address(server.address.as_str()),
+                (None, Site::Server(server)) => {
+                    bucket.is_none() && is_address(server.address.as_str())
+                }
                 (None, Site::Sample | Site::Folder(_) | Site::Trace(_)) => false,
             },
             preset: args.preset,
@@ -158,6 +168,7 @@ impl Options {
             consistency: args.consistency,
             site,
             site_file,
+            bucket: bucket.map(|bucket| bucket.settings),
             origin_networks: args.origin_networks.clone(),
             profile: match args.profile {
                 ProfileArg::Cdn => Profile::Cdn,
@@ -201,7 +212,12 @@ impl Options {
                 Site::Sample => "the built-in sample".to_owned(),
                 Site::Folder(path) => format!("folder {}", path.display()),
                 Site::Trace(path) => format!("trace {}", path.display()),
-                Site::Server(server) => server.to_string(),
+                Site::Server(server) => match &self.bucket {
+                    Some(s3 @ S3 { bucket: Some(name), .. }) => {
+                        format!("s3://{name}/{} at {server}", s3.directory())
+                    }
+                    _ => server.to_string(),
+                },
             },
         }
     }
@@ -386,6 +402,7 @@ fn trace(file: &Path) -> Result<PathBuf, UpError> {
     Ok(path)
 }
 
+mod bucket;
 pub(crate) mod settings;
 #[cfg(test)]
 mod tests;

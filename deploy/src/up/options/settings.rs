@@ -76,7 +76,7 @@ impl ControlSettings {
 /// itself sets the name and the address.
 pub(super) fn read_origin_settings(file: &Path) -> Result<Table, CommandError> {
     let mut table = read_table(file)?;
-    if let Some(key) = ["name", "authority"].iter().find(|key| table.contains_key(**key)) {
+    if let Some(key) = ["name", "authority", "s3"].iter().find(|key| table.contains_key(**key)) {
         return Err(reject_file(file, format!("{key} cannot be set here")).into());
     }
     table.insert("name".to_owned(), "origin-1".into());

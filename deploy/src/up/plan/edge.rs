@@ -10,9 +10,11 @@ use meridian_config::edge::password_checks::PasswordChecks;
 use meridian_config::edge::purge::Purge;
 use meridian_config::edge::seeding::Seeding;
 use meridian_config::edge::shield::Shield;
-use meridian_config::edge::{Accept, Cache, Edge, Follow, Upstream, default_admin_connections};
+use meridian_config::edge::{
+    Accept, Cache, Edge, Follow, Site as EdgeSite, Upstream, default_admin_connections,
+};
 use meridian_config::shared::traces::Traces;
-use meridian_config::units::{HumanDuration, NodeName};
+use meridian_config::units::{HumanDuration, NodeName, Ratio};
 
 use crate::reachable::reachable;
 use crate::up::addresses::{EdgeAddresses, Pair, node_name, region, url};
@@ -85,6 +87,7 @@ impl Planner<'_> {
             origin: std::iter::once(Upstream {
                 authority: Some(self.ground.addresses.origin()), // the link has another address
                 tls: self.tls(),
+                s3: self.options.bucket.clone(),
                 ..self.upstream()
             })
             .chain(shields.iter().map(shield))
@@ -95,7 +98,7 @@ impl Planner<'_> {
                 ..table("secret_file = \"\"")
             }),
             identity: self.identity(&edge.name),
-            site: vec![self.site()],
+            site: vec![self.add_bucket_ttl(self.site())],
             token: self.tokens(),
             log: self.log(),
             telemetry: Traces::default(),
@@ -103,6 +106,15 @@ impl Planner<'_> {
         };
         let name = edge.name.clone();
         node(Kind::Edge, name, Some(edge.place), listen, admin, EDGE_DRAIN, &config)
+    }
+
+    /// Objects seldom have `Cache-Control`, and the heuristic TTL of a new one is almost zero.
+    fn add_bucket_ttl(&self, mut site: EdgeSite) -> EdgeSite {
+        if self.options.bucket.is_some() {
+            site.default_ttl = Some(HumanDuration::secs(3_600));
+            site.heuristic_fraction = Some(Ratio::new(0.0));
+        }
+        site
     }
 
     /// The settings of the origin in the configuration of every edge.
