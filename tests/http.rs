@@ -1,6 +1,7 @@
 //! Real edge processes over the wire. One test binary, because each binary is linked separately.
 
 mod access;
+mod buckets;
 mod conformance;
 mod hostile;
 mod https;
