@@ -14,6 +14,7 @@
     reason = "whatever fails in here fails the test, with its backtrace"
 )]
 
+mod buckets;
 mod client;
 mod compare;
 mod exchange;

@@ -29,6 +29,7 @@
 
 #![expect(clippy::unwrap_used, clippy::indexing_slicing, reason = "a panic fails the test")]
 
+mod buckets;
 mod client;
 mod generate;
 mod nodes;

@@ -19,12 +19,14 @@ use crate::fail_closed::{reconfigure, run};
 /// What the origin asks for.
 const CREDENTIALS: &str = "Basic b3JpZ2luOnNlY3JldC1vbmU";
 /// A text for each place that `SECRETS` of the configuration names, in its order.
-const TEXTS: [&str; 5] = [
+const TEXTS: [&str; 7] = [
     CREDENTIALS,
     "$2y$04$secretTwosecretTwosecreuuQnYx2ZzWy5Jd0h1pV6Nn3Yk8sFq9",
     "$2y$04$secretThreesecretThreeuuQnYx2ZzWy5Jd0h1pV6Nn3Yk8sFq9a",
     "secret-four-of-thirty-two-letters",
     "secret-five",
+    "id:secret-six",
+    "id:secret-seven",
 ];
 /// A function, and the name of its code.
 const CODE: &str = "export default { fetch(request) { return fetch(request) } }";
@@ -33,12 +35,17 @@ const HASH: &str = "60e91153d172809b84e1770c50b93c25f1ead6424e64a501c85172b3cbef
 const HOST: &str = "shop-of-secrets.example";
 
 fn site(origin: &str) -> Value {
-    let [field, hash, other_hash, key, value] = TEXTS;
+    let [field, hash, other_hash, key, value, of_site, of_upstream] = TEXTS;
+    let s3 = |key| json!({"endpoint": "http://127.0.0.1:1", "key": key}); // never requested
     let passwords = json!({"users": {"ann": hash}, "htpasswd": format!("bob:{other_hash}\n")});
     let site = json!({"hosts": [HOST], "origins": [origin], "rule": [
         {"name": "origin", "request_set": [format!("Authorization: {field}")]},
         {"name": "login", "when": {"path": ["/private/*"]}, "basic_auth": passwords},
         {"name": "film", "when": {"path": ["/film/*"]}, "signed": {"keys": [key]}},
+        {"name": "a", "when": {"path": ["/s3/a"]}, "origin": "s3://a"},
+        {"name": "b", "when": {"path": ["/s3/b"]}, "origin": "b"},
+    ], "s3": s3(of_site), "upstream": [
+        {"name": "b", "url": "s3://b", "s3": s3(of_upstream)},
     ], "function": {"code": format!("sha256:{HASH}"), "when": {"path": ["/code/*"]}, "secrets": {"KEY": value}}});
     let mut texts = Vec::new();
     let Ok(()) = replace_secrets(&mut site.clone(), &mut |_, text| {

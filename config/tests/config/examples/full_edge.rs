@@ -172,6 +172,7 @@ pub(crate) fn full_upstream() -> Upstream {
             host: Some("h".parse().unwrap()),
             ..resilience::Health::default()
         },
+s3: toml::from_str("endpoint = 'http://e'\nbucket = 'b'\nprefix = 'p'\nindex = 'i'\nkey_file = 'f'\nkey = 'k'").ok(),
         tls: Some(OriginTls {
             name: Some("o".parse().unwrap()),
             identity: Some("i".into()),
@@ -213,6 +214,7 @@ pub(crate) fn full_site() -> Site {
         affinity_cookie: Some("a".to_owned()),
         body_size: Some(ByteSize::mib(1)),
         upstream: vec![full_upstream()],
+        s3: full_upstream().s3,
         panic_threshold: Ratio::new(0.1),
         resilience: Some(true),
         total_timeout: Some(HumanDuration::secs(1)),
