@@ -56,6 +56,9 @@ pub enum RunError {
     /// The replication with other replicas cannot start.
     #[error("the replication cannot start: {0}")]
     Agreement(String),
+    /// A file of `[join]` cannot be used.
+    #[error("join.directory: {0}")]
+    Join(String),
     /// The durable state is not available.
     #[error(transparent)]
     Store(#[from] StoreError),

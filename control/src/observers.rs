@@ -42,12 +42,16 @@ enum Unobserved {
 
 /// Asks all others until `stop`.
 pub(crate) async fn observe(context: Arc<Context>, stop: CancellationToken) {
-    let mut asking = JoinSet::new();
-    for name in context.config.replicas.iter().filter(|name| **name != context.config.name) {
-        asking.spawn(listen_to(Arc::clone(&context), name.clone()));
+    let mut replicas = context.ledger.replicas.subscribe();
+    while !stop.is_cancelled() {
+        let mut asking = JoinSet::new();
+        for name in replicas.borrow_and_update().iter().filter(|name| **name != context.config.name)
+        {
+            asking.spawn(listen_to(Arc::clone(&context), name.clone()));
+        }
+        // Cancel-safe: the next request gets the same data.
+        stop.run_until_cancelled(replicas.changed()).await;
     }
-    // Cancel-safe: the next request gets the same data.
-    stop.cancelled().await;
 }
 
 async fn listen_to(context: Arc<Context>, name: NodeName) {

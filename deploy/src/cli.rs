@@ -10,6 +10,7 @@ pub(crate) mod groups;
 pub(crate) mod help;
 pub(crate) mod identity;
 pub(crate) mod install;
+pub(crate) mod join;
 pub(crate) mod load;
 pub(crate) mod manual;
 pub(crate) mod net;
@@ -49,6 +50,7 @@ use crate::cli::demo::DemoArgs;
 use crate::cli::function::FunctionArgs;
 use crate::cli::identity::IdentityArgs;
 use crate::cli::install::{CompletionsArgs, ManArgs};
+use crate::cli::join::{InitArgs, InviteArgs, JoinArgs, NodesArgs};
 use crate::cli::load::LoadArgs;
 use crate::cli::manual::HelpArgs;
 use crate::cli::net::NetArgs;
@@ -125,6 +127,14 @@ pub(crate) enum Command {
     Password(PasswordArgs),
     /// Drain or undrain a region, or add one to the local CDN or remove it
     Region(RegionArgs),
+    /// Create a cluster that other hosts can join
+    Init(Box<InitArgs>),
+    /// Print the command with which a new node joins the cluster
+    Invite(InviteArgs),
+    /// Join a cluster with an invitation
+    Join(Box<JoinArgs>),
+    /// List, drain and remove single nodes
+    Node(NodesArgs),
     /// Validate configuration files
     Check(CheckArgs),
     /// Reload the configuration file of a running node

@@ -93,7 +93,7 @@ pub(crate) fn load_site_files(args: &EdgeArgs) -> Result<Arc<Reloads<Edge>>, Com
     Ok(Reloads::of_text(text, Path::new(NAME))?)
 }
 
-fn read_listener(option: &str, text: &str) -> Result<String, CommandError> {
+pub(crate) fn read_listener(option: &str, text: &str) -> Result<String, CommandError> {
     listener(text).map_err(|rule| CommandError::Usage(format!("{option} {text}: {rule}")))
 }
 

@@ -1,5 +1,6 @@
 //! `meridian identity`: creates, lists and renews the certificates by which nodes know each other.
 
+pub(crate) mod join;
 pub(crate) mod node_certificates;
 
 use std::path::Path;

@@ -11,6 +11,7 @@
 //!   each · [`target`] their cluster, or a [`target::single_edge`] · [`running`] where it runs · [`cluster`] its description ·
 //!   [`publish::serves`] what it serves · [`client`] HTTP · [`typed`] URLs as people type them · [`reachable`] the address
 //!   of a listener for others
+//! - [`identity::join`] creates a cluster, and adds and removes its nodes
 //! - [`access`] signatures and hashes of passwords for site rules
 //! - [`local_authority`] certificates for `localhost` · [`trust`] whether browsers accept them
 //! - [`demo`] narrated scenarios · [`client::command_trace`] what traces record of commands
@@ -76,6 +77,7 @@ use mimalloc::MiMalloc;
 use crate::cli::node::EdgeArgs;
 use crate::cli::{Cli, Command};
 use crate::error::{CommandError, chain};
+use crate::identity::join;
 use crate::output::{notice, write_text};
 use crate::run::reload::from_file;
 
@@ -117,8 +119,7 @@ fn dispatch(command: Command) -> Result<(), CommandError> {
             run::node(from_file(&args.config)?, &args.process, meridian_control::run_reloading)
         }
         Command::Front(args) => {
-            let run = meridian_control_front::reload::run_reloading;
-            run::node(from_file(&args.config)?, &args.process, run)
+            run::node(from_file(&args.config)?, &args.process, run::joined::run_front)
         }
         Command::Hold(args) => run::hold(&args),
         Command::Api(args) => api::api(&args),
@@ -135,6 +136,10 @@ fn dispatch(command: Command) -> Result<(), CommandError> {
         Command::Sign(args) => access::sign(&args),
         Command::Password(args) => access::password(&args),
         Command::Region(args) => region::region(&args),
+        Command::Init(args) => join::init_cluster(&args),
+        Command::Invite(args) => join::manage::invite_node(&args),
+        Command::Join(args) => join::join_cluster(&args),
+        Command::Node(args) => join::manage::manage_nodes(&args),
         Command::Check(args) => check::check(&args),
         Command::Reload(args) => config::reload::reload(&args),
         Command::Upgrade(args) => config::upgrade::upgrade(&args),

@@ -5,6 +5,7 @@
 //!   second.
 
 pub(crate) mod edge;
+pub(crate) mod joined;
 pub(crate) mod reload;
 mod upgrade;
 

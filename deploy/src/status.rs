@@ -17,7 +17,7 @@ use meridian_control_node::sys;
 use meridian_control_wire::edge_status::{DiskStatus, EdgeStatus};
 use meridian_control_wire::node_problem::STATUS_UNKNOWN;
 use meridian_control_wire::replica_status::CertificateStatus;
-use meridian_control_wire::{EdgeView, Edges, RegionView, Regions};
+use meridian_control_wire::{EdgeView, Edges, Intent, RegionView, Regions};
 use serde::Serialize;
 use tokio::task::JoinSet;
 
@@ -159,6 +159,11 @@ async fn gather(target: &Target, fronts: &[String]) -> Result<Status, CommandErr
             "the control plane refuses {edge}, which gets no purges: check its control.token_file"
         )
     }));
+    for edge in edges.edges.iter().filter(|edge| edge.intent == Intent::Drained) {
+        if regions.iter().any(|one| one.region == edge.region && one.intent == Intent::Active) {
+            notes.push(format!("{0} is drained: meridian node undrain {0}", edge.name));
+        }
+    }
     notes.extend(nodes.iter().filter_map(|node| node.note.clone()));
     if is_remote && nodes.iter().any(|node| node.role == "edge" && node.probe == Probe::Failed) {
         let note =

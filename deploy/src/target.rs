@@ -3,17 +3,22 @@
 pub(crate) mod single_edge;
 
 use std::env;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 
+use meridian_config::control::Control;
+use meridian_config::load::load;
 use meridian_config::units::{NodeName, Region};
+use meridian_control::joins::directory::NodeDirectory;
+use meridian_control_node::client::Trusted;
 use meridian_control_node::tokens::secret_in;
 use meridian_control_wire::Edges;
+use meridian_control_wire::join::JoinRole;
 
-use crate::cli::target::TargetArgs;
-use crate::client::Client;
+use crate::cli::target::{DEFAULT_DIR, TargetArgs};
 use crate::client::base::Base;
 use crate::client::error::ClientError;
-use crate::cluster::{Cluster, ClusterError};
+use crate::client::{Client, TARGET_AUTHORITY};
+use crate::cluster::{self, Cluster, ClusterError};
 use crate::error::CommandError;
 use crate::running;
 
@@ -35,6 +40,8 @@ pub(crate) struct Target {
     pub(crate) control_url: String,
     /// The token for replicas and origins.
     pub(crate) token: Option<String>,
+    /// The directory of a replica from `meridian init` or `meridian join`.
+    replica: Option<NodeDirectory>,
 }
 
 /// The addresses of an edge.
@@ -58,10 +65,40 @@ impl Target {
             let token = token.or_else(|| env::var(READ_TOKEN_VARIABLE).ok());
             let control = Client::new(url, token.clone())?;
             let dir = args.dir.clone();
-            return Ok(Self { cluster: None, dir, control, control_url: url.clone(), token });
+            return Ok(Self {
+                cluster: None,
+                dir,
+                control,
+                control_url: url.clone(),
+                token,
+                replica: None,
+            });
+        }
+        if let Some(dir) = find_replica(&args.dir) {
+            return Self::of_replica(dir);
         }
         let dir = running::folder(&args.dir)?;
         Self::of(Cluster::read(&dir)?, dir)
+    }
+
+    /// The cluster of the replica in `dir`, which is tried first.
+    fn of_replica(dir: &Path) -> Result<Self, CommandError> {
+        let (directory, dir) = (NodeDirectory::new(dir), dir.to_owned());
+        let failed = |error: &dyn std::error::Error| CommandError::Failed(error.to_string());
+        let trusted = Trusted::read(&directory.secret("ca.pem")).map_err(|error| failed(&error))?;
+        TARGET_AUTHORITY.get_or_init(|| trusted);
+        let config: Control = load(&directory.config(JoinRole::Control))?;
+        let Some(own) = config.peers.get(&config.name) else {
+            return Err(ClusterError::NoControl { dir }.into());
+        };
+        let (control_url, token) =
+            (format!("https://{own}"), secret_in(&directory.secret("token")).ok());
+        let mut control = Client::new(&control_url, token.clone())?;
+        let replicas = directory.read_replicas().map_err(|error| failed(&error))?;
+        for other in replicas.values().filter(|other| *other != own) {
+            control = control.or(&format!("https://{other}"))?;
+        }
+        Ok(Self { cluster: None, dir, control, control_url, token, replica: Some(directory) })
     }
 
     /// The cluster that runs in `dir`.
@@ -74,12 +111,15 @@ impl Target {
         let token = token_of(&cluster);
         let control = Client::new(&url, token.clone())?;
         let control = others.iter().try_fold(control, |control, other| control.or(&other.url))?;
-        Ok(Self { cluster: Some(cluster), dir, control, control_url: url, token })
+        Ok(Self { cluster: Some(cluster), dir, control, control_url: url, token, replica: None })
     }
 
     /// The token for the admin listeners of edges. In containers they have their own token, in a
     /// file next to the other one (`deploy/prepare`).
     pub(crate) fn edge_token(&self) -> Option<String> {
+        if let Some(replica) = &self.replica {
+            return secret_in(&replica.secret("admin-token")).ok();
+        }
         let cluster = self.cluster.as_ref();
         let own = cluster.map(|cluster| cluster.token_file.with_file_name("admin-token"));
         own.and_then(|file| secret_in(&file).ok()).or_else(|| self.token.clone())
@@ -89,7 +129,8 @@ impl Target {
     /// addresses, and do not get the operator's token.
     pub(crate) fn read_token(&self) -> Option<String> {
         let of_cluster = || self.cluster.as_ref().and_then(|_| self.edge_token());
-        env::var(READ_TOKEN_VARIABLE).ok().or_else(of_cluster)
+        let of_replica = || secret_in(&self.replica.as_ref()?.secret("read-token")).ok();
+        env::var(READ_TOKEN_VARIABLE).ok().or_else(of_cluster).or_else(of_replica)
     }
 
     /// A client for reads at the admin listener of an edge.
@@ -139,6 +180,14 @@ impl Target {
             }
         }
     }
+}
+
+/// `dir` if it is the directory of a replica. Without `--dir` and a local CDN, the default one of `meridian init`.
+fn find_replica(dir: &Path) -> Option<&Path> {
+    let is_default = dir == Path::new(DEFAULT_DIR) && !dir.join(cluster::FILE).exists();
+    let mut candidates =
+        [dir].into_iter().chain(is_default.then_some(Path::new("meridian-control")));
+    candidates.find(|dir| NodeDirectory::new(dir).secret("join-key").exists())
 }
 
 fn token_of(cluster: &Cluster) -> Option<String> {

@@ -60,7 +60,6 @@ pub fn openapi() -> serde_json::Value {
 }
 
 pub use crate::run::preflight::check_files;
-pub use crate::run::reload::run_reloading;
 pub use crate::run::site_model::{CachePrediction, SiteModel};
 pub use crate::run::test_bench::{TestBench, Totals};
 pub use crate::run::{Addresses, Bound, Running, bind, run};

@@ -51,8 +51,8 @@ pub(crate) struct Door {
     pub(crate) http3: Option<Arc<Http3>>,
     /// Certificates and proofs of the control plane, if this node has its seal.
     pub(crate) ordered: Option<Ordered>,
-    /// The replicas by name, with their addresses from `[peers]`.
-    pub(crate) replicas: Vec<(NodeName, Address)>,
+    /// The replicas by name, with their addresses from `[peers]` or from the control plane.
+    pub(crate) replicas: watch::Sender<Vec<(NodeName, Address)>>,
     pub(crate) steering: ArcSwap<SteeringSettings>,
     /// The tokens of operators.
     pub(crate) tokens: CurrentTokens,

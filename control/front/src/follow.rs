@@ -64,8 +64,13 @@ const MAX_DOUBLINGS: u32 = 5;
 pub(crate) async fn follow(door: Arc<Door>, stop: CancellationToken) {
     let mut follower = Follower::default();
     let forever = async {
+        let mut replicas = Vec::new();
         loop {
-            follower.poll(&door).await;
+            if *door.replicas.borrow() != replicas {
+                replicas.clone_from(&door.replicas.borrow());
+                follower.connection = None; // it may lead to a removed replica
+            }
+            follower.poll(&door, &replicas).await;
             door.identity.look();
             tokio::time::sleep(sys::jittered(door.config.poll.get())).await;
         }
@@ -102,10 +107,10 @@ struct Follower {
 impl Follower {
     /// One round: asks each replica at most once, until one answers that is connected to enough
     /// others. If there is none, uses the answer of an isolated replica.
-    async fn poll(&mut self, door: &Arc<Door>) {
+    async fn poll(&mut self, door: &Arc<Door>, replicas: &[(NodeName, Address)]) {
         let (mut last, mut cut_off) = (None, None);
-        for _ in &door.replicas {
-            let Some((name, address)) = door.replicas.get(self.at % door.replicas.len()) else {
+        for _ in replicas {
+            let Some((name, address)) = replicas.get(self.at % replicas.len()) else {
                 break;
             };
             match self.ask(door, address).await {

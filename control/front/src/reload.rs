@@ -4,30 +4,25 @@ use std::sync::Arc;
 
 use meridian_config::control::Front;
 use meridian_config::tls::CertificateFiles;
+use meridian_config::units::{Address, NodeName};
 use meridian_control_node::reload::Reloads;
 use meridian_control_node::tokens::Tokens;
 use meridian_control_tls::client_tls::ClientTls;
 use parking_lot::Mutex;
-use tokio_util::sync::CancellationToken;
+use tokio::sync::watch;
 
 use crate::door::Door;
 use crate::error::NodeError;
 use crate::follow::read_token;
-use crate::run::{Bound, bind};
+use crate::run::Bound;
 use crate::steering::settings::SteeringSettings;
 
-/// Like [`crate::run()`], with the configuration of `reloads` and all that it takes over later.
-///
-/// # Errors
-/// As for [`crate::run()`].
-pub async fn run_reloading(
-    reloads: Arc<Reloads<Front>>,
-    stop: CancellationToken,
-) -> Result<(), NodeError> {
-    bind(reloads.running()).await?.reloaded_by(reloads).serve(stop).await
-}
-
 impl Bound {
+    /// The replicas that this node follows. A new list takes effect at once.
+    pub fn replicas(&self) -> watch::Sender<Vec<(NodeName, Address)>> {
+        self.door.replicas.clone()
+    }
+
     /// `reloads` changes the configuration from now on.
     #[must_use]
     pub fn reloaded_by(self, reloads: Arc<Reloads<Front>>) -> Self {

@@ -132,7 +132,7 @@ pub async fn bind(config: Front) -> Result<Bound, NodeError> {
         tls: secured,
         http3,
         ordered,
-        replicas,
+        replicas: watch::Sender::new(replicas),
         steering: ArcSwap::from_pointee(steering),
         tokens: CurrentTokens::new(tokens),
         reloads: OnceLock::new(),

@@ -1,5 +1,8 @@
 //! `/v1/admin/...`: membership and leadership; `/v1/reload`: the configuration file; `/raft/...`: calls between replicas.
 
+pub(super) mod joins;
+pub(super) mod nodes;
+
 use std::sync::Arc;
 
 use http::{HeaderMap, StatusCode};

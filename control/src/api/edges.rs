@@ -24,6 +24,7 @@ use meridian_control_wire::secret::Secret;
 use meridian_control_wire::{Edges, Leaving, MAX_BEAT, Ping, Registered, Registration};
 use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
 
+use crate::api::admin::nodes::list_edges;
 use crate::api::forward::FORWARDED;
 use crate::api::input::{body_of, parameter, whole_body};
 use crate::api::levels::denied;
@@ -39,10 +40,8 @@ use crate::seeding;
 /// `GET /v1/edges`.
 pub(super) fn list(context: &Context) -> Answer {
     let now = sys::now();
-    let (edges, observers) = {
-        let mut register = context.ledger.register();
-        (register.edges(now), register.observers(now))
-    };
+    let edges = list_edges(context);
+    let observers = context.ledger.register().observers(now);
     let is_empty = observers.is_some() && context.ledger.position() == 0;
     let recovering = is_empty || !context.store(Class::Health).has_recovered();
     let refused = context.ledger.refusals.lock().list(now);

@@ -18,6 +18,7 @@ use meridian_control_wire::frame::Mode;
 use meridian_control_wire::problem::ErrorCode;
 use meridian_control_wire::steering::{ChosenEdge, Steering};
 
+use crate::api::admin::nodes::list_edges;
 use crate::api::input::parameter;
 use crate::api::levels::{FIELD, Level, baseless, denied, unconfirmed};
 use crate::api::route::Call;
@@ -59,7 +60,7 @@ fn rank_edges(context: &Context, query: Option<&str>) -> Result<Answer, Refusal>
     let url = parameter(query, "url").transpose()?;
     let steering = context.steering.load();
     let doubts = Doubts { full_at: steering.full_at, ..Doubts::default() };
-    let map = Map::doubting(&context.ledger.register().edges(sys::now()), &doubts);
+    let map = Map::doubting(&list_edges(context), &doubts);
     let asker = match parse_place(&from, &steering.prefixes, |region| map.locate(region)) {
         PlaceResult::Place(asker) => asker,
         PlaceResult::Uncharted(address) => {

@@ -74,7 +74,7 @@ impl Board for Arc<Context> {
 
     fn agrees_on<'b>(&'b self, directory: &'b str) -> Answer<'b> {
         Box::pin(async move {
-            let (all, mut asking) = (&self.config.replicas, JoinSet::new());
+            let (all, mut asking) = (self.ledger.replicas.borrow().clone(), JoinSet::new());
             for name in all.iter().filter(|name| **name != self.config.name) {
                 asking.spawn(directory_of(Arc::clone(self), name.clone()));
             }

@@ -19,6 +19,7 @@ use meridian_control_node::tokens::Fingerprint;
 use meridian_control_wire::frame::ByeReason;
 use meridian_control_wire::{Intent, RegionView, Registration};
 use parking_lot::{Mutex, MutexGuard};
+use tokio::sync::watch;
 
 use crate::edges::feed::Hub;
 use crate::edges::health::Rules;
@@ -36,6 +37,8 @@ const RECORDS: usize = 1_000;
 pub(crate) struct Ledger {
     register: Mutex<Register>,
     pub(crate) refusals: Mutex<Refusals>,
+    /// The replicas that observe the edges.
+    pub(crate) replicas: watch::Sender<Vec<NodeName>>,
     position: AtomicU64,
     /// Closes the stream of an edge that registers again or is removed, on any replica.
     hub: OnceLock<Weak<Hub>>,
@@ -54,8 +57,17 @@ impl Ledger {
         Self {
             register: Mutex::new(register),
             refusals: Mutex::default(),
+            replicas: watch::Sender::new(config.replicas.clone()),
             position: AtomicU64::new(0),
             hub: OnceLock::new(),
+        }
+    }
+
+    /// Replaces the observers after a change of the members.
+    pub(crate) fn set_replicas(&self, replicas: Vec<NodeName>) {
+        if *self.replicas.borrow() != replicas {
+            self.register().set_observers(&replicas);
+            self.replicas.send_replace(replicas);
         }
     }
 

@@ -176,6 +176,12 @@ impl Register {
         Self { members, intents, rules, expiry, most, observers, reports: Reports::default() }
     }
 
+    /// Only these replicas observe the edges from now on.
+    pub(crate) fn set_observers(&mut self, replicas: &[NodeName]) {
+        self.observers = replicas.len().max(1);
+        self.reports.retain(replicas);
+    }
+
     /// Whether registering `name` stays within the limit.
     pub(crate) fn has_room_for(&self, name: &NodeName) -> bool {
         self.members.contains_key(name) || self.members.len() < self.most

@@ -65,6 +65,11 @@ impl Reports {
         self.0.insert(reported.observer, Report { asked, edges: reported.edges, problems });
     }
 
+    /// Drops the observations of all other replicas.
+    pub(crate) fn retain(&mut self, replicas: &[NodeName]) {
+        self.0.retain(|name, _| replicas.contains(name));
+    }
+
     /// Each replica with valid observations, and its problems.
     pub(crate) fn list_problems(
         &self,

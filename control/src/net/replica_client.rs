@@ -3,7 +3,7 @@
 //! Returns every response unchanged; the caller interprets it.
 //!
 //! # Invariants
-//! - Only `[peers]` resolves names, so that a link between two replicas can be cut.
+//! - Only `[peers]` and joins resolve names, so that a link between two replicas can be cut.
 //! - A connection is not reused after an error or a cancelled request, so a response never belongs
 //!   to an earlier request.
 //! - The error of a failed request says whether the replica may have received it.
@@ -28,7 +28,7 @@ const MAX_KEPT: usize = 32;
 /// The client for all other replicas.
 #[derive(Debug)]
 pub(crate) struct Peers {
-    addresses: Addresses,
+    addresses: Mutex<Addresses>,
     /// That of this replica.
     identity: Identity,
     kept: Mutex<BTreeMap<NodeName, Vec<Kept>>>,
@@ -71,7 +71,7 @@ impl CallError {
 impl Peers {
     /// For the replicas in `addresses`; reuses connections that were idle for less than `fresh`.
     pub(crate) fn new(addresses: Addresses, identity: Identity, fresh: Duration) -> Self {
-        Self { addresses, identity, kept: Mutex::default(), fresh }
+        Self { addresses: Mutex::new(addresses), identity, kept: Mutex::default(), fresh }
     }
 
     fn kept(&self) -> MutexGuard<'_, BTreeMap<NodeName, Vec<Kept>>> {
@@ -80,7 +80,16 @@ impl Peers {
 
     /// Whether `name` has an address.
     pub(crate) fn knows(&self, name: &NodeName) -> bool {
-        self.addresses.contains_key(name)
+        self.addresses.lock().contains_key(name)
+    }
+
+    pub(crate) fn address(&self, name: &NodeName) -> Option<Address> {
+        self.addresses.lock().get(name).cloned()
+    }
+
+    /// Adds or replaces the addresses of replicas that have joined.
+    pub(crate) fn learn(&self, addresses: Addresses) {
+        self.addresses.lock().extend(addresses);
     }
 
     /// Sends `request` to `name`. The response body is limited to `most` bytes, the time to
@@ -93,7 +102,7 @@ impl Peers {
         limit: Duration,
     ) -> Result<Response<Bytes>, CallError> {
         let address =
-            self.addresses.get(name).ok_or_else(|| CallError::Unnamed { name: name.clone() })?;
+            self.address(name).ok_or_else(|| CallError::Unnamed { name: name.clone() })?;
         let deadline = sys::now() + limit;
         let called = async {
             let mut connection = match self.take(name) {

@@ -6,7 +6,7 @@ use std::time::Duration;
 use rcgen::{
     BasicConstraints, CertificateParams, CidrSubnet, DistinguishedName, DnType,
     ExtendedKeyUsagePurpose, GeneralSubtree, IsCa, Issuer, KeyPair, KeyUsagePurpose,
-    NameConstraints, PKCS_ECDSA_P256_SHA256,
+    NameConstraints, PKCS_ECDSA_P256_SHA256, PublicKeyData, SubjectPublicKeyInfo,
 };
 use time::OffsetDateTime;
 use x509_parser::extensions::GeneralSubtree as Subtree;
@@ -136,14 +136,37 @@ impl Authority {
         lifetime: Duration,
         now: Duration,
     ) -> Result<Identity, TlsError> {
+        Ok(Identity { chain: self.sign(key, names, lifetime, now)?, key: key.serialize_pem() })
+    }
+
+    /// A certificate for a public key, both in PEM.
+    ///
+    /// # Errors
+    /// If the key is damaged, or if a name cannot be in a certificate.
+    pub fn issue_for_public_key(
+        &self,
+        key: &str,
+        names: &[&str],
+        lifetime: Duration,
+        now: Duration,
+    ) -> Result<String, TlsError> {
+        self.sign(&SubjectPublicKeyInfo::from_pem(key)?, names, lifetime, now)
+    }
+
+    fn sign(
+        &self,
+        key: &impl PublicKeyData,
+        names: &[&str],
+        lifetime: Duration,
+        now: Duration,
+    ) -> Result<String, TlsError> {
         let names = names.iter().map(|&name| name.to_owned()).collect();
         let mut params = valid(now, lifetime, names)?;
         params.use_authority_key_identifier_extension = true;
         params.key_usages = vec![KeyUsagePurpose::DigitalSignature];
         params.extended_key_usages =
             vec![ExtendedKeyUsagePurpose::ServerAuth, ExtendedKeyUsagePurpose::ClientAuth];
-        let chain = params.signed_by(key, &self.issuer)?.pem();
-        Ok(Identity { chain, key: key.serialize_pem() })
+        Ok(params.signed_by(key, &self.issuer)?.pem())
     }
 }
 
@@ -201,6 +224,14 @@ impl Stated {
 /// If the system has no random numbers.
 pub fn new_key() -> Result<KeyPair, TlsError> {
     Ok(KeyPair::generate_for(&PKCS_ECDSA_P256_SHA256)?)
+}
+
+/// The public key of a private key, both in PEM.
+///
+/// # Errors
+/// If the key is damaged.
+pub fn public_key_of(key: &str) -> Result<String, TlsError> {
+    Ok(KeyPair::from_pem(key)?.public_key_pem())
 }
 
 /// A request for a certificate with `names` and the private key `key`, which is PEM (RFC 2986). In DER.

@@ -37,6 +37,8 @@ pub enum Access {
     Seal,
     /// A front door, by its certificate. Where nodes have none, everyone in their network.
     Front,
+    /// A new node, with the token of an invitation.
+    Invitation,
     /// Those with the key of a console, which its link ends with.
     Key,
     /// Everyone, if the node listens only on loopback.
@@ -180,7 +182,7 @@ impl Endpoint {
     pub fn is_plain_read(&self) -> bool {
         self.method == "GET"
             && matches!(self.access, [] | [Access::Front])
-            && !matches!(self.path, "/healthz" | "/readyz")
+            && !matches!(self.path, "/healthz" | "/readyz" | "/v1/ca")
     }
 
     /// The methods that it answers.

@@ -32,6 +32,7 @@ pub fn document<'e>(title: &str, endpoints: impl IntoIterator<Item = &'e Endpoin
                 "edge": bearer("The secret that an edge received at its registration"),
                 "replica": bearer("The secret that all control replicas share"),
                 "seal": bearer("A token that front doors derive from their encryption_key_file"),
+                "invitation": bearer("The token from `meridian invite`"),
                 "key": bearer("The key at the end of the console's link"),
             },
         },
@@ -153,6 +154,7 @@ fn security(access: &Access) -> Value {
         Access::Edge => json!({"edge": []}),
         Access::Replica => json!({"replica": []}),
         Access::Seal => json!({"seal": []}),
+        Access::Invitation => json!({"invitation": []}),
         Access::Key => json!({"key": []}),
         Access::Loopback | Access::Front => json!({}),
     }

@@ -82,7 +82,7 @@ impl StartCheck<'_> {
         self.report("token", Tokens::read_distinct(&control.token));
         self.require_token("listen", control.listen, &control.token);
         let has_peers = control.replicas.len() > 1 || control.consistency.has(Engine::Ap);
-        if has_peers && control.cp.engine == CpEngine::Raft {
+        if (has_peers || control.join.is_some()) && control.cp.engine == CpEngine::Raft {
             self.read("raft.secret", control.raft.secret.as_ref(), secret_in);
         }
         let key = if control.encryption_key_file.is_some() {
@@ -94,6 +94,9 @@ impl StartCheck<'_> {
         let account = control.acme.as_ref().and_then(|acme| acme.external_account.as_ref());
         let file = account.map(|account| &account.hmac_key_file);
         self.read("acme.external_account.hmac_key_file", file, meridian_control::check_hmac_key);
+        if let Err(error) = meridian_control::joins::check_files(control) {
+            self.found.push(self.root.lacks(error.to_string()));
+        }
         self.check_steering(&control.steering);
         self.check_traces(&control.telemetry);
     }

@@ -56,6 +56,10 @@ pub(crate) const GROUPS: &[Group] = &[
     Group {
         title: "Operate a cluster",
         commands: &[
+            ("init", Some("start/cluster")),
+            ("invite", Some("start/cluster")),
+            ("join", Some("start/cluster")),
+            ("node", Some("start/cluster")),
             ("check", Some("operate/config-files")),
             ("reload", Some("operate/config-files")),
             ("upgrade", Some("operate/upgrade")),

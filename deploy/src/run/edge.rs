@@ -10,6 +10,8 @@ use meridian_control::EdgeOrders;
 use meridian_control_node::reload::Reloads;
 use tokio_util::sync::CancellationToken;
 
+use crate::run::joined::keep_joined;
+
 /// Why an edge could not start, or stopped.
 #[derive(Debug, thiserror::Error)]
 #[error(transparent)]
@@ -24,11 +26,14 @@ pub(crate) async fn run_edge(
     reloads: Arc<Reloads<Edge>>,
     stop: CancellationToken,
 ) -> Result<(), EdgeError> {
-    let Some(acme) = reloads.running().acme else {
-        return meridian_edge::run_reloading(reloads, stop).await.map_err(wrap_error);
-    };
-    let orders = EdgeOrders::open(&acme).map_err(wrap_error)?;
+    let Edge { acme, identity, .. } = reloads.running();
+    let orders = acme.as_ref().map(EdgeOrders::open).transpose().map_err(wrap_error)?;
     let bound = meridian_edge::bind(&reloads.running()).map_err(wrap_error)?.reloaded_by(reloads);
+    let Some(orders) = orders else {
+        return keep_joined(identity, bound.replicas(), bound.serve(stop))
+            .await
+            .map_err(wrap_error);
+    };
     let ordering = orders.start(bound.as_single_edge(), stop.clone());
     let ordering = async {
         ordering.await;

@@ -6,7 +6,7 @@ use std::collections::BTreeSet;
 use std::path::Path;
 use std::time::Duration;
 
-use meridian_control_wire::{Edges, Intent};
+use meridian_control_wire::{Edges, Intent, Regions};
 use serde_json::Value;
 
 use crate::cluster::Cluster;
@@ -21,10 +21,14 @@ pub(super) async fn tidy(cluster: &Cluster, dir: &Path) -> Result<BTreeSet<Strin
     let target = Target::of(cluster.clone(), dir.to_owned())?;
     let control = target.control.within(PATIENCE);
     let registered: Edges = control.get_edge_state("/v1/edges").await?;
+    let Regions { regions } = control.get_edge_state("/v1/regions").await?;
     let mut drained = BTreeSet::new();
     for edge in registered.edges {
         if cluster.edges.iter().any(|running| running.name == edge.name) {
-            drained.extend((edge.intent == Intent::Drained).then(|| edge.region.to_string()));
+            let is_drained = regions
+                .iter()
+                .any(|one| one.region == edge.region && one.intent == Intent::Drained);
+            drained.extend(is_drained.then(|| edge.region.to_string()));
             continue;
         }
         match control.delete::<Value>(&format!("/v1/edges/{}", edge.name)).await {

@@ -10,7 +10,7 @@
 
 use std::convert::Infallible;
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use http::StatusCode;
@@ -36,6 +36,8 @@ const CATCH_UP_POLL: Duration = Duration::from_millis(5);
 pub(crate) struct Heartbeats {
     pub(crate) edge: Arc<Edge>,
     pub(crate) replicas: Arc<[Replica]>,
+    /// The number of the last heartbeat. Replicas ignore lower ones, so it outlasts a change of `replicas`.
+    pub(crate) sequence: Arc<AtomicU64>,
     /// `None`: not registered yet.
     pub(crate) identity: watch::Receiver<Option<Arc<Identity>>>,
     /// The longest pause between two heartbeats.
@@ -104,7 +106,7 @@ impl Heartbeats {
     async fn beat_at(mut self, at: usize) {
         let replicas = Arc::clone(&self.replicas);
         let Some(replica) = replicas.get(at) else { return };
-        let (mut connection, mut sequence, mut told) = (None, 0, Told::default());
+        let (mut connection, mut told) = (None, Told::default());
         loop {
             let known = self.identity.borrow_and_update().clone();
             let Some(identity) = known else {
@@ -113,7 +115,7 @@ impl Heartbeats {
                 }
                 continue;
             };
-            sequence += 1;
+            let sequence = self.sequence.fetch_add(1, Ordering::Relaxed) + 1;
             let was_catching_up = is_catching_up(&self.edge);
             if let Err(error) = self.once(replica, &identity, &mut connection, sequence).await {
                 debug!(replica = replica.name, %error, "heartbeat failed");

@@ -35,7 +35,7 @@ use crate::control_plane::limit_exchange::LimitExchange;
 use crate::control_plane::purge_relay::build_relay;
 use crate::control_plane::purge_stream::{Access, Stream};
 use crate::control_plane::replica_connection::{
-    CallError, Identity, Replica, ReplicaConnection, bearer, lossy,
+    CallError, Identity, Replica, ReplicaConnection, ReplicaList, bearer, lossy,
 };
 use crate::control_plane::replica_rotation::{Pauses, Ring};
 use crate::control_plane::seed_orders::Seeder;
@@ -53,7 +53,7 @@ const LEAVE: Duration = Duration::from_secs(1);
 pub(crate) struct Registrar {
     edge: Arc<Edge>,
     registration: Registration,
-    replicas: Arc<[Replica]>,
+    pub(crate) replicas: ReplicaList,
     pub(crate) token: Arc<TokenFile>,
     beat: Duration,
     stream: Stream,
@@ -87,13 +87,12 @@ impl Registrar {
         stream: Stream,
         seeder: Seeder,
         registration: Registration,
-        replicas: Vec<Replica>,
+        replicas: ReplicaList,
         token_file: &Path,
         beat: Duration,
     ) -> Result<Self, RunError> {
-        let (replicas, token) =
-            (Arc::from(replicas), Arc::new(TokenFile::new(Token::read(token_file)?)));
-        edge.purge_relay.get_or_init(|| build_relay(Arc::clone(&replicas), Arc::clone(&token)));
+        let token = Arc::new(TokenFile::new(Token::read(token_file)?));
+        edge.purge_relay.get_or_init(|| build_relay(replicas.clone(), Arc::clone(&token)));
         Ok(Self {
             edge,
             registration,
@@ -116,25 +115,7 @@ impl Registrar {
             return;
         }
         let speaking = Speaking::begin();
-        let heartbeats = Heartbeats {
-            edge: Arc::clone(&self.edge),
-            replicas: Arc::clone(&self.replicas),
-            identity: self.identity.subscribe(),
-            beat: self.beat,
-            limits: Arc::new(LimitExchange::new()),
-        };
-        let access = || Access {
-            replicas: &self.replicas,
-            identity: self.identity.subscribe(),
-            identity_rejected: &self.identity_rejected,
-        };
-        tokio::select! {
-            () = stop.cancelled() => {}
-            never = self.keep_beating() => match never {},
-            never = heartbeats.send_to_all() => match never {},
-            never = self.stream.follow(access()) => match never {},
-            never = self.seeder.work(access()) => match never {},
-        }
+        stop.run_until_cancelled(self.follow_replicas()).await;
         if handover::is_replaced() {
             return self.edge.lag.replace(); // before the other process registers: see `silent`
         }
@@ -143,11 +124,50 @@ impl Registrar {
         self.leave().await;
     }
 
+    /// Runs all exchanges with the replicas, and reconnects when their list changes. Cancel-safe.
+    async fn follow_replicas(&self) -> Infallible {
+        let mut changes = self.replicas.addresses.subscribe();
+        let mut heartbeats = Heartbeats {
+            edge: Arc::clone(&self.edge),
+            replicas: self.replicas.load(),
+            sequence: Arc::default(),
+            identity: self.identity.subscribe(),
+            beat: self.beat,
+            limits: Arc::new(LimitExchange::new()),
+        };
+        let ring = Ring::new(heartbeats.replicas.len(), PAUSES, &mut rand::rng());
+        let mut beats = Beats {
+            ring,
+            sequence: 0,
+            lease_by: None,
+            has_answered: false,
+            lost: false,
+            has_compared: false,
+        };
+        loop {
+            let access = || Access {
+                replicas: &heartbeats.replicas,
+                identity: self.identity.subscribe(),
+                identity_rejected: &self.identity_rejected,
+            };
+            tokio::select! {
+                _ = changes.changed() => {}
+                never = self.keep_beating(&heartbeats.replicas, &mut beats) => match never {},
+                never = heartbeats.send_to_all() => match never {},
+                never = self.stream.follow(access()) => match never {},
+                never = self.seeder.work(access()) => match never {},
+            }
+            self.edge.counters.stream_open.store(0, Ordering::Relaxed);
+            heartbeats.replicas = self.replicas.load();
+            beats.ring = Ring::new(heartbeats.replicas.len(), PAUSES, &mut rand::rng());
+        }
+    }
+
     /// Unregisters this edge, which serves no client any more, so that purges do not wait for it.
     async fn leave(&self) {
         let Some(identity) = self.identity.borrow().clone() else { return };
         let leaving = async {
-            for replica in self.replicas.iter() {
+            for replica in self.replicas.load().iter() {
                 match self.leave_by(replica, &identity).await {
                     Ok(()) => {
                         return info!(
@@ -178,21 +198,12 @@ impl Registrar {
     }
 
     /// Pings one replica after the other, forever. Cancel-safe.
-    async fn keep_beating(&self) -> Infallible {
-        let ring = Ring::new(self.replicas.len(), PAUSES, &mut rand::rng());
-        let mut beats = Beats {
-            ring,
-            sequence: 0,
-            lease_by: None,
-            has_answered: false,
-            lost: false,
-            has_compared: false,
-        };
+    async fn keep_beating(&self, replicas: &[Replica], beats: &mut Beats) -> Infallible {
         loop {
-            let Some(replica) = self.replicas.get(beats.ring.at()) else {
+            let Some(replica) = replicas.get(beats.ring.at()) else {
                 return std::future::pending().await; // `check` rejects a configuration without replicas
             };
-            let Err(error) = self.stay_with(replica, &mut beats).await;
+            let Err(error) = self.stay_with(replica, beats).await;
             self.edge.counters.control_reachable.store(0, Ordering::Relaxed);
             self.edge.counters.rotations.fetch_add(1, Ordering::Relaxed);
             let pause = beats.ring.failed(&mut rand::rng());

@@ -1,11 +1,13 @@
 //! A connection to a control replica: for calls one after the other, or for one endless stream.
 
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use http::{HeaderValue, Method, Request, Response, StatusCode, header};
 use http_body_util::{BodyExt, Limited};
 use hyper::body::Incoming;
+use meridian_config::units::{Address, NodeName};
 use meridian_control_node::client::{self, Connection};
 use meridian_control_node::identity::Identity as OwnCertificate;
 use meridian_control_node::sys;
@@ -13,6 +15,7 @@ use meridian_control_tls::node_role::NodeRole;
 use meridian_control_wire::cursor::Cursor;
 use meridian_control_wire::frame::WireError;
 use meridian_control_wire::secret::Secret;
+use tokio::sync::watch;
 use tokio::time::timeout;
 
 /// Limit of one call to a replica, including the connection.
@@ -25,6 +28,24 @@ pub(crate) struct Replica {
     pub(crate) name: String,
     pub(crate) address: String,
     pub(crate) certificate: OwnCertificate,
+}
+
+/// The control replicas, which may change while the edge runs.
+#[derive(Clone)]
+pub(crate) struct ReplicaList {
+    pub(crate) addresses: watch::Sender<Vec<(NodeName, Address)>>,
+    pub(crate) certificate: OwnCertificate,
+}
+
+impl ReplicaList {
+    pub(crate) fn load(&self) -> Arc<[Replica]> {
+        let replica = |(name, address): &(NodeName, Address)| Replica {
+            name: name.to_string(),
+            address: address.to_string(),
+            certificate: self.certificate.clone(),
+        };
+        self.addresses.borrow().iter().map(replica).collect()
+    }
 }
 
 /// Why a call to a replica failed.

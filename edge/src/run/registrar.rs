@@ -7,10 +7,11 @@ use meridian_config::edge::{Edge as EdgeConfig, Follow};
 use meridian_config::shared::Location;
 use meridian_control_wire::Registration;
 use meridian_control_wire::base_url::BaseUrl;
+use tokio::sync::watch;
 
 use crate::control_plane::purge_stream::Stream;
 use crate::control_plane::registration::Registrar;
-use crate::control_plane::replica_connection::Replica;
+use crate::control_plane::replica_connection::ReplicaList;
 use crate::control_plane::seed_orders::Seeder;
 use crate::error::RunError;
 use crate::run::names::https_port;
@@ -35,8 +36,7 @@ pub(super) fn build_registrar(
         let address = config.peers.get(name).ok_or_else(|| {
             violates("control.replicas", name.to_string(), "must be a name in [peers]")
         })?;
-        let (name, address) = (name.to_string(), address.to_string());
-        Ok::<_, RunError>(Replica { name, address, certificate: edge.certificate.clone() })
+        Ok::<_, RunError>((name.clone(), address.clone()))
     });
     let public = url("public_url", &config.public_url, listen)?;
     let has_https = config.tls.is_some() && !public.is_https();
@@ -52,7 +52,8 @@ pub(super) fn build_registrar(
         disk: None,
         catching_up: false,
     };
-    let replicas = replicas.collect::<Result<_, _>>()?;
+    let addresses = watch::Sender::new(replicas.collect::<Result<_, _>>()?);
+    let replicas = ReplicaList { addresses, certificate: edge.certificate.clone() };
     let seeder = Seeder::new(Arc::clone(edge), &config.seeding);
     let (edge, beat) = (Arc::clone(edge), follow.heartbeat_interval.get());
     Registrar::new(edge, stream, seeder, registration, replicas, &follow.token_file, beat)

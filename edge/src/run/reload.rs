@@ -3,27 +3,21 @@
 use std::sync::Arc;
 
 use meridian_config::edge::Edge as EdgeConfig;
+use meridian_config::units::{Address, NodeName};
 use meridian_control_node::reload::Reloads;
 use meridian_control_tls::site_tls::SingleEdge;
-use tokio_util::sync::CancellationToken;
+use tokio::sync::watch;
 
 use crate::control_plane::token_file::Token;
-use crate::error::RunError;
+use crate::run::Bound;
 use crate::run::certificates::Handle;
-use crate::run::{Bound, bind};
-
-/// Like [`crate::run()`], with the configuration of `reloads` and all that it takes over later.
-///
-/// # Errors
-/// As for [`crate::run()`].
-pub async fn run_reloading(
-    reloads: Arc<Reloads<EdgeConfig>>,
-    stop: CancellationToken,
-) -> Result<(), RunError> {
-    bind(&reloads.running())?.reloaded_by(reloads).serve(stop).await
-}
 
 impl Bound {
+    /// The replicas that this node follows. A new list takes effect at once.
+    pub fn replicas(&self) -> Option<watch::Sender<Vec<(NodeName, Address)>>> {
+        Some(self.registrar.as_ref()?.replicas.addresses.clone())
+    }
+
     /// This edge with its current sites, for the task that orders its certificates.
     pub fn as_single_edge(&self) -> Arc<dyn SingleEdge> {
         Arc::new(Handle(Arc::downgrade(&self.edge)))

@@ -57,7 +57,7 @@ async fn assert_reads_need_a_token(node: &str) {
     for (path, _) in reads {
         let status = Client::get(&format!("{node}{}", path.replace(['{', '}'], ""))).await.status;
         match path.as_str() {
-            "/healthz" | "/readyz" => assert_ne!(status, 401, "{path}"),
+            "/healthz" | "/readyz" | "/v1/ca" => assert_ne!(status, 401, "{path}"),
             "/v1/tls" => assert_ne!(status, 200, "{path}"), // not offered without ACME
             _ => assert_eq!(status, 401, "{path}"),
         }

@@ -75,6 +75,10 @@ pub(crate) fn full_control() -> Control {
         stream: Stream::default(),
         seeds: Seeds::default(),
         encryption_key_file: Some("s".into()),
+        join: Some(control::join::Join {
+            directory: "j".into(),
+            origin_networks: vec!["public".parse().unwrap()],
+        }),
         acme: Some(Acme {
             directory: "https://a/".to_owned(),
             contact: Some("a@b".to_owned()),

@@ -271,6 +271,8 @@ impl Map {
         let mut ranking = Vec::new();
         for area in order.iter().filter_map(|index| self.regions.get(*index)) {
             let reach = reach(asker, area);
+            let is_drained =
+                area.edges.iter().all(|edge| edge.availability == Availability::Drained);
             let mut edges: Vec<_> = area.edges.iter().collect();
             edges.sort_by_key(|edge| Reverse((preference(edge.name.as_str(), key), &edge.name)));
             for edge in edges {
@@ -278,7 +280,8 @@ impl Map {
                 let reason = match (edge.availability, chosen_from) {
                     (Availability::Unhealthy, _) => "unhealthy",
                     (Availability::Refusing, _) => "refuses connections",
-                    (Availability::Drained, _) => "its region is drained",
+                    (Availability::Drained, _) if is_drained => "its region is drained",
+                    (Availability::Drained, _) => "drained",
                     (Availability::Full, _) if !usable => "full",
                     (Availability::Usable | Availability::Full, None) => {
                         "chosen: nearest, and first for this URL"

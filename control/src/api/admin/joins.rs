@@ -1,0 +1,207 @@
+//! `/v1/ca`, `/v1/invitations`, `/v1/joins`, `/v1/renewals`: how a node gets its certificate and secrets.
+
+use std::future::ready;
+use std::sync::Arc;
+use std::time::{Duration, UNIX_EPOCH};
+
+use http::{HeaderValue, StatusCode};
+use meridian_config::control::consistency::Class;
+use meridian_config::shared::{Peers, Scope};
+use meridian_control_front::refusal::Refusal;
+use meridian_control_node::response::{Answer, bytes_of, json};
+use meridian_control_node::sys;
+use meridian_control_node::tokens::bearer;
+use meridian_control_wire::endpoint::{Access, Endpoint};
+use meridian_control_wire::join::{
+    InviteOrder, Invited, JoinRequest, JoinRole, Joined, NodeCredentials, Renewed,
+};
+use meridian_control_wire::problem::ErrorCode;
+use meridian_control_wire::secret::Secret;
+
+use crate::api::input::body_of;
+use crate::api::levels::denied;
+use crate::api::route::{AnsweredBy, Call, Data, Handler, Levels, Route};
+use crate::context::Context;
+use crate::joins::directory::{generate_secret, hash_hex, read_text};
+use crate::joins::roster::{Existing, JoinError};
+use crate::joins::{Joins, internal};
+
+const PEM: &str = "application/x-pem-file";
+
+pub(super) const OPERATE: &[Access] = &[Access::Token(Scope::Operate)];
+
+pub(in crate::api) const CA: Route = Route {
+    answered_by: AnsweredBy::Any,
+    ..leader_route(
+        Endpoint::get("/v1/ca", "Returns the certificate of the cluster's CA; never needs a token")
+            .returns_content(PEM),
+        "ca",
+        |call| Box::pin(ready(send_ca(call.context))),
+    )
+};
+
+pub(in crate::api) const INVITE: Route = leader_route(
+    Endpoint::change(
+        "POST",
+        "/v1/invitations",
+        OPERATE,
+        "Invites a node; the token needs all scopes except edge",
+    )
+    .takes::<InviteOrder>()
+    .returns::<Invited>(),
+    "invitations",
+    |call| Box::pin(invite(call)),
+);
+
+pub(in crate::api) const JOIN: Route = leader_route(
+    Endpoint::change(
+        "POST",
+        "/v1/joins",
+        &[Access::Invitation],
+        "Exchanges an invitation for a certificate and secrets",
+    )
+    .takes::<JoinRequest>()
+    .returns::<Joined>(),
+    "joins",
+    |call| Box::pin(join(call)),
+);
+
+pub(in crate::api) const RENEW: Route = leader_route(
+    Endpoint::change(
+        "POST",
+        "/v1/renewals",
+        &[Access::Token(Scope::Read)],
+        "Renews the certificate of the node with these credentials",
+    )
+    .takes::<NodeCredentials>()
+    .returns::<Renewed>(),
+    "renewals",
+    |call| Box::pin(renew(call)),
+);
+
+pub(super) const fn leader_route(
+    endpoint: Endpoint,
+    resource: &'static str,
+    handler: Handler,
+) -> Route {
+    Route {
+        endpoint,
+        resource,
+        data: Data::Config,
+        answered_by: AnsweredBy::Leader,
+        levels: Levels::None,
+        handler,
+    }
+}
+
+impl From<JoinError> for Refusal {
+    fn from(error: JoinError) -> Self {
+        let code = match error {
+            JoinError::Store(why) => return denied(why),
+            JoinError::NoInvitation | JoinError::NoNode => ErrorCode::Forbidden,
+            JoinError::Invalid(_) => ErrorCode::InvalidValue,
+            JoinError::Internal(_) => ErrorCode::Internal,
+        };
+        Self::new(code, error.to_string())
+    }
+}
+
+pub(super) fn require_joins(context: &Context) -> Result<&Arc<Joins>, Refusal> {
+    let detail = "this replica has no [join]: nodes can only join a cluster from `meridian init`";
+    context.joins.as_ref().ok_or_else(|| Refusal::new(ErrorCode::NotOffered, detail))
+}
+
+pub(super) fn list_replicas(context: &Context) -> Result<Peers, Refusal> {
+    let config = &context.config;
+    let mut replicas = config.peers.clone();
+    replicas.retain(|name, _| config.replicas.contains(name));
+    if let Some(joins) = &context.joins {
+        replicas.clone_from(&joins.replicas.lock());
+        if replicas.is_empty() {
+            return Err(Refusal::new(ErrorCode::NotReady, "this replica is starting"));
+        }
+    }
+    Ok(replicas)
+}
+
+fn list_existing(context: &Context) -> Result<Existing, Refusal> {
+    let replicas = list_replicas(context)?;
+    let edges = context.ledger.register().members().into_iter().map(|(name, _)| name);
+    Ok(Existing { names: edges.chain(replicas.keys().cloned()).collect(), replicas })
+}
+
+pub(super) fn format_time(seconds: u64) -> String {
+    humantime::format_rfc3339_seconds(UNIX_EPOCH + Duration::from_secs(seconds)).to_string()
+}
+
+fn send_ca(context: &Context) -> Result<Answer, Refusal> {
+    let certificate = require_joins(context)?.authority.certificate.clone();
+    Ok(bytes_of(StatusCode::OK, HeaderValue::from_static(PEM), certificate.into()))
+}
+
+async fn invite(call: Call<'_>) -> Result<Answer, Refusal> {
+    let Call { context, request, .. } = call;
+    let by = context.tokens.authorize(request.headers(), Scope::Operate)?;
+    // A node receives secrets that are worth these scopes.
+    for scope in [Scope::Config, Scope::Purge, Scope::Publish, Scope::Read] {
+        context.tokens.authorize(request.headers(), scope)?;
+    }
+    let joins = require_joins(context)?;
+    let order: InviteOrder = body_of(context, request).await?;
+    let (existing, now, role) =
+        (list_existing(context)?, sys::wall().as_secs(), order.role.as_str());
+    let address = context.peers.address(&context.config.name);
+    let address = address.ok_or_else(|| internal("this replica is not in its [peers]"))?;
+    let fingerprint = hash_hex(joins.authority.certificate.as_bytes());
+    let token =
+        Secret::new(format!("{role}.{}.{fingerprint}", generate_secret())).map_err(internal)?;
+    let store = context.store(Class::Config);
+    let id = joins
+        .update(store, &by, |roster| roster.invite(&order, token.expose(), &existing, now))
+        .await?;
+    tracing::info!(token = by, %id, role, region = %order.region, uses = order.uses.get(), "node invited");
+    let expires = format_time(now + u64::from(order.valid_seconds.get()));
+    Ok(json(StatusCode::OK, &Invited { id, url: format!("https://{address}"), token, expires }))
+}
+
+async fn join(call: Call<'_>) -> Result<Answer, Refusal> {
+    let Call { context, request, .. } = call;
+    let token = bearer(request.headers())?.to_owned();
+    let joins = context.joins.as_ref().ok_or(JoinError::NoInvitation)?;
+    let request: JoinRequest = body_of(context, request).await?;
+    let (existing, now) = (list_existing(context)?, sys::wall().as_secs());
+    let joining = joins.update(context.store(Class::Config), "join", |roster| {
+        let (name, node) = roster.join(&token, &request, &existing, now)?;
+        // Before the write, so that an invalid key does not use up the invitation.
+        let certificate =
+            joins.issue(&name, node.role, &request.credentials.public_key, node.issued)?;
+        Ok((name, node, certificate))
+    });
+    let (name, node, certificate) = joining.await?;
+    let (joins, role) = (Arc::clone(joins), node.role);
+    let files = sys::blocking(move || {
+        let file = (role == JoinRole::Control).then(|| read_text(&joins.directory.config(role)));
+        Ok::<_, JoinError>((joins.read_secrets(role)?, file.transpose().map_err(internal)?))
+    });
+    let (secrets, control_file) = files.await.map_err(internal)??;
+    tracing::info!(target: "event", node = %name, role = role.as_str(), "node joined");
+    let networks = context.config.join.iter().flat_map(|join| &join.origin_networks);
+    let origin_networks = networks.map(ToString::to_string).collect();
+    let (region, replicas) = (node.region, existing.replicas);
+    Ok(json(
+        StatusCode::OK,
+        &Joined { name, region, certificate, replicas, secrets, origin_networks, control_file },
+    ))
+}
+
+async fn renew(call: Call<'_>) -> Result<Answer, Refusal> {
+    let Call { context, request, .. } = call;
+    let by = context.tokens.authorize(request.headers(), Scope::Read)?;
+    let joins = require_joins(context)?;
+    let credentials: NodeCredentials = body_of(context, request).await?;
+    let (store, now) = (context.store(Class::Config), sys::wall().as_secs());
+    let (name, node) = joins.update(store, &by, |roster| roster.renew(&credentials, now)).await?;
+    let certificate = joins.issue(&name, node.role, &credentials.public_key, node.issued)?;
+    tracing::info!(node = %name, "node certificate renewed");
+    Ok(json(StatusCode::OK, &Renewed { certificate }))
+}

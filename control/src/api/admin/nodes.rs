@@ -1,0 +1,201 @@
+//! `/v1/nodes`, `/v1/replicas`, `/v1/edges/{id}/intent`: lists, drains and removes single nodes.
+
+use std::collections::BTreeMap;
+use std::future::ready;
+
+use http::StatusCode;
+use meridian_config::control::consistency::Class;
+use meridian_config::shared::Scope;
+use meridian_config::units::NodeName;
+use meridian_control_front::refusal::Refusal;
+use meridian_control_node::response::{Answer, empty, json};
+use meridian_control_node::sys;
+use meridian_control_wire::endpoint::Endpoint;
+use meridian_control_wire::join::{JoinRole, NodeView, Nodes, Replicas};
+use meridian_control_wire::members::MemberChange;
+use meridian_control_wire::problem::ErrorCode;
+use meridian_control_wire::{EdgeState, EdgeView, Intent, IntentOrder};
+use serde_json::Value;
+
+use crate::api::admin::joins::{OPERATE, format_time, leader_route, list_replicas, require_joins};
+use crate::api::admin::unchanged;
+use crate::api::input::body_of;
+use crate::api::levels::denied;
+use crate::api::route::{Call, Route};
+use crate::context::Context;
+use crate::joins::ROSTER;
+use crate::replication::command::{Change, Condition};
+use crate::replication::raft::engine::Replication;
+use crate::replication::store::{Denied, ReadLevel};
+
+/// The prefix of the registers that mark drained edges. They outlast a registration, so a restart keeps a drain.
+const DRAINED: &str = "drained-edge/";
+
+pub(in crate::api) const LIST: Route = leader_route(
+    Endpoint::get("/v1/nodes", "Lists the nodes and the open invitations")
+        .access(OPERATE)
+        .returns::<Nodes>(),
+    "nodes",
+    |call| Box::pin(list_nodes(call)),
+);
+
+pub(in crate::api) const REMOVE: Route = leader_route(
+    Endpoint::change(
+        "DELETE",
+        "/v1/nodes/{name}",
+        OPERATE,
+        "Removes a replica, a joined node or an invitation",
+    )
+    .statuses(&[204]),
+    "node",
+    |call| Box::pin(remove_node(call)),
+);
+
+pub(in crate::api) const REPLICAS: Route = leader_route(
+    Endpoint::get("/v1/replicas", "Lists the addresses of the replicas").returns::<Replicas>(),
+    "replicas",
+    |call| Box::pin(ready(send_replicas(call.context))),
+);
+
+pub(in crate::api) const DRAIN: Route = leader_route(
+    Endpoint::change("PUT", "/v1/edges/{id}/intent", OPERATE, "Drains or undrains one edge")
+        .takes::<IntentOrder>()
+        .statuses(&[204]),
+    "edge_intent",
+    |call| Box::pin(set_intent(call)),
+);
+
+/// The registered edges, with the drains of single ones.
+pub(in crate::api) fn list_edges(context: &Context) -> Vec<EdgeView> {
+    let mut edges = context.ledger.register().edges(sys::now());
+    for (key, _) in context.store(Class::Config).registers(DRAINED) {
+        let name = key.strip_prefix(DRAINED);
+        if let Some(edge) = edges.iter_mut().find(|edge| Some(edge.name.as_str()) == name) {
+            edge.intent = Intent::Drained;
+        }
+    }
+    edges
+}
+
+fn refuse_unknown(name: &str) -> Refusal {
+    Refusal::new(ErrorCode::NotFound, format!("{name} is unknown: see `meridian node list`"))
+}
+
+fn send_replicas(context: &Context) -> Result<Answer, Refusal> {
+    Ok(json(StatusCode::OK, &Replicas { replicas: list_replicas(context)? }))
+}
+
+async fn list_nodes(call: Call<'_>) -> Result<Answer, Refusal> {
+    let Call { context, request, .. } = call;
+    context.tokens.authorize(request.headers(), Scope::Operate)?;
+    let mut nodes: BTreeMap<NodeName, NodeView> = BTreeMap::new();
+    let mut add = |name: NodeName, role, state: &str, expires: Option<u64>| {
+        let expires = expires.map(format_time).or_else(|| nodes.remove(&name)?.expires);
+        nodes.insert(name.clone(), NodeView { name, role, state: state.to_owned(), expires });
+    };
+    if let Some(joins) = &context.joins {
+        let store = context.store(Class::Config);
+        store.barrier(ReadLevel::Linearizable).await.map_err(denied)?;
+        let roster = joins.decode(store.register(ROSTER).await.map_err(denied)?.as_deref())?;
+        for (id, invitation) in roster.invitations {
+            add(id, invitation.role, "invited", Some(invitation.expires));
+        }
+        for (name, node) in roster.nodes {
+            add(name, node.role, "joined", node.expires());
+        }
+    }
+    add(context.config.name.clone(), JoinRole::Control, "leader", None);
+    for peer in context.agreement().into_iter().flat_map(|view| view.peers) {
+        let state = if peer.reachable == Some(false) { "unreachable" } else { peer.role };
+        add(peer.name, JoinRole::Control, state, None);
+    }
+    for edge in list_edges(context) {
+        let state = if edge.intent == Intent::Drained { "drained" } else { edge.state.token() };
+        add(edge.name, JoinRole::Edge, state, None);
+    }
+    Ok(json(StatusCode::OK, &Nodes { nodes: nodes.into_values().collect() }))
+}
+
+async fn set_intent(call: Call<'_>) -> Result<Answer, Refusal> {
+    let Call { context, name, request, .. } = call;
+    let by = context.tokens.authorize(request.headers(), Scope::Operate)?;
+    if context.exchanged(Class::Config).is_some() {
+        let detail = "draining one edge needs consistency.config = \"cp\": drain its region";
+        return Err(Refusal::new(ErrorCode::NotOffered, detail));
+    }
+    let IntentOrder { state } = body_of(context, request).await?;
+    if !write_intent(context, name, state, &by).await? {
+        return Err(refuse_unknown(name));
+    }
+    tracing::info!(token = by, edge = name, intent = state.token(), "edge intent set");
+    Ok(empty(StatusCode::NO_CONTENT))
+}
+
+/// Returns `false`, and changes nothing, if the edge is neither registered nor drained.
+async fn write_intent(
+    context: &Context,
+    edge: &str,
+    intent: Intent,
+    by: &str,
+) -> Result<bool, Refusal> {
+    let (store, key) = (context.store(Class::Config), format!("{DRAINED}{edge}"));
+    store.barrier(ReadLevel::Linearizable).await.map_err(denied)?;
+    let is_drained = store.register(&key).await.map_err(denied)?.is_some();
+    let is_known = is_drained || context.ledger.register().member(edge).is_some();
+    if is_known && is_drained != (intent == Intent::Drained) {
+        let value = (!is_drained).then_some(Value::Bool(true));
+        store
+            .change(Change { key, value, condition: Condition::Any, by: by.to_owned() })
+            .await
+            .map_err(denied)?;
+    }
+    Ok(is_known)
+}
+
+async fn remove_node(call: Call<'_>) -> Result<Answer, Refusal> {
+    let Call { context, name, request, .. } = call;
+    let by = context.tokens.authorize(request.headers(), Scope::Operate)?;
+    let joins = require_joins(context)?;
+    let name: NodeName = name.parse().map_err(|_rule: String| refuse_unknown(name))?;
+    let edge = list_edges(context).into_iter().find(|edge| edge.name == name);
+    let raft =
+        context.raft.as_deref().filter(|raft| raft.members().iter().any(|one| one.name == name));
+    if let Some(raft) = raft {
+        prepare_removal(raft, &name).await?;
+    }
+    // First, or the leader would add a replica again.
+    let was_listed = joins
+        .update(context.store(Class::Config), &by, |roster| Ok(roster.remove(name.as_str())))
+        .await?;
+    if let Some(raft) = raft {
+        let changed = raft
+            .change(MemberChange::Remove(name.clone()), context.config.limits.call_timeout.get());
+        changed.await.ok_or_else(|| denied(Denied::Unknown))?.map_err(|error| unchanged(&error))?;
+    } else if edge.is_some_and(|edge| edge.state == EdgeState::Healthy) {
+        // It would register again at once.
+        write_intent(context, name.as_str(), Intent::Drained, &by).await?;
+    } else if write_intent(context, name.as_str(), Intent::Active, &by).await? {
+        context.ledger.strike(context.store(Class::Health), name.clone()).await.map_err(denied)?;
+    } else if !was_listed {
+        return Err(refuse_unknown(name.as_str()));
+    }
+    tracing::info!(token = by, node = %name, "node removed");
+    Ok(empty(StatusCode::NO_CONTENT))
+}
+
+/// Refuses a removal that would leave no majority. The leader hands over first, and the client retries.
+async fn prepare_removal(raft: &Replication, name: &NodeName) -> Result<(), Refusal> {
+    let view = raft.view();
+    let voters = || view.peers.iter().filter(|peer| peer.name != *name && peer.role != "learner");
+    let reachable: Vec<_> = voters().filter(|peer| peer.reachable == Some(true)).collect();
+    let Some(successor) = reachable.first().filter(|_| reachable.len() * 2 > voters().count())
+    else {
+        let detail = format!("without {name}, no majority of the replicas would be reachable");
+        return Err(Refusal::new(ErrorCode::InvalidValue, detail));
+    };
+    if view.leader.as_ref() != Some(name) {
+        return Ok(());
+    }
+    raft.transfer(&successor.name).await.map_err(|error| unchanged(&error))?;
+    Err(denied(Denied::NotLeader))
+}

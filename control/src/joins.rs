@@ -1,0 +1,172 @@
+//! Joining: the cluster's CA, and the register with invitations and joined nodes.
+//!
+//! - [`directory`] the files of a node · `roster` the content of the register
+//!
+//! # Invariants
+//! - One compare-and-set uses up an invitation and records the node. A certificate leaves only after that.
+//! - The register is encrypted with a key that only replicas have, so the configuration API can neither read nor forge
+//!   it. To earlier versions it is one more secret below `tls/`.
+
+pub mod directory;
+pub(crate) mod roster;
+
+use std::collections::BTreeMap;
+use std::fmt::Display;
+use std::fs;
+use std::time::Duration;
+
+use meridian_config::control::Control;
+use meridian_config::shared::Peers;
+use meridian_config::units::NodeName;
+use meridian_control_node::sys;
+use meridian_control_tls::authority::Authority;
+use meridian_control_tls::certificate::{read, read_secret};
+use meridian_control_tls::node_role::NodeRole;
+use meridian_control_tls::seal::Seals;
+use meridian_control_wire::join::JoinRole;
+use parking_lot::Mutex;
+use serde_json::{Value, json};
+
+use crate::error::RunError;
+use crate::joins::directory::{CERTIFICATE_LIFETIME, NODE_SECRETS, NodeDirectory};
+use crate::joins::roster::{JoinError, Roster};
+use crate::replication::command::{Change, Condition, Refused, Revision};
+use crate::replication::store::{ControlStore, Denied, ReadLevel};
+
+/// The key of the register.
+pub(crate) const ROSTER: &str = "tls/joins";
+
+/// The state of a replica with `[join]`.
+#[derive(Debug)]
+pub(crate) struct Joins {
+    pub(crate) directory: NodeDirectory,
+    pub(crate) authority: Authority,
+    seals: Seals,
+    /// Queues the updates of this replica, which would otherwise conflict with each other again and again.
+    updating: tokio::sync::Mutex<()>,
+    /// The members and the replicas that are joining. Empty until this replica has caught up.
+    pub(crate) replicas: Mutex<Peers>,
+}
+
+pub(crate) fn internal(error: impl Display) -> JoinError {
+    JoinError::Internal(error.to_string())
+}
+
+/// Checks the files of `[join]`. Blocks.
+///
+/// # Errors
+/// If a replica could not start with them.
+pub fn check_files(config: &Control) -> Result<(), RunError> {
+    Joins::open(&mut config.clone()).map(drop)
+}
+
+impl Joins {
+    /// Reads the files of `[join]`, and puts the saved replicas into `config`. Blocks.
+    pub(crate) fn open(config: &mut Control) -> Result<Option<Self>, RunError> {
+        let Some(join) = &config.join else { return Ok(None) };
+        let directory = NodeDirectory::new(&join.directory);
+        let opened = Self::read_files(directory, config);
+        opened.map(Some).map_err(|error| RunError::Join(error.to_string()))
+    }
+
+    fn read_files(
+        directory: NodeDirectory,
+        config: &mut Control,
+    ) -> Result<Self, Box<dyn std::error::Error>> {
+        let (certificate, key) = (directory.secret("ca.pem"), directory.secret("ca.key"));
+        let authority = Authority::from_pem(&read(&certificate)?, &read_secret(&key)?)?;
+        let seals = Seals::read(&directory.secret("join-key"))?;
+        let mut others = directory.read_replicas()?;
+        others.remove(&config.name);
+        if !others.is_empty() {
+            // Not the first, which would create a second cluster after losing its data.
+            config.replicas = others.keys().chain([&config.name]).cloned().collect();
+            config.peers.extend(others);
+        }
+        let updating = tokio::sync::Mutex::default();
+        Ok(Self { directory, authority, seals, updating, replicas: Mutex::default() })
+    }
+
+    /// The roster in `held`, without what has expired.
+    pub(crate) fn decode(&self, held: Option<&Revision>) -> Result<Roster, JoinError> {
+        let Some(value) = held.and_then(|held| held.value.as_ref()) else {
+            return Ok(Roster::default());
+        };
+        let unreadable =
+            |_| internal(format!("{ROSTER} cannot be decrypted with secrets/join-key"));
+        let plain =
+            self.seals.open(ROSTER, value.as_str().unwrap_or_default()).map_err(unreadable)?;
+        let mut roster: Roster = serde_json::from_slice(&plain).map_err(internal)?;
+        roster.remove_expired(sys::wall().as_secs());
+        Ok(roster)
+    }
+
+    /// Applies `edit` to the current roster atomically. The caller limits the time.
+    pub(crate) async fn update<T>(
+        &self,
+        store: &dyn ControlStore,
+        by: &str,
+        edit: impl Fn(&mut Roster) -> Result<T, JoinError>,
+    ) -> Result<T, JoinError> {
+        loop {
+            store.barrier(ReadLevel::Linearizable).await?;
+            let _turn = self.updating.lock().await;
+            let held = store.register(ROSTER).await?;
+            let before = self.decode(held.as_deref())?;
+            let mut roster = before.clone();
+            let outcome = edit(&mut roster)?;
+            if roster == before {
+                return Ok(outcome);
+            }
+            let sealed = self.seals.seal(ROSTER, json!(roster).to_string().as_bytes());
+            let value = Some(Value::String(sealed.map_err(internal)?));
+            let condition =
+                held.map_or(Condition::Absent, |held| Condition::Revisions(vec![held.seq]));
+            match store
+                .change(Change { key: ROSTER.to_owned(), value, condition, by: by.to_owned() })
+                .await
+            {
+                Err(Denied::Refused(Refused::Conflict { .. })) => {}
+                Err(denied) => return Err(denied.into()),
+                Ok(_) => return Ok(outcome),
+            }
+        }
+    }
+
+    /// A certificate for a node, as of the time `issued`.
+    pub(crate) fn issue(
+        &self,
+        name: &NodeName,
+        role: JoinRole,
+        public_key: &str,
+        issued: u64,
+    ) -> Result<String, JoinError> {
+        let role: NodeRole = role.as_str().parse().map_err(internal)?;
+        let (names, issued) = ([name.as_str(), role.name()], Duration::from_secs(issued));
+        let certificate =
+            self.authority.issue_for_public_key(public_key, &names, CERTIFICATE_LIFETIME, issued);
+        certificate.map_err(|error| JoinError::Invalid(format!("public_key: {error}")))
+    }
+
+    /// The files that a node of `role` gets. Blocks.
+    pub(crate) fn read_secrets(
+        &self,
+        role: JoinRole,
+    ) -> Result<BTreeMap<String, String>, JoinError> {
+        let mut names: Vec<String> = NODE_SECRETS.map(str::to_owned).into();
+        match role {
+            JoinRole::Edge => {}
+            JoinRole::Front => names.retain(|name| name != "edge-token"),
+            JoinRole::Control => {
+                for entry in fs::read_dir(self.directory.secret("")).map_err(internal)? {
+                    names.push(entry.map_err(internal)?.file_name().to_string_lossy().into_owned());
+                }
+            }
+        }
+        let read = |name: String| {
+            let text = directory::read_text(&self.directory.secret(&name)).map_err(internal)?;
+            Ok((name, text))
+        };
+        names.into_iter().map(read).collect()
+    }
+}

@@ -1,0 +1,145 @@
+//! The directory that `meridian init` and `meridian join` create for a node. All functions block.
+//!
+//! ```text
+//! ROLE.toml            the configuration; written last, so it marks a complete directory
+//! node.pem, node.key   the node's certificate and key
+//! renewal-secret       authenticates its renewals
+//! replicas.json        the last known replicas
+//! secrets/             the CA's certificate, and the shared secrets of its role
+//! ```
+
+use std::fmt::Display;
+use std::io;
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+use meridian_config::shared::Peers;
+use meridian_config::text::text_in;
+use meridian_control_node::sys;
+use meridian_control_node::tokens::secret_in;
+use meridian_control_tls::authority::public_key_of;
+use meridian_control_tls::certificate::{chain_of, describe, read};
+use meridian_control_tls::kept_secrets::write_secret;
+use meridian_control_wire::join::{JoinRole, NodeCredentials};
+use meridian_control_wire::secret::Secret;
+use serde_json::json;
+use sha2::{Digest, Sha256};
+
+/// Renewal after half of it comes before the warnings of the last 30 days.
+pub const CERTIFICATE_LIFETIME: Duration = Duration::from_secs(90 * 86_400);
+
+/// The secrets that edges share with replicas.
+pub const NODE_SECRETS: [&str; 5] =
+    ["admin-token", "edge-token", "encryption-key", "node-secret", "read-token"];
+
+const MAX_FILE: u64 = 1 << 20;
+
+/// See the module.
+#[derive(Debug, Clone)]
+pub struct NodeDirectory(PathBuf);
+
+impl NodeDirectory {
+    /// The directory at `path`, which need not exist.
+    pub fn new(path: &Path) -> Self {
+        Self(path.to_owned())
+    }
+
+    /// The configuration file.
+    pub fn config(&self, role: JoinRole) -> PathBuf {
+        self.0.join(format!("{}.toml", role.as_str()))
+    }
+
+    /// The node's certificate.
+    pub fn certificate(&self) -> PathBuf {
+        self.0.join("node.pem")
+    }
+
+    /// The node's private key.
+    pub fn key(&self) -> PathBuf {
+        self.0.join("node.key")
+    }
+
+    /// The secret that only this node knows.
+    pub fn renewal_secret(&self) -> PathBuf {
+        self.0.join("renewal-secret")
+    }
+
+    /// A file that nodes share.
+    pub fn secret(&self, name: &str) -> PathBuf {
+        self.0.join("secrets").join(name)
+    }
+
+    /// The saved replicas; empty if there is no file.
+    ///
+    /// # Errors
+    /// If the file is damaged.
+    pub fn read_replicas(&self) -> io::Result<Peers> {
+        let file = self.0.join("replicas.json");
+        if !file.try_exists()? {
+            return Ok(Peers::new());
+        }
+        serde_json::from_str(&read_text(&file)?).map_err(|error| name_file(&file, error))
+    }
+
+    /// Saves the replicas for the next start.
+    ///
+    /// # Errors
+    /// If the file cannot be written.
+    pub fn save_replicas(&self, replicas: &Peers) -> io::Result<()> {
+        write_text(&self.0.join("replicas.json"), &format!("{:#}\n", json!(replicas)))
+    }
+
+    /// The node's public key in PEM.
+    ///
+    /// # Errors
+    /// If the private key cannot be read.
+    pub fn read_public_key(&self) -> io::Result<String> {
+        public_key_of(&read_text(&self.key())?).map_err(|error| name_file(&self.key(), error))
+    }
+
+    /// What the node joins and renews with.
+    ///
+    /// # Errors
+    /// If one of its files cannot be read.
+    pub fn read_credentials(&self) -> io::Result<NodeCredentials> {
+        let file = self.renewal_secret();
+        let secret = secret_in(&file).and_then(Secret::new).map_err(|why| name_file(&file, why))?;
+        Ok(NodeCredentials { public_key: self.read_public_key()?, secret })
+    }
+
+    /// Whether the certificate is past half of its lifetime, or unreadable.
+    pub fn needs_renewal(&self) -> bool {
+        let about = read(&self.certificate()).and_then(|pem| describe(&chain_of(&pem)?));
+        !about.is_ok_and(|about| about.to > sys::wall() + CERTIFICATE_LIFETIME / 2)
+    }
+}
+
+/// Reads a small file.
+///
+/// # Errors
+/// With the name of the file.
+pub fn read_text(file: &Path) -> io::Result<String> {
+    text_in(file, MAX_FILE).map_err(|error| name_file(file, error))
+}
+
+/// Replaces a file atomically, readable only by its owner.
+///
+/// # Errors
+/// With the name of the file.
+pub fn write_text(file: &Path, text: &str) -> io::Result<()> {
+    write_secret(file, text).map_err(|error| name_file(file, error))
+}
+
+fn name_file(file: &Path, error: impl Display) -> io::Error {
+    io::Error::other(format!("{}: {error}", file.display()))
+}
+
+/// The SHA-256 of `bytes` in hexadecimal.
+pub fn hash_hex(bytes: &[u8]) -> String {
+    Sha256::digest(bytes).iter().map(|byte| format!("{byte:02x}")).collect()
+}
+
+/// 256 random bits in hexadecimal.
+pub fn generate_secret() -> String {
+    hash_hex(&sys::random_key())
+}

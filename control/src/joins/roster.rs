@@ -1,0 +1,293 @@
+//! Open invitations and joined nodes. Pure; times are seconds since 1970.
+//!
+//! Only hashes of random secrets are stored and compared, so timing reveals nothing useful.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use meridian_config::places::place;
+use meridian_config::units::{Address, NodeName, Region};
+use meridian_control_wire::join::{InviteOrder, JoinRequest, JoinRole, NodeCredentials};
+use serde::{Deserialize, Serialize};
+
+use crate::joins::directory::{CERTIFICATE_LIFETIME, hash_hex};
+use crate::replication::store::Denied;
+
+/// Nodes and invitations together. They must fit into one log entry.
+const MAX_ENTRIES: usize = 2_000;
+const MAX_REPLICAS: usize = 9;
+const MAX_ADDRESS: usize = 259;
+const DAY: u64 = 86_400;
+
+/// Why a request about joining fails.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum JoinError {
+    #[error(
+        "the invitation is unknown, used up or expired: create a new one with `meridian invite`"
+    )]
+    NoInvitation,
+    #[error(
+        "this node was removed, or its certificate has expired: delete its directory and join again"
+    )]
+    NoNode,
+    #[error("{0}")]
+    Invalid(String),
+    #[error("{0}")]
+    Internal(String),
+    #[error(transparent)]
+    Store(#[from] Denied),
+}
+
+#[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
+pub(crate) struct Roster {
+    pub(crate) invitations: BTreeMap<NodeName, Invitation>,
+    pub(crate) nodes: BTreeMap<NodeName, Node>,
+    /// The last number by name prefix. A removed node may still run, so its number is not reused.
+    numbers: BTreeMap<String, u32>,
+}
+
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+pub(crate) struct Invitation {
+    token_hash: String,
+    pub(crate) role: JoinRole,
+    region: Region,
+    name: Option<NodeName>,
+    uses: u16,
+    pub(crate) expires: u64,
+}
+
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+pub(crate) struct Node {
+    credentials_hash: String,
+    pub(crate) role: JoinRole,
+    pub(crate) region: Region,
+    /// Only for replicas.
+    pub(crate) address: Option<Address>,
+    joined: u64,
+    /// The time of its last certificate.
+    pub(crate) issued: u64,
+}
+
+impl Node {
+    /// `None` for replicas, which issue their own certificates.
+    pub(crate) fn expires(&self) -> Option<u64> {
+        (self.role != JoinRole::Control).then_some(self.issued + CERTIFICATE_LIFETIME.as_secs())
+    }
+}
+
+/// The nodes of the cluster, joined or not.
+#[derive(Debug, Default)]
+pub(crate) struct Existing {
+    pub(crate) names: BTreeSet<NodeName>,
+    pub(crate) replicas: BTreeMap<NodeName, Address>,
+}
+
+fn hash_credentials(credentials: &NodeCredentials) -> String {
+    hash_hex(format!("{} {}", credentials.secret.expose(), credentials.public_key).as_bytes())
+}
+
+fn require(holds: bool, rule: impl Into<String>) -> Result<(), JoinError> {
+    if holds { Ok(()) } else { Err(JoinError::Invalid(rule.into())) }
+}
+
+impl Roster {
+    pub(crate) fn remove_expired(&mut self, now: u64) {
+        self.invitations.retain(|_, invitation| now < invitation.expires);
+        self.nodes.retain(|_, node| node.expires().is_none_or(|expires| now < expires));
+    }
+
+    /// The replicas that have joined.
+    pub(crate) fn list_replicas(&self) -> BTreeMap<NodeName, Address> {
+        self.nodes
+            .iter()
+            .filter_map(|(name, node)| Some((name.clone(), node.address.clone()?)))
+            .collect()
+    }
+
+    /// Adds an invitation, and returns its name.
+    pub(crate) fn invite(
+        &mut self,
+        order: &InviteOrder,
+        token: &str,
+        existing: &Existing,
+        now: u64,
+    ) -> Result<NodeName, JoinError> {
+        let InviteOrder { role, region, name, uses, valid_seconds } = order.clone();
+        let (uses, valid) = (uses.get(), u64::from(valid_seconds.get()));
+        require(valid <= 366 * DAY, "an invitation is valid for at most a year")?;
+        require(
+            uses == 1 || (name.is_none() && role != JoinRole::Control),
+            "an invitation with a name, or for a replica, has one use",
+        )?;
+        require(
+            place(region.as_str()).is_some(),
+            format!("unknown region {region}: `meridian up --help` lists the codes"),
+        )?;
+        name.iter().try_for_each(|name| self.check_name(name, existing))?;
+        let id = self.choose_name("invitation", existing)?;
+        let token_hash = hash_hex(token.as_bytes());
+        let invitation = Invitation { token_hash, role, region, name, uses, expires: now + valid };
+        self.invitations.insert(id.clone(), invitation);
+        self.check_size()?;
+        Ok(id)
+    }
+
+    /// Uses an invitation. A node that has lost the response gets the same one again, for a day.
+    pub(crate) fn join(
+        &mut self,
+        token: &str,
+        request: &JoinRequest,
+        existing: &Existing,
+        now: u64,
+    ) -> Result<(NodeName, Node), JoinError> {
+        let credentials_hash = hash_credentials(&request.credentials);
+        if let Some((name, node)) =
+            self.nodes.iter().find(|(_, node)| node.credentials_hash == credentials_hash)
+        {
+            let is_same = token.starts_with(node.role.as_str())
+                && node.address.as_ref().is_none_or(|address| *address == request.address);
+            require(
+                is_same && now < node.joined + DAY,
+                format!("this key has already joined as {name}: use an empty directory"),
+            )?;
+            return Ok((name.clone(), node.clone()));
+        }
+        let token_hash = hash_hex(token.as_bytes());
+        let invitation = self.invitations.values_mut().find(|one| one.token_hash == token_hash);
+        let invitation = invitation.ok_or(JoinError::NoInvitation)?;
+        invitation.uses = invitation.uses.saturating_sub(1);
+        let Invitation { role, region, name, .. } = invitation.clone();
+        self.invitations.retain(|_, invitation| invitation.uses > 0);
+        let name = match name {
+            Some(name) => self.check_name(&name, existing).map(|()| name)?,
+            None if role == JoinRole::Edge => self.choose_name(region.as_str(), existing)?,
+            None => self.choose_name(role.as_str(), existing)?,
+        };
+        let address = (role == JoinRole::Control).then(|| request.address.clone());
+        address.iter().try_for_each(|address| self.check_replica(address, existing))?;
+        let node = Node { credentials_hash, role, region, address, joined: now, issued: now };
+        self.nodes.insert(name.clone(), node.clone());
+        self.check_size()?;
+        Ok((name, node))
+    }
+
+    /// Records a new certificate, at most once a day, so that a node cannot flood the log.
+    pub(crate) fn renew(
+        &mut self,
+        credentials: &NodeCredentials,
+        now: u64,
+    ) -> Result<(NodeName, Node), JoinError> {
+        let hash = hash_credentials(credentials);
+        let found = self.nodes.iter_mut().find(|(_, node)| node.credentials_hash == hash);
+        let (name, node) = found.ok_or(JoinError::NoNode)?;
+        if now.abs_diff(node.issued) >= DAY {
+            node.issued = now;
+        }
+        Ok((name.clone(), node.clone()))
+    }
+
+    /// Removes a node or an invitation, and returns whether it existed.
+    pub(crate) fn remove(&mut self, name: &str) -> bool {
+        self.nodes.remove(name).is_some() || self.invitations.remove(name).is_some()
+    }
+
+    fn check_name(&self, name: &NodeName, existing: &Existing) -> Result<(), JoinError> {
+        let is_invited =
+            |(id, one): (&NodeName, &Invitation)| id == name || one.name.as_ref() == Some(name);
+        let is_taken = existing.names.contains(name)
+            || self.nodes.contains_key(name)
+            || self.invitations.iter().any(is_invited);
+        require(!is_taken, format!("the name {name} is in use: see `meridian node list`"))
+    }
+
+    fn choose_name(&mut self, prefix: &str, existing: &Existing) -> Result<NodeName, JoinError> {
+        loop {
+            let number = self.numbers.entry(prefix.to_owned()).or_default();
+            *number = number.wrapping_add(1);
+            let name = format!("{prefix}-{number}").parse().map_err(JoinError::Invalid)?;
+            if self.check_name(&name, existing).is_ok() {
+                return Ok(name);
+            }
+        }
+    }
+
+    fn check_replica(&self, address: &Address, existing: &Existing) -> Result<(), JoinError> {
+        let mut all = self.list_replicas();
+        all.extend(existing.replicas.clone());
+        require(address.as_str().len() <= MAX_ADDRESS, "the address is too long")?;
+        require(
+            all.len() < MAX_REPLICAS,
+            format!("a cluster has at most {MAX_REPLICAS} replicas"),
+        )?;
+        require(
+            all.values().all(|other| other != address),
+            format!("another replica has the address {address}: remove it first"),
+        )
+    }
+
+    fn check_size(&self) -> Result<(), JoinError> {
+        let rule =
+            format!("at most {MAX_ENTRIES} nodes and invitations: see `meridian node remove`");
+        require(self.nodes.len() + self.invitations.len() <= MAX_ENTRIES, rule)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::{from_value, json};
+
+    use super::*;
+
+    const TOKEN: &str = "edge.secret";
+
+    fn invite(uses: u16) -> Roster {
+        let order = json!({"role": "edge", "region": "fra", "uses": uses, "valid_seconds": 60});
+        let mut roster = Roster::default();
+        roster.invite(&from_value(order).unwrap(), TOKEN, &Existing::default(), 0).unwrap();
+        roster
+    }
+
+    /// All have the same public key, which is no secret.
+    fn request(node: u8) -> JoinRequest {
+        let credentials = json!({"public_key": "key", "secret": format!("{node:016}")});
+        from_value(json!({"credentials": credentials, "address": "a:1"})).unwrap()
+    }
+
+    fn join(roster: &mut Roster, node: u8, now: u64) -> Option<String> {
+        roster.remove_expired(now);
+        let existing = Existing { names: ["fra-1".parse().unwrap()].into(), ..Existing::default() };
+        Some(roster.join(TOKEN, &request(node), &existing, now).ok()?.0.to_string())
+    }
+
+    #[test]
+    fn an_invitation_ends_with_its_uses_or_its_time() {
+        let mut roster = invite(2);
+        let rows = [
+            (1, Some("fra-2")),
+            (1, Some("fra-2")),
+            (2, Some("fra-3")),
+            (3, None),
+            (2, Some("fra-3")),
+        ];
+        for (node, want) in rows {
+            assert_eq!(join(&mut roster, node, 59).as_deref(), want, "{node}");
+        }
+        assert_eq!(join(&mut roster, 1, 2 * DAY), None);
+        assert_eq!(join(&mut invite(1), 1, 60), None);
+    }
+
+    #[test]
+    fn a_node_renews_until_it_expires_or_is_removed() {
+        for (days, is_removed, want) in [(89, false, true), (90, false, false), (50, true, false)] {
+            let mut roster = invite(1);
+            let name = join(&mut roster, 1, 0).unwrap();
+            assert!(!is_removed || roster.remove(&name));
+            roster.remove_expired(days * DAY);
+            assert!(roster.renew(&request(2).credentials, days * DAY).is_err());
+            let renewed = roster.renew(&request(1).credentials, days * DAY).ok();
+            assert_eq!(
+                renewed.and_then(|(_, node)| node.expires()),
+                want.then_some((days + 90) * DAY)
+            );
+        }
+    }
+}

@@ -1,0 +1,151 @@
+//! The tasks of a replica with `[join]`: follows the list of replicas, gives joined ones a vote, and renews its own
+//! certificate.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+use std::time::Duration;
+
+use meridian_config::control::consistency::Class;
+use meridian_config::shared::Peers;
+use meridian_config::units::NodeName;
+use meridian_control_node::sys;
+use meridian_control_wire::join::JoinRole;
+use meridian_control_wire::members::MemberChange;
+use tokio::time::{sleep, timeout};
+use tokio_util::sync::CancellationToken;
+
+use crate::context::Context;
+use crate::joins::directory::write_text;
+use crate::joins::roster::JoinError;
+use crate::joins::{Joins, ROSTER, internal};
+use crate::replication::raft::engine::Replication;
+use crate::replication::raft::members::{self, Unchanged};
+
+const FOLLOW_INTERVAL: Duration = Duration::from_millis(100);
+const RETRY_INTERVAL: Duration = Duration::from_secs(5);
+const RENEWAL_INTERVAL: Duration = Duration::from_secs(3_600);
+
+/// Edges learn of a replica within this time. If it voted earlier, it would report them as unhealthy.
+const VOTE_DELAY: Duration = Duration::from_secs(3);
+
+/// Runs until `stop`.
+pub(crate) async fn run(context: Arc<Context>, stop: CancellationToken) {
+    let (Some(joins), Some(raft)) = (&context.joins, &context.raft) else {
+        return stop.cancelled().await;
+    };
+    let follow = async {
+        let mut known = Known::default();
+        loop {
+            if let Err(error) = known.update(&context, joins, raft).await {
+                tracing::error!(%error, "cannot update the list of replicas");
+                sleep(RETRY_INTERVAL).await;
+            }
+            sleep(FOLLOW_INTERVAL).await;
+        }
+    };
+    let renew = async {
+        loop {
+            let (joins, name) = (Arc::clone(joins), context.config.name.clone());
+            if let Ok(Err(error)) = sys::blocking(move || renew_certificate(&joins, &name)).await {
+                tracing::error!(%error, "cannot renew the node certificate");
+            }
+            sleep(RENEWAL_INTERVAL).await;
+        }
+    };
+    tokio::select! {
+        () = stop.cancelled() => {}
+        () = follow => {}
+        () = renew => {}
+        () = add_voters(&context, joins, raft) => {}
+    }
+}
+
+#[derive(Default)]
+struct Known {
+    /// The revision of the roster that `joined` is from.
+    revision: Option<u64>,
+    joined: Peers,
+    saved: Peers,
+}
+
+impl Known {
+    async fn update(
+        &mut self,
+        context: &Context,
+        joins: &Joins,
+        raft: &Replication,
+    ) -> Result<(), JoinError> {
+        let store = context.store(Class::Config);
+        let held = store.register(ROSTER).await?;
+        let revision = held.as_ref().map(|held| held.seq);
+        if revision != self.revision {
+            (self.joined, self.revision) =
+                (joins.decode(held.as_deref())?.list_replicas(), revision);
+            context.peers.learn(self.joined.clone());
+            let mut for_raft = self.joined.clone();
+            for_raft.extend(context.config.raft.peers.clone());
+            raft.speaker.peers.learn(for_raft);
+        }
+        let members = raft.members();
+        if !store.has_recovered() || members.iter().all(|member| member.name != context.config.name)
+        {
+            return Ok(());
+        }
+        let voters = members.iter().filter(|member| member.voter);
+        context.ledger.set_replicas(voters.map(|member| member.name.clone()).collect());
+        let mut replicas = self.joined.clone();
+        replicas.extend(
+            members
+                .iter()
+                .filter_map(|one| Some((one.name.clone(), context.peers.address(&one.name)?))),
+        );
+        if replicas != self.saved {
+            joins.replicas.lock().clone_from(&replicas);
+            let (directory, list) = (joins.directory.clone(), replicas.clone());
+            sys::blocking(move || directory.save_replicas(&list))
+                .await
+                .map_err(internal)?
+                .map_err(internal)?;
+            self.saved = replicas;
+        }
+        Ok(())
+    }
+}
+
+/// While this replica leads, adds the replicas that have joined and run.
+async fn add_voters(context: &Context, joins: &Joins, raft: &Replication) {
+    let list_waiting = || {
+        let mut waiting: BTreeSet<NodeName> = joins.replicas.lock().keys().cloned().collect();
+        for member in raft.members().iter().filter(|member| member.voter) {
+            waiting.remove(&member.name);
+        }
+        waiting
+    };
+    loop {
+        let waiting = list_waiting();
+        sleep(if waiting.is_empty() { FOLLOW_INTERVAL } else { VOTE_DELAY }).await;
+        for name in waiting {
+            if context.store(Class::Config).leads().is_none() || !list_waiting().contains(&name) {
+                continue;
+            }
+            let (add, limit) =
+                (MemberChange::Add(name.clone()), context.config.raft.snapshot_timeout.get());
+            match timeout(limit, members::change(&raft.raft, &raft.speaker, &add)).await {
+                Ok(Ok(())) => tracing::info!(target: "event", replica = %name, "replica added"),
+                Ok(Err(Unchanged::Silent(_))) | Err(_) => {
+                    tracing::debug!(replica = %name, "waiting for a joined replica")
+                }
+                Ok(Err(error)) => tracing::warn!(replica = %name, %error, "cannot add a replica"),
+            }
+        }
+    }
+}
+
+fn renew_certificate(joins: &Joins, name: &NodeName) -> Result<(), JoinError> {
+    if !joins.directory.needs_renewal() {
+        return Ok(());
+    }
+    let key = joins.directory.read_public_key().map_err(internal)?;
+    let certificate = joins.issue(name, JoinRole::Control, &key, sys::wall().as_secs())?;
+    write_text(&joins.directory.certificate(), &certificate).map_err(internal)
+}

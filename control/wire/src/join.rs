@@ -1,0 +1,153 @@
+//! Invitations, the nodes that have joined with them, and the list of replicas.
+
+use std::collections::BTreeMap;
+use std::fmt;
+use std::num::{NonZeroU16, NonZeroU32};
+use std::str::FromStr;
+
+use meridian_config::units::{Address, NodeName, Region};
+use schemars::JsonSchema;
+use serde::{Deserialize, Serialize};
+
+use crate::secret::Secret;
+
+/// The roles in which a node can join.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "snake_case")]
+pub enum JoinRole {
+    /// An edge.
+    Edge,
+    /// A front door.
+    Front,
+    /// A control replica.
+    Control,
+}
+
+impl JoinRole {
+    /// The command that runs such a node.
+    pub const fn as_str(self) -> &'static str {
+        match self {
+            Self::Edge => "edge",
+            Self::Front => "front",
+            Self::Control => "control",
+        }
+    }
+}
+
+impl FromStr for JoinRole {
+    type Err = String;
+
+    fn from_str(text: &str) -> Result<Self, String> {
+        let role =
+            [Self::Edge, Self::Front, Self::Control].into_iter().find(|role| role.as_str() == text);
+        role.ok_or_else(|| "must be edge, front or control".to_owned())
+    }
+}
+
+/// `POST /v1/invitations`.
+#[derive(Debug, Clone, Serialize, Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields)]
+pub struct InviteOrder {
+    /// The role of the new node.
+    pub role: JoinRole,
+    /// Its region, from the table of places.
+    pub region: Region,
+    /// Its name. Default: the region or the role, and a number.
+    #[serde(default)]
+    pub name: Option<NodeName>,
+    /// How many nodes may join.
+    pub uses: NonZeroU16,
+    /// How long the invitation is valid: at most a year.
+    pub valid_seconds: NonZeroU32,
+}
+
+/// A new invitation.
+#[derive(Debug, Clone, Serialize, Deserialize, JsonSchema)]
+pub struct Invited {
+    /// Its name, by which it can be removed.
+    pub id: NodeName,
+    /// A replica to join at.
+    pub url: String,
+    /// `ROLE.SECRET.FINGERPRINT`. The last part is the SHA-256 of `GET /v1/ca`.
+    pub token: Secret,
+    /// When it expires (RFC 3339).
+    pub expires: String,
+}
+
+/// What a node generates before it joins. It repeats a join and renews its certificate with the same values.
+#[derive(Debug, Clone, Serialize, Deserialize, JsonSchema)]
+pub struct NodeCredentials {
+    /// The public key for its certificate, in PEM.
+    pub public_key: String,
+    /// A random secret.
+    pub secret: Secret,
+}
+
+/// `POST /v1/joins`. Name, role and region come from the invitation.
+#[derive(Debug, Clone, Serialize, Deserialize, JsonSchema)]
+pub struct JoinRequest {
+    /// Identifies the node.
+    pub credentials: NodeCredentials,
+    /// The address of its API or admin listener.
+    pub address: Address,
+}
+
+/// Everything that a new node needs.
+#[derive(Clone, Serialize, Deserialize, JsonSchema)]
+pub struct Joined {
+    /// Its name.
+    pub name: NodeName,
+    /// Its region.
+    pub region: Region,
+    /// Its certificate, in PEM.
+    pub certificate: String,
+    /// The control replicas.
+    pub replicas: BTreeMap<NodeName, Address>,
+    /// The files for its role, by name.
+    pub secrets: BTreeMap<String, String>,
+    /// For an edge: where origins may be.
+    pub origin_networks: Vec<String>,
+    /// For a replica: the configuration file of the leader.
+    pub control_file: Option<String>,
+}
+
+impl fmt::Debug for Joined {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Joined").field("name", &self.name).finish_non_exhaustive()
+    }
+}
+
+/// The response to `POST /v1/renewals`.
+#[derive(Debug, Clone, Serialize, Deserialize, JsonSchema)]
+pub struct Renewed {
+    /// The new certificate, in PEM.
+    pub certificate: String,
+}
+
+/// `GET /v1/replicas`.
+#[derive(Debug, Clone, Serialize, Deserialize, JsonSchema)]
+pub struct Replicas {
+    /// The addresses of the control replicas, including those that are joining.
+    pub replicas: BTreeMap<NodeName, Address>,
+}
+
+/// `GET /v1/nodes`.
+#[derive(Debug, Clone, Serialize, Deserialize, JsonSchema)]
+pub struct Nodes {
+    /// Replicas, edges, joined front doors and open invitations, by name.
+    pub nodes: Vec<NodeView>,
+}
+
+/// A node, or an invitation for one.
+#[derive(Debug, Clone, Serialize, Deserialize, JsonSchema)]
+pub struct NodeView {
+    /// Its name.
+    pub name: NodeName,
+    /// Its role.
+    pub role: JoinRole,
+    /// `invited` or `joined`; then for a replica `leader`, `follower`, `learner` or `unreachable`, and for an edge
+    /// `healthy`, `unhealthy` or `drained`.
+    pub state: String,
+    /// When the invitation expires, or the certificate of a joined edge or front door (RFC 3339).
+    pub expires: Option<String>,
+}

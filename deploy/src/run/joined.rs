@@ -1,0 +1,161 @@
+//! What an edge or front door from `meridian join` does while it runs: follows the list of replicas, and renews its
+//! certificate. Replicas do both themselves.
+
+use std::convert::Infallible;
+use std::error::Error;
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use http::header::{AUTHORIZATION, CONTENT_TYPE};
+use http::{Method, Request};
+use meridian_config::control::Front;
+use meridian_config::identity::Identity;
+use meridian_config::units::{Address, NodeName};
+use meridian_control::joins::directory::{NodeDirectory, write_text};
+use meridian_control_front::error::NodeError;
+use meridian_control_node::client::{Connection, Trusted};
+use meridian_control_node::reload::Reloads;
+use meridian_control_node::sys;
+use meridian_control_node::tokens::secret_in;
+use meridian_control_tls::node_role::NodeRole;
+use meridian_control_wire::join::{Renewed, Replicas};
+use serde::de::DeserializeOwned;
+use tokio::sync::watch;
+use tokio::time::sleep;
+use tokio_util::sync::CancellationToken;
+
+/// Well below the time after which a new replica votes on the health of edges.
+const POLL_INTERVAL: Duration = Duration::from_secs(1);
+const RENEWAL_INTERVAL: Duration = Duration::from_secs(60);
+const CALL_TIMEOUT: Duration = Duration::from_secs(3);
+const MAX_RESPONSE: usize = 64 << 10;
+
+/// More than a round through all replicas.
+const FAILURES_TO_WARN: usize = 20;
+
+type Addresses = Vec<(NodeName, Address)>;
+type Failure = Box<dyn Error + Send + Sync>;
+
+pub(crate) async fn run_front(
+    reloads: Arc<Reloads<Front>>,
+    stop: CancellationToken,
+) -> Result<(), NodeError> {
+    let identity = reloads.running().identity;
+    let bound = meridian_control_front::bind(reloads.running()).await?.reloaded_by(reloads);
+    keep_joined(identity, Some(bound.replicas()), bound.serve(stop)).await
+}
+
+/// Runs `node`. If its certificate is from `meridian join`, keeps that and `replicas` up to date meanwhile.
+pub(super) async fn keep_joined<T>(
+    identity: Option<Identity>,
+    replicas: Option<watch::Sender<Addresses>>,
+    node: impl Future<Output = T>,
+) -> T {
+    let directory = identity.and_then(|identity| Some(NodeDirectory::new(identity.own.parent()?)));
+    let directory = directory.filter(|directory| directory.renewal_secret().exists());
+    let Some((directory, replicas)) = directory.zip(replicas) else { return node.await };
+    let configured = replicas.borrow().clone();
+    match directory.read_replicas() {
+        Ok(saved) if saved.is_empty() => {}
+        Ok(saved) => drop(replicas.send_replace(saved.into_iter().collect())),
+        Err(error) => {
+            tracing::warn!(%error, "cannot read the saved replicas; using the configured ones")
+        }
+    }
+    tokio::select! {
+        outcome = node => outcome,
+        never = Follower { directory, replicas, configured, failures: 0, connection: None }.run() => match never {},
+    }
+}
+
+struct Follower {
+    directory: NodeDirectory,
+    replicas: watch::Sender<Addresses>,
+    /// Also tried, in case all saved replicas were replaced while the node was down.
+    configured: Addresses,
+    /// Consecutive failed polls; selects the next replica.
+    failures: usize,
+    connection: Option<Connection>,
+}
+
+impl Follower {
+    async fn run(mut self) -> Infallible {
+        let mut next_renewal = sys::now();
+        loop {
+            if let Err(error) = self.update_replicas().await {
+                self.failures = self.failures.wrapping_add(1);
+                if self.failures == FAILURES_TO_WARN {
+                    tracing::warn!(%error, "cannot get the list of replicas or renew the node certificate");
+                }
+            } else {
+                self.failures = 0;
+                if sys::now() >= next_renewal {
+                    next_renewal = sys::now() + RENEWAL_INTERVAL;
+                    if let Err(error) = self.renew_certificate().await {
+                        tracing::error!(%error, "cannot renew the node certificate");
+                    }
+                }
+            }
+            sleep(sys::jittered(POLL_INTERVAL)).await;
+        }
+    }
+
+    async fn update_replicas(&mut self) -> Result<(), Failure> {
+        let Replicas { replicas } = self.call(Method::GET, "/v1/replicas", Bytes::new()).await?;
+        let list: Addresses = replicas.clone().into_iter().collect();
+        if list.is_empty() || *self.replicas.borrow() == list {
+            return Ok(());
+        }
+        let names: Vec<&str> = replicas.keys().map(NodeName::as_str).collect();
+        tracing::info!(replicas = names.join(","), "list of replicas changed");
+        self.replicas.send_replace(list);
+        let directory = self.directory.clone();
+        if let Err(error) = sys::blocking(move || directory.save_replicas(&replicas)).await? {
+            tracing::error!(%error, "cannot save the list of replicas");
+        }
+        Ok(())
+    }
+
+    async fn renew_certificate(&mut self) -> Result<(), Failure> {
+        if !self.directory.needs_renewal() {
+            return Ok(());
+        }
+        let body = serde_json::to_vec(&self.directory.read_credentials()?)?;
+        let Renewed { certificate } = self.call(Method::POST, "/v1/renewals", body.into()).await?;
+        let file = self.directory.certificate();
+        Ok(sys::blocking(move || write_text(&file, &certificate)).await??)
+    }
+
+    /// Keeps the connection while calls succeed. It has no client certificate, which may have expired.
+    async fn call<T: DeserializeOwned>(
+        &mut self,
+        method: Method,
+        path: &str,
+        body: Bytes,
+    ) -> Result<T, Failure> {
+        let deadline = sys::now() + CALL_TIMEOUT;
+        let mut connection = match self.connection.take() {
+            Some(connection) => connection,
+            None => {
+                let all = [self.replicas.borrow().clone(), self.configured.clone()].concat();
+                let (_, address) = all.get(self.failures % all.len().max(1)).ok_or("no replica")?;
+                let trusted = Trusted::read(&self.directory.secret("ca.pem"))?;
+                Connection::open_as_program(&trusted, NodeRole::Control, address.as_str(), deadline)
+                    .await?
+            }
+        };
+        let token = secret_in(&self.directory.secret("read-token"))?;
+        let request = Request::builder()
+            .method(method)
+            .uri(path)
+            .header(AUTHORIZATION, format!("Bearer {token}"));
+        let request = request.header(CONTENT_TYPE, "application/json").body(body)?;
+        let response = connection.call(request, MAX_RESPONSE, deadline).await?;
+        if !response.status().is_success() {
+            return Err(String::from_utf8_lossy(response.body()).into());
+        }
+        self.connection = Some(connection);
+        Ok(serde_json::from_slice(response.body())?)
+    }
+}
