@@ -11,6 +11,7 @@ use crate::control::acme::Acme;
 use crate::control::ap::Ap;
 use crate::control::consistency::Consistency;
 use crate::control::etcd::{Cp, CpEngine, Etcd};
+use crate::control::join::Join;
 use crate::control::raft::Raft;
 use crate::control::seeds::Seeds;
 use crate::control::steering::{Dns, Steering};
@@ -31,6 +32,7 @@ pub mod ap;
 mod check;
 pub mod consistency;
 pub mod etcd;
+pub mod join;
 pub mod raft;
 pub mod seeds;
 pub mod steering;
@@ -122,6 +124,9 @@ pub struct Control {
     /// See [`Acme`].
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub acme: Option<Acme>,
+    /// See [`Join`].
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub join: Option<Join>,
     /// See [`Identity`]. With `strict`, it rejects node-to-node requests in cleartext or without a
     /// certificate, and tokens that other machines send in cleartext.
     #[serde(default, skip_serializing_if = "Option::is_none")]

@@ -22,6 +22,7 @@ use crate::edges::feed::Hub;
 use crate::edges::ledger::Ledger;
 use crate::edges::limit_board::LimitBoard;
 use crate::edges::seed_schedule::Desk;
+use crate::joins::Joins;
 use crate::metrics::ControlMetrics;
 use crate::metrics::pacelc::Pacelc;
 use crate::net::replica_client::Peers;
@@ -38,6 +39,8 @@ pub(crate) struct Context {
     pub(crate) config: Control,
     pub(crate) ledger: Arc<Ledger>,
     pub(crate) identity: Identity,
+    /// `None`: there is no `[join]`.
+    pub(crate) joins: Option<Arc<Joins>>,
     pub(crate) tokens: CurrentTokens,
     pub(crate) steering: ArcSwap<SteeringSettings>,
     /// Applies a changed configuration file, if there is one.

@@ -2,6 +2,7 @@
 //!
 //! Each module only imports from those below it in this list, which `tests/tidy` checks:
 //! - [`replica`] runs a control replica
+//! - [`membership`] adds replicas that have joined
 //! - [`observers`] collects the edge states of other replicas
 //! - [`api`] the API, with one file per resource
 //! - [`seeding`] seeds: URLs that edges fetch before clients request them
@@ -10,6 +11,7 @@
 //! - [`sealing`] seals the secrets of sites that were stored in clear text
 //! - [`site_history`] the revisions of sites
 //! - [`context`] the shared state of API resources
+//! - [`joins`] invitations, and certificates for nodes
 //! - [`edges`] the state of edges, and their change streams
 //! - [`replication`] orders, replicates and stores changes
 //! - [`metrics`] all metrics, and the cost of consistency
@@ -21,7 +23,7 @@
 //!   author.
 //! - Acknowledged changes are on disk. Heartbeats are only kept in memory.
 //! - Nodes are found by their names in `[peers]`. An address from the network is only used for the
-//!   admin listener of an edge, if `[peers]` has none.
+//!   admin listener of an edge, if `[peers]` has none, and for a replica that has joined.
 //!
 //! Absent on purpose: everything about HTTP caching.
 
@@ -31,6 +33,8 @@ mod context;
 mod disk_histories;
 mod edges;
 pub mod error;
+pub mod joins;
+mod membership;
 mod metrics;
 mod net;
 mod observers;

@@ -47,6 +47,8 @@ use crate::edges::ledger::Ledger;
 use crate::edges::limit_board::LimitBoard;
 use crate::edges::registry::{Member, Turn};
 use crate::error::{RunError, Running};
+use crate::joins::Joins;
+use crate::membership;
 use crate::metrics::ControlMetrics;
 use crate::metrics::pacelc::Pacelc;
 use crate::net::replica_client::Peers;
@@ -111,6 +113,7 @@ impl Opened {
 struct Files {
     config: Control,
     identity: Identity,
+    joins: Option<Arc<Joins>>,
     tokens: Tokens,
     steering: SteeringSettings,
     ledger: Arc<Ledger>,
@@ -119,7 +122,8 @@ struct Files {
 }
 
 impl Files {
-    fn read(config: Control) -> Result<Self, RunError> {
+    fn read(mut config: Control) -> Result<Self, RunError> {
+        let joins = Joins::open(&mut config)?.map(Arc::new);
         let identity = Identity::read(config.identity.as_ref(), NodeRole::Control)?;
         let tokens = Tokens::read_distinct(&config.token)?;
         let steering = SteeringSettings::of_replica(&config)?;
@@ -132,7 +136,7 @@ impl Files {
         });
         let seals = config.encryption_key_file().map(|file| Seals::read(file).map(Arc::new));
         let (secret, seals) = (secret.transpose()?, seals.transpose()?);
-        Ok(Self { config, identity, tokens, steering, ledger, secret, seals })
+        Ok(Self { config, identity, joins, tokens, steering, ledger, secret, seals })
     }
 }
 
@@ -142,7 +146,7 @@ impl Files {
 /// Names the setting to change.
 pub async fn bind(config: Control) -> Result<Bound, RunError> {
     guarded("listen", config.listen, config.token.is_empty())?;
-    let Files { config, identity, tokens, steering, ledger, secret, seals } =
+    let Files { config, identity, joins, tokens, steering, ledger, secret, seals } =
         sys::blocking(move || Files::read(config)).await??;
     let (listener, address) = listen("listen", config.listen).await?;
     let among = listen_among(&config).await?;
@@ -185,6 +189,7 @@ pub async fn bind(config: Control) -> Result<Bound, RunError> {
         config,
         ledger,
         identity,
+        joins,
         tokens: CurrentTokens::new(tokens),
         steering: ArcSwap::from_pointee(steering),
         reloads: OnceLock::new(),
@@ -207,7 +212,7 @@ pub async fn bind(config: Control) -> Result<Bound, RunError> {
 
 /// Whether this replica is the only one.
 fn is_alone(config: &Control) -> bool {
-    config.cp.engine == CpEngine::Raft && config.replicas.len() <= 1
+    config.cp.engine == CpEngine::Raft && config.replicas.len() <= 1 && config.join.is_none()
 }
 
 /// Whether this replica uses Raft.
@@ -330,6 +335,7 @@ impl Bound {
             }
         });
         tasks.spawn(bid_farewell(Arc::clone(&context.hub), stop.clone()));
+        tasks.spawn(membership::run(Arc::clone(&context), stop.clone()));
         tasks.spawn(watch(Arc::clone(&context), stop.clone()));
         tasks.spawn(observe(Arc::clone(&context), stop.clone()));
         if let Some(seals) = &context.seals {

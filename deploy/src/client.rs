@@ -9,6 +9,7 @@
 
 use std::env;
 use std::path::Path;
+use std::sync::OnceLock;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -44,8 +45,14 @@ const LARGEST_ANSWER: usize = 16 << 20;
 /// The environment variable with the path of the cluster's `ca.pem`, for `https` URLs of nodes.
 const AUTHORITY: &str = "MERIDIAN_AUTHORITY";
 
+/// The CA in the directory of the cluster that this command uses. It takes precedence.
+pub(crate) static TARGET_AUTHORITY: OnceLock<Trusted> = OnceLock::new();
+
 /// What `https` URLs of nodes have to prove, if the environment names an authority.
 pub(crate) fn authority() -> Result<Option<Trusted>, String> {
+    if let Some(trusted) = TARGET_AUTHORITY.get() {
+        return Ok(Some(trusted.clone()));
+    }
     let read = env::var_os(AUTHORITY).map(|file| Trusted::read(file.as_ref()));
     read.transpose().map_err(|error| format!("{AUTHORITY}: {error}"))
 }

@@ -45,6 +45,7 @@ impl Role for Control {
         self.check_consistency(at, found);
         self.etcd.check(self.cp.engine, &at.key("etcd"), found);
         self.check_together(at, found);
+        self.check_join(at, found);
         self.health.check(&at.key("health"), found);
         self.journal.check(&at.key("journal"), found);
         self.stream.check(&at.key("stream"), found);
@@ -73,6 +74,9 @@ impl Role for Control {
             resolve(&mut token.file, folder);
         }
         resolve(&mut self.data, folder);
+        if let Some(join) = &mut self.join {
+            resolve(&mut join.directory, folder);
+        }
         if let Some(file) = &mut self.encryption_key_file {
             resolve(file, folder);
         }
@@ -109,6 +113,21 @@ impl Control {
             let violation = ap.breaks(&self.ap.quorum_timeout, rule);
             found.push(violation.with(&at.key("limits").key("call_timeout")));
         }
+    }
+
+    fn check_join(&self, at: &KeyPath<'_>, found: &mut Vec<Violation>) {
+        let Some(join) = &self.join else { return };
+        path(&at.key("join").key("directory"), &join.directory, found);
+        let is_raft = self.cp.engine == CpEngine::Raft && !self.consistency.has(Engine::Ap);
+        let is_listed = !self.replicas.is_empty() && self.peers.contains_key(&self.name);
+        let rules = [
+            (is_raft, "needs the Raft engine, and \"cp\" for all of [consistency]"),
+            (self.raft.secret.is_some(), "needs raft.secret"),
+            (self.identity.as_ref().is_some_and(|own| own.strict), "needs identity.strict = true"),
+            (is_listed, "needs this replica in replicas and in [peers]"),
+        ];
+        let broken = rules.into_iter().filter(|(holds, _)| !holds);
+        found.extend(broken.map(|(_, rule)| at.key("join").lacks(rule)));
     }
 
     /// Checks `[raft]` together with other tables.

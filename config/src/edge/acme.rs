@@ -40,8 +40,11 @@ pub struct EdgeAcme {
 }
 
 fn default_directory() -> String {
-    "https://acme-v02.api.letsencrypt.org/directory".to_owned()
+    LETS_ENCRYPT.to_owned()
 }
+
+/// The directory of the default CA.
+pub const LETS_ENCRYPT: &str = "https://acme-v02.api.letsencrypt.org/directory";
 
 fn default_state() -> PathBuf {
     "acme-state".into()

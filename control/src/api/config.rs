@@ -32,6 +32,7 @@ use crate::api::route::Call;
 use crate::api::site_secrets::{self, Secrets, Storable};
 use crate::certificates::records::is_own;
 use crate::context::Context;
+use crate::joins::ROSTER;
 use crate::replication::command::{Change, Condition, Refused, Revision};
 use crate::replication::store::{Denied, is_site};
 use crate::seeding::PREFIX;
@@ -203,6 +204,10 @@ pub(super) fn check_change(key: &str) -> Result<(), Refusal> {
     check_key(key)?;
     if key.starts_with(PREFIX) {
         let detail = format!("{key}: keys below {PREFIX} can only be changed through /v1/seeds");
+        return Err(Refusal::new(ErrorCode::Forbidden, detail));
+    }
+    if key == ROSTER {
+        let detail = format!("{key} can only be changed through /v1/invitations and /v1/nodes");
         return Err(Refusal::new(ErrorCode::Forbidden, detail));
     }
     Ok(())

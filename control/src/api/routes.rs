@@ -25,6 +25,7 @@ use meridian_control_wire::{
 };
 use serde_json::Value;
 
+use crate::api::admin::{joins, nodes};
 use crate::api::exchange::Exchange;
 use crate::api::registers::sites;
 use crate::api::route::{AnsweredBy, Data, Levels, Route};
@@ -130,6 +131,14 @@ pub(super) static ROUTES: &[Route] = &[
         levels: Levels::None,
         handler: |call| Box::pin(ready(Ok(edges::observations(call.context)))),
     },
+    nodes::DRAIN,
+    nodes::LIST,
+    nodes::REMOVE,
+    nodes::REPLICAS,
+    joins::CA,
+    joins::INVITE,
+    joins::JOIN,
+    joins::RENEW,
     Route {
         endpoint: Endpoint::get("/v1/regions", "Lists the regions")
             .parameters(&[CONSISTENCY])

@@ -261,6 +261,7 @@ pub(crate) fn control_config(folder: &Path) -> Control {
         seeds: Seeds::default(),
         encryption_key_file: None,
         acme: None,
+        join: None,
         identity: None,
         limits: Limits { call_timeout: timer(20_000), ..Limits::default() },
         token: vec![

@@ -13,6 +13,7 @@
 //! - [`edge_status`], [`explain`], [`function`], [`edge_admin`]: the admin listener of an edge
 //! - [`traffic`]: why requests miss, top lists and the tail. [`trial`]: a proposed site in live traffic
 //! - [`outage`]: what survives an origin outage, and rehearsals of one
+//! - [`join`]: invitations, joined nodes and the list of replicas
 //! - [`uncounted`]: what marks the requests of the console
 //! - [`endpoint`], [`openapi`]: the description of an API
 //! - [`base_url`], [`secret`]: values with their own rules
@@ -40,6 +41,7 @@ pub mod explain;
 pub mod frame;
 pub mod front_tls;
 pub mod function;
+pub mod join;
 pub mod limits;
 pub mod members;
 pub mod node_problem;
@@ -311,7 +313,7 @@ pub struct EdgeView {
     /// Milliseconds since its last heartbeat. `null` if this replica has just started and does not
     /// know yet: then keep the previous information.
     pub heard_ms_ago: Option<u64>,
-    /// The operator's intent for its region.
+    /// The operator's intent for it or its region.
     pub intent: Intent,
     /// Client requests that it was answering at its last heartbeat.
     pub active_requests: u64,

@@ -303,6 +303,7 @@ impl Planner<'_> {
             seeds: Seeds::default(),
             encryption_key_file: Some(self.dir.encryption_key_file()),
             acme: None,
+            join: None,
             prefix: Vec::new(),
             identity: self.identity(&name),
             limits: Limits { drain_timeout: OTHER_DRAIN, ..Limits::default() },

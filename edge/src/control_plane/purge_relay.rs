@@ -10,7 +10,9 @@ use http::{HeaderValue, StatusCode};
 use serde_json::{Value, json};
 use tokio::sync::Semaphore;
 
-use crate::control_plane::replica_connection::{CallError, Replica, ReplicaConnection, lossy};
+use crate::control_plane::replica_connection::{
+    CallError, Replica, ReplicaConnection, ReplicaList, lossy,
+};
 use crate::control_plane::token_file::TokenFile;
 use crate::state::purge_relay::{PurgeRelay, RelayError};
 
@@ -18,14 +20,14 @@ use crate::state::purge_relay::{PurgeRelay, RelayError};
 const MAX_IN_FLIGHT: usize = 64;
 
 struct Sender {
-    replicas: Arc<[Replica]>,
+    replicas: ReplicaList,
     token: Arc<TokenFile>,
     /// Index of the replica that answered last.
     last: AtomicUsize,
     permits: Semaphore,
 }
 
-pub(super) fn build_relay(replicas: Arc<[Replica]>, token: Arc<TokenFile>) -> PurgeRelay {
+pub(super) fn build_relay(replicas: ReplicaList, token: Arc<TokenFile>) -> PurgeRelay {
     let (last, permits) = (AtomicUsize::new(0), Semaphore::new(MAX_IN_FLIGHT));
     let sender = Arc::new(Sender { replicas, token, last, permits });
     Box::new(move |order, authorization| {
@@ -46,10 +48,10 @@ impl Sender {
             if authorization.is_some() { "this token" } else { "control.token_file of the edge" };
         let token = authorization.unwrap_or_else(|| self.token.bearer());
         let mut failure = String::new();
-        let turns =
-            self.replicas.iter().enumerate().cycle().skip(self.last.load(Ordering::Relaxed));
+        let replicas = self.replicas.load();
+        let turns = replicas.iter().enumerate().cycle().skip(self.last.load(Ordering::Relaxed));
         // A purge that is accepted twice only costs fetches.
-        for (index, replica) in turns.take(self.replicas.len()) {
+        for (index, replica) in turns.take(replicas.len()) {
             match post_purge(replica, &token, body.clone()).await {
                 Ok((StatusCode::ACCEPTED, receipt)) => {
                     self.last.store(index, Ordering::Relaxed);

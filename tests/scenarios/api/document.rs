@@ -14,6 +14,8 @@ use crate::api::schema::Document;
 /// Every endpoint of a control replica.
 const CONTROL: &str = "\
     GET /healthz, GET /metrics, GET /readyz, POST /ap/copy, POST /ap/exchange, POST /raft/{rpc}, \
+    GET /v1/ca, POST /v1/invitations, POST /v1/joins, POST /v1/renewals, GET /v1/replicas, \
+    GET /v1/nodes, DELETE /v1/nodes/{name}, PUT /v1/edges/{id}/intent, \
     GET /v1/admin/members, POST /v1/admin/members, POST /v1/admin/snapshot, \
     POST /v1/admin/transfer-leader, GET /v1/config, DELETE /v1/config/{key}, GET /v1/config/{key}, \
     PUT /v1/config/{key}, GET /v1/conflicts, POST /v1/conflicts/{key}/resolve, \

@@ -90,8 +90,9 @@ fn find_silent_replicas(context: &Context) -> Vec<NodeName> {
     if !has_settled(context) {
         return Vec::new();
     }
+    let replicas = context.ledger.replicas.borrow().clone();
     let (register, now) = (context.ledger.register(), sys::now());
-    let others = context.config.replicas.iter().filter(|name| **name != context.config.name);
+    let others = replicas.iter().filter(|name| **name != context.config.name);
     others.filter(|name| !register.has_report_of(name, now)).cloned().collect()
 }
 
