@@ -13,7 +13,7 @@
 //!
 //! # Invariants
 //! - Every call is answered within `limits.call_timeout`, even if a client or another node is slow.
-//!   A change that exceeds it may have taken effect: `outcome_unknown`.
+//!   A change that exceeds it may have taken effect: `outcome_unknown`. Waits for edges and histories extend it.
 
 mod admin;
 mod caller;
@@ -87,8 +87,12 @@ impl Answers for Api {
                 Found::OtherMethods(route, _) => (route.resource, route.limit(config)),
                 Found::Nothing => (UNKNOWN, config.limits.call_timeout.get()),
             };
+            // A change of a site also reads and writes its history, in further round trips to a majority.
+            let history = config.quorum_timeout().saturating_mul(2);
             let wait = match resource {
-                "purges" | "site_rollback" => purges::wait_of(&context, &request),
+                "purges" => purges::wait_of(&context, &request),
+                "site_rollback" => purges::wait_of(&context, &request).saturating_add(history),
+                "config" if path.starts_with("/v1/config/site/") => history,
                 _ => Duration::ZERO,
             };
             let limit = limit.saturating_add(wait);

@@ -86,6 +86,8 @@ fn find_routing_change(old: &Site, new: &Site) -> Option<&'static str> {
         ("default", old.default == new.default),
         ("certificate", old.certificate == new.certificate),
         ("upstream", old.upstream == new.upstream),
+        ("s3", old.s3 == new.s3),
+        ("challenge", old.challenge == new.challenge),
         ("origins", has_same_origins),
     ];
     settings.into_iter().find_map(|(name, is_same)| (!is_same).then_some(name))
