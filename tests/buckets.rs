@@ -62,7 +62,9 @@ async fn call_admin(edge: &EdgeProcess, path: &str, body: &'static str) {
 }
 
 async fn wait_for_log(edge: &mut EdgeProcess, text: &str) {
-    eventually(text, PATIENCE, async || edge.process().stderr().contains(text).then_some(())).await;
+    // Edges check key files every ten seconds.
+    eventually(text, PATIENCE * 3, async || edge.process().stderr().contains(text).then_some(()))
+        .await;
 }
 
 fn edit_config(edge: &EdgeProcess, old: &str, new: &str) {
@@ -282,7 +284,7 @@ async fn up_serves_and_seeds_a_bucket_and_site_put_encrypts_a_key() {
         format!("origin = 's3://films'\ns3 = {{ endpoint = '{url}', key_file = 'key' }}"),
     )
     .unwrap();
-    let shown = run(&["site", "put", file.to_str().unwrap()]).await
+    let shown = run(&["site", "put", "default", file.to_str().unwrap()]).await
         + &run(&["config", "get", "site/default"]).await;
     assert!(shown.contains("sealed:1:") && !shown.contains(secret), "{shown}");
     let has_moved = async || (Client::get(&page).await.text() == "films/a+b").then_some(());

@@ -89,7 +89,7 @@ fn has_files(edge: &Edge) -> bool {
     edge.tls.is_some()
         || edge.certificate.server_config().is_some()
         || settings.countries.have_file()
-        || edge.list_upstreams().iter().any(|upstream| upstream.tls.is_some())
+        || edge.list_upstreams().iter().any(|one| one.tls.is_some() || one.bucket.is_some())
 }
 
 /// Gets the folder of the disk when another process has left it, and offers it what has become popular

@@ -83,7 +83,10 @@ fn generate_cases(count: u64) -> Vec<(&'static str, String, (&'static str, &'sta
 async fn find_leaks(count: u64, sabotage: fn(&mut Edge)) -> Vec<String> {
     let (s3, code) = (MockS3::start().await, tempfile::NamedTempFile::with_suffix(".js").unwrap());
     std::fs::write(&code, FUNCTION).unwrap();
-    let site = format!("{RULES}[function]\nfile = {:?}\nwhen.path = ['/function/*']", code.path());
+    let site = format!(
+        "{RULES}[function]\nfile = {:?}\nwhen.header = [{{ name = 'x-way', equals = '/function' }}]",
+        code.path()
+    );
     let mut edge = start_edge(&s3, &site, |edge| {
         edge.accept.trusted_proxies = vec!["127.0.0.1".parse().unwrap()].into();
         edge.functions =
@@ -100,7 +103,7 @@ async fn find_leaks(count: u64, sabotage: fn(&mut Edge)) -> Vec<String> {
         }
         wait_for_disk(&edge).await;
         for (way, line, header) in &cases {
-            let reply = send(&edge, line, &[*header]).await;
+            let reply = send(&edge, line, &[*header, ("x-way", *way)]).await;
             if reply.status != 200 || line.starts_with("HEAD") {
                 continue;
             }

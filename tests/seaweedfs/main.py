@@ -79,7 +79,7 @@ def check_bucket(port):
             response = send(port, f"/{path}")
             assert (response.status, response.body) == (200, name.encode()), (path, response.status, response.body)
             assert not any(word in str(response.headers).lower() for word in ["x-amz", "seaweed"]), response.headers
-        assert "; hit" in response.headers["cache-status"], (name, response.headers["cache-status"])
+        assert "; hit" in response.headers.get_all("cache-status")[-1], response.headers
     assert send(port, "/dir//file").body == b"dir/file"  # SeaweedFS merges slashes
     for path in ["/absent", "/dir", "/dir/?list-type=2", "/dir%2F", "/../private", "/..%2Fprivate", "/..%5Cprivate"]:
         for method in ["HEAD", "GET"]:

@@ -10,6 +10,7 @@ use crate::edge::resilience::{Adaptive, Breaker, FirstByte, Health, Retry};
 use crate::edge::s3::S3;
 use crate::origin_url::{OriginUrl, Transport};
 use crate::units::{Address, ByteSize, HumanDuration, NodeName, Ratio};
+use crate::violation::{KeyPath, Violation};
 
 /// An origin server or a shield, and the limits for requests to it.
 ///
@@ -190,6 +191,42 @@ impl Upstream {
             Some(Transport::Http | Transport::Unix | Transport::S3) | None => {}
         }
         self
+    }
+
+    /// Moves the bucket and prefix of an `s3://` URL to `s3`, and makes the endpoint its `url`.
+    #[must_use]
+    pub fn with_endpoint(mut self) -> Self {
+        if let Some(url) = self.url.take_if(|url| url.is_bucket()) {
+            let s3 = self.s3.get_or_insert_default();
+            self.url = s3.find_endpoint();
+            (s3.endpoint, s3.bucket, s3.prefix) = (None, Some(url.address), Some(url.base_path));
+        }
+        self
+    }
+
+    /// The settings that decide which object a path names, if it is a bucket.
+    pub fn describe_bucket(&self) -> Option<String> {
+        self.s3.as_ref()?;
+        let Self { url, s3, .. } = self.clone().with_endpoint();
+        let (server, s3) = (url.map(|url| url.address + &url.base_path).unwrap_or_default(), s3?);
+        let directory = s3.directory();
+        Some(format!("{server}/{}/{directory}{}\n", s3.bucket?, s3.index.unwrap_or_default()))
+    }
+
+    /// Checks `s3`, and the keys that depend on it.
+    pub fn check_bucket(&self, at: &KeyPath<'_>, found: &mut Vec<Violation>) {
+        let has_url = self.url.as_ref().is_some_and(OriginUrl::is_bucket);
+        let Some(s3) = self.s3.clone().or_else(|| has_url.then(S3::default)) else { return };
+        s3.check(has_url, &at.key("s3"), found);
+        let health = at.key("health");
+        if let Some(host) = &self.health.host {
+            found.push(health.key("host").breaks(host, "cannot be combined with s3"));
+        }
+        if let Some(path) = &self.health.path
+            && (path.contains('?') || path.ends_with('/') && s3.index.is_none())
+        {
+            found.push(health.key("path").breaks(path, "must name an object of the bucket"));
+        }
     }
 
     /// `max_slow_requests` or its default. A lowered `max_requests` marks an origin with few connections.

@@ -2,6 +2,7 @@
 //!
 //! Both happen at the edge that talks to the origin, so cached responses, shields and purges know only client paths.
 
+use bytes::Bytes;
 use http::{HeaderMap, HeaderValue, Response};
 use meridian_edge_access::rewrite::Rewrite;
 use meridian_edge_access::target::{Asked, split_query};
@@ -23,8 +24,11 @@ pub(super) fn refuse_for_bucket(
 ) -> Option<Response<UpstreamBody>> {
     let bucket = origin.bucket.as_ref()?;
     let routed = OriginPath::of(site, client, origin).map(|path| path.map_target(&client.target));
-    bucket
-        .refuse_request(&client.method, routed.transpose().ok()?.as_ref().unwrap_or(&client.target))
+    let refusal = bucket.refuse_request(
+        &client.method,
+        routed.transpose().ok()?.as_ref().unwrap_or(&client.target),
+    )?;
+    Some(refusal.map(|()| UpstreamBody::Complete(Bytes::new())))
 }
 
 /// How the paths of one origin differ from those of a client.

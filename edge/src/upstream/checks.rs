@@ -87,7 +87,9 @@ async fn ask(
     ];
     let mut request = OriginRequest::get(target.to_string(), fields);
     if let Some(bucket) = &upstream.bucket {
-        request = bucket.sign_request(upstream, &request).map_err(|error| error.to_string())?;
+        request = bucket
+            .sign_request(&upstream.authority, upstream.clock.now().wall, &request)
+            .map_err(|error| error.to_string())?;
     }
     let connected = connect(upstream, Offer::Http2, deadline).await;
     let answered = match connected.map_err(|error| error.to_string())? {

@@ -14,9 +14,9 @@ mod response;
 mod signature;
 
 use std::sync::Arc;
+use std::time::SystemTime;
 
 use arc_swap::ArcSwap;
-use bytes::Bytes;
 use http::{HeaderName, HeaderValue, Method, Response, StatusCode, header};
 use meridian_config::edge::s3::{BucketStyle, MAX_OBJECT_NAME, S3};
 use meridian_edge_access::target::split_query;
@@ -26,8 +26,6 @@ use tracing::{error, info};
 
 use crate::error::{FetchError, RunError};
 use crate::http::request_body::RequestBody;
-use crate::upstream::Upstream;
-use crate::upstream::body::UpstreamBody;
 use crate::upstream::request::{FieldLines, OriginRequest, set};
 use crate::upstream::s3::object_path::{decode_path, encode_name};
 use crate::upstream::s3::signature::Signer;
@@ -112,13 +110,9 @@ impl Bucket {
     }
 
     /// The edge's own response, if the request reads no object.
-    pub(crate) fn refuse_request(
-        &self,
-        method: &Method,
-        target: &str,
-    ) -> Option<Response<UpstreamBody>> {
+    pub(crate) fn refuse_request(&self, method: &Method, target: &str) -> Option<Response<()>> {
         let status = self.find_object(method, target).err()?;
-        let mut response = Response::new(UpstreamBody::Complete(Bytes::new()));
+        let mut response = Response::new(());
         *response.status_mut() = status;
         response.headers_mut().insert(header::CONTENT_LENGTH, HeaderValue::from_static("0"));
         if status == StatusCode::METHOD_NOT_ALLOWED {
@@ -130,7 +124,8 @@ impl Bucket {
     /// The signed request for the object at the client's path in `request`.
     pub(super) fn sign_request(
         &self,
-        upstream: &Upstream,
+        host: &HeaderValue,
+        now: SystemTime,
         request: &OriginRequest,
     ) -> Result<OriginRequest, FetchError> {
         let refused =
@@ -138,9 +133,8 @@ impl Bucket {
         let target =
             self.find_object(&request.method, &request.target).map_err(|_status| refused())?;
         let (method, mut fields) = (request.method.clone(), request.fields.clone());
-        set(&mut fields, &header::HOST, upstream.authority.clone());
-        let signed =
-            self.signer.load().sign(&method, &target, &mut fields, upstream.clock.now().wall);
+        set(&mut fields, &header::HOST, host.clone());
+        let signed = self.signer.load().sign(&method, &target, &mut fields, now);
         signed.ok_or(FetchError::HttpRequestError { reason: "its x-amz headers are not ASCII" })?;
         Ok(OriginRequest { method, target, fields, body: RequestBody::Empty, pin: None })
     }

@@ -36,6 +36,7 @@ const TEXTS: &[&str] = &[
     "revalidate",
     "serve_stale",
     "gzip",
+    "host",
     "http",
     "https",
     "site",

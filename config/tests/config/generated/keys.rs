@@ -124,7 +124,7 @@ static SCALARS: &[Scalar] = &[
     string(&["Language", "Protocol", "PathPattern", "MediaPattern"], "string"),
     string(&["NodeName", "SiteName", "Region"], "name"),
     string(&["Host", "HostPattern"], "host"),
-    string(&["OriginNetwork", "RedirectTable"], "string"),
+    string(&["OriginNetwork", "RedirectTable", "SecretText"], "string"),
     string(&["OriginUrl", "AuthUrl"], "URL"),
     string(&["OriginRef"], "URL or name"),
     string(&["RegexPattern"], "regular expression"),

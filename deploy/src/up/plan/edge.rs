@@ -87,7 +87,6 @@ impl Planner<'_> {
             origin: std::iter::once(Upstream {
                 authority: Some(self.ground.addresses.origin()), // the link has another address
                 tls: self.tls(),
-                s3: self.options.bucket.clone(),
                 ..self.upstream()
             })
             .chain(shields.iter().map(shield))
@@ -121,7 +120,9 @@ impl Planner<'_> {
     fn upstream(&self) -> Upstream {
         let mut settings = self.options.origin_settings.clone();
         settings.insert("name".to_owned(), "origin-1".into());
-        settings.try_into().expect("the settings were checked with the options")
+        let upstream: Upstream =
+            settings.try_into().expect("the settings were checked with the options");
+        Upstream { s3: self.options.bucket.clone(), ..upstream }
     }
 
     /// TLS to a web server with an `https://` URL.

@@ -33,7 +33,10 @@ pub(crate) async fn fetch_object(
     tasks: &TaskTracker,
 ) -> Result<(Response<()>, Lease), Failed> {
     let refused = |cause| FetchError::BucketRefused { upstream: upstream.name.clone(), cause };
-    let signed = bucket.sign_request(upstream, &request)?;
+    let sign = |request: &OriginRequest| {
+        bucket.sign_request(&upstream.authority, upstream.clock.now().wall, request)
+    };
+    let signed = sign(&request)?;
     let (mut response, mut lease) =
         exchange(upstream, core, permit, signed, &|_, _| {}, timer, tasks).await?;
     // Only the body tells a missing object from a wrong key or bucket.
@@ -46,7 +49,7 @@ pub(crate) async fn fetch_object(
             request.method = Method::GET;
             set(&mut request.fields, &header::RANGE, HeaderValue::from_static("bytes=0-0"));
         }
-        let (first, signed) = (response.status(), bucket.sign_request(upstream, &request)?);
+        let (first, signed) = (response.status(), sign(&request)?);
         let permit = lease.into_permit(upstream.clock.mono());
         upstream.counters.requests.fetch_add(1, Ordering::Relaxed);
         (response, lease) =
