@@ -139,6 +139,7 @@ services:
       - --config.file=/etc/meridian/prometheus.yml
       - --storage.tsdb.path=/prometheus
       - --storage.tsdb.retention.size=2GB
+    healthcheck: {disable: true}
     mem_limit: 512m
     secrets: [read-token]
     ports: ["127.0.0.1:${PROMETHEUS_PORT:-9090}:9090"]

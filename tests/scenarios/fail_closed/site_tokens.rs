@@ -134,7 +134,7 @@ async fn every_route_refuses_a_token_of_another_site() {
 
     assert_eq!(
         walk("control", control.url(), SHOP).await,
-        ["GET /healthz", "GET /readyz", "GET /v1/config"]
+        ["GET /healthz", "GET /readyz", "GET /v1/ca", "GET /v1/config"]
     );
     let listed = send(control.url(), SHOP, "GET /v1/config?secrets=stored", &Value::Null).await;
     assert!(listed.text().contains("site/shop") && !listed.text().contains("blog"), "{listed:?}");
@@ -212,6 +212,19 @@ async fn a_site_token_changes_rules_but_not_routing() {
         assert!(!run_as_shop(&cluster, &["site", "remove", "shop"]).await.status.success());
         run(&cluster, &["site", "remove", "shop"]).await;
         assert_eq!(put(&stored["value"]).await.status, 403);
+    }
+}
+
+#[tokio::test]
+async fn a_site_token_cannot_move_a_bucket() {
+    let origin = start_origin().await;
+    let cluster = start(&origin, "cp").await;
+    let control = Control::of(&cluster);
+    for (token, path, status) in [(UNLIMITED, "", 200), (SHOP, "", 200), (SHOP, "/other", 403)] {
+        let s3 = json!({"endpoint": format!("{}{path}", origin.url()), "key": "ID:SECRET"});
+        let site = json!({"value": {"hosts": ["shop.example"], "origin": "s3://media", "s3": s3}});
+        let reply = send(control.url(), token, "PUT /v1/config/site/shop", &site).await;
+        assert_eq!(reply.status, status, "{reply:?}");
     }
 }
 
