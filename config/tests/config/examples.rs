@@ -117,6 +117,7 @@ fn disabled_lines_have_valid_values() {
         "so redirect has no effect",
         "cannot combine conditions",
         "needs spread = true",
+        "needs an s3:// URL",
         "can limit only the scopes",
         "works only at control replicas and edges",
         "must be https:// exactly if",

@@ -191,7 +191,10 @@ async fn prepare_removal(raft: &Replication, name: &NodeName) -> Result<(), Refu
     let Some(successor) = reachable.first().filter(|_| reachable.len() * 2 > voters().count())
     else {
         let detail = format!("without {name}, no majority of the replicas would be reachable");
-        return Err(Refusal::new(ErrorCode::InvalidValue, detail));
+        // A new leader has not reached all others yet, so the client may retry.
+        let code =
+            if voters().count() == 0 { ErrorCode::InvalidValue } else { ErrorCode::NotReady };
+        return Err(Refusal::new(code, detail));
     };
     if view.leader.as_ref() != Some(name) {
         return Ok(());

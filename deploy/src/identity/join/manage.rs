@@ -21,13 +21,16 @@ use crate::target::Target;
 
 /// Covers the start of a replica, or several elections.
 const RETRY_TIMEOUT: Duration = Duration::from_secs(30);
-const RETRY_INTERVAL: Duration = Duration::from_millis(500);
+
+/// The pause doubles, so that many nodes that start together do not keep a replica overloaded.
+const MIN_PAUSE: Duration = Duration::from_millis(500);
+const MAX_PAUSE: Duration = Duration::from_secs(8);
 
 /// Repeats a call while the control plane is unavailable.
 pub(super) async fn retry_call<T>(
     mut call: impl AsyncFnMut() -> Result<T, ClientError>,
 ) -> Result<T, ClientError> {
-    let (deadline, mut is_reported) = (sys::now() + RETRY_TIMEOUT, false);
+    let (deadline, mut pause) = (sys::now() + RETRY_TIMEOUT, MIN_PAUSE);
     loop {
         match call().await {
             // A failed TLS handshake.
@@ -37,10 +40,11 @@ pub(super) async fn retry_call<T>(
                 return Err(ClientError::Unproven { url, reason: source.to_string() });
             }
             Err(error) if error.may_pass() && sys::now() < deadline => {
-                if !std::mem::replace(&mut is_reported, true) {
+                if pause == MIN_PAUSE {
                     notice(&format!("retrying for {RETRY_TIMEOUT:?}: {}", chain(&error)));
                 }
-                sleep(sys::jittered(RETRY_INTERVAL)).await;
+                sleep(sys::jittered(pause)).await;
+                pause = (pause * 2).min(MAX_PAUSE);
             }
             outcome => return outcome,
         }
