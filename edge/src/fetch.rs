@@ -90,14 +90,8 @@ pub(crate) async fn receive(task: &Fetch, received: Received<'_>) {
     let (head, mut body) = response.into_parts();
 
     if head.status == StatusCode::NOT_MODIFIED {
-        return lead.flight.land(apply_not_modified(
-            task,
-            &upstream,
-            validated,
-            &head.headers,
-            times,
-            fill,
-        ));
+        let result = apply_not_modified(task, &upstream, validated, &head.headers, times, fill);
+        return lead.flight.land(result);
     }
     let request = context.view();
     let view = ResponseView { status: head.status, headers: &head.headers };

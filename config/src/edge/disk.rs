@@ -39,6 +39,7 @@ pub struct Disk {
     /// Number of requests after which a response is written to disk. Most URLs are requested only
     /// once.
     /// Range: 1 to 63.
+    /// Example: `2`
     /// Default: `1` while the disk has free space and half of its `write_rate` budget, else `2`.
     #[serde(default)]
     pub min_uses: Option<NonZeroU16>,

@@ -268,7 +268,9 @@ pub struct Site {
     /// Default: `"16MiB"`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub slice_above: Option<ByteSize>,
-    /// The max size of one origin request for missing slices: between 1 and 1,024 times `slice_size`.
+    /// The max size of one origin request for missing slices. Its range is 1 to 1,024 slices, and is
+    /// given here for the default `slice_size`.
+    /// Range: 1MiB to 1GiB.
     /// Example: `"32MiB"`
     /// Default: 32 MiB, or one slice if that is larger.
     #[serde(default, skip_serializing_if = "Option::is_none")]

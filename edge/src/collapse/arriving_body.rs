@@ -277,6 +277,15 @@ impl State {
     }
 }
 
+/// Ends a flow when its task is dropped, so that readers do not wait forever.
+pub(crate) struct Ending<'a>(pub(crate) &'a Flow);
+
+impl Drop for Ending<'_> {
+    fn drop(&mut self) {
+        self.0.end(Err(BodyError::Incomplete)); // has no effect if the flow has already ended
+    }
+}
+
 /// Wakes all readers, after releasing the lock.
 fn wake(mut state: MutexGuard<'_, State>) {
     let readers = state.readers.iter_mut().map(|(_, position)| position);

@@ -14,7 +14,7 @@ use meridian_edge_rules::stored::StoredHead;
 use tokio::time::timeout;
 use tracing::debug;
 
-use crate::collapse::arriving_body::{Flow, Pushed};
+use crate::collapse::arriving_body::{Ending, Flow, Pushed};
 use crate::collapse::flight::{FetchResult, Partial};
 use crate::collapse::{Lead, Wanted};
 use crate::error::{BodyError, FetchError};
@@ -145,15 +145,6 @@ impl Fetch {
             lead.flight.fail_until(core.mono() + ttl);
             lead.flight.land(FetchResult::Failed(Arc::new(error)));
         }
-    }
-}
-
-/// Ends a flow when its task is dropped, so that readers do not wait forever.
-pub(crate) struct Ending<'a>(pub(crate) &'a Flow);
-
-impl Drop for Ending<'_> {
-    fn drop(&mut self) {
-        self.0.end(Err(BodyError::Incomplete)); // has no effect if the flow has already ended
     }
 }
 

@@ -17,11 +17,10 @@ use meridian_edge_rules::partial::if_range;
 use meridian_edge_rules::stored::StoredHead;
 use tracing::debug;
 
-use crate::collapse::arriving_body::{Flow, Pushed};
+use crate::collapse::arriving_body::{Ending, Flow, Pushed};
 use crate::collapse::flight::FetchResult;
 use crate::collapse::runs::Run;
 use crate::error::BodyError;
-use crate::fetch::body::Ending;
 use crate::fetch::storing::{prepare, set_length};
 use crate::fetch::task::Fetch;
 use crate::purge::epochs::{Mark, Tags};

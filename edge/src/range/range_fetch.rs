@@ -21,12 +21,12 @@ use meridian_edge_rules::stored::StoredHead;
 use meridian_edge_rules::validate::has_range_condition;
 use tracing::debug;
 
-use crate::collapse::arriving_body::Flow;
+use crate::collapse::arriving_body::{Ending, Flow};
 use crate::collapse::flight::{FetchResult, Partial, WaiterGuard};
 use crate::collapse::shared_fetch::{Found, SharedFetch, join_or_lead};
 use crate::collapse::{Lead, Role};
 use crate::fetch::attempts::Answered;
-use crate::fetch::body::{Ending, pump};
+use crate::fetch::body::pump;
 use crate::fetch::request_head::{Condition, Purpose, varies_by_edge};
 use crate::fetch::slice_run::SlicedBody;
 use crate::fetch::task::Fetch;

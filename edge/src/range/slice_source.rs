@@ -47,6 +47,8 @@ pub(super) enum Slice {
     Arriving(Reader),
 }
 
+type JoinedRun = (Arc<Run>, WaiterGuard);
+
 /// See the module.
 pub(super) struct SliceSource {
     pub(super) context: RequestContext,
@@ -58,7 +60,7 @@ pub(super) struct SliceSource {
     /// The max number of slices in the next run.
     window: AtomicU64,
     /// The last two runs that were joined. They pause rather than end while the client is slow.
-    joined: Mutex<[Option<(Arc<Run>, WaiterGuard)>; 2]>,
+    joined: Mutex<[Option<JoinedRun>; 2]>,
     /// The last slice on disk was purged or of another version, so the following ones probably are, too.
     is_disk_outdated: AtomicBool,
     is_disk_slow: AtomicBool,

@@ -256,12 +256,7 @@ pub(crate) fn full_site() -> Site {
         tag_headers: vec!["Cache-Tags".to_owned()],
         purge_allow: vec!["10.0.0.7".parse().unwrap()].into(),
         expose_surrogate_headers: true,
-        compression: Compression {
-            codings: Some(vec![Coding::Zstd]),
-            uncacheable: true,
-            max_deltas: Some(8),
-            ..Compression::default()
-        },
+        compression: build_compression(),
         query: full_query(),
         cache_status: false,
         cache_status_key: true,
@@ -393,3 +388,12 @@ pub(crate) fn full_limit() -> RateLimit {
 }
 
 const FORWARD_AUTH: &str = "url = 'http://a'\ncopy_headers = ['A']\non_401 = '/'";
+
+fn build_compression() -> Compression {
+    Compression {
+        codings: Some(vec![Coding::Zstd]),
+        uncacheable: true,
+        max_deltas: Some(8),
+        ..Compression::default()
+    }
+}
