@@ -169,7 +169,12 @@ async fn a_wrong_key_serves_stale_until_its_file_is_replaced() {
 #[tokio::test]
 async fn slices_stay_on_disk_until_the_prefix_changes() {
     let s3 = MockS3::start().await;
-    let mut edge = start_edge(&s3, "range_fill = 'slices'\nslice_size = '64KiB'", add_disk).await;
+    let mut edge = start_edge(
+        &s3,
+        "range_fill = 'slices'\nslice_size = '64KiB'\nslice_run = '64KiB'",
+        add_disk,
+    )
+    .await;
     let mut counts = Vec::new();
     for (prefix, next) in [("public", "public"), ("public", "other"), ("other", "other")] {
         wait_for_disk(&edge).await;

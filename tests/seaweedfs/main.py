@@ -118,7 +118,7 @@ def check_edge(stack, store, s3, large):
         name = "media"
         default = true
         origin = "media"
-        range_fill = "slices"
+        slice_above = "1MiB"
         default_ttl = "1h"
         heuristic_fraction = 0.0
     """)

@@ -117,6 +117,8 @@ fn disabled_lines_have_valid_values() {
         "so redirect has no effect",
         "cannot combine conditions",
         "needs spread = true",
+        "needs identity.strict = true",
+        "needs this replica in replicas",
         "needs an s3:// URL",
         "can limit only the scopes",
         "works only at control replicas and edges",

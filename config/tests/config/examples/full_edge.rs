@@ -94,6 +94,7 @@ pub(crate) fn full_edge() -> Edge {
         cache: Cache::default(),
         disk: Some(Disk {
             purge_sync_timeout: Some(HumanDuration::secs(2)),
+            min_uses: 3.try_into().ok(),
             ..Disk::at("d".into())
         }),
         compression: Compressor::default(),
@@ -242,10 +243,10 @@ pub(crate) fn full_site() -> Site {
         negative: Some([("5xx".parse().unwrap(), HumanDuration::secs(1))].into()),
         upgrade: vec!["websocket".parse().unwrap()],
         interim_responses: Some(true),
-        range_fill: Some(RangeFill::Slices),
+        range_fill: Some(RangeFill::Auto),
         slice_size: ByteSize::mib(2),
-        slice_above: None,
-        slice_run: None,
+        slice_above: Some(ByteSize::mib(8)),
+        slice_run: Some(ByteSize::mib(8)),
         range_skip: ByteSize::mib(2),
         store_short_parts: Some(true),
         control_loss: ControlLoss::Revalidate,
