@@ -159,7 +159,8 @@ def main():
             for page in pages * 3:
                 read_url(port, page)
             direct = download(ports["origin"], film + "-direct")
-            print(f"{size} MiB: direct {direct:.1f} s, cold {download(port, film):.1f} s, again {download(port, film):.1f} s")
+            cold, again = download(port, film), download(port, film)
+            print(f"{size} MiB: direct {direct:.1f} s, cold {cold:.1f} s, again {again:.1f} s")
             statuses = [read_url(port, page)[1]["Cache-Status"] for page in pages]
             assert all("; hit" in status and "disk" not in status for status in statuses), statuses
             print(f"100 bytes of 10 GiB: the origin sent {sent[huge] / MIB:.0f} MiB")
