@@ -1,7 +1,9 @@
 // `Blob`, `File` and `FormData`, and forms as bodies have them.
 
 import { base64, bytesOf, decode, encode, isBytes, joined } from "./text.js";
-import { streamOf } from "./streams.js";
+import { ReadableStream } from "./streams.js";
+
+const CHUNK_BYTES = 65_536;
 
 export let contentOf;
 
@@ -19,7 +21,15 @@ export class Blob {
   async bytes() { return this.#bytes.slice(); }
   async arrayBuffer() { return this.#bytes.slice().buffer; }
   slice(from = 0, to = this.size, type = "") { return new Blob([this.#bytes.slice(from, to)], { type }); }
-  stream() { return streamOf(this.#bytes, (bytes) => bytes); }
+  stream() {
+    let at = 0;
+    const pull = (controller) => {
+      if (at < this.size) return controller.enqueue(this.#bytes.slice(at, at += CHUNK_BYTES));
+      controller.close();
+      controller.byobRequest?.respond(0);
+    };
+    return new ReadableStream({ type: "bytes", pull });
+  }
 }
 
 export class File extends Blob {

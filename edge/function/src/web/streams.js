@@ -1,292 +1,327 @@
-// Streams of the web platform, for scripts that make or change bodies piece by piece.
+// `ReadableStream`, by https://streams.spec.whatwg.org. Byte streams, piping and writing load on first use.
 //
-// A body that a script never reads stays at the edge: its stream remembers where it comes from (`origin`) until
-// a script looks into it. Writers never wait for readers: the memory of the function is the limit.
+// The classes that scripts see wrap `Readable` and its source, which have the standard's internal slots and operations.
 
-import { bytesOf, encode, isBytes, joined, TextDecoder } from "./text.js";
+import { bytesOf, isBytes, joined } from "./text.js";
+import {
+  attempt, bindMethod, checkInternal, ignore, INTERNAL, isObject, loadModule, react, StatusPromise, tagClasses, toDictionary,
+  toPromise, toUnsigned,
+} from "./webidl.js";
 
-/// A stream of `origin`, which `read` turns into bytes; the untouched origin of a stream, which then counts as read.
-export let streamOf, seized, isDisturbed;
+/** @import { Callback } from "./webidl.js" */
+/** @typedef {{ start?: Callback, pull?: Callback, cancel?: Callback }} Algorithms */
+/** @typedef {{ chunk: Callback, close: Callback, error: Callback }} ReadRequest */
+/** @typedef {{ highWaterMark: number, size?: Callback }} Strategy */
+
+/** @param {unknown} strategy @returns {Partial<Strategy>} */
+export function toStrategy(strategy) {
+  const { highWaterMark, size } = toDictionary(strategy);
+  if (size !== undefined && typeof size !== "function") throw new TypeError("size must be a function");
+  return { highWaterMark: highWaterMark === undefined ? undefined : +highWaterMark, size };
+}
+
+/** @param {Partial<Strategy>} strategy @param {number} fallback @returns {Strategy} */
+export function completeStrategy(strategy, fallback) {
+  const { highWaterMark = fallback, size } = strategy;
+  if (!(highWaterMark >= 0)) throw new RangeError("highWaterMark must be 0 or more");
+  return { highWaterMark, size: size && ((chunk) => +size(chunk)) };
+}
+
+export class Queue {
+  /** @type {{ value: any, size: number }[]} */
+  items = [];
+  size = 0;
+  /** @param {unknown} value @param {number} size */
+  push(value, size) {
+    if (!(size >= 0 && size < Infinity)) throw new RangeError("the size of a chunk must be finite, and 0 or more");
+    this.items.push({ value, size });
+    this.size += size;
+  }
+  shift() {
+    const { value, size } = this.items[0];
+    this.items.shift();
+    this.size = Math.max(this.size - size, 0);
+    return value;
+  }
+}
+
+export class Readable {
+  /** @type {"readable" | "closed" | "errored"} */
+  state = "readable";
+  /** @type {unknown} */
+  reason;
+  /** @type {Reader | undefined} */
+  reader;
+  /** @type {any} A `DefaultSource` or a `ByteSource`. */
+  source;
+  /** @type {ReadRequest[]} */
+  requests = [];
+  isDisturbed = false;
+  isPipedThrough = false;
+
+  checkUnlocked() {
+    if (this.reader) throw new TypeError("this stream has a reader");
+  }
+  /** @param {ReadRequest} request */
+  read(request) {
+    this.isDisturbed = true;
+    if (this.state === "closed") request.close();
+    else if (this.state === "errored") request.error(this.reason);
+    else this.source.read(request);
+  }
+  /** @param {unknown} reason */
+  cancel(reason) {
+    this.isDisturbed = true;
+    if (this.state === "closed") return Promise.resolve();
+    if (this.state === "errored") return Promise.reject(this.reason);
+    this.close();
+    for (const request of this.requests.splice(0)) request.close();
+    return react(this.source.cancel(reason), ignore);
+  }
+  close() {
+    this.state = "closed";
+    this.reader?.closed.resolve();
+    if (!this.reader?.isByob) for (const request of this.requests.splice(0)) request.close();
+  }
+  /** @param {unknown} reason */
+  fail(reason) {
+    this.state = "errored";
+    this.reason = reason;
+    this.reader?.closed.reject(reason);
+    for (const request of this.requests.splice(0)) request.error(reason);
+  }
+}
+
+/** The lock on a stream. */
+export class Reader {
+  closed = new StatusPromise();
+  #stream;
+  /** @param {Readable} stream */
+  constructor(stream, isByob = false) {
+    stream.checkUnlocked();
+    this.#stream = stream;
+    this.isByob = isByob;
+    stream.reader = this;
+    if (stream.state === "closed") this.closed.resolve();
+    if (stream.state === "errored") this.closed.reject(stream.reason);
+  }
+  get stream() {
+    if (this.#stream.reader !== this) throw new TypeError("this reader was released");
+    return this.#stream;
+  }
+  release() {
+    const stream = this.#stream;
+    if (stream.reader !== this) return;
+    const error = new TypeError("this reader was released");
+    this.closed.reject(error);
+    stream.source.release();
+    stream.reader = undefined;
+    for (const request of stream.requests.splice(0)) request.error(error);
+  }
+}
+
+/** What the controllers of default streams and byte streams share. */
+export class Source {
+  queue = new Queue();
+  isBytes = false;
+  isClosing = false;
+  #isStarted = false; #isPulling = false; #pullsAgain = false;
+  /** @type {object | undefined} */
+  #controller;
+
+  /** @param {Readable} stream @param {Algorithms} algorithms @param {Strategy} strategy */
+  constructor(stream, algorithms, strategy) {
+    this.stream = stream;
+    this.algorithms = algorithms;
+    this.strategy = strategy;
+    stream.source = this;
+  }
+  /** @param {object} controller */
+  start(controller) {
+    this.#controller = controller;
+    const started = toPromise(this.algorithms.start?.(controller));
+    react(started, () => { this.#isStarted = true; this.pull(); }, (error) => this.fail(error));
+  }
+  get isOpen() { return !this.isClosing && this.stream.state === "readable"; }
+  get desiredSize() {
+    if (this.stream.state === "readable") return this.strategy.highWaterMark - this.queue.size;
+    return this.stream.state === "closed" ? 0 : null;
+  }
+  get wantsChunk() {
+    return this.#isStarted && this.isOpen && (this.stream.requests.length > 0 || this.strategy.highWaterMark > this.queue.size);
+  }
+  checkOpen() {
+    if (!this.isOpen) throw new TypeError("this stream is closed");
+  }
+  pull() {
+    if (!this.algorithms.pull || !this.wantsChunk) return;
+    this.#pullsAgain = this.#isPulling;
+    if (this.#isPulling) return;
+    this.#isPulling = true;
+    const pulled = () => { this.#isPulling = false; if (this.#pullsAgain) this.pull(); };
+    react(attempt(this.algorithms.pull, this.#controller), pulled, (error) => this.fail(error));
+  }
+  close() {
+    if (!this.isOpen) return;
+    this.isClosing = true;
+    this.pullOrFinish();
+  }
+  pullOrFinish() {
+    if (!this.isClosing || this.queue.items.length > 0) return this.pull();
+    this.algorithms = {};
+    this.stream.close();
+  }
+  clear() {
+    this.queue = new Queue();
+    this.algorithms = {};
+  }
+  /** @param {unknown} reason */
+  fail(reason) {
+    if (this.stream.state !== "readable") return;
+    this.clear();
+    this.stream.fail(reason);
+  }
+  /** @param {unknown} reason */
+  cancel(reason) {
+    const { cancel } = this.algorithms;
+    this.clear();
+    return attempt(cancel, reason);
+  }
+  release() {}
+}
+
+class DefaultSource extends Source {
+  start() { super.start(new ReadableStreamDefaultController(INTERNAL, this)); }
+  /** @param {unknown} chunk */
+  enqueue(chunk) {
+    if (!this.isOpen) return;
+    const request = this.stream.requests.shift();
+    try {
+      if (request) request.chunk(chunk); else this.queue.push(chunk, this.strategy.size?.(chunk) ?? 1);
+    } catch (error) {
+      this.fail(error);
+      throw error;
+    }
+    this.pull();
+  }
+  /** @param {ReadRequest} request */
+  read(request) {
+    if (this.queue.items.length === 0) {
+      this.stream.requests.push(request);
+      return this.pull();
+    }
+    const chunk = this.queue.shift();
+    this.pullOrFinish();
+    request.chunk(chunk);
+  }
+}
+
+/** @param {Algorithms} algorithms @param {Strategy} strategy */
+export function createReadable(algorithms, strategy) {
+  const stream = new Readable();
+  new DefaultSource(stream, algorithms, strategy).start();
+  return stream;
+}
+
+/** @param {(request: ReadRequest) => void} read @returns {Promise<{ value: any, done: boolean }>} */
+export const promiseRead = (read) => new Promise((resolve, error) => {
+  read({ chunk: (value) => resolve({ value, done: false }), close: (value) => resolve({ value, done: true }), error });
+});
+
+/** @type {(stream: any) => Readable} */
+export let unwrapReadable;
+/** @param {Readable} stream */
+export const wrapReadable = (stream) => new ReadableStream(INTERNAL, stream);
+
+/** Whether a stream was read or cancelled, or is locked. @param {ReadableStream} stream */
+export function isDisturbed(stream) {
+  const inner = unwrapReadable(stream);
+  return inner.isDisturbed || inner.reader !== undefined;
+}
 
 export class ReadableStream {
-  #source; #highWaterMark;
-  #chunks = []; #reads = [];
-  #state = "readable"; #reason; #isEnding = false;
-  #isStarted = false; #isPulling = false;
-  #reader = null; #isDisturbed = false; #origin;
-  #closed = Promise.withResolvers();
-
+  /** @type {Readable} */
+  #stream;
   static {
-    streamOf = (origin, read) => {
-      const pull = async (controller) => {
-        const bytes = await read(origin);
-        if (bytes.length > 0) controller.enqueue(bytes);
-        controller.close();
-      };
-      const stream = new ReadableStream({ pull }, { highWaterMark: 0 });
-      stream.#origin = origin;
-      return stream;
+    unwrapReadable = (stream) => {
+      if (!isObject(stream) || !(#stream in stream)) throw new TypeError("this is not a ReadableStream");
+      return stream.#stream;
     };
-    seized = (stream) => {
-      if (stream.#isDisturbed || stream.#reader || stream.#origin === undefined) return undefined;
-      stream.#isDisturbed = true;
-      stream.#reader = {};
-      return stream.#origin;
-    };
-    isDisturbed = (stream) => stream.#isDisturbed || stream.#reader !== null;
   }
 
-  constructor(source = {}, { highWaterMark = 1 } = {}) {
-    if (source.type === "bytes") highWaterMark = 0;
-    [this.#source, this.#highWaterMark] = [source, highWaterMark];
-    this.#closed.promise.catch(() => {});
-    const started = source.start?.(this.#controller);
-    Promise.resolve(started).then(() => { this.#isStarted = true; this.#pull(); }, (error) => this.#fail(error));
+  /** @param {any} source @param {any} options */
+  constructor(source = toDictionary(null), options = undefined) {
+    this.#stream = source === INTERNAL ? options : new Readable();
+    if (source === INTERNAL) return;
+    if (!isObject(source)) throw new TypeError("the source must be an object");
+    const strategy = toStrategy(options);
+    let chunkSize = source.autoAllocateChunkSize;
+    if (chunkSize !== undefined) chunkSize = toUnsigned(chunkSize, "autoAllocateChunkSize");
+    const algorithms = { cancel: bindMethod(source, "cancel"), pull: bindMethod(source, "pull"), start: bindMethod(source, "start") };
+    const { type } = source;
+    if (type === undefined) new DefaultSource(this.#stream, algorithms, completeStrategy(strategy, 1)).start();
+    else if (`${type}` !== "bytes") throw new TypeError('type must be "bytes" or undefined');
+    else new (loadModule("byte-streams.js").ByteSource)(this.#stream, algorithms, completeStrategy(strategy, 0), chunkSize).start();
   }
-  static from(values) {
-    const all = values[Symbol.asyncIterator]?.() ?? values[Symbol.iterator]();
-    const pull = async (controller) => {
-      const { done, value } = await all.next();
-      if (done) controller.close(); else controller.enqueue(await value);
-    };
-    return new ReadableStream({ pull, cancel: (reason) => all.return?.(reason) }, { highWaterMark: 0 });
-  }
+  /** @param {unknown} values */
+  static from(values) { return wrapReadable(loadModule("piping.js").streamIterable(values)); }
 
-  #controller = {
-    enqueue: (chunk) => {
-      if (this.#state !== "readable" || this.#isEnding) throw new TypeError("this stream is closed");
-      const read = this.#reads.shift();
-      if (read) read.resolve({ done: false, value: chunk }); else this.#chunks.push(chunk);
-      this.#pull();
-    },
-    close: () => {
-      if (this.#state !== "readable" || this.#isEnding) throw new TypeError("this stream is closed");
-      this.#isEnding = true;
-      this.#end();
-    },
-    error: (reason) => this.#fail(reason),
-    stream: this,
-    get desiredSize() { return this.stream.#highWaterMark - this.stream.#chunks.length; },
-    byobRequest: null,
-  };
-  #pull() {
-    const isWanted = this.#reads.length > 0 || this.#chunks.length < this.#highWaterMark;
-    if (!this.#isStarted || this.#isPulling || this.#isEnding || this.#state !== "readable" || !isWanted) return;
-    if (!this.#source.pull) return;
-    this.#isPulling = true;
-    const before = this.#chunks.length;
-    const again = () => { this.#isPulling = false; if (this.#reads.length > 0 || this.#chunks.length > before) this.#pull(); };
-    try {
-      Promise.resolve(this.#source.pull(this.#controller)).then(again, (error) => this.#fail(error));
-    } catch (error) { this.#fail(error); }
+  get locked() { return this.#stream.reader !== undefined; }
+  /** @param {unknown} reason */
+  cancel(reason = undefined) {
+    return attempt(() => { this.#stream.checkUnlocked(); return this.#stream.cancel(reason); });
   }
-  #end() {
-    if (this.#chunks.length > 0 || this.#state !== "readable") return;
-    this.#state = "closed";
-    for (const read of this.#reads.splice(0)) read.resolve({ done: true, value: undefined });
-    this.#closed.resolve();
+  /** @param {unknown} options */
+  getReader(options = undefined) {
+    const { mode } = toDictionary(options);
+    if (mode === undefined) return new ReadableStreamDefaultReader(this);
+    if (`${mode}` !== "byob") throw new TypeError('mode must be "byob" or undefined');
+    return new (loadModule("byte-streams.js").ReadableStreamBYOBReader)(this);
   }
-  #fail(reason) {
-    if (this.#state !== "readable") return;
-    [this.#state, this.#reason, this.#chunks] = ["errored", reason, []];
-    for (const read of this.#reads.splice(0)) read.reject(reason);
-    this.#closed.reject(reason);
-  }
-  #read() {
-    this.#isDisturbed = true;
-    if (this.#state === "errored") return Promise.reject(this.#reason);
-    if (this.#chunks.length > 0) {
-      const value = this.#chunks.shift();
-      if (this.#isEnding) this.#end(); else this.#pull();
-      return Promise.resolve({ done: false, value });
-    }
-    if (this.#state === "closed") return Promise.resolve({ done: true, value: undefined });
-    const read = Promise.withResolvers();
-    this.#reads.push(read);
-    this.#pull();
-    return read.promise;
-  }
-  async #cancel(reason) {
-    this.#isDisturbed = true;
-    if (this.#state === "errored") throw this.#reason;
-    if (this.#state === "closed") return;
-    [this.#chunks, this.#isEnding] = [[], true];
-    this.#end();
-    await this.#source.cancel?.(reason);
-  }
+  /** @param {unknown} pair @param {unknown} options */
+  pipeThrough(pair, options = undefined) { return loadModule("piping.js").pipeThrough(this.#stream, pair, options); }
+  /** @param {unknown} destination @param {unknown} options */
+  pipeTo(destination, options = undefined) { return attempt(() => loadModule("piping.js").pipeTo(this.#stream, destination, options)); }
+  /** @returns {ReadableStream[]} */
+  tee() { return loadModule("tee.js").tee(this.#stream).map(wrapReadable); }
+  /** @param {unknown} options */
+  values(options = undefined) { return loadModule("piping.js").iterate(this.#stream, Boolean(toDictionary(options).preventCancel)); }
+}
+Object.defineProperty(ReadableStream.prototype, Symbol.asyncIterator, { value: ReadableStream.prototype.values, writable: true, configurable: true });
 
-  get locked() { return this.#reader !== null; }
-  getReader({ mode } = {}) {
-    if (mode !== undefined) throw new TypeError("BYOB readers are not supported");
-    if (this.locked) throw new TypeError("this stream has a reader");
-    const own = () => { if (this.#reader !== reader) throw new TypeError("this reader was released"); };
-    const reader = {
-      read: async () => { own(); return this.#read(); },
-      cancel: async (reason) => { own(); return this.#cancel(reason); },
-      releaseLock: () => { if (this.#reader === reader) this.#reader = null; },
-      closed: this.#closed.promise,
-    };
-    this.#reader = reader;
-    return reader;
-  }
-  async cancel(reason) {
-    if (this.locked) throw new TypeError("this stream has a reader");
-    return this.#cancel(reason);
-  }
-  async *values({ preventCancel = false } = {}) {
-    const reader = this.getReader();
-    let isDone = false;
-    try {
-      for (;;) {
-        const { done, value } = await reader.read();
-        if (done) { isDone = true; return; }
-        yield value;
-      }
-    } finally {
-      if (!isDone && !preventCancel) await reader.cancel();
-      reader.releaseLock();
-    }
-  }
-  [Symbol.asyncIterator](options) { return this.values(options); }
-
-  tee() {
-    const reader = this.getReader();
-    const branches = [];
-    let reading;
-    const pull = () => reading ??= reader.read().then(({ done, value }) => {
-      reading = undefined;
-      for (const branch of branches) {
-        if (done) branch.close(); else branch.enqueue(isBytes(value) ? bytesOf(value).slice() : value);
-      }
-    }, (error) => branches.forEach((branch) => branch.error(error)));
-    const branch = () => new ReadableStream({ start: (controller) => { branches.push(controller); }, pull }, { highWaterMark: 0 });
-    return [branch(), branch()];
-  }
-  async pipeTo(into, { preventClose = false, preventAbort = false, preventCancel = false, signal } = {}) {
-    const [reader, writer] = [this.getReader(), into.getWriter()];
-    try {
-      for (;;) {
-        signal?.throwIfAborted();
-        const { done, value } = await reader.read();
-        if (done) break;
-        await writer.write(value);
-      }
-      if (!preventClose) await writer.close();
-    } catch (error) {
-      if (!preventAbort) await writer.abort(error).catch(() => {});
-      if (!preventCancel) await reader.cancel(error).catch(() => {});
-      throw error;
-    } finally {
-      reader.releaseLock();
-      writer.releaseLock();
-    }
-  }
-  pipeThrough({ writable, readable }, options) {
-    this.pipeTo(writable, options).catch(() => {}); // the readable side has the error
-    return readable;
-  }
+export class ReadableStreamDefaultReader {
+  #reader;
+  /** @param {unknown} stream */
+  constructor(stream) { this.#reader = new Reader(unwrapReadable(stream)); }
+  get closed() { return this.#reader.closed.promise; }
+  read() { return promiseRead((request) => this.#reader.stream.read(request)); }
+  /** @param {unknown} reason */
+  cancel(reason = undefined) { return attempt(() => this.#reader.stream.cancel(reason)); }
+  releaseLock() { this.#reader.release(); }
 }
 
-export class WritableStream {
-  #sink; #last; #state = "writable"; #reason; #writer = null;
-  #closed = Promise.withResolvers();
-  #controller = { error: (reason) => this.#fail(reason), signal: undefined };
-
-  constructor(sink = {}) {
-    this.#sink = sink;
-    this.#closed.promise.catch(() => {});
-    this.#last = Promise.resolve(sink.start?.(this.#controller));
-    this.#last.catch((error) => this.#fail(error));
-  }
-  #fail(reason) {
-    if (this.#state === "errored" || this.#state === "closed") return;
-    [this.#state, this.#reason] = ["errored", reason];
-    this.#closed.reject(reason);
-  }
-  // One after the other, in the order of the calls.
-  #then(work) {
-    const done = this.#last.then(() => {
-      if (this.#state === "errored") throw this.#reason;
-      return work();
-    });
-    this.#last = done.then(() => {}, (error) => this.#fail(error));
-    return done;
-  }
-  async #write(chunk) {
-    if (this.#state !== "writable") throw this.#reason ?? new TypeError("this stream is closed");
-    return this.#then(() => this.#sink.write?.(chunk, this.#controller));
-  }
-  async #close() {
-    if (this.#state !== "writable") throw this.#reason ?? new TypeError("this stream is closed");
-    this.#state = "closing";
-    await this.#then(() => this.#sink.close?.());
-    this.#state = "closed";
-    this.#closed.resolve();
-  }
-  async #abort(reason) {
-    if (this.#state === "closed" || this.#state === "errored") return;
-    this.#fail(reason);
-    await this.#sink.abort?.(reason);
-  }
-
-  get locked() { return this.#writer !== null; }
-  getWriter() {
-    if (this.locked) throw new TypeError("this stream has a writer");
-    const writer = {
-      write: (chunk) => this.#write(chunk),
-      close: () => this.#close(),
-      abort: (reason) => this.#abort(reason),
-      releaseLock: () => { if (this.#writer === writer) this.#writer = null; },
-      closed: this.#closed.promise, ready: Promise.resolve(), desiredSize: 1,
-    };
-    this.#writer = writer;
-    return writer;
-  }
-  async close() { return this.#close(); }
-  async abort(reason) { return this.#abort(reason); }
+export class ReadableStreamDefaultController {
+  #source;
+  /** @param {symbol} token @param {DefaultSource} source */
+  constructor(token, source) { checkInternal(token); this.#source = source; }
+  get desiredSize() { return this.#source.desiredSize; }
+  close() { this.#source.checkOpen(); this.#source.close(); }
+  /** @param {unknown} chunk */
+  enqueue(chunk = undefined) { this.#source.checkOpen(); this.#source.enqueue(chunk); }
+  /** @param {unknown} reason */
+  error(reason = undefined) { this.#source.fail(reason); }
 }
 
-export class TransformStream {
-  constructor(transformer = {}) {
-    let out;
-    this.readable = new ReadableStream({ start: (controller) => { out = controller; } }, { highWaterMark: Infinity });
-    const controller = {
-      enqueue: (chunk) => out.enqueue(chunk),
-      error: (reason) => out.error(reason),
-      terminate: () => out.close(),
-      get desiredSize() { return 1; },
-    };
-    this.writable = new WritableStream({
-      start: () => transformer.start?.(controller),
-      write: (chunk) => (transformer.transform ? transformer.transform(chunk, controller) : out.enqueue(chunk)),
-      close: async () => { await transformer.flush?.(controller); out.close(); },
-      abort: (reason) => out.error(reason),
-    });
-  }
-}
+tagClasses(ReadableStream, ReadableStreamDefaultReader, ReadableStreamDefaultController);
 
-export class TextEncoderStream extends TransformStream {
-  constructor() { super({ transform: (text, controller) => controller.enqueue(encode(text)) }); }
-  get encoding() { return "utf-8"; }
-}
-
-export class TextDecoderStream extends TransformStream {
-  constructor(label, options) {
-    const decoder = new TextDecoder(label, options);
-    const some = (text, controller) => { if (text) controller.enqueue(text); };
-    super({
-      transform: (chunk, controller) => some(decoder.decode(chunk, { stream: true }), controller),
-      flush: (controller) => some(decoder.decode(), controller),
-    });
-  }
-}
-
-/// All bytes of a stream.
+/** All bytes of a stream. @param {ReadableStream} stream */
 export async function collected(stream) {
+  const reader = new ReadableStreamDefaultReader(stream);
   const parts = [];
-  for await (const chunk of stream) {
-    if (!isBytes(chunk)) throw new TypeError("the stream of a body has bytes: encode text first, with TextEncoder");
-    parts.push(bytesOf(chunk));
+  for (;;) {
+    const { value, done } = await reader.read();
+    if (done) return joined(parts);
+    if (!isBytes(value)) throw new TypeError("the stream of a body has bytes: encode text first, with TextEncoder");
+    parts.push(bytesOf(value));
   }
-  return joined(parts.length > 0 ? parts : [new Uint8Array()]);
 }

@@ -1,38 +1,59 @@
 //! The web platform in JavaScript, as modules of the engine, and what functions may import.
 
+use rquickjs::function::Func;
 use rquickjs::loader::{ImportAttributes, Loader, Resolver};
 use rquickjs::module::Declared;
 use rquickjs::{Ctx, Error, Exception, Module, Object, Result, Runtime};
 
+use crate::worker::{crypto, text, urls};
+
 /// The modules in `src/web`, by their names in stacks.
-const MODULES: [(&str, &str); 16] = [
+const MODULES: &[(&str, &str)] = &[
     ("web/blob.js", include_str!("../web/blob.js")),
     ("web/body.js", include_str!("../web/body.js")),
+    ("web/byte-streams.js", include_str!("../web/byte-streams.js")),
     ("web/clone.js", include_str!("../web/clone.js")),
     ("web/console.js", include_str!("../web/console.js")),
     ("web/crypto.js", include_str!("../web/crypto.js")),
     ("web/events.js", include_str!("../web/events.js")),
     ("web/fetch.js", include_str!("../web/fetch.js")),
+    ("web/globals.js", include_str!("../web/globals.js")),
     ("web/headers.js", include_str!("../web/headers.js")),
-    ("web/host.js", HOST),
+    ("web/host.js", include_str!("../web/host.js")),
     ("web/html.js", include_str!("../web/html.js")),
     ("web/main.js", include_str!("../web/main.js")),
     ("web/message.js", include_str!("../web/message.js")),
+    ("web/piping.js", include_str!("../web/piping.js")),
     ("web/streams.js", include_str!("../web/streams.js")),
+    ("web/tee.js", include_str!("../web/tee.js")),
     ("web/text.js", include_str!("../web/text.js")),
+    ("web/transform.js", include_str!("../web/transform.js")),
     ("web/url.js", include_str!("../web/url.js")),
     ("web/wait.js", include_str!("../web/wait.js")),
+    ("web/webidl.js", include_str!("../web/webidl.js")),
+    ("web/writable.js", include_str!("../web/writable.js")),
 ];
 
-/// Hands the functions of [`crate::worker::bridge`] to the other modules, and to no script.
-const HOST: &str = "const host = globalThis.host; delete globalThis.host; export default host;";
+/// The name of the modules that [`load_module`] creates.
+const IMPORTER: &str = "web/import";
 
 /// Evaluates the platform: the names of its globals are there afterwards. The result has what this process calls.
 pub(super) fn load<'js>(ctx: &Ctx<'js>, host: Result<Object<'js>>) -> Result<Object<'js>> {
-    ctx.globals().set("host", host?)?;
-    let main = source("web/main.js").ok_or(Error::Unknown)?;
-    let (module, done) = Module::declare(ctx.clone(), "web/main.js", main)?.eval()?;
-    done.finish::<rquickjs::Value<'js>>()?;
+    let host = host?;
+    crypto::define(&host)?;
+    text::define(&host)?;
+    urls::define(&host)?;
+    host.set("loadModule", Func::from(load_module))?;
+    ctx.globals().set("host", host)?;
+    load_module(ctx.clone(), "main.js".to_owned())
+}
+
+/// The exports of a module in `src/web`. Runs no promise jobs, because a script may be running.
+fn load_module(ctx: Ctx<'_>, file: String) -> Result<Object<'_>> {
+    // Through an import, so that the engine evaluates each module once.
+    let source = format!("export * from './{file}';");
+    let (module, done) = Module::declare(ctx, IMPORTER, source)?.eval()?;
+    done.result::<()>().ok_or(Error::WouldBlock)??;
     module.namespace()
 }
 
@@ -55,7 +76,7 @@ impl Resolver for Imports {
         name: &str,
         _attributes: Option<ImportAttributes<'js>>,
     ) -> Result<String> {
-        let own = name.strip_prefix("./").filter(|_| source(base).is_some());
+        let own = name.strip_prefix("./").filter(|_| base == IMPORTER || source(base).is_some());
         own.map(|name| format!("web/{name}")).ok_or_else(|| {
             let why = format!(
                 "cannot import {name:?}: a function is one file. Bundle it first, for example with \
