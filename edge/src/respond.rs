@@ -9,7 +9,7 @@ pub(crate) mod from_store;
 pub(crate) mod negotiate;
 pub(crate) mod range_outcome;
 pub(crate) mod shield_headers;
-mod uncached_gzip;
+pub(crate) mod uncached_gzip;
 
 use std::collections::VecDeque;
 use std::time::Duration;
@@ -440,8 +440,9 @@ pub(crate) fn from_upstream(
     status: &CacheStatus<'_>,
 ) -> Response<Body> {
     let mut response = response.map(Body::upstream);
-    if site.config.compression.uncacheable {
-        uncached_gzip::compress(site, client, &mut response);
+    // Another edge may cache it, and compresses for its own client.
+    if site.config.compression.uncacheable && client.child.is_none() && !client.is_signed() {
+        uncached_gzip::compress(site, &client.method, &client.headers, &mut response);
     }
     add_cache_status(response.headers_mut(), status);
     response

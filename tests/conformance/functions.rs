@@ -26,12 +26,16 @@ fn with(file: &NamedTempFile, more: &str) -> impl FnOnce(&mut Edge) {
     move |edge| edge.site[0].function = Some(toml::from_str(&text).unwrap())
 }
 
-async fn edge(origin: &ScriptedOrigin, code: &str, more: &str) -> (EdgeProcess, NamedTempFile) {
+pub(super) async fn edge(
+    origin: &ScriptedOrigin,
+    code: &str,
+    more: &str,
+) -> (EdgeProcess, NamedTempFile) {
     let file = file(code);
     (EdgeProcess::start(origin, with(&file, more)).await, file)
 }
 
-async fn ask(edge: &EdgeProcess, path: &str, fields: &[(&str, &str)]) -> Reply {
+pub(super) async fn ask(edge: &EdgeProcess, path: &str, fields: &[(&str, &str)]) -> Reply {
     Client::get_with(&format!("{}{path}", edge.url()), fields).await
 }
 

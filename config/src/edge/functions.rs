@@ -13,10 +13,11 @@ use crate::violation::{KeyPath, Violation};
 #[derive(Debug, Clone, PartialEq, Deserialize, Serialize)]
 #[serde(default)]
 pub struct Functions {
-    /// How long a function may compute without yielding. It must not exceed `cpu`.
+    /// How long a function computes before it is paused, so that the edge can check `cpu` and
+    /// `share`. It must not exceed `cpu`.
     /// Range: 10ms to 1s.
     pub turn: HumanDuration,
-    /// Maximum CPU time per request.
+    /// Maximum CPU time per request. It starts again with each chunk of a streamed body.
     /// Range: 10ms to 1m.
     pub cpu: HumanDuration,
     /// Maximum wall-clock time per request until the response starts, including all waiting.
@@ -26,22 +27,29 @@ pub struct Functions {
     /// Range: 4MiB to 1GiB.
     pub memory: ByteSize,
     /// The fraction of a core that the functions of one site may use on each worker thread. Beyond
-    /// it, their requests are rejected so that other sites keep working.
+    /// it, they are paused so that other sites keep working. A request that has waited 5s for that
+    /// reason is rejected.
     /// Range: above 0, at most 1.
     pub share: Ratio,
-    /// Maximum size of a body that a function reads or writes. It must not exceed a quarter of
-    /// `memory`. Bodies that it only passes through have no limit.
+    /// Maximum size of a body that a function reads or writes in one piece. It must not exceed a
+    /// quarter of `memory`. Streams, and bodies that it only passes through, have no limit.
     pub body: ByteSize,
     /// Maximum number of lines that a function may log per request. Further ones are only counted.
     /// Range: 1 to 10000.
     pub log_lines: NonZeroU32,
-    /// Timeout for loading the code of a function.
+    /// Maximum CPU time for loading the code of a function.
     /// Range: 10ms to 1m.
     pub start: HumanDuration,
     /// Maximum number of requests of a site that wait for its function on each worker thread.
     /// Further ones are rejected.
     /// Range: 1 to 65536.
     pub max_waiting: NonZeroU32,
+    /// Maximum number of responses that one instance streams at a time. Further ones are rejected.
+    /// Range: 1 to 65536.
+    pub max_streams: NonZeroU32,
+    /// Timeout between two chunks of a response that a function streams.
+    /// Range: 10ms to 1d.
+    pub stream_timeout: HumanDuration,
     /// Maximum number of functions running on each worker thread, each in its own process. With
     /// more sites, the one that has been idle longest is stopped, and must be started again for its
     /// next request.
@@ -55,16 +63,18 @@ pub struct Functions {
 impl Default for Functions {
     fn default() -> Self {
         Self {
-            turn: HumanDuration::millis(10), // other clients of the worker wait as long
-            cpu: HumanDuration::millis(50),  // same as on other platforms
+            turn: HumanDuration::millis(10),
+            cpu: HumanDuration::secs(2), // an interpreter needs about 40 times as long as a JIT
             time: HumanDuration::secs(30),
-            memory: ByteSize::mib(32), // a bundled router needs 2 MiB
+            memory: ByteSize::mib(64), // the largest code leaves over half of it
             share: Ratio::new(0.5),    // leaves the other half to the edge
             body: ByteSize::mib(1),
             log_lines: NonZeroU32::new(100).unwrap_or(NonZeroU32::MIN),
-            start: HumanDuration::secs(1), // ten times what a bundle of 1 MiB needs
+            start: HumanDuration::secs(5), // several times what the largest code needs
             max_waiting: NonZeroU32::new(256).unwrap_or(NonZeroU32::MIN),
-            max_running: NonZeroU16::new(16).unwrap_or(NonZeroU16::MIN), // half a GiB, if all are full
+            max_streams: NonZeroU32::new(1_024).unwrap_or(NonZeroU32::MIN),
+            stream_timeout: HumanDuration::secs(300),
+            max_running: NonZeroU16::new(16).unwrap_or(NonZeroU16::MIN), // 1 GiB, if all are full
             idle_timeout: HumanDuration::secs(60),
         }
     }
@@ -97,8 +107,11 @@ impl Functions {
         time_limit(&at.key("start"), self.start, HumanDuration::secs(60), found);
         let max = NonZeroU32::new(65_536).unwrap_or(NonZeroU32::MAX);
         within(&at.key("max_waiting"), self.max_waiting, NonZeroU32::MIN, max, found);
+        within(&at.key("max_streams"), self.max_streams, NonZeroU32::MIN, max, found);
+        let day = HumanDuration::secs(86_400);
+        time_limit(&at.key("stream_timeout"), self.stream_timeout, day, found);
         let max = NonZeroU16::new(1_024).unwrap_or(NonZeroU16::MAX); // each is a process
         within(&at.key("max_running"), self.max_running, NonZeroU16::MIN, max, found);
-        time_limit(&at.key("idle_timeout"), self.idle_timeout, HumanDuration::secs(86_400), found);
+        time_limit(&at.key("idle_timeout"), self.idle_timeout, day, found);
     }
 }

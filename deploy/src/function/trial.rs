@@ -3,7 +3,6 @@
 //! What the function logs and costs goes to standard error, its answer to standard output.
 
 use std::collections::BTreeMap;
-use std::fmt::Write;
 use std::net::Ipv4Addr;
 use std::sync::Arc;
 use std::time::Duration;
@@ -12,10 +11,11 @@ use bytes::Bytes;
 use http::header::{CONTENT_LENGTH, CONTENT_TYPE, HOST};
 use http::{HeaderMap, HeaderName, HeaderValue, Method, StatusCode};
 use meridian_edge_function::call::{
-    Call, CallBody, Failure, FetchOptions, Host, Later, Level, Outcome, Reply,
+    CacheCall, Call, CallBody, Failure, FetchOptions, Host, Later, Level, Outcome, Reply,
 };
 use meridian_edge_function::limits::Limits;
 use meridian_edge_function::pool::{Functions, Options};
+use meridian_edge_function::stream::BodyStream;
 use parking_lot::Mutex;
 
 use crate::cli::function::FunctionTestArgs;
@@ -28,6 +28,8 @@ use crate::typed;
 
 /// The host of a request that names none.
 const HERE: &str = "http://localhost";
+/// A request body is sent in one piece here.
+const MAX_UPLOAD: usize = 256 << 20;
 /// Time limit for a web server.
 const ASK: Duration = Duration::from_secs(30);
 
@@ -40,16 +42,16 @@ pub(super) fn trial(args: &FunctionTestArgs) -> Result<(), CommandError> {
         origin: origin.map(|origin| origin.within(ASK)),
         bodies: Mutex::default(),
     });
-    let Outcome { result, cost } = runtime(1)?.block_on(async {
+    runtime(1)?.block_on(async {
         module.check().await?;
         let functions = Functions::new(Options::new(Limits::default()));
-        Ok::<_, CommandError>(functions.call(&code, call, Arc::clone(&around) as _).await)
-    })?;
-    notice(&format!("{:.2} ms of CPU time", cost.cpu.as_secs_f64() * 1e3));
-    match result {
-        Ok(reply) => write_text(&answer(reply, &around)),
-        Err(failure) => Err(CommandError::Failed(failed(&failure))),
-    }
+        let Outcome { result, cost } = functions.call(&code, call, Arc::clone(&around) as _).await;
+        notice(&format!("{:.2} ms of CPU time", cost.cpu.as_secs_f64() * 1e3));
+        let reply = result.map_err(|failure| CommandError::Failed(failed(&failure)))?;
+        print_reply(reply, &around).await?;
+        functions.finish().await;
+        Ok(())
+    })
 }
 
 fn failed(failure: &Failure) -> String {
@@ -78,7 +80,7 @@ fn call(args: &FunctionTestArgs) -> Result<Call, CommandError> {
     })?;
     let body = args.data.clone().map_or(CallBody::Empty, |data| CallBody::Bytes(data.into()));
     let client = Some(Ipv4Addr::LOCALHOST.into());
-    Ok(Call { method, url, headers, body, client, country: None, options: FetchOptions::default() })
+    Ok(Call { method, url, headers, body, client, cf: None, options: FetchOptions::default() })
 }
 
 fn parsed_field(field: &str) -> Option<(HeaderName, HeaderValue)> {
@@ -110,11 +112,12 @@ impl Around {
         CallBody::Passed(number)
     }
 
-    fn whole(&self, body: CallBody) -> Bytes {
+    fn open(&self, body: CallBody) -> BodyStream {
         match body {
-            CallBody::Empty => Bytes::new(),
-            CallBody::Bytes(bytes) => bytes,
-            CallBody::Passed(number) => self.body(number).unwrap_or_default(),
+            CallBody::Empty => Bytes::new().into(),
+            CallBody::Bytes(bytes) => bytes.into(),
+            CallBody::Passed(number) => self.body(number).unwrap_or_default().into(),
+            CallBody::Stream(stream) => stream,
         }
     }
 
@@ -123,7 +126,7 @@ impl Around {
         let Call { method, url, mut headers, body, .. } = call;
         let url: http::Uri = url.parse().map_err(|error| format!("{url}: {error}"))?;
         let target = url.path_and_query().map_or("/", |target| target.as_str());
-        let body = self.whole(body);
+        let body = self.open(body).read_all(MAX_UPLOAD).await?;
         let (status, mut fields, body) = match &self.origin {
             None => shown(&method, &url, &headers, &body),
             Some(origin) => {
@@ -162,15 +165,19 @@ fn lines(headers: &HeaderMap) -> String {
     headers.iter().map(line).collect()
 }
 
-/// The answer as HTTP/1.1 writes it.
-fn answer(reply: Reply, around: &Around) -> String {
-    let mut text = format!("{}\n{}", reply.status, lines(&reply.headers));
-    let body = around.whole(reply.body);
-    if !body.is_empty() {
-        write!(text, "\n{}", String::from_utf8_lossy(&body))
-            .expect("writing to a String does not fail");
+/// Prints the response as HTTP/1.1 writes it, and its body line by line as it arrives.
+async fn print_reply(reply: Reply, around: &Around) -> Result<(), CommandError> {
+    write_text(&format!("{}\n{}", reply.status, lines(&reply.headers)))?;
+    let mut body = around.open(reply.body);
+    let mut pending = if body.remaining() == Some(0) { Vec::new() } else { vec![b'\n'] };
+    while let Some(chunk) = body.read_chunk().await.map_err(CommandError::Failed)? {
+        let end = chunk.iter().rposition(|byte| *byte == b'\n').map(|at| pending.len() + at + 1);
+        pending.extend_from_slice(&chunk);
+        if let Some(end) = end {
+            write_text(&String::from_utf8_lossy(pending.drain(..end).as_slice()))?;
+        }
     }
-    text
+    if pending.is_empty() { Ok(()) } else { write_text(&String::from_utf8_lossy(&pending)) }
 }
 
 impl Host for Around {
@@ -178,14 +185,12 @@ impl Host for Around {
         Box::pin(self.fetched(call))
     }
 
-    fn body(&self, id: u32, limit: usize) -> Later<'_, Result<Bytes, String>> {
-        Box::pin(async move {
-            let body = self.body(id).ok_or("there is no such body")?;
-            if body.len() > limit {
-                return Err(format!("the body has more than {limit} bytes"));
-            }
-            Ok(body)
-        })
+    fn use_cache(&self, _call: CacheCall) -> Later<'_, Result<Option<Reply>, String>> {
+        Box::pin(async { Ok(None) })
+    }
+
+    fn open_body(&self, number: u32) -> Result<BodyStream, String> {
+        Ok(self.body(number).ok_or("there is no such body")?.into())
     }
 
     fn log(&self, level: Level, line: String) {

@@ -10,6 +10,8 @@ use bytes::Bytes;
 use http::{HeaderMap, Method, StatusCode};
 use serde::{Deserialize, Serialize};
 
+use crate::stream::BodyStream;
+
 /// A result that needs time.
 pub type Later<'a, T> = Pin<Box<dyn Future<Output = T> + Send + 'a>>;
 
@@ -37,7 +39,7 @@ impl fmt::Debug for Code {
 }
 
 /// A request: that of a client, or one that a function makes.
-#[derive(Debug, Clone)]
+#[derive(Debug)]
 pub struct Call {
     /// Its method.
     pub method: Method,
@@ -49,8 +51,8 @@ pub struct Call {
     pub body: CallBody,
     /// The address of the client.
     pub client: Option<IpAddr>,
-    /// Its country, as two letters.
-    pub country: Option<String>,
+    /// JSON text: `request.cf` of a client's request, or the `cf` option of a fetch.
+    pub cf: Option<String>,
     /// What a function says of a request that it makes.
     pub options: FetchOptions,
 }
@@ -63,10 +65,12 @@ pub struct FetchOptions {
     pub assigned_headers: Vec<String>,
     /// The option `skipAccessRules`.
     pub skips_access_rules: bool,
+    /// The option `cache`.
+    pub cache: Option<String>,
 }
 
 /// The body of a request or response.
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Debug)]
 pub enum CallBody {
     /// None.
     Empty,
@@ -74,10 +78,12 @@ pub enum CallBody {
     Bytes(Bytes),
     /// One that the host has under this number: the function passes it on without having seen it.
     Passed(u32),
+    /// One that the function is still writing. A host passes its own by number.
+    Stream(BodyStream),
 }
 
 /// A response: that of a function, or one that it has fetched.
-#[derive(Debug, Clone)]
+#[derive(Debug)]
 pub struct Reply {
     /// Its status.
     pub status: StatusCode,
@@ -85,6 +91,30 @@ pub struct Reply {
     pub headers: HeaderMap,
     /// Its body.
     pub body: CallBody,
+}
+
+/// A call of the Cache API.
+#[derive(Debug)]
+pub struct CacheCall {
+    /// The argument of `caches.open`; `None`: `caches.default`.
+    pub name: Option<String>,
+    /// The URL of the request that is the key.
+    pub url: String,
+    /// Its headers.
+    pub headers: HeaderMap,
+    /// The method that was called.
+    pub action: CacheAction,
+}
+
+/// The methods of a cache.
+#[derive(Debug)]
+pub enum CacheAction {
+    /// Returns the cached response, if any.
+    Match,
+    /// Caches a response, whose body is empty or in memory.
+    Put(Reply),
+    /// Returns any response if there was one to delete.
+    Delete,
 }
 
 /// What became of a call.
@@ -183,6 +213,16 @@ pub enum Level {
 }
 
 impl Level {
+    /// The level that a process sends as this number.
+    pub(crate) const fn from_number(number: u8) -> Self {
+        match number {
+            0 => Self::Debug,
+            1 => Self::Info,
+            2 => Self::Warn,
+            _ => Self::Error,
+        }
+    }
+
     /// Its name.
     pub const fn word(self) -> &'static str {
         match self {
@@ -200,8 +240,17 @@ pub trait Host: Send + Sync {
     /// Answers a request that the function makes. An error is thrown in the function.
     fn fetch(&self, call: Call) -> Later<'_, Result<Reply, String>>;
 
-    /// All of a body that the host has, if it has at most `limit` bytes.
-    fn body(&self, id: u32, limit: usize) -> Later<'_, Result<Bytes, String>>;
+    /// Carries out a call of the Cache API. An error is thrown in the function.
+    fn use_cache(&self, call: CacheCall) -> Later<'_, Result<Option<Reply>, String>>;
+
+    /// Opens a body that the host has, without its content codings.
+    ///
+    /// # Errors
+    /// If it was already used.
+    fn open_body(&self, number: u32) -> Result<BodyStream, String>;
+
+    /// The function has cloned this body, and may open it or pass it on several times.
+    fn share_body(&self, _number: u32) {}
 
     /// A line of the function's log.
     fn log(&self, level: Level, line: String);

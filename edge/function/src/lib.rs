@@ -6,14 +6,15 @@
 //!
 //! - [`call`] what goes in and comes out, and what a function may ask its host for
 //! - [`limits`] how much it may use
+//! - [`stream`] bodies in chunks
 //! - [`pool`] the side of the edge: processes, turns, time
 //! - [`worker`] the side of the process: the engine, and the web platform as scripts see it
 //! - `wire` the messages between both
 //!
 //! # Invariants
 //! - A process serves one function of one site: to end it costs no other site a request.
-//! - Work is done in turns: a message to the process, then its answer. A process that is not done with a turn when its
-//!   processor time is up is killed.
+//! - Work is done in turns: a batch of tasks to the process, then its answer. A long task is paused after each turn. A
+//!   process that does not answer within a request's CPU limit is killed.
 //! - What a process sends is not trusted.
 //!
 //! Absent on purpose: HTTP, caching, where code comes from.
@@ -21,6 +22,7 @@
 pub mod call;
 pub mod limits;
 pub mod pool;
+pub mod stream;
 mod wire;
 pub mod worker;
 

@@ -5,9 +5,9 @@ use std::time::Duration;
 /// Limits of each function, at each core.
 #[derive(Debug, Clone, PartialEq)]
 pub struct Limits {
-    /// Processor time until it waits for something or has answered.
+    /// How long it runs before it yields to the edge.
     pub turn: Duration,
-    /// Processor time for a request.
+    /// CPU time for a request, or for each chunk of a stream.
     pub total: Duration,
     /// Processor time to load its code.
     pub start: Duration,
@@ -17,7 +17,7 @@ pub struct Limits {
     pub memory: usize,
     /// The share of a core that it may use, over a second.
     pub share: f64,
-    /// Bytes of a body that it reads or writes. Those that it passes on have no limit.
+    /// Bytes of a body that it reads or writes in one piece. Streams have no limit.
     pub body: usize,
     /// Requests that it may make for one request.
     pub fetches: usize,
@@ -25,6 +25,10 @@ pub struct Limits {
     pub lines: usize,
     /// Requests that may wait for it, and as many again that it works on.
     pub waiting: usize,
+    /// Responses that it streams at a time.
+    pub streams: usize,
+    /// Time between two chunks of such a response.
+    pub stream_idle: Duration,
     /// Functions that run at a time. More take turns, at the cost of starting them again.
     pub functions: usize,
     /// A function that was not used for as long is ended.
@@ -35,15 +39,17 @@ impl Default for Limits {
     fn default() -> Self {
         Self {
             turn: Duration::from_millis(10),
-            total: Duration::from_millis(50),
-            start: Duration::from_secs(1),
+            total: Duration::from_secs(2),
+            start: Duration::from_secs(5),
             time: Duration::from_secs(30),
-            memory: 32 << 20,
+            memory: 64 << 20,
             share: 0.5,
             body: 1 << 20,
             fetches: 8,
             lines: 100,
             waiting: 256,
+            streams: 1_024,
+            stream_idle: Duration::from_secs(300),
             functions: 16,
             idle: Duration::from_secs(60),
         }

@@ -26,7 +26,7 @@ use tokio::time::Instant;
 
 use crate::call::{Call, Code, Cost, Failure, Host, Outcome, ScriptError};
 use crate::pool::driver::drive;
-use crate::pool::order::{Answered, Checked, Job, Order};
+use crate::pool::order::{Answered, Checked, Job, Order, QUEUE_FULL};
 use crate::pool::share::Share;
 
 /// How often code is tried if its process does not start.
@@ -83,7 +83,7 @@ impl Functions {
     /// What is wrong with it.
     pub async fn check(&self, code: &Arc<Code>) -> Result<(), ScriptError> {
         for _ in 0..TRIES {
-            let Some(running) = self.running(code) else { continue };
+            let Some(running) = self.running(code, Instant::now()) else { continue };
             let (reply, checked) = oneshot::channel();
             if running.orders.send(Order::Check(reply)).await.is_err() {
                 self.forget(&running);
@@ -100,16 +100,15 @@ impl Functions {
 
     /// Lets a function handle a request. It goes on to its end, within its limits, if the result is not waited for.
     pub async fn call(&self, code: &Arc<Code>, call: Call, host: Arc<dyn Host>) -> Outcome {
-        let (mut call, mut host) = (call, host);
+        let (mut call, mut host, queued) = (call, host, Instant::now());
         loop {
-            if self.share(&code.site).is_over(Instant::now()) {
-                return failed(Failure::Shed("it has used up its CPU share"));
-            }
-            let Some(running) = self.running(code) else {
-                return failed(Failure::Shed("too many other functions are running"));
+            let Some(running) = self.running(code, queued) else {
+                let why = "too many other functions are running (functions.max_running)";
+                return failed(Failure::Shed(why));
             };
             let (reply, answered) = oneshot::channel();
-            match running.orders.try_send(Order::Call(Box::new(Job { call, host, reply }))) {
+            let job = Job { call, host, reply, queued, user: Arc::clone(&running.users) };
+            match running.orders.try_send(Order::Call(Box::new(job))) {
                 Ok(()) => match answered.await {
                     Ok(Answered::Done(outcome)) => return outcome,
                     Ok(Answered::Again(job)) => Job { call, host, .. } = *job,
@@ -119,31 +118,36 @@ impl Functions {
                     self.forget(&running);
                     Job { call, host, .. } = *job;
                 }
-                Err(_full) => return failed(Failure::Shed("too many requests wait for it")),
+                Err(_full) => return failed(QUEUE_FULL),
             }
         }
     }
 
-    fn share(&self, site: &str) -> Arc<Share> {
-        let mut state = self.state();
+    /// Waits for the work that functions do after their responses, within its limits.
+    pub async fn finish(self) {
+        let State { running, drivers, .. } = self.state.into_inner();
+        drop(running);
+        drivers.join_all().await;
+    }
+
+    fn find_share(&self, state: &mut State, site: &str) -> Arc<Share> {
         if let Some(share) = state.shares.get(site) {
             return Arc::clone(share);
         }
         let now = Instant::now();
-        state.shares.retain(|_, share| !share.is_unused(now));
+        state.shares.retain(|_, share| Arc::strong_count(share) > 1 || !share.is_unused(now));
         let share = Arc::new(Share::new(self.options.limits.share, now));
         state.shares.insert(site.to_owned(), Arc::clone(&share));
         share
     }
 
     /// The process for this code, which may be a new one. `None`: all are at work for other functions.
-    fn running(&self, code: &Arc<Code>) -> Option<Running> {
-        let share = self.share(&code.site);
+    fn running(&self, code: &Arc<Code>, now: Instant) -> Option<Running> {
         let mut state = self.state();
-        let now = Instant::now();
         let is_same = |one: &Running| Arc::ptr_eq(&one.code, code) || one.code == *code;
         if let Some(running) = state.running.iter_mut().find(|one| is_same(one)) {
             running.used = now;
+            running.code = Arc::clone(code); // comparing megabytes of source once is enough
             return Some(running.clone());
         }
         if state.running.len() >= self.options.limits.functions {
@@ -152,6 +156,7 @@ impl Functions {
             state.running.swap_remove(oldest); // its driver ends with the last sender
         }
         while state.drivers.try_join_next().is_some() {}
+        let share = self.find_share(&mut state, &code.site);
         let (orders, received) = mpsc::channel(self.options.limits.waiting.max(1));
         state.drivers.spawn(drive(Arc::clone(code), Arc::clone(&self.options), share, received));
         let running = Running { code: Arc::clone(code), orders, users: Arc::default(), used: now };

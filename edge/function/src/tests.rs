@@ -3,13 +3,15 @@
 //! - [`world`] what they ask for, in place of an edge
 //! - [`platform`] the web platform, by a script that checks it · [`published`] functions as people know them
 //! - [`limits`] scripts that do too much · [`hostile`] processes that send what they like
-//! - [`rights`] what a process cannot do any more
+//! - [`rights`] what a process cannot do any more · [`streaming`] bodies in chunks · [`turns`] batches and pauses
 
 mod hostile;
 mod limits;
 mod platform;
 mod published;
 mod rights;
+mod streaming;
+mod turns;
 mod world;
 
 /// The argument of the process of a function, which is this program.

@@ -1,6 +1,8 @@
 //! Messages between an edge and the process of a function, over a socket pair.
 //!
-//! The edge sends one [`ToWorker`], and the process answers with one [`Turn`]: all that happened until the script waits.
+//! The edge sends one [`ToWorker`], and the process answers with one [`Turn`]: all that has happened since.
+//!
+//! Headers are one string of `\nname:value` lines, whose characters are their bytes. Scripts search and edit it as it is.
 
 use std::fmt;
 use std::io;
@@ -11,10 +13,18 @@ use http::{HeaderMap, HeaderName, HeaderValue};
 use serde::de::{DeserializeOwned, Error, Visitor};
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
-use crate::call::{CallBody, FetchOptions};
+use crate::call::{Call, CallBody, FetchOptions, Reply};
 
 /// Bytes of the length in front of each message.
 pub(crate) const HEAD: usize = 4;
+/// Max bytes in a chunk of a stream.
+pub(crate) const MAX_CHUNK: usize = 64 << 10;
+/// A turn ends after the event that makes it larger than this.
+pub(crate) const MAX_TURN_BYTES: usize = 1 << 20;
+/// How much larger than `functions.body` an event may be.
+pub(crate) const MAX_HEAD_BYTES: usize = 4 << 20;
+/// More than the numbers and lengths in any task or event.
+const FIXED_BYTES: usize = 128;
 
 /// The number that the edge has given to a request.
 pub(crate) type Ticket = u32;
@@ -26,6 +36,17 @@ pub(crate) type AskId = u32;
 pub(crate) enum ToWorker {
     /// The first message.
     Load(Box<Load>),
+    /// The process runs these in order until its turn is over, and drops the rest.
+    Run(Vec<Task>),
+    /// The paused task gets another turn.
+    Resume,
+    /// It has reached a limit.
+    Stop,
+}
+
+/// Something that lets a script run until it waits again.
+#[derive(Debug, Serialize, Deserialize)]
+pub(crate) enum Task {
     /// A request for the function.
     Begin { ticket: Ticket, request: Asked },
     /// What a script waited for.
@@ -45,17 +66,18 @@ pub(crate) struct Load {
 #[derive(Debug, Clone, Copy, Serialize, Deserialize)]
 pub(crate) struct WorkerLimits {
     pub(crate) turn: Duration,
-    pub(crate) start: Duration,
     pub(crate) memory: usize,
     pub(crate) body: usize,
+    pub(crate) lines: usize,
 }
 
 /// What a script gets.
 #[derive(Debug, Serialize, Deserialize)]
 pub(crate) enum Given {
-    Reply { status: u16, fields: Vec<Field>, body: Payload },
-    Body(Blob),
-    Time,
+    Reply(Answer),
+    Text(Blob),
+    Bytes { data: Blob, is_last: bool },
+    Nothing,
 }
 
 /// A request.
@@ -63,15 +85,29 @@ pub(crate) enum Given {
 pub(crate) struct Asked {
     pub(crate) method: String,
     pub(crate) url: String,
-    pub(crate) fields: Vec<Field>,
+    pub(crate) headers: String,
     pub(crate) body: Payload,
-    pub(crate) country: Option<String>,
+    pub(crate) cf: Option<String>,
     pub(crate) options: FetchOptions,
 }
 
-/// A header field.
-#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
-pub(crate) struct Field(pub(crate) String, pub(crate) Blob);
+/// A response.
+#[derive(Debug, Serialize, Deserialize)]
+pub(crate) struct Answer {
+    pub(crate) status: u16,
+    pub(crate) headers: String,
+    pub(crate) body: Payload,
+}
+
+/// See [`crate::call::CacheCall`].
+#[derive(Debug, Serialize, Deserialize)]
+pub(crate) struct CacheWant {
+    pub(crate) name: Option<String>,
+    pub(crate) url: String,
+    pub(crate) headers: String,
+    pub(crate) response: Option<Answer>,
+    pub(crate) is_delete: bool,
+}
 
 /// See [`CallBody`].
 #[derive(Debug, Serialize, Deserialize)]
@@ -79,6 +115,8 @@ pub(crate) enum Payload {
     Empty,
     Bytes(Blob),
     Passed(u32),
+    /// Opened by this [`Want::Stream`].
+    Stream(AskId),
 }
 
 /// From the process: what happened since the last message of the edge.
@@ -88,6 +126,8 @@ pub(crate) struct Turn {
     pub(crate) took: Duration,
     /// That of the process since its start.
     pub(crate) total: Duration,
+    /// The last task has not ended.
+    pub(crate) is_paused: bool,
     /// The process should not get further requests: it has stopped a script, or its memory grows.
     pub(crate) is_spent: bool,
     pub(crate) events: Vec<Event>,
@@ -98,20 +138,26 @@ pub(crate) struct Turn {
 pub(crate) enum Event {
     /// The code is loaded, or cannot be.
     Loaded(Result<(), Thrown>),
+    /// The next task has run for this wall-clock time. Its events follow.
+    Task { ticket: Ticket, elapsed: Duration },
     /// A line of the log; the levels are in the order of [`crate::call::Level`].
-    Log { ticket: Ticket, level: u8, text: String },
+    Log { level: u8, text: String },
     /// A script waits for something.
     Ask { ticket: Ticket, ask: AskId, want: Want },
     /// It does not any more.
     Withdraw { ticket: Ticket, ask: AskId },
+    /// It has cloned a body of the edge.
+    ShareBody { ticket: Ticket, number: u32 },
+    /// It needs no more chunks from this reader.
+    CloseReader { ticket: Ticket, reader: u32 },
     /// The response to a request.
-    Answer { ticket: Ticket, status: u16, fields: Vec<Field>, body: Payload },
+    Answer { ticket: Ticket, answer: Answer },
     /// There is none.
     Fail { ticket: Ticket, fault: Fault },
 }
 
 /// An error in the code.
-#[derive(Debug, Serialize, Deserialize)]
+#[derive(Debug, Clone, Serialize, Deserialize)]
 pub(crate) struct Thrown {
     pub(crate) message: String,
     pub(crate) place: Option<(u32, u32)>,
@@ -120,8 +166,29 @@ pub(crate) struct Thrown {
 /// What a script can wait for.
 #[derive(Debug, Serialize, Deserialize)]
 pub(crate) enum Want {
-    Fetch(Asked),
-    Body(u32),
+    /// `is_response`: the result goes to the client, and not to the script.
+    Fetch {
+        request: Box<Asked>,
+        is_response: bool,
+    },
+    Cache(Box<CacheWant>),
+    /// All of a body of the edge.
+    Body {
+        number: u32,
+        is_text: bool,
+    },
+    /// Its next chunk. A new reader begins at the start.
+    Chunk {
+        number: u32,
+        reader: u32,
+    },
+    /// Opens a body for [`Self::Write`]. The wait ends when its receiver is gone; withdrawing it closes the body.
+    Stream,
+    Write {
+        stream: AskId,
+        data: Blob,
+        is_last: bool,
+    },
     Sleep(Duration),
 }
 
@@ -129,7 +196,6 @@ pub(crate) enum Want {
 #[derive(Debug, Serialize, Deserialize)]
 pub(crate) enum Fault {
     Threw(String),
-    Stopped,
     Memory,
 }
 
@@ -167,40 +233,146 @@ impl<'de> Deserialize<'de> for Blob {
     }
 }
 
-impl From<CallBody> for Payload {
-    fn from(body: CallBody) -> Self {
+impl Payload {
+    fn of(body: &CallBody) -> Self {
         match body {
             CallBody::Empty => Self::Empty,
-            CallBody::Bytes(bytes) => Self::Bytes(Blob(bytes)),
-            CallBody::Passed(number) => Self::Passed(number),
+            CallBody::Bytes(bytes) => Self::Bytes(Blob(bytes.clone())),
+            CallBody::Passed(number) => Self::Passed(*number),
+            CallBody::Stream(_) => Self::Passed(u32::MAX), // no host sends one: using it fails
         }
     }
+
+    fn size(&self) -> usize {
+        if let Self::Bytes(Blob(bytes)) = self { bytes.len() } else { 0 }
+    }
 }
 
-impl From<Payload> for CallBody {
-    fn from(body: Payload) -> Self {
-        match body {
-            Payload::Empty => Self::Empty,
-            Payload::Bytes(Blob(bytes)) => Self::Bytes(bytes),
-            Payload::Passed(number) => Self::Passed(number),
+impl Asked {
+    pub(crate) fn of(call: &Call) -> Self {
+        Self {
+            method: call.method.as_str().to_owned(),
+            url: call.url.clone(),
+            headers: format_headers(&call.headers),
+            body: Payload::of(&call.body),
+            cf: call.cf.clone(),
+            options: FetchOptions::default(),
         }
     }
-}
 
-/// `headers` as they cross the border.
-pub(crate) fn fields(headers: &HeaderMap) -> Vec<Field> {
-    let blob = |value: &HeaderValue| Blob(Bytes::copy_from_slice(value.as_bytes()));
-    headers.iter().map(|(name, value)| Field(name.as_str().to_owned(), blob(value))).collect()
-}
-
-/// `None`: these are no fields of HTTP.
-pub(crate) fn headers(fields: Vec<Field>) -> Option<HeaderMap> {
-    let mut headers = HeaderMap::with_capacity(fields.len());
-    for Field(name, Blob(value)) in fields {
-        let name = HeaderName::from_bytes(name.as_bytes()).ok()?;
-        headers.try_append(name, HeaderValue::from_maybe_shared(value).ok()?).ok()?;
+    fn size(&self) -> usize {
+        let FetchOptions { assigned_headers, cache, .. } = &self.options;
+        let texts = [&self.method, &self.url, &self.headers].into_iter();
+        let texts = texts.chain(&self.cf).chain(cache).chain(assigned_headers);
+        texts.map(|text| text.len() + HEAD).sum::<usize>() + self.body.size()
     }
-    Some(headers)
+}
+
+impl Answer {
+    pub(crate) fn of(reply: &Reply) -> Self {
+        let (headers, body) = (format_headers(&reply.headers), Payload::of(&reply.body));
+        Self { status: reply.status.as_u16(), headers, body }
+    }
+
+    fn size(&self) -> usize {
+        self.headers.len() + self.body.size()
+    }
+}
+
+impl Task {
+    pub(crate) const fn ticket(&self) -> Ticket {
+        let (Self::Begin { ticket, .. } | Self::Settle { ticket, .. }) = self;
+        *ticket
+    }
+
+    pub(crate) fn estimate_size(&self) -> usize {
+        let size = match self {
+            Self::Begin { request, .. } => request.size(),
+            Self::Settle { result, .. } => match result {
+                Ok(Given::Reply(answer)) => answer.size(),
+                Ok(Given::Text(data) | Given::Bytes { data, .. }) => data.0.len(),
+                Ok(Given::Nothing) | Err(_) => 0,
+            },
+        };
+        size + FIXED_BYTES
+    }
+}
+
+impl Turn {
+    pub(crate) fn list_task_times(&self) -> impl Iterator<Item = Duration> {
+        self.events.iter().filter_map(|event| match event {
+            Event::Task { elapsed, .. } => Some(*elapsed),
+            _ => None,
+        })
+    }
+
+    pub(crate) fn count_tasks(&self) -> usize {
+        self.list_task_times().count()
+    }
+}
+
+impl Event {
+    pub(crate) const fn ticket(&self) -> Option<Ticket> {
+        match self {
+            Self::Loaded(_) | Self::Log { .. } => None,
+            Self::Task { ticket, .. }
+            | Self::Ask { ticket, .. }
+            | Self::Withdraw { ticket, .. }
+            | Self::ShareBody { ticket, .. }
+            | Self::CloseReader { ticket, .. }
+            | Self::Answer { ticket, .. }
+            | Self::Fail { ticket, .. } => Some(*ticket),
+        }
+    }
+
+    pub(crate) fn estimate_size(&self) -> usize {
+        let size = match self {
+            Self::Log { text, .. } | Self::Fail { fault: Fault::Threw(text), .. } => text.len(),
+            Self::Answer { answer, .. } => answer.size(),
+            Self::Ask { want: Want::Fetch { request, .. }, .. } => request.size(),
+            Self::Ask { want: Want::Write { data, .. }, .. } => data.0.len(),
+            Self::Ask { want: Want::Cache(want), .. } => {
+                let texts = [&want.url, &want.headers].into_iter().chain(&want.name);
+                texts.map(String::len).chain(want.response.as_ref().map(Answer::size)).sum()
+            }
+            _ => 0,
+        };
+        size + FIXED_BYTES
+    }
+}
+
+fn format_headers(headers: &HeaderMap) -> String {
+    let mut bytes = Vec::with_capacity(headers.len() * 48);
+    for (name, value) in headers {
+        bytes.push(b'\n');
+        bytes.extend_from_slice(name.as_ref());
+        bytes.push(b':');
+        bytes.extend_from_slice(value.as_bytes());
+    }
+    match bytes.is_ascii() {
+        true => String::from_utf8(bytes).unwrap_or_default(),
+        false => bytes.into_iter().map(char::from).collect(),
+    }
+}
+
+/// # Errors
+/// If HTTP does not allow one of them.
+pub(crate) fn parse_headers(text: String) -> Result<HeaderMap, String> {
+    let bytes: Bytes = match text.is_ascii() {
+        true => text.into(),
+        false => text.chars().map(|one| u8::try_from(one).unwrap_or(0)).collect(),
+    };
+    let mut headers = HeaderMap::with_capacity(12);
+    for line in bytes.split(|byte| *byte == b'\n').skip(1) {
+        let mut parts = line.splitn(2, |byte| *byte == b':');
+        let name = HeaderName::from_bytes(parts.next().unwrap_or_default());
+        let name = name.map_err(|error| error.to_string())?;
+        let value = bytes.slice_ref(parts.next().unwrap_or_default());
+        let value = HeaderValue::from_maybe_shared(value)
+            .map_err(|_invalid| format!("the header {name} contains a control character"))?;
+        headers.try_append(name, value).map_err(|_full| "there are too many headers")?;
+    }
+    Ok(headers)
 }
 
 /// A message with its length in front.
@@ -208,7 +380,9 @@ pub(crate) fn headers(fields: Vec<Field>) -> Option<HeaderMap> {
 /// # Errors
 /// If it has more than 4 GiB.
 pub(crate) fn framed(message: &impl Serialize) -> io::Result<Vec<u8>> {
-    let mut frame = postcard::to_extend(message, vec![0; HEAD]).map_err(io::Error::other)?;
+    let mut frame = Vec::with_capacity(16 << 10);
+    frame.resize(HEAD, 0);
+    let mut frame = postcard::to_extend(message, frame).map_err(io::Error::other)?;
     let length = u32::try_from(frame.len() - HEAD).map_err(io::Error::other)?;
     if let Some(head) = frame.first_chunk_mut::<HEAD>() {
         *head = length.to_le_bytes();
@@ -234,13 +408,8 @@ mod tests {
 
     #[test]
     fn messages_come_back() {
-        let fields = vec![Field("x-a".to_owned(), Blob("é".into()))];
-        let answer = Event::Answer {
-            ticket: 7,
-            status: 200,
-            fields,
-            body: Payload::Bytes(Blob("a".into())),
-        };
+        let (headers, body) = ("\nx-a:é".to_owned(), Payload::Bytes(Blob("a".into())));
+        let answer = Event::Answer { ticket: 7, answer: Answer { status: 200, headers, body } };
         let turn = Turn { events: vec![answer], ..Turn::default() };
         let frame = framed(&turn).unwrap();
         let (head, rest) = frame.split_first_chunk::<HEAD>().unwrap();
@@ -253,10 +422,17 @@ mod tests {
     }
 
     #[test]
-    fn only_fields_of_http_become_headers() {
-        let one =
-            |name: &str, value: &'static str| vec![Field(name.to_owned(), Blob(value.into()))];
-        assert_eq!(headers(one("x-a", "b")).unwrap()["x-a"], "b");
-        assert!(headers(one("x a", "b")).is_none() && headers(one("x-a", "b\r\nc: d")).is_none());
+    fn header_values_keep_their_bytes() {
+        let values = [&b"a: b"[..], b"", "é€".as_bytes(), &[0x80, 0xff, b'x']];
+        let headers = values.map(|value| (http::header::LINK, value.try_into().unwrap()));
+        let headers = HeaderMap::from_iter(headers);
+        assert_eq!(parse_headers(format_headers(&headers)), Ok(headers));
+    }
+
+    #[test]
+    fn invalid_headers_are_rejected() {
+        for text in ["\nx a:b", "\nx-a:b\r", "\nx-a:€", "\n\nx-a:b"] {
+            assert!(parse_headers(text.to_owned()).is_err(), "{text:?}");
+        }
     }
 }

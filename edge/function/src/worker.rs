@@ -1,7 +1,7 @@
 //! The process of a function: it reads a message, lets the script work until that waits, and answers.
 //!
 //! - [`confine`] gives up all rights · [`isolate`] the engine with one function · [`bridge`] what the web platform in
-//!   `src/web` needs of this process
+//!   `src/web` needs of this process · [`link`] turns
 //!
 //! Absent on purpose: clocks that wait, sockets, threads. Whatever a script waits for is the business of the edge.
 
@@ -10,20 +10,21 @@ pub(crate) mod confine;
 mod crypto;
 mod html;
 mod isolate;
+mod link;
 mod platform;
 mod text;
 mod urls;
 
-use std::io::{self, Read, Write};
+use std::io::{self, Write};
 use std::mem::ManuallyDrop;
 use std::os::fd::AsFd;
 use std::os::unix::net::UnixStream;
 use std::process::ExitCode;
-use std::time::Duration;
+use std::rc::Rc;
 
-use crate::wire::{HEAD, ToWorker, framed, message};
-use crate::worker::confine::Seconds;
+use crate::wire::{Event, ToWorker};
 use crate::worker::isolate::Isolate;
+use crate::worker::link::Link;
 
 /// Runs a function for the edge that has started this process, with a socket as its standard input.
 pub fn run() -> ExitCode {
@@ -41,33 +42,19 @@ pub fn run() -> ExitCode {
     }
 }
 
-fn serve(mut socket: UnixStream) -> io::Result<()> {
-    let Some(ToWorker::Load(load)) = receive(&mut socket)? else { return Ok(()) };
-    confine::confine(&socket, load.limits.memory)?;
-    let mut seconds = Seconds::default();
-    seconds.allow(Duration::ZERO)?;
-    let (isolate, turn) = Isolate::load(&load);
-    socket.write_all(&framed(&turn)?)?;
-    drop(load);
-    let Some(isolate) = isolate else { return Ok(()) };
-    let mut isolate = ManuallyDrop::new(isolate); // the process ends with it
-    while let Some(message) = receive(&mut socket)? {
-        let turn = isolate.turn(message);
-        seconds.allow(turn.total)?;
-        socket.write_all(&framed(&turn)?)?;
+fn serve(socket: UnixStream) -> io::Result<()> {
+    let link = Rc::new(Link::new(socket)?);
+    let Some(ToWorker::Load(load)) = link.receive_message()? else { return Ok(()) };
+    confine::confine(&link.socket(), load.limits.memory)?;
+    link.turn.set(load.limits.turn);
+    // The process ends with it.
+    let isolate = Isolate::load(*load, &link).map(ManuallyDrop::new);
+    link.push_event(Event::Loaded(isolate.as_ref().map(|_| ()).map_err(Clone::clone)));
+    link.send_turn(false, false)?;
+    let Ok(mut isolate) = isolate else { return Ok(()) };
+    while let Some(ToWorker::Run(tasks)) = link.receive_message()? {
+        isolate.run_batch(tasks);
+        link.send_turn(false, link.is_stopped.get() || isolate.has_grown())?;
     }
     Ok(())
-}
-
-/// The next message; `None`: the edge needs this process no more.
-fn receive(socket: &mut UnixStream) -> io::Result<Option<ToWorker>> {
-    let mut head = [0; HEAD];
-    match socket.read_exact(&mut head) {
-        Err(error) if error.kind() == io::ErrorKind::UnexpectedEof => return Ok(None),
-        read => read?,
-    }
-    let length = usize::try_from(u32::from_le_bytes(head)).map_err(io::Error::other)?;
-    let mut frame = vec![0; length];
-    socket.read_exact(&mut frame)?;
-    message(&frame).map(Some)
 }

@@ -4,7 +4,7 @@
 //! returns is for this client alone, and never stored.
 //!
 //! - [`fields`] what it sees and may change · [`visit`] what it asks for while it runs · [`bodies`] those that it
-//!   does not read · [`decoded`] those that it reads · [`answer`] from what it returned to the response, without the
+//!   does not read · [`decoded`] those that it reads · [`tee`] clones · [`answer`] from what it returned to the response, without the
 //!   fields of [`originals`]
 //!
 //! # Invariants
@@ -18,6 +18,7 @@ pub(crate) mod decoded;
 mod fields;
 mod originals;
 pub(crate) mod subrequest;
+mod tee;
 mod visit;
 
 use std::sync::Arc;
@@ -107,15 +108,16 @@ impl Begins<'_> {
             clearance.credentials.for_subrequests(request.uri(), &fields.shown, country);
         let version = function.version(client);
         let (method, http) = (request.method().clone(), request.version());
-        let (bodies, body) = Bodies::of_client(request.into_body(), &fields.shown);
-        let has_body = body != CallBody::Empty;
+        let (bodies, body) =
+            Bodies::of_client(request.into_body(), &fields.shown, core.edge.functions.max_body);
+        let has_body = !matches!(body, CallBody::Empty);
         let call = Call {
             method: method.clone(),
             url: format!("{scheme}://{authority}{target}"),
             headers: fields.shown.clone(),
             body,
             client: Some(client),
-            country: country.map(|country| country.as_str().to_owned()),
+            cf: country.map(|country| format!(r#"{{"country":"{}"}}"#, country.as_str())),
             options: FetchOptions::default(),
         };
         // Headers that the function of another site has set stay in the key.
@@ -158,14 +160,14 @@ async fn answered(visit: Arc<Visit>, version: Option<Arc<Version>>, call: Call) 
     visit.note_fetches();
     let reply = match result {
         Ok(reply) => answer::response(&visit, reply, cost.cpu).await,
-        Err(failure) => {
-            visit.say(&format!("{}: {failure}", failure.word()));
-            Err(failure)
-        }
+        Err(failure) => Err(failure),
     };
     match reply {
         Ok(response) => visit.counted(response),
-        Err(failure) => failed(&visit, &failure).await,
+        Err(failure) => {
+            visit.say(&format!("{}: {failure}", failure.word()));
+            failed(&visit, &failure).await
+        }
     }
 }
 

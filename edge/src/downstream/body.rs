@@ -19,6 +19,7 @@ use bytes::Bytes;
 use http::{HeaderName, StatusCode};
 use http_body::{Body as HttpBody, Frame, SizeHint};
 use meridian_edge_access::limit::in_flight::Places;
+use meridian_edge_function::stream::BodyStream;
 use meridian_edge_rules::ranges::{ByteRange, Piece};
 
 use crate::collapse::arriving_body::Reader;
@@ -67,6 +68,7 @@ enum Kind {
         rest: Box<dyn Segments>,
     },
     Upstream(UpstreamBody),
+    Function(Box<BodyStream>),
     Cut(Cut),
     Compressed(Box<(Kind, GzipStream)>),
     /// Ends with this error after the earlier bytes are sent.
@@ -169,6 +171,11 @@ impl Body {
         }
     }
 
+    /// A body that a function writes, or has cloned.
+    pub(crate) fn of_function(stream: BodyStream) -> Self {
+        Self::of(Kind::Function(Box::new(stream)))
+    }
+
     /// Keeps places in limits of requests in flight until the response is sent.
     pub(crate) fn keep(&mut self, places: Places) {
         self.places().append(places);
@@ -207,6 +214,7 @@ impl Body {
             Kind::Arriving(_)
             | Kind::Assembled { .. }
             | Kind::Upstream(_)
+            | Kind::Function(_)
             | Kind::Cut(_)
             | Kind::Compressed(_) => busy.withheld(),
         };
@@ -266,6 +274,7 @@ impl HttpBody for Body {
             Kind::Arriving(arriving) => arriving.left == Some(0),
             Kind::Assembled { left, .. } => *left == 0,
             Kind::Upstream(body) => body.is_end_stream(),
+            Kind::Function(stream) => stream.remaining() == Some(0),
             Kind::Cut(cut) => cut.left == 0,
             Kind::Compressed(_) | Kind::Broken(_) => false,
         }
@@ -280,6 +289,9 @@ impl HttpBody for Body {
                 arriving.left.map_or_else(SizeHint::new, SizeHint::with_exact)
             }
             Kind::Upstream(body) => body.size_hint(),
+            Kind::Function(stream) => {
+                stream.remaining().map_or_else(SizeHint::new, SizeHint::with_exact)
+            }
             Kind::Cut(cut) => SizeHint::with_exact(cut.left),
             Kind::Compressed(_) | Kind::Broken(_) => SizeHint::new(),
         }
@@ -305,6 +317,10 @@ impl Kind {
             Self::Arriving(arriving) => arriving.poll_frame(context),
             Self::Assembled { left, now, rest } => poll_assembled(left, now, &mut **rest, context),
             Self::Upstream(body) => Pin::new(body).poll_frame(context),
+            Self::Function(stream) => {
+                let chunk = stream.poll_chunk(context).map(Result::transpose);
+                chunk.map_ok(Frame::data).map_err(|_why| BodyError::Incomplete)
+            }
             Self::Cut(cut) => cut.poll_frame(context),
             Self::Compressed(both) => {
                 let (original, stream) = &mut **both;

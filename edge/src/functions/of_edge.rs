@@ -19,6 +19,8 @@ pub(crate) struct EdgeFunctions {
     /// Their code.
     pub(crate) shelf: Arc<Shelf>,
     pub(crate) workers: Workers,
+    /// `functions.body`
+    pub(crate) max_body: usize,
 }
 
 fn count(number: NonZeroU32) -> usize {
@@ -37,6 +39,8 @@ fn limits(config: &Config) -> Limits {
         fetches: usize::try_from(MAX_FETCHES).unwrap_or(usize::MAX),
         lines: count(config.log_lines),
         waiting: count(config.max_waiting),
+        streams: count(config.max_streams),
+        stream_idle: config.stream_timeout.get(),
         functions: usize::from(config.max_running.get()),
         idle: config.idle_timeout.get(),
     }
@@ -48,7 +52,8 @@ impl EdgeFunctions {
         let options = Options::new(limits(config));
         let one = |_| Arc::new(Functions::new(options.clone())) as Arc<dyn Runtime>;
         let (shelf, workers) = (Arc::clone(shelf), options.workers.clone());
-        Self { serving: (0..cores).map(one).collect(), loading: one(cores), shelf, workers }
+        let (serving, max_body) = ((0..cores).map(one).collect(), config.body.to_usize());
+        Self { serving, loading: one(cores), shelf, workers, max_body }
     }
 
     /// What runs them on a core.

@@ -1,25 +1,26 @@
-//! Decides whether a response that is not cached is compressed for its client (`compression.uncacheable`).
+//! Compresses a response that is not cached: from a function, or with `compression.uncacheable`.
 
-use http::{HeaderValue, Method, Response, header};
+use http::{HeaderMap, HeaderValue, Method, Response, header};
 use http_body::Body as _;
 use meridian_edge_rules::coding::{Accepted, Coding};
 use meridian_edge_rules::derived::forbids_transformation;
 use meridian_edge_rules::validate::{EntityTag, Validators};
 
 use crate::downstream::body::Body;
-use crate::downstream::client_request::ClientRequest;
 use crate::downstream::gzip_stream::GzipStream;
 use crate::site::Site;
 
 /// The response already varies by `Accept-Encoding` if it may be compressed: see [`crate::fetch::for_client`].
-pub(super) fn compress(site: &Site, client: &ClientRequest, response: &mut Response<Body>) {
+pub(crate) fn compress(
+    site: &Site,
+    method: &Method,
+    request: &HeaderMap,
+    response: &mut Response<Body>,
+) {
     let Some(plan) = &site.compression else { return };
-    // Another edge may cache it, and compresses for its own client.
-    let is_wanted = client.child.is_none()
-        && client.method != Method::HEAD
-        && Accepted::of(&client.headers).accepts(Coding::Gzip)
-        && !forbids_transformation(&client.headers, &header::CACHE_CONTROL)
-        && !client.is_signed()
+    let is_wanted = method != Method::HEAD
+        && Accepted::of(request).accepts(Coding::Gzip)
+        && !forbids_transformation(request, &header::CACHE_CONTROL)
         && !response.body().is_end_stream()
         && plan.concerns(
             response.status(),

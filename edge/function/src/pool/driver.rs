@@ -1,48 +1,50 @@
-//! One function: its process, and the requests that it handles.
+//! One function: its process, and when that runs.
 //!
-//! The process works on one message at a time. Meanwhile the edge does what scripts wait for.
-//!
-//! # Invariants
-//! - Each request gets one answer, whatever the process does or sends.
-//! - A request is known until nothing is left that its script waits for, or its time is over.
+//! All tasks that are ready go to the process in one message. It answers when they are done or `functions.turn` is over, even in
+//! the middle of a task, and continues only when the site's CPU share allows.
 
+mod reader;
 mod session;
+mod sessions;
 
-use std::collections::{HashMap, VecDeque};
+use std::collections::VecDeque;
 use std::sync::Arc;
 use std::time::Duration;
 
-use tokio::sync::mpsc;
-use tokio::task::JoinSet;
-use tokio::time::{Instant, sleep_until, timeout_at};
+use tokio::sync::mpsc::{self, error::TryRecvError};
+use tokio::time::{Instant, sleep, sleep_until, timeout_at};
 
-use crate::call::{Code, Cost, Failure, Outcome, Place, ScriptError};
+use crate::call::{Code, Failure, Place, ScriptError};
 use crate::limits::Limits;
-use crate::pool::driver::session::{Session, Settled};
+use crate::pool::driver::sessions::{CPU_EXCEEDED, Sessions};
 use crate::pool::options::Options;
-use crate::pool::order::{Answered, Checked, Job, Order};
+use crate::pool::order::{Checked, Job, Order, QUEUE_FULL};
 use crate::pool::process::{Ended, Process};
 use crate::pool::share::Share;
-use crate::wire::{AskId, Asked, Event, Load, Ticket, ToWorker, Turn, WorkerLimits, fields};
+use crate::wire::{Asked, Event, Load, Task, Ticket, ToWorker, Turn, WorkerLimits};
 
-/// The process ends a script at its limit; if not, it is killed after this many times as long.
+/// Turns by which a process may exceed its CPU limit in code that cannot yield, before it is killed.
 const GRACE: u32 = 5;
 /// How long nothing is started again if that has failed.
 const PAUSE: Duration = Duration::from_secs(1);
+/// Max wait of a new request for a function that has used up its CPU share.
+const MAX_THROTTLED: Duration = Duration::from_secs(5);
+/// How often timeouts are checked meanwhile.
+const THROTTLE_STEP: Duration = Duration::from_millis(50);
+/// Max new requests in a batch. Tasks that do not fit into the turn are sent again.
+const MAX_BATCH: usize = 64;
 
-struct Driver {
+struct Driver<'a> {
     limits: Limits,
     share: Arc<Share>,
     process: Process,
-    sessions: HashMap<Ticket, Session>,
-    /// When their time is over, the next one first.
-    ends: VecDeque<(Instant, Ticket)>,
-    last: Ticket,
-    /// What scripts wait for.
-    waits: JoinSet<Settled>,
-    /// Waits that are over without having begun.
-    refused: VecDeque<Settled>,
-    is_spent: bool,
+    orders: &'a mut mpsc::Receiver<Order>,
+    /// Requests that have not begun.
+    queue: VecDeque<Box<Job>>,
+    sessions: Sessions,
+    last_ticket: Ticket,
+    /// Alternates, so that neither new requests nor running ones starve.
+    prefers_new: bool,
 }
 
 /// Why a function cannot run.
@@ -58,11 +60,25 @@ pub(super) async fn drive(
     share: Arc<Share>,
     mut orders: mpsc::Receiver<Order>,
 ) {
-    match Driver::load(&code, &options, share).await {
-        Ok(mut driver) => {
-            if let Err(culprit) = driver.run(&mut orders).await {
-                driver.end(&code, &culprit);
+    let mut sessions = Sessions::new(options.limits.clone());
+    match load_code(&code, &options, &share, &mut sessions).await {
+        Ok(process) => {
+            let mut driver = Driver {
+                limits: options.limits.clone(),
+                share,
+                process,
+                orders: &mut orders,
+                queue: VecDeque::new(),
+                sessions,
+                last_ticket: 0,
+                prefers_new: false,
+            };
+            if let Err(why) = driver.run().await {
+                tracing::warn!(site = code.site, %why, "function process killed");
+                let why = "its process was killed because of another request";
+                driver.sessions.fail_all(&Failure::Lost(why));
             }
+            driver.return_queue();
         }
         Err(why) => refuse(&why, options.limits.idle, &mut orders).await,
     }
@@ -70,6 +86,51 @@ pub(super) async fn drive(
     while let Some(order) = orders.recv().await {
         order.send_back();
     }
+}
+
+async fn load_code(
+    code: &Code,
+    options: &Options,
+    share: &Share,
+    sessions: &mut Sessions,
+) -> Result<Process, NotLoaded> {
+    let Limits { turn, start, time, memory, body, lines, .. } = options.limits;
+    let failed = |why: &dyn std::fmt::Display| {
+        tracing::warn!(site = code.site, %why, "function process failed to start");
+        NotLoaded::NoProcess
+    };
+    let mut process = Process::start(options).await.map_err(|error| failed(&error))?;
+    let mut message = ToWorker::Load(Box::new(Load {
+        file: code.file.clone(),
+        source: code.source.to_string(),
+        env: code.env.clone(),
+        limits: WorkerLimits { turn, memory, body, lines },
+    }));
+    let (mut used, deadline) = (Duration::ZERO, Instant::now() + time.max(start));
+    while used <= start && Instant::now() < deadline {
+        let turn = match process.run_turn(&message, start + turn * GRACE, time.max(start)).await {
+            Ok(turn) => turn,
+            Err(Ended::Late) => break,
+            Err(Ended::Gone(error)) => return Err(failed(&error)),
+        };
+        share.use_up(Instant::now(), turn.took);
+        used += turn.took;
+        for event in turn.events {
+            match event {
+                Event::Loaded(Ok(())) => return Ok(process),
+                Event::Loaded(Err(thrown)) => {
+                    let place = thrown.place.map(|(line, column)| Place { line, column });
+                    return Err(NotLoaded::Broken(ScriptError { message: thrown.message, place }));
+                }
+                Event::Log { level, text } => sessions.log(level, text),
+                _ => {}
+            }
+        }
+        message = ToWorker::Resume;
+    }
+    let max = start.as_millis();
+    let message = format!("it needs more than {max} ms of CPU time to load (functions.start)");
+    Err(NotLoaded::Broken(ScriptError { message, place: None }))
 }
 
 /// Answers without a process.
@@ -82,13 +143,11 @@ async fn refuse(why: &NotLoaded, idle: Duration, orders: &mut mpsc::Receiver<Ord
                 drop(reply.send(Checked::Loaded(Err(error.clone()))));
             }
             (Order::Check(reply), NotLoaded::NoProcess) => checks.push(reply), // to be tried again
-            (Order::Call(job), why) => {
-                let failure = match why {
-                    NotLoaded::Broken(error) => Failure::Threw(error.to_string()),
-                    NotLoaded::NoProcess => Failure::Lost("its process does not start"),
-                };
-                let outcome = Outcome { result: Err(failure), cost: Cost::default() };
-                drop(job.reply.send(Answered::Done(outcome)));
+            (Order::Call(job), NotLoaded::Broken(error)) => {
+                job.refuse(Failure::Threw(error.to_string()));
+            }
+            (Order::Call(job), NotLoaded::NoProcess) => {
+                job.refuse(Failure::Lost("its process does not start"));
             }
         }
     }
@@ -97,245 +156,149 @@ async fn refuse(why: &NotLoaded, idle: Duration, orders: &mut mpsc::Receiver<Ord
     }
 }
 
-/// The request during whose turn the process has ended.
-struct Culprit(Ticket, Ended);
-
-/// What comes next.
-enum Next {
-    Order(Option<Order>),
-    Settled(Settled),
-    /// A script does not wait for something any more.
-    Withdrawn,
-    TimeIsOver,
-}
-
-impl Driver {
-    async fn load(code: &Code, options: &Options, share: Arc<Share>) -> Result<Self, NotLoaded> {
-        let limits = options.limits.clone();
-        let failed = |why: &dyn std::fmt::Display| {
-            tracing::warn!(site = code.site, %why, "function process failed to start");
-            NotLoaded::NoProcess
-        };
-        let mut process = Process::start(options).await.map_err(|error| failed(&error))?;
-        let load = ToWorker::Load(Box::new(Load {
-            file: code.file.clone(),
-            source: code.source.to_string(),
-            env: code.env.clone(),
-            limits: WorkerLimits {
-                turn: limits.turn,
-                start: limits.start,
-                memory: limits.memory,
-                body: limits.body,
-            },
-        }));
-        let turn = process.turn(&load, limits.start * GRACE, limits.time).await;
-        let turn = turn.map_err(|ended| match ended {
-            Ended::Late => NotLoaded::Broken(ScriptError {
-                message: "it exceeded the CPU time limit while loading".to_owned(),
-                place: None,
-            }),
-            Ended::Gone(error) => failed(&error),
-        })?;
-        share.use_up(Instant::now(), turn.total);
-        for event in turn.events {
-            if let Event::Loaded(Err(thrown)) = event {
-                let place = thrown.place.map(|(line, column)| Place { line, column });
-                return Err(NotLoaded::Broken(ScriptError { message: thrown.message, place }));
-            }
-        }
-        Ok(Self {
-            limits,
-            share,
-            process,
-            sessions: HashMap::new(),
-            ends: VecDeque::new(),
-            last: 0,
-            waits: JoinSet::new(),
-            refused: VecDeque::new(),
-            is_spent: false,
-        })
-    }
-
-    async fn run(&mut self, orders: &mut mpsc::Receiver<Order>) -> Result<(), Culprit> {
+impl Driver<'_> {
+    async fn run(&mut self) -> Result<(), Ended> {
         let mut used = Instant::now();
-        while !(self.is_spent && self.sessions.is_empty()) {
-            if self.is_spent {
-                orders.close(); // the next request starts another process
-                while let Ok(order) = orders.try_recv() {
-                    order.send_back();
+        loop {
+            self.wait_for_share().await;
+            let tasks = self.take_batch();
+            if !tasks.is_empty() {
+                self.run_batch(tasks).await?;
+                self.sessions.fail_stuck();
+                used = Instant::now();
+                continue;
+            }
+            let (idle, is_retired) = (used + self.limits.idle, self.sessions.is_retired());
+            if self.sessions.is_empty() && (is_retired || Instant::now() >= idle) {
+                return Ok(());
+            }
+            let wake = self.sessions.find_next_timeout().unwrap_or(idle);
+            tokio::select! {
+                biased;
+                order = self.orders.recv(), if !is_retired => self.accept_order(order),
+                () = self.sessions.wait_for_result() => {}
+                () = sleep_until(wake) => {}
+            }
+        }
+    }
+
+    /// Collects new requests, results and timeouts until the process may run.
+    async fn wait_for_share(&mut self) {
+        loop {
+            while !self.sessions.is_retired() {
+                match self.orders.try_recv() {
+                    Err(TryRecvError::Empty) => break,
+                    order => self.accept_order(order.ok()),
                 }
             }
-            match self.next(orders, used + self.limits.idle).await {
-                Next::Order(Some(Order::Check(reply))) => drop(reply.send(Checked::Loaded(Ok(())))),
-                Next::Order(Some(Order::Call(job))) => {
-                    self.begin(*job).await?;
-                    used = Instant::now();
-                }
-                Next::Settled(settled) => self.settle(settled).await?,
-                Next::Withdrawn => {}
-                Next::TimeIsOver if self.ends.is_empty() => break,
-                Next::TimeIsOver => self.end_oldest(),
-                Next::Order(None) => break,
+            let now = Instant::now();
+            self.sessions.collect_results(now);
+            if self.sessions.is_retired() {
+                self.return_queue();
             }
-            self.find_stuck();
-        }
-        Ok(())
-    }
-
-    async fn next(&mut self, orders: &mut mpsc::Receiver<Order>, idle: Instant) -> Next {
-        while self.ends.front().is_some_and(|(_, ticket)| !self.sessions.contains_key(ticket)) {
-            self.ends.pop_front();
-        }
-        let end = self.ends.front().map_or(idle, |(end, _)| *end);
-        if Instant::now() >= end {
-            return Next::TimeIsOver; // first, as a script may always have something that is ready
-        }
-        if let Some(refused) = self.refused.pop_front() {
-            return Next::Settled(refused);
-        }
-        let takes_more = !self.is_spent && self.sessions.len() < self.limits.waiting;
-        tokio::select! {
-            biased;
-            Some(settled) = self.waits.join_next() => settled.map_or(Next::Withdrawn, Next::Settled),
-            order = orders.recv(), if takes_more => Next::Order(order),
-            () = sleep_until(end) => Next::TimeIsOver,
+            let delay = self.share.find_delay(now);
+            let (max, why) = match delay {
+                Some(_) => (MAX_THROTTLED, "it has used up its CPU share (functions.share)"),
+                None => (self.limits.time, "other requests kept it busy (functions.time)"),
+            };
+            while let Some(job) = self.queue.pop_front_if(|job| job.queued + max < now) {
+                job.refuse(Failure::Shed(why));
+            }
+            let Some(delay) = delay else { return };
+            sleep(delay.min(THROTTLE_STEP)).await;
         }
     }
 
-    async fn begin(&mut self, job: Job) -> Result<(), Culprit> {
-        let Job { call, host, reply } = job;
-        self.last = self.last.wrapping_add(1);
-        let ticket = self.last;
-        self.ends.push_back((Instant::now() + self.limits.time, ticket));
-        self.sessions.insert(ticket, Session::new(host, reply));
-        let request = Asked {
-            method: call.method.as_str().to_owned(),
-            url: call.url,
-            fields: fields(&call.headers),
-            body: call.body.into(),
-            country: call.country,
-            options: call.options,
-        };
-        self.turn(ticket, ToWorker::Begin { ticket, request }).await
-    }
-
-    /// Gives a script what it waited for.
-    async fn settle(&mut self, settled: Settled) -> Result<(), Culprit> {
-        let Settled { ticket, ask, result } = settled;
-        if let Some(session) = self.sessions.get_mut(&ticket) {
-            session.waits.remove(&ask);
+    /// `None`: the pool has dropped this function.
+    fn accept_order(&mut self, order: Option<Order>) {
+        match order {
+            None => self.sessions.retire(),
+            Some(Order::Check(reply)) => drop(reply.send(Checked::Loaded(Ok(())))),
+            Some(Order::Call(job)) if self.queue.len() < self.limits.waiting => {
+                self.queue.push_back(job);
+            }
+            Some(Order::Call(job)) => job.refuse(QUEUE_FULL),
         }
-        self.turn(ticket, ToWorker::Settle { ticket, ask, result }).await
     }
 
-    async fn turn(&mut self, ticket: Ticket, message: ToWorker) -> Result<(), Culprit> {
-        let turn = self.process.turn(&message, self.limits.turn * GRACE, self.limits.time).await;
-        let Turn { took, is_spent, events, .. } = turn.map_err(|ended| Culprit(ticket, ended))?;
+    /// Leaves the waiting requests, and all further ones, to a new process.
+    fn return_queue(&mut self) {
+        self.orders.close();
+        self.queue.drain(..).map(Order::Call).for_each(Order::send_back);
+        while let Ok(order) = self.orders.try_recv() {
+            order.send_back();
+        }
+    }
+
+    fn take_batch(&mut self) -> Vec<Task> {
+        let mut tasks = self.sessions.take_results();
+        let results = tasks.len();
+        let room = self.limits.waiting.saturating_sub(self.sessions.count_running());
+        for job in self.queue.iter().take(room.min(MAX_BATCH)) {
+            self.last_ticket = self.last_ticket.checked_add(1).unwrap_or(1);
+            tasks.push(Task::Begin { ticket: self.last_ticket, request: Asked::of(&job.call) });
+        }
+        self.prefers_new = !self.prefers_new;
+        if self.prefers_new {
+            tasks.rotate_left(results);
+        }
+        tasks
+    }
+
+    /// Runs as many tasks as begin within one turn, each to its end.
+    async fn run_batch(&mut self, tasks: Vec<Task>) -> Result<(), Ended> {
+        let message = ToWorker::Run(tasks);
+        let mut result = self.run_turn(&message).await;
+        let ToWorker::Run(mut tasks) = message else { return Ok(()) };
+        // If the process has died, any of them may have run.
+        let begun = result.as_ref().map_or(usize::MAX, Turn::count_tasks).clamp(1, tasks.len());
+        self.sessions.return_results(tasks.drain(begun..));
+        let now = Instant::now();
+        for task in &tasks {
+            match *task {
+                Task::Settle { ticket, ask, .. } => self.sessions.end_wait(ticket, ask),
+                Task::Begin { ticket, .. } => {
+                    let Some(job) = self.queue.pop_front() else { continue };
+                    self.sessions.begin(ticket, *job, now);
+                }
+            }
+        }
+        let mut suspects = &tasks[..];
+        loop {
+            let turn = result.inspect_err(|ended| self.fail_suspects(suspects, ended))?;
+            let is_paused = turn.is_paused;
+            self.sessions.apply_turn(turn)?;
+            if !is_paused {
+                return Ok(());
+            }
+            suspects = tasks.last().map_or(&[], std::slice::from_ref);
+            self.wait_for_share().await;
+            let message =
+                if self.sessions.may_resume() { ToWorker::Resume } else { ToWorker::Stop };
+            result = self.run_turn(&message).await;
+            if matches!((&message, &result), (ToWorker::Stop, Ok(Turn { is_paused: true, .. }))) {
+                return Err(Ended::Late);
+            }
+        }
+    }
+
+    async fn run_turn(&mut self, message: &ToWorker) -> Result<Turn, Ended> {
+        let Limits { turn, total, time, .. } = self.limits;
+        let (begun, limit) = (Instant::now(), total + turn * GRACE);
+        let result = self.process.run_turn(message, limit, time).await;
+        let took = result.as_ref().map_or_else(|_| begun.elapsed().min(limit), |turn| turn.took);
         self.share.use_up(Instant::now(), took);
-        self.is_spent |= is_spent;
-        if let Some(session) = self.sessions.get_mut(&ticket) {
-            session.cost.cpu += took;
-        }
-        for event in events {
-            self.happened(event);
-        }
-        if self.sessions.get(&ticket).is_some_and(|session| session.cost.cpu > self.limits.total) {
-            self.fail(ticket, Failure::Stopped("it exceeded the total CPU time limit"));
-            self.abandon(ticket);
-        }
-        self.sessions.retain(|_, session| !session.is_over());
-        Ok(())
+        result
     }
 
-    fn happened(&mut self, event: Event) {
-        match event {
-            Event::Loaded(_) => {}
-            Event::Log { ticket, level, text } => {
-                if let Some(session) = self.sessions.get_mut(&ticket) {
-                    session.log(level, text, self.limits.lines);
-                }
-            }
-            Event::Ask { ticket, ask, want } => {
-                let Some(session) = self.sessions.get_mut(&ticket) else {
-                    self.is_spent = true; // a script that goes on after its end waits forever
-                    return;
-                };
-                let begun = session.wait(ticket, ask, want, &self.limits, &mut self.waits);
-                if let Err(why) = begun {
-                    self.refuse_wait(ticket, ask, why);
-                }
-            }
-            Event::Withdraw { ticket, ask } => {
-                if let Some(session) = self.sessions.get_mut(&ticket) {
-                    session.withdraw(ask);
-                }
-            }
-            Event::Answer { ticket, status, fields, body } => {
-                if let Some(session) = self.sessions.get_mut(&ticket) {
-                    session.answer(status, fields, body);
-                }
-            }
-            Event::Fail { ticket, fault } => self.fail(ticket, fault.into()),
-        }
-    }
-
-    fn refuse_wait(&mut self, ticket: Ticket, ask: AskId, why: String) {
-        self.refused.push_back(Settled { ticket, ask, result: Err(why) });
-    }
-
-    fn fail(&mut self, ticket: Ticket, failure: Failure) {
-        if let Some(session) = self.sessions.get_mut(&ticket) {
-            session.done(Err(failure));
-        }
-    }
-
-    /// Leaves a script without what it waits for, so that it does not go on.
-    fn abandon(&mut self, ticket: Ticket) {
-        if let Some(mut session) = self.sessions.remove(&ticket) {
-            session.stop_waiting();
-        }
-        self.refused.retain(|refused| refused.ticket != ticket);
-        self.is_spent = true;
-    }
-
-    /// The time of the oldest request is over. Its script learns that from what it waits for.
-    fn end_oldest(&mut self) {
-        let Some((_, ticket)) = self.ends.pop_front() else { return };
-        let Some(mut session) = self.sessions.remove(&ticket) else { return };
-        session.done(Err(Failure::Stopped("it took too long")));
-        for ask in session.stop_waiting() {
-            self.refuse_wait(ticket, ask, "the request has timed out".to_owned());
-        }
-    }
-
-    /// Requests that wait for each other, or for nothing, would wait until their time is over.
-    fn find_stuck(&mut self) {
-        if self.waits.is_empty() && self.refused.is_empty() {
-            let why = "it ended without a response, and has nothing left to wait for";
-            for mut session in std::mem::take(&mut self.sessions).into_values() {
-                session.done(Err(Failure::Threw(why.to_owned())));
-            }
-        }
-    }
-
-    /// The process has ended during a turn.
-    fn end(&mut self, code: &Code, Culprit(ticket, ended): &Culprit) {
-        let (why, failure) = match ended {
-            Ended::Late => (
-                "it did not stop in time".to_owned(),
-                Failure::Stopped("it used too much CPU time without yielding"),
-            ),
-            Ended::Gone(error) => (error.to_string(), Failure::Lost("its process has ended")),
+    /// The process has ended in one of these tasks.
+    fn fail_suspects(&mut self, tasks: &[Task], ended: &Ended) {
+        let failure = match ended {
+            Ended::Late => CPU_EXCEEDED,
+            Ended::Gone(_) => Failure::Lost("its process has ended"),
         };
-        tracing::warn!(site = code.site, why, "function process killed");
-        let used = self.limits.turn * GRACE;
-        self.share.use_up(Instant::now(), used);
-        if let Some(session) = self.sessions.get_mut(ticket) {
-            session.cost.cpu += used;
-        }
-        self.fail(*ticket, failure);
-        for mut session in std::mem::take(&mut self.sessions).into_values() {
-            session.done(Err(Failure::Lost("its process was killed because of another request")));
+        for task in tasks {
+            self.sessions.abandon(task.ticket(), failure.clone());
         }
     }
 }

@@ -3,8 +3,12 @@
 use std::sync::Arc;
 
 use tokio::sync::oneshot;
+use tokio::time::Instant;
 
-use crate::call::{Call, Host, Outcome, ScriptError};
+use crate::call::{Call, Cost, Failure, Host, Outcome, ScriptError};
+
+pub(super) const QUEUE_FULL: Failure =
+    Failure::Shed("too many requests wait for it (functions.max_waiting)");
 
 /// What a function is to do.
 pub(super) enum Order {
@@ -17,6 +21,16 @@ pub(super) struct Job {
     pub(super) call: Call,
     pub(super) host: Arc<dyn Host>,
     pub(super) reply: oneshot::Sender<Answered>,
+    pub(super) queued: Instant,
+    /// The pool does not replace a function while one of these exists.
+    pub(super) user: Arc<()>,
+}
+
+impl Job {
+    pub(super) fn refuse(self, failure: Failure) {
+        let outcome = Outcome { result: Err(failure), cost: Cost::default() };
+        drop(self.reply.send(Answered::Done(outcome)));
+    }
 }
 
 /// What became of a request.
@@ -38,10 +52,9 @@ impl Order {
     pub(super) fn send_back(self) {
         match self {
             Self::Check(reply) => drop(reply.send(Checked::Again)),
-            Self::Call(job) => {
-                let Job { call, host, reply } = *job;
-                let (unused, _) = oneshot::channel();
-                drop(reply.send(Answered::Again(Box::new(Job { call, host, reply: unused }))));
+            Self::Call(mut job) => {
+                let reply = std::mem::replace(&mut job.reply, oneshot::channel().0);
+                drop(reply.send(Answered::Again(job)));
             }
         }
     }

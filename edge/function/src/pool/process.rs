@@ -1,6 +1,6 @@
 //! The process of a function, as the edge sees it: a message, and a [`Turn`] as its answer.
 //!
-//! The process ends a script that uses too much time. This side does not rely on that: it looks at the clock of the
+//! The process pauses a script when its turn is over. This side does not rely on that: it looks at the clock of the
 //! process, and kills it.
 
 use std::fs;
@@ -11,16 +11,16 @@ use std::pin::pin;
 use std::process::Stdio;
 use std::time::Duration;
 
-use tokio::io::{AsyncReadExt, AsyncWriteExt};
+use tokio::io::{AsyncReadExt, AsyncWriteExt, BufReader};
 use tokio::net::UnixStream;
 use tokio::process::{Child, Command};
 use tokio::time::{Instant, timeout};
 
 use crate::pool::options::{Listed, Options};
-use crate::wire::{HEAD, ToWorker, Turn, framed, message};
+use crate::wire::{HEAD, MAX_HEAD_BYTES, MAX_TURN_BYTES, ToWorker, Turn, framed, message};
 
-/// What a turn may have besides bodies: fields, and lines of the log.
-const BESIDES: usize = 16 << 20;
+/// Large enough to read most turns with one system call.
+const READ_BUFFER: usize = 32 << 10;
 /// Shortest time between two looks at the clock of a process.
 const LOOK: Duration = Duration::from_millis(1);
 /// If the kernel does not tell its processor time, a process has this many times as much time.
@@ -29,7 +29,7 @@ const PATIENCE: u32 = 20;
 /// See the module. It is killed when it is dropped.
 pub(super) struct Process {
     child: Child,
-    socket: UnixStream,
+    socket: BufReader<UnixStream>,
     /// Its processor time, as it says.
     total: Duration,
     /// Length limit of what it sends.
@@ -46,6 +46,15 @@ pub(super) enum Ended {
     Gone(io::Error),
 }
 
+impl std::fmt::Display for Ended {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        match self {
+            Self::Late => f.write_str("it did not stop in time"),
+            Self::Gone(error) => error.fmt(f),
+        }
+    }
+}
+
 impl Process {
     /// Starts a process without the environment and the files of this one.
     pub(super) async fn start(options: &Options) -> io::Result<Self> {
@@ -56,14 +65,14 @@ impl Process {
         // To start one takes a millisecond, in which other requests would wait.
         let child = tokio::task::spawn_blocking(move || command.spawn()).await??;
         socket.set_nonblocking(true)?;
-        let longest = options.limits.body.saturating_mul(options.limits.fetches + 2) + BESIDES;
-        let socket = UnixStream::from_std(socket)?;
+        let longest = options.limits.body + MAX_HEAD_BYTES + 2 * MAX_TURN_BYTES;
+        let socket = BufReader::with_capacity(READ_BUFFER, UnixStream::from_std(socket)?);
         let listed = child.id().map(|pid| options.workers.add(pid));
         Ok(Self { child, socket, total: Duration::ZERO, longest, _listed: listed })
     }
 
     /// Sends a message, and waits for what comes of it: `limit` of processor time, and `time` in any case.
-    pub(super) async fn turn(
+    pub(super) async fn run_turn(
         &mut self,
         sent: &ToWorker,
         limit: Duration,
@@ -94,7 +103,11 @@ impl Process {
     }
 }
 
-async fn exchange(socket: &mut UnixStream, frame: &[u8], longest: usize) -> io::Result<Turn> {
+async fn exchange(
+    socket: &mut BufReader<UnixStream>,
+    frame: &[u8],
+    longest: usize,
+) -> io::Result<Turn> {
     socket.write_all(frame).await?;
     let mut head = [0; HEAD];
     socket.read_exact(&mut head).await?;

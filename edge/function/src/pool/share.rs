@@ -35,9 +35,11 @@ impl Share {
         self.change(now, used);
     }
 
-    /// Whether it has to wait.
-    pub(super) fn is_over(&self, now: Instant) -> bool {
-        self.change(now, Duration::ZERO) <= 0.0
+    /// How long it has to wait, if at all.
+    pub(super) fn find_delay(&self, now: Instant) -> Option<Duration> {
+        let debt = -self.change(now, Duration::ZERO);
+        (debt > 0.0)
+            .then(|| Duration::try_from_secs_f64(debt / self.share).unwrap_or(Duration::MAX))
     }
 
     /// Whether a new one would be the same.
@@ -56,10 +58,10 @@ mod tests {
         let share = Share::new(0.5, begin);
         let at = |ms| begin + Duration::from_millis(ms);
         share.use_up(at(0), Duration::from_millis(499));
-        assert!(!share.is_over(at(0)));
+        assert_eq!(share.find_delay(at(0)), None);
         share.use_up(at(0), Duration::from_millis(51));
-        assert!(share.is_over(at(90)));
-        assert!(!share.is_over(at(110)));
+        assert!((9..=10).contains(&share.find_delay(at(90)).unwrap().as_millis()));
+        assert_eq!(share.find_delay(at(110)), None);
         assert!(!share.is_unused(at(1_000)) && share.is_unused(at(1_200)));
     }
 }

@@ -122,25 +122,19 @@ async fn bodies_fetches_and_time_are_limited() {
         "export default { async fetch() { await new Promise((done) => setTimeout(done, 1e9)); } };";
     let brief = Limits { time: Duration::from_secs(5), ..generous() };
     let failure = failure(brief, slow).await;
-    assert!(matches!(failure, Failure::Stopped("it took too long")), "{failure:?}");
+    assert!(
+        matches!(failure, Failure::Stopped("it took too long (functions.time)")),
+        "{failure:?}"
+    );
 }
 
 #[tokio::test]
 async fn a_function_that_uses_its_share_has_to_wait() {
-    let busy =
-        "export default { fetch() { for (let n = 0; n < 3e5; n++); return new Response(); } };";
-    let limits = Limits { share: 0.05, ..generous() };
+    let busy = "export default { fetch() { return new Response(); } };";
+    let limits = Limits { share: 1e-6, ..generous() }; // loading alone uses it up for hours
     let (world, functions, busy) = (World::echo(), functions(limits), code("busy", busy));
-    let mut endings = Vec::new();
-    while !endings.contains(&"shed") {
-        let outcome = world.call(&functions, &busy, request("GET http://busy.example/")).await;
-        endings.push(outcome.result.map_or_else(|failure| failure.word(), |_| "answered"));
-        assert!(endings.len() < 10_000, "{:?}", endings.last());
-    }
-    let other = code("other", "export default { fetch() { return new Response(); } };");
-    assert!(
-        world.call(&functions, &other, request("GET http://other.example/")).await.result.is_ok()
-    );
+    let outcome = world.call(&functions, &busy, request("GET http://busy.example/")).await;
+    assert!(outcome.result.unwrap_err().to_string().contains("functions.share"));
 }
 
 #[tokio::test]

@@ -6,9 +6,10 @@ use std::time::Duration;
 use bytes::Bytes;
 use http::{HeaderMap, HeaderName, Method, StatusCode};
 
-use crate::call::{Call, CallBody, Code, Failure, Host, Later, Level, Outcome, Reply};
+use crate::call::{CacheCall, Call, CallBody, Code, Failure, Host, Later, Level, Outcome, Reply};
 use crate::limits::Limits;
 use crate::pool::{Functions, Options};
+use crate::stream::BodyStream;
 use crate::tests::WORKER;
 
 /// The number of the body of a client.
@@ -80,7 +81,7 @@ pub(super) fn request(text: &str) -> Call {
             CallBody::Bytes(Bytes::copy_from_slice(body.as_bytes()))
         }),
         client: None,
-        country: Some("NL".to_owned()),
+        cf: Some(r#"{"country":"NL"}"#.to_owned()),
         options: crate::call::FetchOptions::default(),
     }
 }
@@ -130,7 +131,7 @@ impl World {
         let reply = outcome
             .result
             .unwrap_or_else(|failure| panic!("{asked}: {}: {failure}", failure.word()));
-        (reply.status, reply.headers, self.text(&reply.body))
+        (reply.status, reply.headers, self.text(&buffer_stream(reply.body).await.unwrap()))
     }
 
     /// A body that this has, or that a function has made.
@@ -139,6 +140,7 @@ impl World {
             CallBody::Empty => Bytes::new(),
             CallBody::Bytes(bytes) => bytes.clone(),
             CallBody::Passed(number) => self.bodies.lock().unwrap()[*number as usize].clone(),
+            CallBody::Stream(_) => "(a stream)".into(),
         };
         String::from_utf8(bytes.to_vec()).unwrap()
     }
@@ -161,9 +163,17 @@ impl World {
     }
 }
 
+async fn buffer_stream(body: CallBody) -> Result<CallBody, String> {
+    match body {
+        CallBody::Stream(stream) => stream.read_all(usize::MAX).await.map(CallBody::Bytes),
+        other => Ok(other),
+    }
+}
+
 impl Host for World {
     fn fetch(&self, call: Call) -> Later<'_, Result<Reply, String>> {
-        Box::pin(async {
+        Box::pin(async move {
+            let call = Call { body: buffer_stream(call.body).await?, ..call };
             let answer = (self.answers)(&call);
             self.asked.lock().unwrap().push(call);
             let mut reply = answer?;
@@ -176,12 +186,12 @@ impl Host for World {
         })
     }
 
-    fn body(&self, id: u32, limit: usize) -> Later<'_, Result<Bytes, String>> {
-        let body = self.bodies.lock().unwrap()[id as usize].clone();
-        let is_short = body.len() <= limit;
-        Box::pin(async move {
-            is_short.then_some(body).ok_or(format!("the body has more than {limit} bytes"))
-        })
+    fn use_cache(&self, _call: CacheCall) -> Later<'_, Result<Option<Reply>, String>> {
+        Box::pin(async { Ok(None) })
+    }
+
+    fn open_body(&self, number: u32) -> Result<BodyStream, String> {
+        Ok(self.bodies.lock().unwrap()[number as usize].clone().into())
     }
 
     fn log(&self, level: Level, line: String) {

@@ -1,95 +1,145 @@
-// Bodies of requests and responses.
-//
-// A body is kept as it came: nothing (null), text, bytes, the number of a body that the edge has, a function that makes
-// it, or a stream. So one that is only passed on never comes here.
+// Bodies of requests and responses. One that the edge has stays there unless a script reads it, and no stream is set up before that.
 
 import host from "./host.js";
 import { Blob, FormData, contentOf, read as readForm, written } from "./blob.js";
-import { collected, isDisturbed, ReadableStream, seized, streamOf } from "./streams.js";
-import { base64, bytesOf, decode, encode, isBytes } from "./text.js";
+import { collected, isDisturbed, Readable, ReadableStream, Reader, unwrapReadable, wrapReadable } from "./streams.js";
+import { bytesOf, decode, encode, isBytes } from "./text.js";
 import { URLSearchParams } from "./url.js";
-import { wait } from "./wait.js";
+import { wait, withdraw } from "./wait.js";
+import { loadModule } from "./webidl.js";
 
-/// What `body` is kept as, and its content type.
-export function kept(body) {
-  if (body === undefined || body === null) return [null, null];
-  if (typeof body === "string") return [body, "text/plain;charset=UTF-8"];
+/** @typedef {{ ticket: number, number: number, signal?: AbortSignal }} EdgeBody */
+/** @typedef {string | Uint8Array | EdgeBody} Origin */
+/** @typedef {null | Origin | ReadableStream} Content */
+
+const TEXT = "text/plain;charset=UTF-8";
+let lastReader = 0;
+
+/** @param {any} content @returns {content is EdgeBody} */
+export const isEdgeBody = (content) => content?.ticket !== undefined;
+
+/** A body as the edge sends it. @param {number} ticket @param {null | number | Uint8Array} body @param {AbortSignal} [signal] */
+export const receiveBody = (ticket, body, signal) => (typeof body === "number" ? { ticket, number: body, signal } : body);
+
+/** What `body` is kept as, and its content type. @param {any} body @returns {any[]} */
+export function extractBody(body) {
+  if (typeof body === "string") return [body, TEXT];
   if (body instanceof ReadableStream) {
-    const origin = seized(body);
-    if (origin === undefined && isDisturbed(body)) throw new TypeError("this stream was read before, or has a reader");
-    return [origin === undefined ? body : origin, null];
+    if (isDisturbed(body)) throw new TypeError("this stream was read before, or has a reader");
+    return [body, null];
   }
+  if (isBytes(body)) return [new Uint8Array(bytesOf(body)), null];
   if (body instanceof URLSearchParams) return [String(body), "application/x-www-form-urlencoded;charset=UTF-8"];
-  if (isBytes(body)) return [bytesOf(body).slice(), null];
   if (body instanceof Blob) return [contentOf(body), body.type || null];
   if (body instanceof FormData) return written(body);
-  return [String(body), "text/plain;charset=UTF-8"];
+  return [String(body), TEXT];
 }
 
-/// All of a kept body, as text or bytes.
-export async function content(body, isText) {
-  if (typeof body === "function") body = await body();
-  if (typeof body === "number") return (await wait(host.read(body, isText)))[0];
-  if (body instanceof ReadableStream) body = await collected(body);
-  if (isText) return body === null ? "" : typeof body === "string" ? body : decode(body);
-  return body === null ? new Uint8Array() : typeof body === "string" ? encode(body) : body;
+/** All of a body, as text or as bytes that the caller owns. @param {Content} content @param {boolean} isText */
+export async function readContent(content, isText) {
+  if (isEdgeBody(content)) return (await wait(content.ticket, host.readBody(content.ticket, content.number, isText), content.signal))[0];
+  const data = content instanceof ReadableStream ? await collected(content) : content ?? "";
+  if (typeof data === "string") return isText ? data.toWellFormed() : encode(data);
+  return isText ? decode(data) : new Uint8Array(data);
 }
 
-/// A kept body as it crosses the border: only some have to be made first.
-export function portable(body) {
-  if (typeof body === "string") return body.toWellFormed();
-  if (body instanceof Uint8Array) return [base64(body)];
-  if (typeof body === "function") return Promise.resolve(body()).then(portable);
-  if (body instanceof ReadableStream) return collected(body).then(portable);
-  return body;
+/** @param {Origin} origin */
+function createAlgorithms(origin) {
+  const reader = ++lastReader;
+  let ask = 0;
+  /** @param {ReadableByteStreamController} controller */
+  async function pull(controller) {
+    const [bytes, isLast] = isEdgeBody(origin)
+      ? await wait(origin.ticket, ask = host.readChunk(origin.ticket, origin.number, reader), origin.signal)
+      : [await readContent(origin, false), true];
+    if (bytes.length > 0) controller.enqueue(bytes);
+    if (!isLast) return;
+    controller.close();
+    controller.byobRequest?.respond(0);
+  }
+  function cancel() {
+    if (!isEdgeBody(origin)) return;
+    withdraw(origin.ticket, ask);
+    host.closeReader(origin.ticket, reader);
+  }
+  return { pull, cancel };
 }
 
-/// Takes the body of a message, which is used then; its copy, for a clone.
-export let taken, copied;
+const LAZY_SOURCE = {
+  configurable: true,
+  /** @this {Readable & { origin: Origin }} */
+  get() {
+    Object.defineProperty(this, "source", { value: undefined, writable: true });
+    new (loadModule("byte-streams.js").ByteSource)(this, createAlgorithms(this.origin), { highWaterMark: 0 }).start();
+    return this.source;
+  },
+};
+
+/** @param {Origin | ReadableStream} origin */
+export function toStream(origin) {
+  if (origin instanceof ReadableStream) return origin;
+  return wrapReadable(Object.defineProperty(Object.assign(new Readable(), { origin }), "source", LAZY_SOURCE));
+}
+
+/** @param {ReadableStream} stream */
+function markUsed(stream) {
+  const inner = unwrapReadable(stream);
+  inner.isDisturbed = true;
+  new Reader(inner);
+}
+
+/** @param {ReadableStream} stream @returns {Origin | undefined} */
+const findOrigin = (stream) => Reflect.get(unwrapReadable(stream), "origin");
+
+/** Takes the body of a message, which is used then. @type {(message: Body) => Content} */
+export let takeBody;
+/** @type {(message: Body) => Content} */
+export let cloneBody;
 
 export class Body {
-  #kept; #stream = null; #isUsed = false;
+  /** Undefined once it is used, unless it is a stream. @type {Content | undefined} */
+  #content;
   static {
-    taken = (message) => {
-      if (message.bodyUsed) throw new TypeError("this body was read or sent before: use clone() to do so twice");
-      message.#isUsed = message.#kept !== null;
-      if (message.#stream === null) return message.#kept;
-      const origin = seized(message.#stream);
-      return origin === undefined ? message.#stream : origin;
+    /** @param {Content | undefined} content */
+    const checkUnused = (content) => {
+      if (content !== undefined && !(content instanceof ReadableStream && isDisturbed(content))) return content;
+      throw new TypeError("this body was read or sent before: use clone() to do so twice");
     };
-    copied = (message) => {
-      if (message.bodyUsed) throw new TypeError("this body was read or sent before");
-      let origin = message.#stream === null ? message.#kept : seized(message.#stream);
-      if (origin === undefined) origin = message.#stream;
-      message.#stream = null;
-      if (!(origin instanceof ReadableStream)) return message.#kept = origin;
-      const [one, other] = origin.tee();
-      message.#kept = one;
-      return other;
+    takeBody = (message) => {
+      if (message.#content === null) return null;
+      const content = checkUnused(message.#content);
+      message.#content = undefined;
+      if (!(content instanceof ReadableStream)) return content;
+      const origin = findOrigin(content);
+      if (origin !== undefined) markUsed(content);
+      return origin ?? content;
+    };
+    cloneBody = (message) => {
+      const content = checkUnused(message.#content);
+      const copy = content instanceof ReadableStream ? findOrigin(content) ?? content : content;
+      if (isEdgeBody(copy)) host.shareBody(copy.ticket, copy.number);
+      if (!(copy instanceof ReadableStream)) return copy;
+      const branches = copy.tee();
+      message.#content = branches[0];
+      return branches[1];
     };
   }
 
-  constructor(body) { this.#kept = body; }
+  /** @param {Content} content */
+  constructor(content) { this.#content = content; }
   get body() {
-    if (this.#kept === null) return null;
-    if (this.#kept instanceof ReadableStream) return this.#kept;
-    if (this.#stream === null) {
-      this.#stream = streamOf(this.#kept, (body) => content(body, false));
-      if (this.#isUsed) seized(this.#stream);
-    }
-    return this.#stream;
+    if (this.#content === undefined) markUsed(this.#content = toStream(""));
+    return this.#content === null ? null : this.#content = toStream(this.#content);
   }
   get bodyUsed() {
-    const stream = this.#kept instanceof ReadableStream ? this.#kept : this.#stream;
-    return this.#isUsed || (stream !== null && isDisturbed(stream));
+    return this.#content instanceof ReadableStream ? unwrapReadable(this.#content).isDisturbed : this.#content === undefined;
   }
-  async text() { return content(taken(this), true); }
-  async json() { return JSON.parse(await content(taken(this), true)); }
-  async bytes() { return content(taken(this), false); }
-  async arrayBuffer() {
-    const bytes = await content(taken(this), false);
-    return bytes.length === bytes.buffer.byteLength ? bytes.buffer : bytes.slice().buffer;
-  }
-  async blob() { return new Blob([await content(taken(this), false)], { type: this.headers.get("content-type") ?? "" }); }
-  async formData() { return readForm(await content(taken(this), false), this.headers.get("content-type") ?? ""); }
+  async text() { return readContent(takeBody(this), true); }
+  async json() { return JSON.parse(await readContent(takeBody(this), true)); }
+  async bytes() { return readContent(takeBody(this), false); }
+  async arrayBuffer() { return (await readContent(takeBody(this), false)).buffer; }
+  /** @this {any} */
+  async blob() { return new Blob([await readContent(takeBody(this), false)], { type: this.headers.get("content-type") ?? "" }); }
+  /** @this {any} */
+  async formData() { return readForm(await readContent(takeBody(this), false), this.headers.get("content-type") ?? ""); }
 }

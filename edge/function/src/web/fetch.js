@@ -1,43 +1,67 @@
-// `fetch`, which goes through the cache of the edge, and `caches`.
+// `fetch`, which goes through the cache of the edge.
 
 import host from "./host.js";
-import { portable, taken } from "./body.js";
-import { assignedIn, listed } from "./headers.js";
-import { fetched, Request, Response, ticketOf } from "./message.js";
+import { receiveBody, takeBody } from "./body.js";
+import { watchFetch } from "./forward.js";
+import { findHeader, listAssigned, replaceLines } from "./headers.js";
+import { getRequestState, REDIRECTS, Request, Response, toHeaderText } from "./message.js";
+import { prepareMessage } from "./output.js";
 import { URL } from "./url.js";
-import { wait } from "./wait.js";
+import { listen, wait } from "./wait.js";
+import { INTERNAL } from "./webidl.js";
 
-const REDIRECTS = [301, 302, 303, 307, 308];
+/** @import { RequestState } from "./message.js" */
+/** @import { Prepared } from "./output.js" */
 
-export async function fetch(input, init) {
-  const request = input instanceof Request && init === undefined ? input : new Request(input, init);
-  const signal = init?.signal;
-  signal?.throwIfAborted();
-  let [method, url, fields, body] = [request.method, request.url, [...listed(request.headers)], portable(taken(request))];
-  const assigned = assignedIn(request.headers);
-  if (body instanceof Promise) body = await body;
-  for (let isRedirected = false; ; isRedirected = true) {
-    // The function vouches for the URL that it names, not for one that a redirect names.
-    const options = { assigned, skipAccessRules: init?.skipAccessRules === true && !isRedirected };
-    const ask = host.fetch(ticketOf(request) ?? host.ticket(), method, url, fields, body, options);
-    const [status, list, content] = await wait(ask, signal);
-    const response = fetched(url, isRedirected, status, list, content);
-    const next = REDIRECTS.includes(status) ? response.headers.get("location") : null;
-    if (next === null || request.redirect === "manual") return response;
-    if (request.redirect === "error") throw new TypeError(`${url} redirects to ${next}`);
-    url = new URL(next, url).href;
-    if (status === 303 ? method !== "HEAD" : status < 303 && method === "POST") {
-      [method, body] = ["GET", null];
-      fields = fields.filter((_, at) => !fields[at - (at % 2)].startsWith("content-"));
-    }
+/** @param {unknown} input @param {any} [init] @returns {Promise<Response>} */
+export function fetch(input, init = undefined) {
+  try {
+    const request = init === undefined && input instanceof Request ? input : new Request(input, init);
+    const state = getRequestState(request), { url, signal } = state, ticket = state.ticket ?? host.ticket();
+    signal?.throwIfAborted();
+    const options = collectOptions(state, init?.skipAccessRules === true);
+    const prepared = prepareMessage(ticket, toHeaderText(state.headers), takeBody(request), false);
+    if (state.redirect !== "manual" || prepared instanceof Promise) return followRedirects(ticket, state, prepared, options);
+    const ask = host.fetch(ticket, state.method, url, prepared.headers, prepared.body, options);
+    const promise = new Promise((resolve, reject) => {
+      listen(ticket, ask, signal, (status, headers, body) => {
+        resolve(new Response(INTERNAL, { status, headers, url }, receiveBody(ticket, body, signal)));
+      }, reject);
+    });
+    if (signal === undefined) watchFetch(promise, ask);
+    return promise;
+  } catch (error) {
+    return Promise.reject(error);
   }
 }
 
-// What `fetch` gets is stored by the edge already. A cache may forget at any time: this one does so at once.
-class Cache {
-  async match() { return undefined; }
-  async put(_key, response) { if (!(response instanceof Response)) throw new TypeError("a cache keeps responses"); }
-  async delete() { return false; }
+/** @param {RequestState} state @param {boolean} skipAccessRules */
+function collectOptions({ headers, cf, cache }, skipAccessRules) {
+  const isUntouched = typeof headers === "string";
+  if (isUntouched && cf === undefined && cache === undefined && !skipAccessRules) return undefined;
+  return { assigned: isUntouched ? [] : listAssigned(headers), skipAccessRules, cache, cf: JSON.stringify(cf) };
 }
 
-export const caches = { default: new Cache(), open: async () => new Cache() };
+/** @param {number} ticket @param {RequestState} state @param {Prepared | Promise<Prepared>} prepared @param {object} [options] */
+async function followRedirects(ticket, state, prepared, options) {
+  const { redirect, signal } = state;
+  let { method, url } = state, { headers, body } = prepared instanceof Promise ? await prepared : prepared;
+  for (let isRedirected = false; ; isRedirected = true) {
+    const [status, received, content] = await wait(ticket, host.fetch(ticket, method, url, headers, body, options), signal);
+    const location = REDIRECTS.includes(status) ? findHeader(received, "location") : null;
+    if (location === null || redirect === "manual") {
+      return new Response(INTERNAL, { status, headers: received, url, isRedirected }, receiveBody(ticket, content, signal));
+    }
+    if (redirect === "error") throw new TypeError(`${url} redirects to ${location}`);
+    const from = new URL(url), to = new URL(location, url);
+    if (to.host !== from.host || (to.protocol === "http:" && from.protocol === "https:")) {
+      headers = replaceLines(replaceLines(headers, "\nauthorization:"), "\ncookie:");
+    }
+    if (status === 303 ? method !== "HEAD" : status < 303 && method === "POST") {
+      [method, body, headers] = ["GET", null, replaceLines(headers, "\ncontent-")];
+    }
+    url = to.href;
+    // The function vouches for the URL that it names, and its key is for that one, not for one that a redirect names.
+    options &&= { ...options, skipAccessRules: false, cf: state.cf && JSON.stringify({ ...state.cf, cacheKey: undefined }) };
+  }
+}

@@ -1,100 +1,181 @@
-// `Headers`: a flat list of names and values, as fields cross the border.
+// `Headers`: one string of "\nname:value" lines, as the edge sends them. The engine searches it natively, and a copy costs nothing.
 
-const NAME = /^[!#$%&'*+\-.^_`|~0-9A-Za-z]+$/;
-const UNFIT = /[\0\n\r\u0100-\uffff]/;
+import { INTERNAL, isObject, tagClasses } from "./webidl.js";
 
-/// The list of some headers, and headers with a list.
-export let listed, withList;
-/// The headers of a client's request, and the names in some headers that do not come from there untouched.
-export let ofClient, assignedIn;
+export const TOKEN = /^[!#$%&'*+\-.^_`|~0-9A-Za-z]+$/;
+const PLAIN_VALUE = /^[!-~][ -~]*$/;
+const INVALID_VALUE = /[\0\n\r\u0100-\uffff]/;
+const WHITESPACE = " \t\r\n";
+const MAX_PREFIXES = 512, MAX_CACHED_NAME = 64;
+const SET_COOKIE = "\nset-cookie:";
 
-function nameOf(name) {
-  name = String(name);
-  if (!NAME.test(name)) throw new TypeError(`${JSON.stringify(name)} is not a valid header name`);
-  return name.toLowerCase();
+/** Checking a name takes longer than the rest of most calls. @type {Map<string, string>} */
+const prefixes = new Map();
+
+/** The start of the lines with this name. @param {unknown} given */
+function toPrefix(given) {
+  const name = `${given}`;
+  let prefix = prefixes.get(name);
+  if (prefix !== undefined) return prefix;
+  if (!TOKEN.test(name)) throw new TypeError(`${JSON.stringify(name)} is not a valid header name`);
+  prefix = `\n${name.toLowerCase()}:`;
+  if (prefixes.size >= MAX_PREFIXES) prefixes.clear();
+  if (name.length <= MAX_CACHED_NAME) prefixes.set(name, prefix);
+  return prefix;
 }
 
-function valueOf(value, name) {
-  value = String(value).trim();
-  if (UNFIT.test(value)) {
-    throw new TypeError(`${name}: a header cannot contain line breaks or characters beyond Latin-1`);
+/** @param {string} prefix @param {unknown} given */
+function toLine(prefix, given) {
+  let value = `${given}`, start = 0, end = value.length;
+  if (PLAIN_VALUE.test(value)) return prefix + value.trimEnd();
+  while (start < end && WHITESPACE.includes(value[start])) start++;
+  while (start < end && WHITESPACE.includes(value[end - 1])) end--;
+  value = value.slice(start, end);
+  if (INVALID_VALUE.test(value)) throw new TypeError(`${prefix.slice(1)} a header cannot contain line breaks or characters beyond Latin-1`);
+  return prefix + value;
+}
+
+/** @param {string} text @param {number} start */
+function findLineEnd(text, start) {
+  const end = text.indexOf("\n", start + 1);
+  return end < 0 ? text.length : end;
+}
+
+/** @param {string} text @param {string} prefix */
+function findValues(text, prefix) {
+  const values = [];
+  for (let at = text.indexOf(prefix); at >= 0; at = text.indexOf(prefix, at)) {
+    values.push(text.slice(at + prefix.length, at = findLineEnd(text, at)));
   }
-  return value;
+  return values;
 }
+
+/** Puts `line` in the place of all lines that start with `prefix`. @param {string} text @param {string} prefix */
+export function replaceLines(text, prefix, line = "") {
+  let result = "", end = 0;
+  for (let at = text.indexOf(prefix); at >= 0; at = text.indexOf(prefix, end)) {
+    result += text.slice(end, at) + line;
+    line = "";
+    end = findLineEnd(text, at);
+  }
+  return end === 0 ? text + line : result + text.slice(end);
+}
+
+/** @param {string} text @param {unknown} name */
+export function findHeader(text, name) {
+  const values = findValues(text, toPrefix(name));
+  return values.length === 0 ? null : values.join(", ");
+}
+
+/** Sorted, and each name once: only cookies keep their lines. @param {string} text */
+function listEntries(text) {
+  const lines = text.split("\n").slice(1).map((line) => [line.slice(0, line.indexOf(":")), line.slice(line.indexOf(":") + 1)]);
+  /** @type {string[][]} */
+  const entries = [];
+  for (const line of lines.sort((a, b) => (a[0] < b[0] ? -1 : +(a[0] > b[0])))) {
+    const last = entries.at(-1);
+    if (last?.[0] === line[0] && line[0] !== "set-cookie") last[1] += `, ${line[1]}`; else entries.push(line);
+  }
+  return entries;
+}
+
+/** @type {(headers: Headers) => string} */
+export let serializeHeaders;
+/** `assigned` is an empty list for the headers of a client's request. @type {(text: string, assigned?: string[]) => Headers} */
+export let wrapHeaders;
+/** The names that do not come untouched from the client's request. @type {(headers: Headers) => string[]} */
+export let listAssigned;
 
 export class Headers {
-  #list = [];
-  #assigned = null; // null: all names
+  #text = "";
+  /** Undefined: all names. Copies share the array, so it is replaced and never changed. @type {string[] | undefined} */
+  #assigned;
   static {
-    ofClient = (list) => { const headers = withList(list); headers.#assigned = []; return headers; };
-    assignedIn = (headers) => headers.#assigned ?? headers.#list.filter((_, at) => at % 2 === 0);
-    listed = (headers) => headers.#list;
-    withList = (list) => { const headers = new Headers(); headers.#list = list; return headers; };
+    serializeHeaders = (headers) => headers.#text;
+    listAssigned = (headers) => headers.#assigned ?? listEntries(headers.#text).map((entry) => entry[0]);
+    wrapHeaders = (text, assigned) => {
+      const headers = new Headers();
+      headers.#text = text;
+      headers.#assigned = assigned;
+      return headers;
+    };
   }
 
-  constructor(init) {
+  /** @param {any} init */
+  constructor(init = undefined) {
     if (init === undefined || init === null) return;
-    if (typeof init !== "object") throw new TypeError("headers must be an object or a list of pairs");
-    if (#list in init) { this.#list = [...init.#list]; this.#assigned = init.#assigned; return; }
-    for (const pair of init[Symbol.iterator] ? init : Object.entries(init)) {
-      const [name, value, ...more] = pair;
-      if (value === undefined || more.length > 0) throw new TypeError("a header must be a pair of name and value");
-      this.append(name, value);
+    if (!isObject(init)) throw new TypeError("headers must be an object or a list of pairs");
+    const iterate = init[Symbol.iterator];
+    if (iterate === Headers.prototype.entries && #text in init) {
+      this.#text = init.#text;
+      this.#assigned = init.#assigned;
+    } else if (iterate === undefined || iterate === null) {
+      for (const name of Reflect.ownKeys(init)) {
+        if (Reflect.getOwnPropertyDescriptor(init, name)?.enumerable) this.#text += toLine(toPrefix(name), init[name]);
+      }
+    } else {
+      for (const entry of init) {
+        const pair = isObject(entry) ? [...entry] : [];
+        if (pair.length !== 2) throw new TypeError("a header must be a pair of name and value");
+        this.#text += toLine(toPrefix(pair[0]), pair[1]);
+      }
     }
   }
 
-  get(name) {
-    const values = this.#values(nameOf(name));
-    return values.length === 0 ? null : values.join(", ");
-  }
-  getSetCookie() { return this.#values("set-cookie"); }
-  getAll(name) { return this.#values(nameOf(name)); }
-  has(name) {
-    name = nameOf(name);
-    return this.#list.some((part, at) => at % 2 === 0 && part === name);
-  }
+  /** @param {unknown} name */
+  get(name) { return findHeader(this.#text, name); }
+  getSetCookie() { return findValues(this.#text, SET_COOKIE); }
+  /** @param {unknown} name */
+  getAll(name) { return findValues(this.#text, toPrefix(name)); }
+  /** @param {unknown} name */
+  has(name) { return this.#text.includes(toPrefix(name)); }
+  /** @param {unknown} name @param {unknown} value */
   append(name, value) {
-    name = nameOf(name);
-    this.#list.push(name, valueOf(value, name));
-    this.#assign(name);
+    const prefix = toPrefix(name), line = toLine(prefix, value);
+    this.#text += line;
+    this.#assigned &&= addName(this.#assigned, prefix);
   }
+  /** @param {unknown} name @param {unknown} value */
   set(name, value) {
-    name = nameOf(name);
-    value = valueOf(value, name);
-    this.#assign(name);
-    const at = this.#list.findIndex((part, at) => at % 2 === 0 && part === name);
-    if (at < 0) return void this.#list.push(name, value);
-    const after = this.#list.slice(at + 2);
-    this.#list = [...this.#list.slice(0, at), name, value, ...after.filter((_, n) => after[n - (n % 2)] !== name)];
+    const prefix = toPrefix(name), line = toLine(prefix, value);
+    this.#text = replaceLines(this.#text, prefix, line);
+    this.#assigned &&= addName(this.#assigned, prefix);
   }
+  /** @param {unknown} name */
   delete(name) {
-    name = nameOf(name);
-    this.#assign(name);
-    const list = this.#list;
-    this.#list = list.filter((_, at) => list[at - (at % 2)] !== name);
+    const prefix = toPrefix(name);
+    this.#text = replaceLines(this.#text, prefix);
+    this.#assigned &&= addName(this.#assigned, prefix);
   }
+  /** @param {Function} visit @param {unknown} self */
+  forEach(visit, self = undefined) {
+    if (typeof visit !== "function") throw new TypeError("forEach needs a function");
+    for (const entry of this.entries()) visit.call(self, entry[1], entry[0], this);
+  }
+  keys() { return iterateHeaders(this, (entry) => entry[0]); }
+  values() { return iterateHeaders(this, (entry) => entry[1]); }
+  entries() { return iterateHeaders(this, (entry) => entry); }
+}
+Object.defineProperty(Headers.prototype, Symbol.iterator, { value: Headers.prototype.entries, writable: true, configurable: true });
+tagClasses(Headers);
 
-  // Copies share the array, so it is replaced and never changed.
-  #assign(name) {
-    if (this.#assigned?.includes(name) === false) this.#assigned = [...this.#assigned, name];
-  }
-  #values(name) {
-    const values = [];
-    for (let at = 0; at < this.#list.length; at += 2) if (this.#list[at] === name) values.push(this.#list[at + 1]);
-    return values;
-  }
-  // Sorted, each name once; only cookies keep their lines.
-  #sorted() {
-    const names = [...new Set(this.#list.filter((_, at) => at % 2 === 0))].sort();
-    return names.flatMap((name) => {
-      const values = this.#values(name);
-      return name === "set-cookie" ? values.map((value) => [name, value]) : [[name, values.join(", ")]];
-    });
-  }
-  forEach(visit, self) { for (const [name, value] of this.#sorted()) visit.call(self, value, name, this); }
-  keys() { return this.#sorted().map(([name]) => name).values(); }
-  values() { return this.#sorted().map(([, value]) => value).values(); }
-  entries() { return this.#sorted().values(); }
-  [Symbol.iterator]() { return this.entries(); }
-  get [Symbol.toStringTag]() { return "Headers"; }
+/** @param {string[]} names @param {string} prefix */
+function addName(names, prefix) {
+  const name = prefix.slice(1, -1);
+  return names.includes(name) ? names : names.concat(name);
+}
+
+const iteratorPrototype = {
+  __proto__: Object.getPrototypeOf(Object.getPrototypeOf([].values())),
+  [Symbol.toStringTag]: "Headers Iterator",
+  /** @this {any} */
+  next() { return this[INTERNAL].next(); },
+};
+
+/**
+ * Iterates over a snapshot, unlike the standard: there, a loop that deletes private headers skips every second one.
+ * @param {Headers} headers @param {(entry: string[]) => unknown} select @returns {any}
+ */
+function iterateHeaders(headers, select) {
+  return { __proto__: iteratorPrototype, [INTERNAL]: listEntries(serializeHeaders(headers)).map(select).values() };
 }

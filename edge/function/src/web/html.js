@@ -1,11 +1,16 @@
-// `HTMLRewriter`. It finds out what there are handlers for, calls them one after the other, and makes their changes at the
-// end: so a handler may wait.
+// `HTMLRewriter`. For each chunk, it finds out what there are handlers for, calls them one after the other, and then makes their
+// changes: so a handler may wait.
 
 import host from "./host.js";
-import { content, taken } from "./body.js";
-import { listed } from "./headers.js";
-import { fetched } from "./message.js";
-import { base64 } from "./text.js";
+import { takeBody, toStream } from "./body.js";
+import { findHeader, replaceLines } from "./headers.js";
+import { getResponseState, Response, toHeaderText } from "./message.js";
+import { ReadableStream } from "./streams.js";
+import { base64, bytesOf } from "./text.js";
+import { ignore, INTERNAL } from "./webidl.js";
+
+/** Bounds the parts that are in memory at once. */
+const MAX_SLICE = 16 << 10;
 
 class Part {
   changes = [];
@@ -85,31 +90,55 @@ export class HTMLRewriter {
   on(selector, handlers) { this.#elements.push([String(selector), handlers]); return this; }
   onDocument(handlers) { this.#documents.push(handlers); return this; }
 
+  /** @param {Response} response */
   transform(response) {
-    const body = taken(response);
-    const fields = listed(response.headers).filter((_, at, all) => all[at - (at % 2)] !== "content-length");
-    let rewritten; // a clone reads it, too
-    const make = body === null ? null : () => rewritten ??= this.#rewrite(body);
-    return fetched(response.url, response.redirected, response.status, fields, make);
+    const state = getResponseState(response), body = takeBody(response);
+    const headers = replaceLines(toHeaderText(state.headers), "\ncontent-length:");
+    const charset = /charset="?([\w-]+)/i.exec(findHeader(headers, "content-type") ?? "")?.[1];
+    return new Response(INTERNAL, { ...state, headers }, body === null ? null : rewriteStream(toStream(body), this.#open(charset)));
   }
-  async #rewrite(body) {
-    const html = base64(await content(body, false));
+  /** Returns a function that rewrites the next chunk; null is the end. @param {string} [charset] */
+  #open(charset) {
     const selectors = this.#elements.map(([selector]) => selector);
     const rules = [...this.#elements.map(([, handlers]) => [handlers]), this.#documents];
     const callsOf = (at, kind) => rules[at].filter((one) => typeof one[kind] === "function").map((one) => (part) => one[kind](part));
     const calls = rules.map((_, at) => Object.fromEntries((selectors[at] === undefined ? OF_DOCUMENT : OF_ELEMENTS).map((kind) => [kind, callsOf(at, kind)])));
     const kinds = calls.map((of) => Object.keys(of).filter((kind) => of[kind].length > 0).join(" "));
-    const elements = new Map(), changes = [];
-    for (const [at, kind, number, ...data] of host.parts(html, selectors, kinds)) {
-      // All handlers for an element get the same object: they see what the ones before have changed.
-      const element = elements.get(number), part = (kind === "element" && element) || new PARTS[kind](data);
-      if (kind === "element") elements.set(number, part);
-      for (const call of kind === "endTag" ? element.ends : calls[at][kind]) {
-        const done = call(part);
-        if (typeof done?.then === "function") await done;
+    const rewriter = host.openRewriter(selectors, kinds, charset), awaitingEnd = new Map();
+    return async (/** @type {string | null} */ html) => {
+      const changes = [];
+      let element, lastNumber;
+      for (const [at, kind, number, ...data] of rewriter.scan(html)) {
+        const handlers = kind === "endTag" ? awaitingEnd.get(number)?.ends ?? [] : calls[at][kind];
+        // All handlers for an element get the same object: they see what the ones before have changed.
+        const part = kind === "element" && number === lastNumber ? element : new PARTS[kind](data);
+        if (kind === "element") { element = part; lastNumber = number; }
+        for (const call of handlers) {
+          const done = call(part);
+          if (typeof done?.then === "function") await done;
+        }
+        if (part.ends?.length > 0) awaitingEnd.set(number, part); else awaitingEnd.delete(number);
+        changes.push(part.changes.splice(0));
       }
-      changes.push(part.changes.splice(0));
-    }
-    return host.rewrite(html, selectors, kinds, changes);
+      return rewriter.rewrite(html, changes);
+    };
   }
+}
+
+/** @param {ReadableStream} input @param {(html: string | null) => Promise<Uint8Array>} rewrite */
+function rewriteStream(input, rewrite) {
+  const reader = input.getReader();
+  let rest = new Uint8Array();
+  const pull = async (/** @type {ReadableStreamDefaultController} */ controller) => {
+    for (;;) {
+      const { value, done } = rest.length > 0 ? { value: rest } : await reader.read();
+      if (!done) rest = bytesOf(value).subarray(MAX_SLICE);
+      const output = await rewrite(done ? null : base64(bytesOf(value).subarray(0, MAX_SLICE)));
+      if (output.length > 0) controller.enqueue(output);
+      if (done) controller.close();
+      if (done || output.length > 0) return;
+    }
+  };
+  const fail = (/** @type {unknown} */ error) => { reader.cancel(error).catch(ignore); throw error; };
+  return new ReadableStream({ pull: (controller) => pull(controller).catch(fail), cancel: (reason) => reader.cancel(reason) }, { highWaterMark: 0 });
 }

@@ -1,71 +1,97 @@
-// The globals of functions, and where their requests begin.
+// Where the requests of a function begin, and the globals for HTTP and timers.
 
 import host from "./host.js";
-import { Blob, File, FormData } from "./blob.js";
-import { portable, taken } from "./body.js";
-import { structuredClone } from "./clone.js";
-import { console, shown } from "./console.js";
-import { crypto, CryptoKey } from "./crypto.js";
-import { AbortController, AbortSignal, CustomEvent, Event, EventTarget } from "./events.js";
-import { caches, fetch } from "./fetch.js";
-import { Headers, listed } from "./headers.js";
+import "./globals.js";
+import { takeBody } from "./body.js";
+import { Cache, caches } from "./cache.js";
+import { shown } from "./console.js";
+import { reportRejection } from "./events.js";
+import { fetch } from "./fetch.js";
+import { forwardResult, watchResult } from "./forward.js";
+import { Headers } from "./headers.js";
 import { HTMLRewriter } from "./html.js";
-import { arrived, Request, Response } from "./message.js";
-import { ReadableStream, TextDecoderStream, TextEncoderStream, TransformStream, WritableStream } from "./streams.js";
-import { TextDecoder, TextEncoder } from "./text.js";
-import { URL, URLSearchParams } from "./url.js";
+import { getResponseState, receiveRequest, reportUnsupported, Request, Response, toHeaderText } from "./message.js";
+import { prepareMessage } from "./output.js";
 import { clearTimeout, setInterval, setTimeout } from "./wait.js";
 
+export { trackAdoption } from "./forward.js";
 export { settle } from "./wait.js";
 
-const globals = {
-  AbortController, AbortSignal, Blob, CryptoKey, CustomEvent, Event, EventTarget, File, FormData, Headers, HTMLRewriter,
-  ReadableStream, Request, Response, TextDecoder, TextDecoderStream, TextEncoder, TextEncoderStream, TransformStream,
-  URL, URLSearchParams, WritableStream, caches, clearInterval: clearTimeout, clearTimeout, console, crypto, fetch,
-  navigator: Object.freeze({ userAgent: "Meridian" }), self: globalThis, setInterval, setTimeout, structuredClone,
-};
+const globals = { Cache, Headers, HTMLRewriter, Request, Response, caches, clearInterval: clearTimeout, clearTimeout, fetch, setInterval, setTimeout };
 for (const [name, value] of Object.entries(globals)) {
   Object.defineProperty(globalThis, name, { value, writable: true, configurable: true, enumerable: false });
 }
 
-let handler, env;
+/** @type {{ fetch: Function }} */
+let handler;
+/** @type {object} */
+let env;
+/** The last request that has called `passThroughOnException`. */
+let passingTicket = 0;
+/** Promises that were rejected in this task and have no handler yet. @type {Map<Promise<unknown>, unknown>} */
+const rejections = new Map();
 
-/// Takes what the module of the site exports.
+/** Takes what the module of the site exports. @param {any} exported @param {object} values */
 export function start(exported, values) {
   if (typeof exported?.fetch !== "function") {
     throw new TypeError("the module needs `export default { async fetch(request, env, ctx) { ... } }`");
   }
-  [handler, env] = [exported, values];
+  for (const name of ["scheduled", "queue", "email", "tail"]) {
+    if (typeof exported[name] === "function") reportUnsupported(`the handler ${name}()`);
+  }
+  handler = exported;
+  env = values;
 }
 
-/// Begins a request. Its answer goes to the host, now or later.
-export function serve(ticket, method, url, fields, body, country) {
-  const cf = country === undefined ? {} : { country };
-  const request = arrived(ticket, method, url, fields, body, cf);
-  let original; // for those that want it if they fail
-  const context = {
-    waitUntil(promise) { Promise.resolve(promise).catch((error) => host.log(3, shown(error))); },
-    passThroughOnException() { original ??= arrived(ticket, method, url, [...fields], body, cf); },
-    props: {},
-  };
-  const deliver = (response) => answer(ticket, response);
-  // Without memory for an error, the engine throws null.
-  const fail = (error) => host.fail(ticket, shown(error), error === null || error?.message === "out of memory");
-  const failed = (error) => {
-    if (original === undefined) return fail(error);
+/** @param {Promise<unknown>} promise @param {unknown} reason @param {boolean} isHandled */
+export function trackRejection(promise, reason, isHandled) {
+  if (isHandled) rejections.delete(promise); else rejections.set(promise, reason);
+  host.defer();
+}
+
+/** Runs after the last microtask of a task that has called `host.defer()`. */
+export function runDeferred() {
+  if (rejections.size === 0) return forwardResult(passingTicket !== host.ticket());
+  forwardResult(false);
+  const unhandled = [...rejections];
+  rejections.clear();
+  for (const [promise, reason] of unhandled) reportRejection(promise, reason);
+}
+
+/** @param {unknown} promise */
+function waitUntil(promise) { Promise.resolve(promise).catch((error) => host.log(3, shown(error))); }
+
+/**
+ * Begins a request. Its response goes to the host, now or later.
+ * @param {number} ticket @param {string} method @param {string} url @param {string} headers @param {unknown} body @param {string} [cf]
+ */
+export function serve(ticket, method, url, headers, body, cf) {
+  let passesThrough = false;
+  /** @param {any} error */
+  const fail = (error) => {
+    // Without memory for an error, the engine throws null.
+    if (!passesThrough) return host.fail(ticket, shown(error), error === null || error?.message === "out of memory");
+    passesThrough = false;
     host.log(3, shown(error));
-    fetch(original).then(deliver).catch(fail);
+    fetch(receiveRequest(ticket, method, url, headers, body, cf)).then(deliver, fail);
   };
+  /** @param {unknown} response */
+  const deliver = (response) => {
+    try { sendResponse(ticket, response)?.catch(fail); } catch (error) { fail(error); }
+  };
+  const context = { waitUntil, passThroughOnException() { passesThrough = true; passingTicket = ticket; }, props: {} };
   try {
-    const given = handler.fetch(request, env, context);
-    if (given instanceof Response) deliver(given)?.catch(failed); else Promise.resolve(given).then(deliver).catch(failed);
-  } catch (error) { failed(error); }
+    const result = handler.fetch(receiveRequest(ticket, method, url, headers, body, cf), env, context);
+    if (result instanceof Response) deliver(result); else watchResult(result, deliver, fail);
+  } catch (error) { fail(error); }
 }
 
-function answer(ticket, response) {
+/** @param {number} ticket @param {unknown} response @returns {Promise<void> | undefined} */
+function sendResponse(ticket, response) {
   if (!(response instanceof Response)) throw new TypeError(`fetch() returned no Response, but: ${shown(response)}`);
-  if (response.type === "error") throw new TypeError("fetch() returned Response.error()");
-  const done = (body) => host.answer(ticket, response.status, listed(response.headers), body);
-  const body = portable(taken(response));
-  return body instanceof Promise ? body.then(done) : done(body);
+  const { status, headers, isEncoded } = getResponseState(response), text = toHeaderText(headers);
+  if (status === 0) throw new TypeError("fetch() returned Response.error()");
+  const prepared = prepareMessage(ticket, text, takeBody(response), true);
+  if (!(prepared instanceof Promise)) return host.answer(ticket, status, isEncoded ? text : prepared.headers, prepared.body);
+  return prepared.then((later) => host.answer(ticket, status, isEncoded ? text : later.headers, later.body));
 }

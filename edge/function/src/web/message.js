@@ -1,118 +1,166 @@
-// `Request` and `Response`.
+// `Request` and `Response`. Those from the edge create their `Headers`, signal and `cf` on first use.
 
-import { AbortSignal } from "./events.js";
-import { Body, copied, kept, taken } from "./body.js";
-import { Headers, ofClient, withList } from "./headers.js";
+import host from "./host.js";
+import { AbortController } from "./events.js";
+import { Body, cloneBody, extractBody, receiveBody, takeBody } from "./body.js";
+import { Headers, serializeHeaders, TOKEN, wrapHeaders } from "./headers.js";
 import { URL } from "./url.js";
+import { INTERNAL, tagClasses, toDictionary } from "./webidl.js";
 
-const USUAL = ["DELETE", "GET", "HEAD", "OPTIONS", "PATCH", "POST", "PUT"];
+/** @import { Content } from "./body.js" */
+/**
+ * @typedef {object} RequestState
+ * @property {string} method
+ * @property {string} url
+ * @property {string | Headers} headers A string: those of the client, untouched.
+ * @property {string} redirect
+ * @property {number} [ticket] The client's request that it derives from.
+ * @property {string | object} [visitor] The `cf` of that request; JSON until it is used.
+ * @property {object} [cf] The option of the script.
+ * @property {string} [cache]
+ * @property {any} [signal]
+ */
+/**
+ * @typedef {{ status: number, headers: string | Headers, url: string, statusText?: string, isRedirected?: boolean, isEncoded?: boolean }}
+ *   ResponseState
+ */
+
+const USUAL = ["GET", "HEAD", "POST", "DELETE", "OPTIONS", "PATCH", "PUT"];
 const WITHOUT_BODY = [101, 204, 205, 304];
-const REDIRECTS = [301, 302, 303, 307, 308];
+export const REDIRECTS = [301, 302, 303, 307, 308];
 
-/// A request of a client, the number of the client's request that one belongs to, and a response that was fetched.
-export let arrived, ticketOf, fetched;
+/** @type {Set<string>} */
+const reported = new Set();
 
-const NOT_CHECKED = Symbol("not checked");
+/** Logs once for each process. @param {string} what */
+export function reportUnsupported(what) {
+  if (!reported.has(what)) host.log(2, `${what} is not supported, and has no effect`);
+  reported.add(what);
+}
 
-function methodOf(method) {
-  method = String(method);
-  if (!/^[!#$%&'*+\-.^_`|~0-9A-Za-z]+$/.test(method)) throw new TypeError(`${JSON.stringify(method)} is not an HTTP method`);
+/** @param {string | Headers} headers */
+export const toHeaderText = (headers) => (typeof headers === "string" ? headers : serializeHeaders(headers));
+/** @param {string | Headers} headers */
+const copyHeaders = (headers) => (typeof headers === "string" ? headers : new Headers(headers));
+
+/** @param {unknown} given */
+function toMethod(given) {
+  const method = `${given}`;
+  if (USUAL.includes(method)) return method;
+  if (!TOKEN.test(method)) throw new TypeError(`${JSON.stringify(method)} is not an HTTP method`);
   return USUAL.includes(method.toUpperCase()) ? method.toUpperCase() : method;
 }
 
-export class Request extends Body {
-  #method; #url; #headers; #redirect; #signal; #cf; #ticket;
-  static {
-    arrived = (ticket, method, url, list, body, cf) => {
-      const request = new Request(NOT_CHECKED, { body });
-      [request.#method, request.#url, request.#headers] = [method, url, ofClient(list)];
-      [request.#redirect, request.#cf, request.#ticket] = ["manual", cf, ticket];
-      return request;
-    };
-    ticketOf = (request) => request.#ticket;
-  }
+/** @param {RequestState} state @param {any} init */
+function applyOptions(state, init) {
+  const { method, headers, redirect, signal, cf, cache, integrity } = init;
+  if (method != null) state.method = toMethod(method);
+  if (headers != null) state.headers = new Headers(headers);
+  if (signal !== undefined) state.signal = signal ?? undefined;
+  if (cf != null && cf !== state.visitor) state.cf = cf;
+  if (cache != null) state.cache = cache === "default" ? undefined : `${cache}`;
+  if (integrity) reportUnsupported("the option integrity");
+  if (redirect == null) return;
+  if (!["follow", "manual", "error"].includes(redirect)) throw new TypeError('redirect must be "follow", "manual" or "error"');
+  state.redirect = redirect;
+}
 
-  constructor(input, init = {}) {
-    if (input === NOT_CHECKED) { super(init.body); return; }
-    init ??= {};
-    const from = input instanceof Request ? input : undefined;
-    const url = from ? from.#url : new URL(input).href;
-    const method = methodOf(init.method ?? from?.method ?? "GET");
-    const isOwn = init.body !== undefined && init.body !== null;
-    const [body, type] = isOwn ? kept(init.body) : [from && init.body === undefined ? taken(from) : null, null];
-    if (body !== null && (method === "GET" || method === "HEAD")) throw new TypeError(`a ${method} has no body`);
-    super(body);
-    [this.#method, this.#url] = [method, url];
-    this.#headers = new Headers(init.headers ?? from?.headers);
-    if (type && !this.#headers.has("content-type")) this.#headers.set("content-type", type);
-    this.#redirect = init.redirect ?? from?.redirect ?? "follow";
-    this.#signal = init.signal ?? from?.signal;
-    this.#cf = init.cf ?? from?.cf;
-    this.#ticket = from?.#ticket ?? (init instanceof Request ? init.#ticket : undefined);
+/** @type {(request: Request) => RequestState} */
+export let getRequestState;
+/** @type {(response: Response) => ResponseState} */
+export let getResponseState;
+
+export class Request extends Body {
+  /** @type {RequestState} */
+  #state;
+  static { getRequestState = (request) => request.#state; }
+
+  /** @param {any} input @param {any} [init] @param {Content} content */
+  constructor(input, init = undefined, content = null) {
+    let state = init, extracted;
+    if (input !== INTERNAL) {
+      const own = input instanceof Request ? input : undefined, other = init instanceof Request ? init : undefined;
+      const from = other ?? own, options = toDictionary(other ? undefined : init);
+      state = from ? { ...from.#state, headers: copyHeaders(from.#state.headers) } : { method: "GET", headers: new Headers(), redirect: "follow" };
+      state.url = own ? own.#state.url : input instanceof URL ? input.href : new URL(input).href;
+      if (own) state.ticket = own.#state.ticket ?? state.ticket;
+      applyOptions(state, options);
+      if (options.body != null) extracted = extractBody(options.body);
+      content = extracted ? extracted[0] : from && options.body === undefined ? takeBody(from) : null;
+      if (content !== null && (state.method === "GET" || state.method === "HEAD")) throw new TypeError(`a ${state.method} has no body`);
+    }
+    super(content);
+    this.#state = state;
+    if (extracted?.[1] && !this.headers.has("content-type")) this.headers.set("content-type", extracted[1]);
   }
-  get method() { return this.#method; }
-  get url() { return this.#url; }
-  get headers() { return this.#headers; }
-  get redirect() { return this.#redirect; }
-  get signal() { return this.#signal ??= new AbortSignal(); }
-  get cf() { return this.#cf; }
-  clone() {
-    const request = arrived(this.#ticket, this.#method, this.#url, [], copied(this), this.#cf);
-    [request.#headers, request.#redirect, request.#signal] = [new Headers(this.#headers), this.#redirect, this.#signal];
-    return request;
+  get method() { return this.#state.method; }
+  get url() { return this.#state.url; }
+  get headers() {
+    const state = this.#state;
+    return typeof state.headers === "string" ? state.headers = wrapHeaders(state.headers, []) : state.headers;
   }
+  get redirect() { return this.#state.redirect; }
+  get cache() { return this.#state.cache ?? "default"; }
+  get signal() { return this.#state.signal ??= new AbortController().signal; }
+  get cf() {
+    const state = this.#state;
+    if (typeof state.visitor === "string") state.visitor = JSON.parse(state.visitor);
+    return state.cf ?? state.visitor;
+  }
+  clone() { return new Request(INTERNAL, { ...this.#state, headers: copyHeaders(this.#state.headers) }, cloneBody(this)); }
 }
 
 export class Response extends Body {
-  #status; #statusText; #headers; #url = ""; #isRedirected = false; #type = "default";
-  static {
-    fetched = (url, isRedirected, status, list, body) => {
-      const response = new Response(NOT_CHECKED, { body });
-      [response.#status, response.#statusText, response.#headers] = [status, "", withList(list)];
-      [response.#url, response.#isRedirected] = [url, isRedirected];
-      return response;
-    };
-  }
+  /** @type {ResponseState} */
+  #state;
+  static { getResponseState = (response) => response.#state; }
 
-  constructor(body = null, init = {}) {
-    if (body === NOT_CHECKED) { super(init.body); return; }
-    init ??= {};
-    const status = Math.trunc(Number(init.status ?? 200));
-    if (!(status >= 200 && status <= 599)) throw new RangeError(`a response has a status from 200 to 599, not ${init.status}`);
-    const [own, type] = kept(body);
-    if (own !== null && own !== "" && WITHOUT_BODY.includes(status)) throw new TypeError(`a ${status} has no body`);
-    super(WITHOUT_BODY.includes(status) ? null : own);
-    this.#status = status;
-    this.#statusText = String(init.statusText ?? "");
-    this.#headers = new Headers(init.headers);
-    if (type && !this.#headers.has("content-type")) this.#headers.set("content-type", type);
+  /** @param {any} body @param {any} [init] @param {Content} content */
+  constructor(body = null, init = undefined, content = null) {
+    let state = init, extracted;
+    if (body !== INTERNAL) {
+      const { status: given, statusText, headers, encodeBody, webSocket } = toDictionary(init);
+      const status = Math.trunc(Number(given ?? 200));
+      if (!(status >= 200 && status <= 599)) throw new RangeError(`a response has a status from 200 to 599, not ${given}`);
+      if (webSocket) reportUnsupported("the option webSocket");
+      if (!WITHOUT_BODY.includes(status)) extracted = body === null ? undefined : extractBody(body);
+      else if (body !== null && body !== "") throw new TypeError(`a ${status} has no body`);
+      content = extracted ? extracted[0] : null;
+      const isEncoded = encodeBody === "manual" || (init instanceof Response && init.#state.isEncoded);
+      state = { status, headers: new Headers(headers), url: "", statusText: `${statusText ?? ""}`, isEncoded };
+    }
+    super(content);
+    this.#state = state;
+    if (extracted?.[1] && !this.headers.has("content-type")) this.headers.append("content-type", extracted[1]);
   }
-  static json(data, init = {}) {
+  /** @param {unknown} data @param {any} [init] */
+  static json(data, init = undefined) {
     const text = JSON.stringify(data);
     if (text === undefined) throw new TypeError("the value cannot be serialised as JSON");
     const headers = new Headers(init?.headers);
-    if (!headers.has("content-type")) headers.set("content-type", "application/json");
-    return new Response(text, { ...init, status: init?.status, statusText: init?.statusText, headers });
+    if (!headers.has("content-type")) headers.append("content-type", "application/json");
+    return new Response(text, { status: init?.status, statusText: init?.statusText, headers });
   }
+  /** @param {any} url */
   static redirect(url, status = 302) {
     if (!REDIRECTS.includes(status)) throw new RangeError(`a redirect has the status 301, 302, 303, 307 or 308, not ${status}`);
     return new Response(null, { status, headers: { location: new URL(url).href } });
   }
-  static error() {
-    const response = new Response();
-    [response.#status, response.#type] = [0, "error"];
-    return response;
+  static error() { return new Response(INTERNAL, { status: 0, headers: "", url: "" }); }
+  get status() { return this.#state.status; }
+  get statusText() { return this.#state.statusText ?? ""; }
+  get ok() { return this.#state.status >= 200 && this.#state.status <= 299; }
+  get headers() {
+    const state = this.#state;
+    return typeof state.headers === "string" ? state.headers = wrapHeaders(state.headers) : state.headers;
   }
-  get status() { return this.#status; }
-  get statusText() { return this.#statusText; }
-  get ok() { return this.#status >= 200 && this.#status <= 299; }
-  get headers() { return this.#headers; }
-  get url() { return this.#url; }
-  get redirected() { return this.#isRedirected; }
-  get type() { return this.#type; }
-  clone() {
-    const response = fetched(this.#url, this.#isRedirected, this.#status, [], copied(this));
-    [response.#headers, response.#statusText] = [new Headers(this.#headers), this.#statusText];
-    return response;
-  }
+  get url() { return this.#state.url; }
+  get redirected() { return this.#state.isRedirected === true; }
+  get type() { return this.#state.status === 0 ? "error" : "default"; }
+  clone() { return new Response(INTERNAL, { ...this.#state, headers: copyHeaders(this.#state.headers) }, cloneBody(this)); }
 }
+tagClasses(Request, Response);
+
+/** @type {(ticket: number, method: string, url: string, headers: string, body: any, visitor?: string) => Request} */
+export const receiveRequest = (ticket, method, url, headers, body, visitor = "{}") =>
+  new Request(INTERNAL, { method, url, headers, redirect: "manual", ticket, visitor }, receiveBody(ticket, body));

@@ -1,54 +1,83 @@
 // What scripts wait for: the edge ends each wait by its number. Timers are waits, too.
 
 import host from "./host.js";
-import { shown } from "./console.js";
+import { reportError } from "./events.js";
+import { ignore } from "./webidl.js";
 
-const LONGEST = 2 ** 31 - 1; // milliseconds
+/** @import { Callback } from "./webidl.js" */
 
-const waiting = new Map();
+const MAX_DELAY = 2 ** 31 - 1; // milliseconds
+
+/** @type {Map<number, { resolve: Callback, reject: Callback }>} */
+export const waits = new Map();
+/** @type {Map<number, { ticket: number, ask: number }>} */
 const timers = new Map();
-let last = 0;
+let lastTimer = 0;
 
-/// A promise for what was asked under this number.
-export const wait = (ask, signal) => new Promise((resolve, reject) => {
-  waiting.set(ask, { resolve, reject });
-  signal?.addEventListener("abort", () => {
-    if (waiting.delete(ask)) { host.withdraw(ask); reject(signal.reason); }
-  });
+/** Ends a wait early. Returns whether it was still open. @param {number} ticket @param {number} ask */
+export function withdraw(ticket, ask) {
+  const isOpen = waits.delete(ask);
+  if (isOpen) host.withdraw(ticket, ask);
+  return isOpen;
+}
+
+/**
+ * Calls `resolve` or `reject` when the wait ends or the signal aborts it.
+ * @param {number} ticket @param {number} ask @param {AbortSignal | undefined} signal @param {Callback} resolve @param {Callback} reject
+ */
+export function listen(ticket, ask, signal, resolve, reject) {
+  if (signal === undefined) return void waits.set(ask, { resolve, reject });
+  const abort = () => { if (withdraw(ticket, ask)) reject(signal.reason); };
+  /** @type {(end: Callback) => Callback} */
+  const wrap = (end) => (...values) => { signal.removeEventListener("abort", abort); end(...values); };
+  waits.set(ask, { resolve: wrap(resolve), reject: wrap(reject) });
+  if (signal.aborted) abort(); else signal.addEventListener("abort", abort);
+}
+
+/** @param {number} ticket @param {number} ask @param {AbortSignal} [signal] @returns {Promise<any[]>} */
+export const wait = (ticket, ask, signal) => new Promise((resolve, reject) => {
+  listen(ticket, ask, signal, (...values) => resolve(values), reject);
 });
 
-/// Ends a wait: with an error, or with what was given.
-export function settle(ask, error, ...given) {
-  const one = waiting.get(ask);
-  if (!waiting.delete(ask)) return;
-  if (error === undefined) one.resolve(given); else one.reject(new TypeError(error));
-}
+/** @type {(ask: number, error?: string, first?: unknown, second?: unknown, third?: unknown) => void} */
+export const settle = (ask, error, first, second, third) => {
+  const open = waits.get(ask);
+  if (open === undefined) return;
+  waits.delete(ask);
+  if (error === undefined) open.resolve(first, second, third); else open.reject(new TypeError(error));
+};
 
-/// For errors that no caller can catch.
+/** For errors that no caller can catch. @param {Callback} run */
 export function safely(run) {
-  try { run(); } catch (error) { host.log(3, `uncaught: ${shown(error)}`); }
+  try { run(); } catch (error) { reportError(error); }
 }
 
-function arm(id, time, run) {
-  const ask = host.sleep(Math.min(Math.max(Number(time) || 0, 0), LONGEST));
-  timers.set(id, ask);
-  waiting.set(ask, { resolve: () => safely(run), reject() {} });
-}
-
-export function setTimeout(run, time, ...given) {
-  const id = ++last;
-  arm(id, time, () => { timers.delete(id); run(...given); });
+/** @param {number} id @param {unknown} delay @param {Callback} run */
+function startTimer(id, delay, run) {
+  const ticket = host.ticket(), ask = host.sleep(ticket, Math.min(Math.max(Number(delay) || 0, 0), MAX_DELAY));
+  timers.set(id, { ticket, ask });
+  waits.set(ask, {
+    resolve() { timers.delete(id); safely(run); },
+    reject(error) { timers.delete(id); (error.message.includes("timed out") ? ignore : reportError)(error); },
+  });
   return id;
 }
 
-export function setInterval(run, time, ...given) {
-  const id = ++last;
-  const again = () => { arm(id, Math.max(Number(time) || 0, 1), again); run(...given); };
-  arm(id, time, again);
-  return id;
+/** @param {Callback} run @param {unknown} [delay] @param {unknown[]} values */
+export function setTimeout(run, delay, ...values) {
+  return startTimer(++lastTimer, delay, () => run(...values));
 }
 
+/** @param {Callback} run @param {unknown} [delay] @param {unknown[]} values */
+export function setInterval(run, delay, ...values) {
+  const id = ++lastTimer;
+  const repeat = () => { startTimer(id, Math.max(Number(delay) || 0, 1), repeat); run(...values); };
+  return startTimer(id, delay, repeat);
+}
+
+/** @param {number} id */
 export function clearTimeout(id) {
-  const ask = timers.get(id);
-  if (timers.delete(id) && waiting.delete(ask)) host.withdraw(ask);
+  const timer = timers.get(id);
+  timers.delete(id);
+  if (timer) withdraw(timer.ticket, timer.ask);
 }

@@ -1,231 +1,240 @@
-//! The functions that the platform in `src/web` needs of this process, as the methods of one object.
+//! The functions by which the platform in `src/web` reaches the edge, as the methods of one object.
 //!
-//! Nothing here waits: what a script wants is noted, and goes to the edge at the end of the turn.
+//! What a script wants is recorded, and goes to the edge at the end of the turn.
 //!
 //! # Invariants
 //! - Bytes come from scripts in base64, which the engine makes quickly: to look into their arrays would be `unsafe`.
-//! - Header values are text whose characters are their bytes, as the Fetch standard has it.
 
-use std::borrow::Cow;
-use std::cell::{Cell, RefCell};
-use std::collections::BTreeSet;
+use std::cell::Cell;
 use std::rc::Rc;
 use std::time::Duration;
 
 use bytes::Bytes;
 use rquickjs::function::Func;
-use rquickjs::{Array, Ctx, Exception, IntoJs, Object, Result, TypedArray, Value};
+use rquickjs::{Ctx, Exception, IntoJs, Object, Result, TypedArray, Value};
 
 use crate::call::FetchOptions;
-use crate::wire::{AskId, Asked, Blob, Event, Fault, Field, Payload, Ticket, Want};
-use crate::worker::{crypto, html, text, urls};
+use crate::wire::{
+    Answer, AskId, Asked, Blob, CacheWant, Event, Fault, MAX_CHUNK, MAX_HEAD_BYTES, Payload,
+    Ticket, Want, WorkerLimits,
+};
+use crate::worker::link::Link;
+use crate::worker::{html, text};
 
 /// Length limit of a line of the log.
 const LONGEST_LINE: usize = 4 << 10;
-/// Limit of what happens in a turn. No script that means well comes near it.
-const MAX_EVENTS: usize = 1_000;
+/// Limit of the waits that one task begins. No script that means well comes near it.
+const MAX_ASKS: usize = 1_000;
 
-/// What has happened in this turn.
+/// See the module.
 pub(super) struct Bridge {
-    events: RefCell<Vec<Event>>,
-    /// The request that the turn is for.
-    ticket: Cell<Ticket>,
+    pub(super) link: Rc<Link>,
+    pub(super) limits: WorkerLimits,
     next: Cell<AskId>,
-    /// Bodies that are wanted as text.
-    texts: RefCell<BTreeSet<AskId>>,
-    /// Limit of a body.
-    longest: usize,
+    /// Waits and log lines of the running task.
+    asks: Cell<usize>,
+    lines: Cell<usize>,
+    /// The platform wants to run once more when the task has no microtasks left.
+    pub(super) has_deferred: Cell<bool>,
 }
 
 impl Bridge {
-    pub(super) fn new(longest: usize) -> Self {
-        let (events, texts) = (RefCell::default(), RefCell::default());
-        Self { events, ticket: Cell::new(0), next: Cell::new(1), texts, longest }
+    pub(super) fn new(link: Rc<Link>, limits: WorkerLimits) -> Self {
+        let (asks, lines, has_deferred) = Default::default();
+        Self { link, limits, next: Cell::new(1), asks, lines, has_deferred }
     }
 
-    pub(super) fn begin(&self, ticket: Ticket) {
-        self.ticket.set(ticket);
+    pub(super) fn begin_task(&self, ticket: Ticket) {
+        self.asks.set(0);
+        self.lines.set(0);
+        self.link.begin_task(ticket);
     }
 
-    /// All that has happened.
-    pub(super) fn take(&self) -> Vec<Event> {
-        std::mem::take(&mut self.events.borrow_mut())
-    }
-
-    /// A body that a script has asked for, in the form that it wants.
-    pub(super) fn read<'js>(&self, ctx: &Ctx<'js>, ask: AskId, body: &Bytes) -> Result<Value<'js>> {
-        if self.texts.borrow_mut().remove(&ask) {
-            return text::utf8(body).into_js(ctx);
+    pub(super) fn log(&self, level: u8, mut text: String) {
+        // One too many, so that the edge reports the limit.
+        if self.lines.replace(self.lines.get().saturating_add(1)) <= self.limits.lines {
+            text.truncate(text.floor_char_boundary(LONGEST_LINE));
+            self.link.push_event(Event::Log { level, text });
         }
-        TypedArray::new_copy(ctx.clone(), body).map(TypedArray::into_value)
     }
 
-    fn happened(&self, ctx: &Ctx<'_>, event: Event) -> Result<()> {
-        let mut events = self.events.borrow_mut();
-        if events.len() >= MAX_EVENTS {
-            return Err(Exception::throw_range(ctx, "too many logs and requests at once"));
+    pub(super) fn fail(&self, ticket: Ticket, mut why: String, is_memory: bool) {
+        why.truncate(why.floor_char_boundary(LONGEST_LINE));
+        let fault = if is_memory { Fault::Memory } else { Fault::Threw(why) };
+        self.link.push_event(Event::Fail { ticket, fault });
+    }
+
+    fn push_checked(&self, ctx: &Ctx<'_>, event: Event) -> Result<()> {
+        if event.estimate_size() > self.limits.body + MAX_HEAD_BYTES {
+            return Err(Exception::throw_range(ctx, "the URL or the headers are too large"));
         }
-        events.push(event);
+        self.link.push_event(event);
         Ok(())
     }
 
     fn ask(&self, ctx: &Ctx<'_>, ticket: Ticket, want: Want) -> Result<AskId> {
+        if self.asks.replace(self.asks.get().saturating_add(1)) >= MAX_ASKS {
+            return Err(Exception::throw_range(ctx, "too many timers and requests at once"));
+        }
+        if self.link.ticket.get() == 0 {
+            self.log(2, "a fetch or timer that starts while the module loads never ends".into());
+        }
         let ask = self.next.replace(self.next.get().wrapping_add(1));
-        self.happened(ctx, Event::Ask { ticket, ask, want })?;
+        self.push_checked(ctx, Event::Ask { ticket, ask, want })?;
         Ok(ask)
     }
 
-    /// A body as the platform hands it over: nothing, a number of the edge, text, or an array with base64.
-    fn payload(&self, ctx: &Ctx<'_>, body: &Value<'_>) -> Result<Payload> {
-        if body.is_undefined() || body.is_null() {
+    /// Lets the result of a fetch go straight to the client, if this task has started nothing else.
+    fn forward_fetch(&self, fetch: AskId) -> bool {
+        for event in &mut *self.link.task_events() {
+            if let Event::Ask { ticket, ask, want: Want::Fetch { is_response, .. } } = event {
+                *is_response =
+                    (*ticket, *ask, 1) == (self.link.ticket.get(), fetch, self.asks.get());
+                return *is_response;
+            }
+        }
+        false
+    }
+
+    /// A body as the platform hands it over: null, a number of the edge, text, `{ base64 }` or `{ stream }`.
+    fn parse_body(&self, body: &Value<'_>) -> Result<Payload> {
+        if body.is_null() {
             return Ok(Payload::Empty);
         }
         if body.is_number() {
             return Ok(Payload::Passed(body.get()?));
         }
-        let bytes = match body.as_array() {
+        let bytes = match body.as_object() {
             None => Bytes::from(body.get::<String>()?),
-            Some(array) => text::octets(ctx, &array.get::<String>(0)?)?.into(),
+            Some(object) => match object.get::<_, Option<String>>("base64")? {
+                Some(base64) => text::octets(body.ctx(), &base64)?.into(),
+                None => return Ok(Payload::Stream(object.get("stream")?)),
+            },
         };
-        if bytes.len() > self.longest {
-            let why = format!("a function may create bodies of at most {} bytes", self.longest);
-            return Err(Exception::throw_type(ctx, &why));
+        let max = self.limits.body;
+        if bytes.len() > max {
+            let why = format!(
+                "a function may create bodies of at most {max} bytes (functions.body), except as streams"
+            );
+            return Err(Exception::throw_type(body.ctx(), &why));
         }
         Ok(if bytes.is_empty() { Payload::Empty } else { Payload::Bytes(Blob(bytes)) })
     }
 }
 
-/// Fields as scripts get them: name, value, name, value.
-pub(super) fn flat<'js>(ctx: &Ctx<'js>, fields: &[Field]) -> Result<Array<'js>> {
-    let flat = Array::new(ctx.clone())?;
-    for (at, Field(name, value)) in fields.iter().enumerate() {
-        flat.set(2 * at, name.as_str())?;
-        flat.set(2 * at + 1, &*latin1(&value.0))?;
-    }
-    Ok(flat)
-}
-
-fn latin1(bytes: &[u8]) -> Cow<'_, str> {
-    match std::str::from_utf8(bytes) {
-        Ok(text) if text.is_ascii() => text.into(),
-        _ => bytes.iter().copied().map(char::from).collect::<String>().into(),
-    }
-}
-
-fn fields(flat: Vec<String>) -> Vec<Field> {
-    let mut flat = flat.into_iter();
-    let mut fields = Vec::with_capacity(flat.len() / 2);
-    while let (Some(name), Some(value)) = (flat.next(), flat.next()) {
-        let value = match value.is_ascii() {
-            true => Bytes::from(value),
-            false => {
-                value.chars().map(|one| u8::try_from(u32::from(one)).unwrap_or(b'?')).collect()
-            }
-        };
-        fields.push(Field(name, Blob(value)));
-    }
-    fields
-}
-
-/// A body for a script: see [`Bridge::payload`].
-pub(super) fn value<'js>(ctx: &Ctx<'js>, body: Payload) -> Result<Value<'js>> {
-    match body {
-        Payload::Empty => Ok(Value::new_null(ctx.clone())),
-        Payload::Passed(number) => number.into_js(ctx),
-        Payload::Bytes(Blob(bytes)) => {
-            TypedArray::new_copy(ctx.clone(), &bytes).map(TypedArray::into_value)
+impl<'js> IntoJs<'js> for Payload {
+    fn into_js(self, ctx: &Ctx<'js>) -> Result<Value<'js>> {
+        match self {
+            Self::Empty | Self::Stream(_) => Ok(Value::new_null(ctx.clone())),
+            Self::Passed(number) => number.into_js(ctx),
+            Self::Bytes(Blob(bytes)) => TypedArray::new_copy(ctx.clone(), &bytes).into_js(ctx),
         }
     }
+}
+
+/// Sets a method of the host object to a closure with its own reference to the bridge.
+macro_rules! define {
+    ($host:ident, $bridge:ident, $name:literal, $closure:expr) => {{
+        let $bridge = Rc::clone($bridge);
+        $host.set($name, Func::from($closure))?;
+    }};
 }
 
 /// The object with all functions.
 pub(super) fn host<'js>(ctx: &Ctx<'js>, bridge: &Rc<Bridge>) -> Result<Object<'js>> {
     let host = Object::new(ctx.clone())?;
-    wishes(&host, bridge)?;
-    endings(&host, bridge)?;
-    text::define(&host)?;
-    urls::define(&host)?;
-    crypto::define(&host)?;
+    host.set("maxBody", bridge.limits.body)?;
+    host.set("maxChunk", MAX_CHUNK)?;
+    define_tasks(&host, bridge)?;
+    define_requests(&host, bridge)?;
+    define_bodies(&host, bridge)?;
     html::define(&host)?;
     Ok(host)
 }
 
-/// What a script can wait for.
-fn wishes<'js>(host: &Object<'js>, bridge: &Rc<Bridge>) -> Result<()> {
-    let at = Rc::clone(bridge);
-    let fetch = move |ctx: Ctx<'js>,
-                      ticket,
-                      method,
-                      url,
-                      flat: Vec<String>,
-                      body: Value<'js>,
-                      options: Object<'js>| {
-        let body = at.payload(&ctx, &body)?;
-        let options = FetchOptions {
-            assigned_headers: options.get("assigned")?,
-            skips_access_rules: options.get("skipAccessRules")?,
-        };
-        let request = Asked { method, url, fields: fields(flat), body, country: None, options };
-        at.ask(&ctx, ticket, Want::Fetch(request))
-    };
-    host.set("fetch", Func::from(fetch))?;
-    let at = Rc::clone(bridge);
-    let read = move |ctx: Ctx<'js>, number, is_text| {
-        let ask = at.ask(&ctx, at.ticket.get(), Want::Body(number))?;
-        if is_text {
-            at.texts.borrow_mut().insert(ask);
-        }
-        Ok::<_, rquickjs::Error>(ask)
-    };
-    host.set("read", Func::from(read))?;
-    let at = Rc::clone(bridge);
-    let sleep = move |ctx: Ctx<'js>, ms: f64| {
+fn define_tasks<'js>(host: &Object<'js>, bridge: &Rc<Bridge>) -> Result<()> {
+    define!(host, bridge, "ticket", move || bridge.link.ticket.get());
+    define!(host, bridge, "defer", move || bridge.has_deferred.set(true));
+    define!(host, bridge, "log", move |level, text: rquickjs::String<'js>| {
+        text.to_string_lossy().map(|text| bridge.log(level, text))
+    });
+    define!(host, bridge, "sleep", move |ctx: Ctx<'js>, ticket, ms: f64| {
         let time = Duration::try_from_secs_f64(ms / 1e3).unwrap_or_default();
-        at.ask(&ctx, at.ticket.get(), Want::Sleep(time))
-    };
-    host.set("sleep", Func::from(sleep))?;
-    let at = Rc::clone(bridge);
-    let withdraw = move |ctx: Ctx<'js>, ask| {
-        let ticket = at.ticket.get();
-        at.happened(&ctx, Event::Withdraw { ticket, ask })
-    };
-    host.set("withdraw", Func::from(withdraw))?;
-    let at = Rc::clone(bridge);
-    host.set("ticket", Func::from(move || at.ticket.get()))
+        bridge.ask(&ctx, ticket, Want::Sleep(time))
+    });
+    define!(host, bridge, "withdraw", move |ticket, ask| {
+        bridge.link.push_event(Event::Withdraw { ticket, ask });
+    });
+    define!(host, bridge, "answer", move |ticket, status, headers, body: Value<'js>| {
+        let answer = Answer { status, headers, body: bridge.parse_body(&body)? };
+        bridge.push_checked(body.ctx(), Event::Answer { ticket, answer })
+    });
+    define!(host, bridge, "fail", move |ticket, why: rquickjs::String<'js>, is_memory| {
+        why.to_string_lossy().map(|why| bridge.fail(ticket, why, is_memory))
+    });
+    Ok(())
 }
 
-/// What a script says, and how its work ends.
-fn endings<'js>(host: &Object<'js>, bridge: &Rc<Bridge>) -> Result<()> {
-    let at = Rc::clone(bridge);
-    let log = move |ctx: Ctx<'js>, level, mut text: String| {
-        text.truncate(text.floor_char_boundary(LONGEST_LINE));
-        at.happened(&ctx, Event::Log { ticket: at.ticket.get(), level, text })
-    };
-    host.set("log", Func::from(log))?;
-    let at = Rc::clone(bridge);
-    let answer = move |ctx: Ctx<'js>, ticket, status, flat: Vec<String>, body: Value<'js>| {
-        let body = at.payload(&ctx, &body)?;
-        at.happened(&ctx, Event::Answer { ticket, status, fields: fields(flat), body })
-    };
-    host.set("answer", Func::from(answer))?;
-    let at = Rc::clone(bridge);
-    let fail = move |ctx: Ctx<'js>, ticket, mut why: String, is_memory| {
-        why.truncate(why.floor_char_boundary(LONGEST_LINE));
-        let fault = if is_memory { Fault::Memory } else { Fault::Threw(why) };
-        at.happened(&ctx, Event::Fail { ticket, fault })
-    };
-    host.set("fail", Func::from(fail))
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn values_of_fields_keep_their_bytes() {
-        for value in [&b"a b"[..], "é€".as_bytes(), &[0x80, 0xff, b'x']] {
-            let field = Field("x-a".to_owned(), Blob(Bytes::copy_from_slice(value)));
-            assert_eq!(fields(vec!["x-a".to_owned(), latin1(value).into_owned()]), [field]);
+fn define_requests<'js>(host: &Object<'js>, bridge: &Rc<Bridge>) -> Result<()> {
+    type More<'js> = Option<Object<'js>>;
+    define!(host, bridge, "fetch", move |ticket,
+                                         method,
+                                         url,
+                                         headers,
+                                         body: Value<'js>,
+                                         more: More<'js>| {
+        let (mut options, mut cf) = (FetchOptions::default(), None);
+        if let Some(more) = more {
+            options.assigned_headers = more.get("assigned")?;
+            options.skips_access_rules = more.get("skipAccessRules")?;
+            options.cache = more.get("cache")?;
+            cf = more.get("cf")?;
         }
-    }
+        let request = Asked { method, url, headers, body: bridge.parse_body(&body)?, cf, options };
+        let want = Want::Fetch { request: Box::new(request), is_response: false };
+        bridge.ask(body.ctx(), ticket, want)
+    });
+    define!(host, bridge, "forward", move |ask| bridge.forward_fetch(ask));
+    define!(host, bridge, "useCache", move |ticket, call: Object<'js>| {
+        let parse_response = |response: Object<'js>| -> Result<Answer> {
+            let body = bridge.parse_body(&response.get("body")?)?;
+            Ok(Answer { status: response.get("status")?, headers: response.get("headers")?, body })
+        };
+        let want = CacheWant {
+            name: call.get("name")?,
+            url: call.get("url")?,
+            headers: call.get("headers")?,
+            response: call.get::<_, More<'js>>("response")?.map(parse_response).transpose()?,
+            is_delete: call.get("isDelete")?,
+        };
+        bridge.ask(call.ctx(), ticket, Want::Cache(Box::new(want)))
+    });
+    Ok(())
+}
+
+fn define_bodies<'js>(host: &Object<'js>, bridge: &Rc<Bridge>) -> Result<()> {
+    define!(host, bridge, "readBody", move |ctx: Ctx<'js>, ticket, number, is_text| {
+        bridge.ask(&ctx, ticket, Want::Body { number, is_text })
+    });
+    define!(host, bridge, "readChunk", move |ctx: Ctx<'js>, ticket, number, reader| {
+        bridge.ask(&ctx, ticket, Want::Chunk { number, reader })
+    });
+    define!(host, bridge, "closeReader", move |ticket, reader| {
+        bridge.link.push_event(Event::CloseReader { ticket, reader });
+    });
+    define!(host, bridge, "shareBody", move |ticket, number| {
+        bridge.link.push_event(Event::ShareBody { ticket, number });
+    });
+    define!(host, bridge, "openStream", move |ctx: Ctx<'js>, ticket| {
+        bridge.ask(&ctx, ticket, Want::Stream)
+    });
+    define!(host, bridge, "writeChunk", move |ctx: Ctx<'js>,
+                                              ticket,
+                                              stream,
+                                              data: String,
+                                              is_last| {
+        let data = Blob(text::octets(&ctx, &data)?.into());
+        bridge.ask(&ctx, ticket, Want::Write { stream, data, is_last })
+    });
+    Ok(())
 }

@@ -1,7 +1,7 @@
 //! `HTMLRewriter`: the handlers of a script change HTML.
 //!
-//! The HTML is read twice. [`parts`] lists what there are handlers for. The script calls them one after the other, and
-//! may wait for each. Then [`rewrite`] makes their changes. So no script holds a part of the parser.
+//! Two parsers read each chunk. The first lists what there are handlers for. The script calls them one after the other, and
+//! may wait for each. Then the second makes their changes. So no script holds a part of a parser.
 //!
 //! # Invariants
 //! - Both readings come to the same parts in the same order: changes are not read.
@@ -11,13 +11,13 @@ use std::cell::{Cell, RefCell};
 use std::rc::Rc;
 use std::vec::IntoIter;
 
-use lol_html::errors::RewritingError;
+use encoding_rs::Encoding;
 use lol_html::html_content::{
     Comment, ContentType, Doctype, DocumentEnd, Element, EndTag, TextChunk, UserData,
 };
 use lol_html::{
-    DocumentContentHandlers, ElementContentHandlers, HtmlRewriter, MemorySettings, Selector,
-    Settings,
+    AsciiCompatibleEncoding, DocumentContentHandlers, ElementContentHandlers, HtmlRewriter,
+    MemorySettings, Selector, Settings,
 };
 use rquickjs::function::Func;
 use rquickjs::{Array, Ctx, Exception, IntoJs, Object, Result, TypedArray, Value};
@@ -26,7 +26,7 @@ use crate::worker::text::octets;
 
 /// Memory of the parser, which is no memory of the script.
 const MEMORY: usize = 4 << 20;
-/// Memory of all parts of a document until the script has them, and of each besides its text.
+/// Memory of all parts of a chunk until the script has them, and of each besides its text.
 const OF_PARTS: usize = 16 << 20;
 const OF_PART: usize = 256;
 
@@ -34,8 +34,7 @@ type Failure = Box<dyn std::error::Error + Send + Sync>;
 type HandlerResult = std::result::Result<(), Failure>;
 
 pub(super) fn define(host: &Object<'_>) -> Result<()> {
-    host.set("parts", Func::from(parts))?;
-    host.set("rewrite", Func::from(rewrite))
+    host.set("openRewriter", Func::from(open_rewriter))
 }
 
 /// Something that there are handlers for.
@@ -276,51 +275,75 @@ impl Rules {
         handlers
     }
 
-    /// Reads the HTML, and writes it with the changes.
-    fn read(
+    fn build_parser(
         &self,
-        html: &[u8],
+        charset: Option<&str>,
         reading: &Rc<Reading>,
-        output: impl FnMut(&[u8]),
-    ) -> std::result::Result<(), RewritingError> {
+        output: impl FnMut(&[u8]) + 'static,
+    ) -> Parser {
         let memory = MemorySettings::new().with_max_allowed_memory_usage(MEMORY);
         let mut settings = Settings::new().with_memory_settings(memory);
+        let encoding = charset.and_then(|label| Encoding::for_label(label.as_bytes()));
+        settings = match encoding.and_then(AsciiCompatibleEncoding::new) {
+            Some(encoding) => settings.with_encoding(encoding),
+            None => settings.with_adjust_charset_on_meta_tag(true),
+        };
         for (rule, selector) in self.selectors.iter().enumerate() {
             let handlers = self.of_elements(rule, reading);
             settings = settings.append_element_content_handler((Cow::Borrowed(selector), handlers));
         }
         settings = settings.append_document_content_handler(self.of_document(reading));
-        let mut rewriter = HtmlRewriter::new(settings, output);
-        rewriter.write(html)?;
-        rewriter.end()
+        Parser(Cell::new(Some(HtmlRewriter::new(settings, Box::new(output)))))
     }
 }
 
-/// What the script has handlers for, in the order of the document.
-fn parts(
-    ctx: Ctx<'_>,
-    html: String,
-    selectors: Vec<String>,
-    kinds: Vec<String>,
-) -> Result<Vec<Part>> {
-    let (rules, reading) = (Rules::new(&ctx, &selectors, kinds)?, Reading::new(None));
-    let read = rules.read(&octets(&ctx, &html)?, &reading, |_unchanged: &[u8]| {});
-    read.map_err(|error| Exception::throw_type(&ctx, &error.to_string()))?;
-    Ok(reading.found.take())
+type Output = Box<dyn FnMut(&[u8])>;
+
+/// Empty after the end of the document, or an error.
+struct Parser(Cell<Option<HtmlRewriter<'static, Output>>>);
+
+impl Parser {
+    /// `None` is the end of the document.
+    fn write_chunk(&self, ctx: &Ctx<'_>, base64: Option<String>) -> Result<()> {
+        let Some(mut parser) = self.0.take() else {
+            return Err(Exception::throw_type(ctx, "the document has ended"));
+        };
+        let result = match base64 {
+            Some(base64) => parser.write(&octets(ctx, &base64)?).map(|()| self.0.set(Some(parser))),
+            None => parser.end(),
+        };
+        result.map_err(|error| Exception::throw_type(ctx, &error.to_string()))
+    }
 }
 
-/// The HTML with the changes for each of its [`parts`].
-fn rewrite<'js>(
+/// An object with `scan(chunk)`, which lists the parts, and `rewrite(chunk, changes)`, which returns the output.
+fn open_rewriter<'js>(
     ctx: Ctx<'js>,
-    html: String,
     selectors: Vec<String>,
     kinds: Vec<String>,
-    changes: Vec<Vec<String>>,
-) -> Result<TypedArray<'js, u8>> {
-    let (rules, reading) = (Rules::new(&ctx, &selectors, kinds)?, Reading::new(Some(changes)));
-    let html = octets(&ctx, &html)?;
-    let mut rewritten = Vec::with_capacity(html.len() + html.len() / 8);
-    let read = rules.read(&html, &reading, |part: &[u8]| rewritten.extend_from_slice(part));
-    read.map_err(|error| Exception::throw_type(&ctx, &error.to_string()))?;
-    TypedArray::new_copy(ctx, rewritten)
+    charset: Option<String>,
+) -> Result<Object<'js>> {
+    let (rules, rewriter) = (Rules::new(&ctx, &selectors, kinds)?, Object::new(ctx)?);
+    let reading = Reading::new(None);
+    let parser = rules.build_parser(charset.as_deref(), &reading, |_unchanged| {});
+    let scan = move |ctx: Ctx<'js>, chunk| {
+        reading.room.set(OF_PARTS);
+        parser.write_chunk(&ctx, chunk).map(|()| reading.found.take())
+    };
+    rewriter.set("scan", Func::from(scan))?;
+
+    let (reading, output) = (Reading::new(Some(Vec::new())), Rc::new(RefCell::new(Vec::new())));
+    let sink = Rc::clone(&output);
+    let parser = rules.build_parser(charset.as_deref(), &reading, move |part| {
+        sink.borrow_mut().extend_from_slice(part);
+    });
+    let rewrite = move |ctx: Ctx<'js>, chunk, changes: Vec<Vec<String>>| {
+        if let Some(pending) = &reading.changes {
+            pending.replace(changes.into_iter());
+        }
+        parser.write_chunk(&ctx, chunk)?;
+        TypedArray::<u8>::new_copy(ctx, output.take())
+    };
+    rewriter.set("rewrite", Func::from(rewrite))?;
+    Ok(rewriter)
 }

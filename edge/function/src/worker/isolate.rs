@@ -1,216 +1,192 @@
-//! The engine with one function. All its requests share it, a turn at a time.
+//! The engine with one function. All its requests share it, a task at a time.
 //!
 //! A script that reaches a limit is stopped by an exception that it cannot catch. Where the engine does not look at the
 //! time, as in some functions of its own, the edge ends this process.
 
-use std::cell::Cell;
+use std::mem::ManuallyDrop;
 use std::rc::Rc;
 use std::time::Duration;
 
+use rquickjs::promise::PromiseHookType;
 use rquickjs::{
     CatchResultExt, CaughtError, Context, Ctx, Error, Function, Module, Object, Persistent,
     Runtime, Value,
 };
-use rustix::time::{ClockId, clock_gettime};
 
-use crate::wire::{Event, Fault, Given, Load, Thrown, Ticket, ToWorker, Turn, WorkerLimits};
+use crate::wire::{Answer, Asked, Given, Load, Payload, Task, Thrown};
 use crate::worker::bridge::{self, Bridge};
-use crate::worker::platform;
+use crate::worker::link::{Link, read_cpu_time};
+use crate::worker::{platform, text};
 
 /// Stack for recursion, well below the 8 MiB that processes have.
 const STACK: usize = 1 << 20;
-/// How often the memory is measured, in requests: that visits all objects.
-const MEASURED: u32 = 256;
-/// A script that was asked about fewer times has done little, and gets this many times as long.
-const FEW: u32 = 10;
-const PATIENCE: u32 = 3;
+/// Measuring the memory visits all objects, so scripts get this many times as much CPU time before it is repeated.
+const MEASURE_RATIO: u32 = 40;
 /// What the engine says if memory is over.
 const OUT_OF_MEMORY: &str = "out of memory";
 
-/// See the module. Its values go before the engine.
+type Entry = Persistent<Function<'static>>;
+
+/// See the module.
 pub(super) struct Isolate {
-    serve: Persistent<Function<'static>>,
-    settle: Persistent<Function<'static>>,
-    context: Context,
-    runtime: Runtime,
+    /// Exports of `web/main.js`.
+    serve: Entry,
+    settle: Entry,
+    run_deferred: Entry,
+    /// The engine aborts if it is taken down in the middle of something, and the process ends anyway.
+    context: ManuallyDrop<Context>,
     bridge: Rc<Bridge>,
-    watch: Rc<Watch>,
-    limits: WorkerLimits,
-    begun: u32,
-    is_spent: bool,
-}
-
-/// Processor time of the present turn.
-#[derive(Default)]
-struct Watch {
-    begun: Cell<Duration>,
-    limit: Cell<Duration>,
-    /// How often the engine has asked: each time it has done about as much.
-    asked: Cell<u32>,
-    /// Whether the script was stopped.
-    stopped: Cell<bool>,
-}
-
-/// The processor time of this thread, to the nanosecond. That of the process comes in steps of some milliseconds.
-fn worked() -> Duration {
-    Duration::try_from(clock_gettime(ClockId::ThreadCPUTime)).unwrap_or_default()
-}
-
-impl Watch {
-    fn begin(&self, limit: Duration) {
-        self.begun.set(worked());
-        self.limit.set(limit);
-        self.asked.set(0);
-        self.stopped.set(false);
-    }
-
-    fn is_over(&self) -> bool {
-        self.asked.set(self.asked.get().saturating_add(1));
-        // On a busy host, a virtual machine counts time in which it did not run.
-        let patience = if self.asked.get() < FEW { PATIENCE } else { 1 };
-        let over = worked().saturating_sub(self.begun.get()) > self.limit.get() * patience;
-        self.stopped.set(over || self.stopped.get());
-        self.stopped.get()
-    }
-
-    fn turn(&self, events: Vec<Event>, is_spent: bool) -> Turn {
-        let total = Duration::try_from(clock_gettime(ClockId::ProcessCPUTime)).unwrap_or_default();
-        let took = worked().saturating_sub(self.begun.get());
-        Turn { took, total, is_spent, events }
-    }
+    /// The memory in use after loading.
+    baseline: usize,
+    /// In CPU time.
+    next_measurement: Duration,
 }
 
 impl Isolate {
-    /// Loads a function. `None`: the turn has the error.
-    pub(super) fn load(load: &Load) -> (Option<Self>, Turn) {
-        let watch = Rc::new(Watch::default());
-        watch.begin(load.limits.start);
-        let loaded = Self::started(load, &watch);
-        let (isolate, result) = match loaded {
-            Ok(isolate) => (Some(isolate), Ok(())),
-            Err(_thrown) if watch.stopped.get() => {
-                let most = load.limits.start.as_millis();
-                let message = format!("it needs more than {most} ms of CPU time to load");
-                (None, Err(Thrown { message, place: None }))
-            }
-            Err(thrown) => (None, Err(thrown)),
-        };
-        // What it says while it loads belongs to no request.
-        let turn = watch.turn(vec![Event::Loaded(result)], false);
-        (isolate, turn)
-    }
-
-    fn started(load: &Load, watch: &Rc<Watch>) -> Result<Self, Thrown> {
+    /// Loads a function.
+    pub(super) fn load(load: Load, link: &Rc<Link>) -> Result<Self, Thrown> {
         let no_engine = |error: Error| Thrown { message: error.to_string(), place: None };
         let runtime = Runtime::new().map_err(no_engine)?;
         runtime.set_memory_limit(load.limits.memory);
         runtime.set_max_stack_size(STACK);
         platform::allow_imports(&runtime);
-        let at = Rc::clone(watch);
-        runtime.set_interrupt_handler(Some(Box::new(move || at.is_over())));
-        let context = Context::full(&runtime).map_err(no_engine)?;
-        let bridge = Rc::new(Bridge::new(load.limits.body));
-        let entries = context.with(|ctx| {
-            let web = platform::load(&ctx, bridge::host(&ctx, &bridge))
-                .catch(&ctx)
-                .map_err(|error| thrown(&error, ""))?;
-            begun(&ctx, &web, load).catch(&ctx).map_err(|error| thrown(&error, &load.file))
-        });
-        let (serve, settle) = match entries {
-            Ok(entries) => entries,
-            Err(thrown) => {
-                // The engine aborts if it is taken down in the middle of something, and the process ends anyway.
-                std::mem::forget((context, runtime));
-                return Err(thrown);
-            }
+        let bridge = Rc::new(Bridge::new(Rc::clone(link), load.limits));
+        let link = Rc::clone(link);
+        runtime.set_interrupt_handler(Some(Box::new(move || link.yield_if_due())));
+        let context = ManuallyDrop::new(Context::full(&runtime).map_err(no_engine)?);
+        let web = context.with(|ctx| {
+            let web = platform::load(&ctx, bridge::host(&ctx, &bridge)).catch(&ctx);
+            web.map(|web| Persistent::save(&ctx, web)).map_err(|error| thrown(&error, ""))
+        })?;
+        let find_entry = |name: &str| {
+            let entry = context.with(|ctx| {
+                Ok(Persistent::save(&ctx, web.clone().restore(&ctx)?.get::<_, Function<'_>>(name)?))
+            });
+            entry.map_err(no_engine)
         };
-        bridge.take(); // nothing can be asked for before there is a request
-        let (limits, watch) = (load.limits, Rc::clone(watch));
-        Ok(Self {
-            serve,
-            settle,
+        watch_promises(&runtime, find_entry("trackRejection")?, find_entry("trackAdoption")?);
+        let (start, file) = (find_entry("start")?, load.file.clone());
+        context.with(|ctx| {
+            load_module(&ctx, start, load).catch(&ctx).map_err(|error| thrown(&error, &file))
+        })?;
+        let mut isolate = Self {
+            serve: find_entry("serve")?,
+            settle: find_entry("settle")?,
+            run_deferred: find_entry("runDeferred")?,
             context,
-            runtime,
             bridge,
-            watch,
-            limits,
-            begun: 0,
-            is_spent: false,
-        })
-    }
-
-    /// Lets the script work on a message until it waits.
-    pub(super) fn turn(&mut self, message: ToWorker) -> Turn {
-        self.watch.begin(self.limits.turn);
-        let ticket = match &message {
-            ToWorker::Load(_) => return self.watch.turn(Vec::new(), true),
-            ToWorker::Begin { ticket, .. } | ToWorker::Settle { ticket, .. } => *ticket,
+            baseline: 0,
+            next_measurement: Duration::ZERO,
         };
-        self.bridge.begin(ticket);
-        let failed = self.context.with(|ctx| {
-            let done = self.work(&ctx, message).catch(&ctx);
-            while ctx.drain_jobs().is_err() && !self.watch.stopped.get() {}
-            done.err().map(|error| thrown(&error, "").message)
-        });
-        let mut events = self.bridge.take();
-        if self.watch.stopped.get() {
-            events.retain(|event| !is_failure(event, ticket));
-            events.push(Event::Fail { ticket, fault: Fault::Stopped });
-        } else if let Some(why) = failed {
-            events.push(Event::Fail { ticket, fault: fault(why) });
-        }
-        self.is_spent |=
-            self.watch.stopped.get() || events.iter().any(is_out_of_memory) || self.has_grown();
-        self.watch.turn(events, self.is_spent)
+        isolate.context.with(|ctx| isolate.run_microtasks(&ctx));
+        isolate.baseline = isolate.measure_memory();
+        Ok(isolate)
     }
 
-    fn work<'js>(&self, ctx: &Ctx<'js>, message: ToWorker) -> rquickjs::Result<()> {
-        match message {
-            ToWorker::Load(_) => Ok(()),
-            ToWorker::Begin { ticket, request } => {
-                let serve = self.serve.clone().restore(ctx)?;
-                let fields = bridge::flat(ctx, &request.fields)?;
-                let body = bridge::value(ctx, request.body)?;
-                serve.call((ticket, request.method, request.url, fields, body, request.country))
-            }
-            ToWorker::Settle { ask, result, .. } => {
-                let settle = self.settle.clone().restore(ctx)?;
-                match result {
-                    Err(why) => settle.call((ask, why)),
-                    Ok(Given::Time) => settle.call((ask,)),
-                    Ok(Given::Body(body)) => {
-                        settle.call((ask, (), self.bridge.read(ctx, ask, &body.0)?))
-                    }
-                    Ok(Given::Reply { status, fields, body }) => settle.call((
-                        ask,
-                        (),
-                        status,
-                        bridge::flat(ctx, &fields)?,
-                        bridge::value(ctx, body)?,
-                    )),
+    /// Runs tasks until the turn is over. One that was paused is the last.
+    pub(super) fn run_batch(&self, tasks: Vec<Task>) {
+        let link = &self.bridge.link;
+        let turn = link.count.get();
+        self.context.with(|ctx| {
+            for task in tasks {
+                let ticket = task.ticket();
+                self.bridge.begin_task(ticket);
+                if let Err(error) = self.run_task(&ctx, task).catch(&ctx) {
+                    let why = thrown(&error, "").message;
+                    let is_memory = why.contains(OUT_OF_MEMORY);
+                    self.bridge.fail(ticket, why, is_memory);
+                }
+                self.run_microtasks(&ctx);
+                if !link.end_task() || link.count.get() != turn {
+                    break;
                 }
             }
+        });
+    }
+
+    fn run_task(&self, ctx: &Ctx<'_>, task: Task) -> rquickjs::Result<()> {
+        let (ask, result) = match task {
+            Task::Begin { ticket, request: Asked { method, url, headers, body, cf, .. } } => {
+                let serve = self.serve.clone().restore(ctx)?;
+                return serve.call((ticket, method, url, headers, body, cf));
+            }
+            Task::Settle { ask, result, .. } => (ask, result),
+        };
+        let settle = self.settle.clone().restore(ctx)?;
+        match result {
+            Err(why) => settle.call((ask, why)),
+            Ok(Given::Nothing) => settle.call((ask,)),
+            Ok(Given::Text(data)) => settle.call((ask, (), &*text::utf8(&data.0))),
+            Ok(Given::Bytes { data, is_last }) => {
+                settle.call((ask, (), Payload::Bytes(data), is_last))
+            }
+            Ok(Given::Reply(Answer { status, headers, body })) => {
+                settle.call((ask, (), status, headers, body))
+            }
         }
     }
 
-    /// Whether the objects have more than half of the memory, which no request of its own explains.
-    fn has_grown(&mut self) -> bool {
-        self.begun = self.begun.wrapping_add(1);
-        if !self.begun.is_multiple_of(MEASURED) {
+    /// Leaves none behind, even of a stopped script: they would run as another request.
+    fn run_microtasks(&self, ctx: &Ctx<'_>) {
+        loop {
+            let result = match ctx.drain_jobs() {
+                Err(error) => error.into_value(ctx).and_then(|value| Err(ctx.throw(value))),
+                Ok(()) if self.bridge.has_deferred.take() => {
+                    self.run_deferred.clone().restore(ctx).and_then(|run| run.call::<_, ()>(()))
+                }
+                Ok(()) => return,
+            };
+            if let Err(error) = result.catch(ctx)
+                && !self.bridge.link.is_stopped.get()
+            {
+                self.bridge.log(3, format!("uncaught: {}", thrown(&error, "").message));
+            }
+        }
+    }
+
+    fn measure_memory(&mut self) -> usize {
+        let start = read_cpu_time();
+        let used = self.context.runtime().memory_usage().malloc_size;
+        self.next_measurement = start + read_cpu_time().saturating_sub(start) * MEASURE_RATIO;
+        usize::try_from(used).unwrap_or_default()
+    }
+
+    /// Whether live objects fill more than half of the memory that was free after loading.
+    pub(super) fn has_grown(&mut self) -> bool {
+        let max = self.baseline.midpoint(self.bridge.limits.memory);
+        if self.bridge.link.cpu.get() < self.next_measurement || self.measure_memory() <= max {
             return false;
         }
-        let used = usize::try_from(self.runtime.memory_usage().malloc_size).unwrap_or_default();
-        used > self.limits.memory / 2
+        self.context.runtime().run_gc();
+        self.measure_memory() > max
     }
 }
 
-/// The functions of the platform that begin a request, and that end a wait.
-type Entries = (Persistent<Function<'static>>, Persistent<Function<'static>>);
+/// Reports unhandled rejections to the platform, and which promise is taking on the result of another.
+fn watch_promises(runtime: &Runtime, on_rejection: Entry, on_adoption: Entry) {
+    // These fail only if the script is out of stack, memory or time, which it learns at its next step.
+    runtime.set_host_promise_rejection_tracker(Some(Box::new(
+        move |ctx, promise, reason, is_handled| {
+            let track = on_rejection.clone().restore(&ctx);
+            let tracked =
+                track.and_then(|track| track.call::<_, ()>((promise, reason, is_handled)));
+            drop(tracked.catch(&ctx));
+        },
+    )));
+    runtime.set_promise_hook(Some(Box::new(move |ctx, kind, promise, _parent| {
+        let adopter = match kind {
+            PromiseHookType::Before => Some(promise),
+            PromiseHookType::After if !ctx.has_exception() => None,
+            _ => return,
+        };
+        let track = on_adoption.clone().restore(&ctx);
+        drop(track.and_then(|track| track.call::<_, ()>((adopter,))).catch(&ctx));
+    })));
+}
 
 /// Evaluates the module of the site.
-fn begun<'js>(ctx: &Ctx<'js>, web: &Object<'js>, load: &Load) -> rquickjs::Result<Entries> {
-    let (module, done) =
-        Module::declare(ctx.clone(), load.file.as_str(), load.source.as_str())?.eval()?;
+fn load_module<'js>(ctx: &Ctx<'js>, start: Entry, load: Load) -> rquickjs::Result<()> {
+    let (module, done) = Module::declare(ctx.clone(), load.file, load.source)?.eval()?;
     match done.finish::<Value<'js>>() {
         Err(Error::WouldBlock) => {
             let why = "it awaits something while it loads: fetch and timers are only available \
@@ -224,21 +200,7 @@ fn begun<'js>(ctx: &Ctx<'js>, web: &Object<'js>, load: &Load) -> rquickjs::Resul
         env.set(name.as_str(), value.as_str())?;
     }
     let handler: Value<'js> = module.namespace()?.get("default")?;
-    web.get::<_, Function<'js>>("start")?.call::<_, ()>((handler, env))?;
-    let (serve, settle): (Function<'js>, Function<'js>) = (web.get("serve")?, web.get("settle")?);
-    Ok((Persistent::save(ctx, serve), Persistent::save(ctx, settle)))
-}
-
-fn fault(why: String) -> Fault {
-    if why.contains(OUT_OF_MEMORY) { Fault::Memory } else { Fault::Threw(why) }
-}
-
-fn is_failure(event: &Event, of: Ticket) -> bool {
-    matches!(event, Event::Fail { ticket, .. } if *ticket == of)
-}
-
-fn is_out_of_memory(event: &Event) -> bool {
-    matches!(event, Event::Fail { fault: Fault::Memory, .. })
+    start.restore(ctx)?.call((handler, env))
 }
 
 /// What was thrown, with its place in `file`.

@@ -11,6 +11,7 @@ use http::{Method, Response, StatusCode};
 use http_body::Body as _;
 use meridian_control_node::http1::writer::set_content_length;
 use meridian_edge_function::call::{CallBody, Failure, Reply};
+use meridian_edge_rules::derived::vary_by_coding;
 use meridian_edge_rules::hop_by_hop::remove_hop_by_hop;
 use meridian_edge_rules::ranges::{Ranges, ranges, unsatisfied_range};
 use meridian_edge_rules::validate::{
@@ -21,7 +22,7 @@ use meridian_edge_rules::validate::{
 use crate::access_rules::function::bodies::Taken;
 use crate::access_rules::function::visit::Visit;
 use crate::downstream::body::Body;
-use crate::respond;
+use crate::respond::{self, uncached_gzip};
 use crate::upstream::peer_edges::remove_internal;
 
 const SERVER_TIMING: HeaderName = HeaderName::from_static("server-timing");
@@ -38,34 +39,77 @@ pub(super) async fn response(
     let Reply { status, mut headers, body } = reply;
     remove_hop_by_hop(&mut headers);
     remove_internal(&mut headers);
-    let body = match body {
-        CallBody::Empty => Body::empty(),
-        CallBody::Bytes(bytes) => {
-            visit.forget_originals(&mut headers);
-            headers.remove(header::CONTENT_ENCODING); // scripts read and write plain text
-            Body::whole(bytes)
-        }
-        CallBody::Passed(number) => match visit.bodies.take(number) {
-            Some(Taken::OfResponse(body)) => body,
-            Some(Taken::Read(bytes)) => Body::whole(bytes),
-            Some(Taken::OfClient(body)) => visit.echoed(body).await?,
-            None => {
-                return Err(Failure::Lost("the function returned a body that was already used"));
-            }
-        },
-    };
+    let is_created = matches!(body, CallBody::Bytes(_) | CallBody::Stream(_));
+    let body = take_body(visit, body, &mut headers).await?;
+    if is_created {
+        visit.forget_originals(&mut headers);
+    }
     let mut response = Response::new(body);
     (*response.status_mut(), *response.headers_mut()) = (status, headers);
     set_length(&visit.method, &mut response);
+    let may_compress = is_created && may_compress(visit, &response);
+    if may_compress || response.headers().contains_key(header::CONTENT_ENCODING) {
+        vary_by_coding(response.headers_mut());
+    }
     let mut response = as_asked(&visit.method, &visit.fields.own, response);
+    if may_compress {
+        uncached_gzip::compress(&visit.site, &visit.method, &visit.fields.shown, &mut response);
+    }
     if visit.method == Method::HEAD && !response.body().is_end_stream() {
         *response.body_mut() = Body::empty(); // over HTTP/2 it would be sent
     }
-    let took = format!("function;dur={:.3}", took.as_secs_f64() * 1e3);
-    if let Ok(took) = HeaderValue::from_str(&took) {
+    let took = format!("function;dur={}.{:03}", took.as_millis(), took.subsec_micros() % 1_000);
+    if let Ok(took) = HeaderValue::try_from(took) {
         response.headers_mut().append(SERVER_TIMING, took);
     }
     Ok(response)
+}
+
+async fn take_body(
+    visit: &Visit,
+    body: CallBody,
+    headers: &mut HeaderMap,
+) -> Result<Body, Failure> {
+    Ok(match body {
+        CallBody::Empty => Body::empty(),
+        CallBody::Bytes(bytes) => Body::whole(bytes),
+        CallBody::Stream(stream) => Body::of_function(stream),
+        CallBody::Passed(number) => {
+            match visit.bodies.take(number, headers).map_err(Failure::Lost)? {
+                Taken::OfResponse(body) => body,
+                Taken::Stream(stream) => Body::of_function(stream),
+                // Many clients read nothing before they have sent everything.
+                echoed @ Taken::OfClient(_) => {
+                    let all = echoed.into_stream().read_all(visit.bodies.max_buffered).await;
+                    Body::whole(all.map_err(Failure::Threw)?)
+                }
+            }
+        }
+    })
+}
+
+/// Whether a body that the function has created is compressed for clients that accept it.
+fn may_compress(visit: &Visit, response: &Response<Body>) -> bool {
+    let (headers, length) = (response.headers(), response.body().size_hint().exact());
+    let plan = visit.site.compression.as_ref();
+    plan.is_some_and(|plan| plan.concerns(response.status(), headers, length))
+        && (visit.site.config.compression.uncacheable || !is_private(&visit.fields.shown, headers))
+}
+
+/// Whether a response may contain a secret, which its compressed length could reveal (BREACH).
+fn is_private(request: &HeaderMap, response: &HeaderMap) -> bool {
+    let lines = response.get_all(header::CACHE_CONTROL).iter();
+    let directives = lines.flat_map(|line| line.to_str().unwrap_or("private").split(','));
+    let mut is_shared =
+        !request.contains_key(header::COOKIE) && !request.contains_key(header::AUTHORIZATION);
+    for directive in directives.map(|directive| directive.trim().to_ascii_lowercase()) {
+        match directive.split_once('=').unwrap_or((&directive, "")) {
+            ("private" | "no-store", _) => return true,
+            ("public" | "max-age" | "s-maxage", value) => is_shared |= value != "0",
+            _ => {}
+        }
+    }
+    !is_shared || response.contains_key(header::SET_COOKIE)
 }
 
 /// Says how long the body is, whatever the function says. That of a HEAD is not known here.

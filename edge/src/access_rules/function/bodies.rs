@@ -1,172 +1,222 @@
-//! Bodies that a function passes on: they stay at the edge, and stream as if there were no function.
+//! Bodies that a function passes on or reads. Those that it passes on stream as if there were no function.
 //!
 //! # Invariants
-//! - A body that the function reads is read once, and kept as it came: it may still be passed on.
+//! - A body is passed on as it came, with its `Content-Encoding`, and read without its codings.
 //! - A worker counts as hostile: it gets no body but those of its own request.
 
-use std::collections::BTreeMap;
+use std::pin::Pin;
+use std::task::{Context, Poll, ready};
 
-use bytes::{Bytes, BytesMut};
-use http::HeaderMap;
+use bytes::Bytes;
 use http::header::CONTENT_ENCODING;
-use http_body::Body as _;
-use http_body_util::{BodyExt, Full};
-use meridian_control_node::client_body::ClientBody;
+use http::{HeaderMap, HeaderValue};
+use http_body::{Body as HttpBody, Frame, SizeHint};
+use http_body_util::BodyExt;
+use meridian_control_node::client_body::{ClientBody, ClientGone};
 use meridian_edge_function::call::CallBody;
-use parking_lot::{Mutex, MutexGuard};
+use meridian_edge_function::stream::BodyStream;
+use parking_lot::Mutex;
 
-use crate::access_rules::function::decoded::decoded;
+use crate::access_rules::function::decoded::decode_stream;
+use crate::access_rules::function::tee::Tee;
 use crate::downstream::body::Body;
 
-/// The number of a body.
-type Number = u32;
+/// The number of the client's body, if there is one.
+pub(super) const OF_CLIENT: u32 = 0;
 
-/// The client's.
-const OF_CLIENT: Number = 0;
+const USED: &str = "this body was already used, or a clone was read beyond functions.body";
 
 /// See the module.
-pub(super) struct Bodies(Mutex<State>);
-
-struct State {
-    next: Number,
-    kept: BTreeMap<Number, Kept>,
+pub(super) struct Bodies {
+    /// By number.
+    entries: Mutex<Vec<Entry>>,
+    /// `functions.body`
+    pub(super) max_buffered: usize,
 }
 
-/// A body, and the fields that say how it is encoded.
+struct Entry {
+    kept: Kept,
+    codings: Vec<HeaderValue>,
+}
+
 enum Kept {
-    OfClient(ClientBody, HeaderMap),
-    OfResponse(Body, HeaderMap),
-    /// The function has read it.
-    Read(Bytes, HeaderMap),
+    Single(Option<Taken>),
+    Shared(Tee),
 }
 
 /// A body for another request, or for the client.
 pub(super) enum Taken {
     OfClient(ClientBody),
     OfResponse(Body),
-    Read(Bytes),
+    Stream(BodyStream),
 }
 
-fn codings(fields: &HeaderMap) -> HeaderMap {
-    let lines = fields.get_all(CONTENT_ENCODING).iter();
-    lines.map(|value| (CONTENT_ENCODING, value.clone())).collect()
-}
-
-/// A request body in memory.
-pub(super) fn in_memory(bytes: Bytes) -> ClientBody {
-    if bytes.is_empty() {
-        return ClientBody::None;
+impl Taken {
+    pub(super) fn into_stream(self) -> BodyStream {
+        match self {
+            Self::OfClient(body) => wrap_body(body),
+            Self::OfResponse(body) => wrap_body(body),
+            Self::Stream(stream) => stream,
+        }
     }
-    ClientBody::Streamed(Full::new(bytes).map_err(|never| match never {}).boxed())
+
+    pub(super) fn into_request_body(self) -> ClientBody {
+        match self {
+            Self::OfClient(body) => body,
+            other => ClientBody::Streamed(RequestBody(other.into_stream()).boxed()),
+        }
+    }
 }
 
 impl Bodies {
-    /// With the body of the client's request, which has these fields.
-    pub(super) fn of_client(body: ClientBody, fields: &HeaderMap) -> (Self, CallBody) {
-        let mut kept = BTreeMap::new();
-        let said = if body.is_end_stream() {
-            CallBody::Empty
-        } else {
-            kept.insert(OF_CLIENT, Kept::OfClient(body, codings(fields)));
-            CallBody::Passed(OF_CLIENT)
+    /// With the body of the client's request, which has these headers.
+    pub(super) fn of_client(
+        body: ClientBody,
+        headers: &HeaderMap,
+        max_buffered: usize,
+    ) -> (Self, CallBody) {
+        let bodies = Self { entries: Mutex::default(), max_buffered };
+        let body = match body.is_end_stream() {
+            true => CallBody::Empty,
+            false => bodies.add(Taken::OfClient(body), headers),
         };
-        (Self(Mutex::new(State { next: OF_CLIENT + 1, kept })), said)
+        (bodies, body)
     }
 
-    fn lock(&self) -> MutexGuard<'_, State> {
-        self.0.lock()
-    }
-
-    /// Keeps the body of a response with these fields.
-    pub(super) fn keep(&self, body: Body, fields: &HeaderMap) -> CallBody {
+    /// Keeps the body of a response with these headers.
+    pub(super) fn keep(&self, body: Body, headers: &HeaderMap) -> CallBody {
         if body.is_end_stream() {
             return CallBody::Empty;
         }
-        let mut state = self.lock();
-        let number = state.next;
-        state.next += 1; // there are few fetches
-        state.kept.insert(number, Kept::OfResponse(body, codings(fields)));
+        self.add(Taken::OfResponse(body), headers)
+    }
+
+    fn add(&self, body: Taken, headers: &HeaderMap) -> CallBody {
+        let codings = headers.get_all(CONTENT_ENCODING).iter().cloned().collect();
+        let mut entries = self.entries.lock();
+        let number = u32::try_from(entries.len()).unwrap_or(u32::MAX);
+        entries.reserve_exact(1); // most requests have one
+        entries.push(Entry { kept: Kept::Single(Some(body)), codings });
         CallBody::Passed(number)
     }
 
-    /// Takes a body to pass it on. One that was read can be taken again.
-    pub(super) fn take(&self, number: Number) -> Option<Taken> {
-        let mut state = self.lock();
-        match state.kept.remove(&number)? {
-            Kept::OfClient(body, _) => Some(Taken::OfClient(body)),
-            Kept::OfResponse(body, _) => Some(Taken::OfResponse(body)),
-            Kept::Read(bytes, fields) => {
-                state.kept.insert(number, Kept::Read(bytes.clone(), fields));
-                Some(Taken::Read(bytes))
-            }
+    /// Lets a body be used several times.
+    pub(super) fn share(&self, number: u32) {
+        if let Some(entry) = self.entries.lock().get_mut(number as usize) {
+            entry.share(self.max_buffered);
         }
     }
 
-    /// The content of a body, decoded, of at most `most` bytes.
-    pub(super) async fn read(&self, number: Number, most: usize) -> Result<Bytes, String> {
-        let kept = self.lock().kept.remove(&number);
-        let (bytes, fields) = match kept {
-            None => return Err("this body was already used, or is being read".to_owned()),
-            Some(Kept::OfClient(body, fields)) => (collected(body, most).await?, fields),
-            Some(Kept::OfResponse(body, fields)) => (collected(body, most).await?, fields),
-            Some(Kept::Read(bytes, fields)) => (bytes, fields),
+    /// Takes a body for the message with these headers.
+    pub(super) fn take(&self, number: u32, headers: &mut HeaderMap) -> Result<Taken, &'static str> {
+        let mut entries = self.entries.lock();
+        let entry = entries.get_mut(number as usize).ok_or(USED)?;
+        if !entry.codings.is_empty() {
+            headers.remove(CONTENT_ENCODING);
+            headers.extend(entry.codings.iter().map(|coding| (CONTENT_ENCODING, coding.clone())));
+        }
+        entry.take()
+    }
+
+    /// The same for a body that the function sends in a request.
+    pub(super) fn take_for_request(
+        &self,
+        body: CallBody,
+        headers: &mut HeaderMap,
+    ) -> Result<ClientBody, &'static str> {
+        let taken = match body {
+            CallBody::Empty => return Ok(ClientBody::None),
+            CallBody::Bytes(bytes) => Taken::Stream(bytes.into()),
+            CallBody::Stream(stream) => Taken::Stream(stream),
+            CallBody::Passed(number) => self.take(number, headers)?,
         };
-        let plain = decoded(&bytes, &fields, most);
-        self.lock().kept.insert(number, Kept::Read(bytes, fields));
-        plain
+        Ok(taken.into_request_body())
+    }
+
+    /// Opens a body for the function to read.
+    pub(super) fn open(&self, number: u32) -> Result<BodyStream, String> {
+        let mut entries = self.entries.lock();
+        let entry = entries.get_mut(number as usize).ok_or(USED)?;
+        if matches!(entry.kept, Kept::Single(Some(Taken::OfClient(_)))) {
+            entry.share(self.max_buffered); // it may go to the origin if the function fails
+        }
+        decode_stream(entry.take()?.into_stream(), &entry.codings)
     }
 }
 
-/// All of a body in memory, if it has at most `most` bytes.
-pub(super) async fn collected<B>(mut body: B, most: usize) -> Result<Bytes, String>
-where
-    B: http_body::Body<Data = Bytes, Error: std::fmt::Display> + Unpin,
-{
-    let too_long = || format!("the body has more than {most} bytes");
-    let least = usize::try_from(body.size_hint().lower()).unwrap_or(usize::MAX);
-    if least > most {
-        return Err(too_long());
-    }
-    let mut all = BytesMut::with_capacity(least);
-    while let Some(frame) = body.frame().await {
-        let frame = frame.map_err(|error| format!("the body is incomplete: {error}"))?;
-        let Ok(data) = frame.into_data() else { continue };
-        if all.len() + data.len() > most {
-            return Err(too_long());
+impl Entry {
+    fn share(&mut self, max_bytes: usize) {
+        if let Kept::Single(body) = &mut self.kept
+            && let Some(body) = body.take()
+        {
+            self.kept = Kept::Shared(Tee::new(body.into_stream(), max_bytes));
         }
-        all.extend_from_slice(&data);
     }
-    Ok(all.freeze())
+
+    fn take(&mut self) -> Result<Taken, &'static str> {
+        match &mut self.kept {
+            Kept::Single(body) => body.take().ok_or(USED),
+            Kept::Shared(tee) => tee.open_reader().map(Taken::Stream).ok_or(USED),
+        }
+    }
+}
+
+/// Without its trailers.
+fn wrap_body<B>(mut body: B) -> BodyStream
+where
+    B: HttpBody<Data = Bytes, Error: std::fmt::Display> + Send + Unpin + 'static,
+{
+    BodyStream::new(body.size_hint().exact(), move |context| {
+        while let Some(frame) = ready!(Pin::new(&mut body).poll_frame(context)) {
+            let frame = frame.map_err(|error| format!("the body is incomplete: {error}"))?;
+            if let Some(data) = frame.into_data().ok().filter(|data| !data.is_empty()) {
+                return Poll::Ready(Ok(Some(data)));
+            }
+        }
+        Poll::Ready(Ok(None))
+    })
+}
+
+struct RequestBody(BodyStream);
+
+impl HttpBody for RequestBody {
+    type Data = Bytes;
+    type Error = ClientGone;
+
+    fn poll_frame(
+        mut self: Pin<&mut Self>,
+        context: &mut Context<'_>,
+    ) -> Poll<Option<Result<Frame<Bytes>, ClientGone>>> {
+        let chunk = self.0.poll_chunk(context).map(Result::transpose);
+        chunk.map_ok(Frame::data).map_err(|_why| ClientGone)
+    }
+
+    fn is_end_stream(&self) -> bool {
+        self.0.remaining() == Some(0)
+    }
+
+    fn size_hint(&self) -> SizeHint {
+        self.0.remaining().map_or_else(SizeHint::new, SizeHint::with_exact)
+    }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
 
-    fn number(body: &CallBody) -> Number {
-        let CallBody::Passed(number) = body else { panic!("{body:?}") };
-        *number
-    }
-
     #[tokio::test]
-    async fn what_was_read_can_be_passed_on() {
-        let (bodies, said) = Bodies::of_client(ClientBody::None, &HeaderMap::new());
-        assert_eq!(said, CallBody::Empty);
-        let kept = bodies.keep(Body::whole("hello".into()), &HeaderMap::new());
+    async fn only_clones_and_the_body_of_the_client_can_be_used_after_reading() {
+        let headers = &mut HeaderMap::new();
+        let sent = Taken::Stream(Bytes::from("hello").into()).into_request_body();
+        let (bodies, _) = Bodies::of_client(sent, headers, 5);
         for _ in 0..2 {
-            assert_eq!(bodies.read(number(&kept), 5).await.unwrap(), "hello");
+            bodies.keep(Body::whole("hello".into()), headers);
         }
-        assert!(matches!(bodies.take(number(&kept)), Some(Taken::Read(bytes)) if bytes == "hello"));
-        assert!(matches!(bodies.take(number(&kept)), Some(Taken::Read(_))));
-    }
-
-    #[tokio::test]
-    async fn only_own_bodies_within_the_limit_are_there() {
-        let (bodies, said) = Bodies::of_client(in_memory("abc".into()), &HeaderMap::new());
-        let other = bodies.keep(Body::whole("hello".into()), &HeaderMap::new());
-        assert!(bodies.read(7, 100).await.is_err() && bodies.take(7).is_none());
-        assert!(bodies.read(number(&other), 4).await.unwrap_err().contains("more than 4 bytes"));
-        assert!(matches!(bodies.take(number(&said)), Some(Taken::OfClient(_))));
-        assert!(bodies.take(number(&said)).is_none(), "it streams, and comes once");
+        bodies.share(1);
+        for (number, is_kept) in [(OF_CLIENT, true), (1, true), (2, false)] {
+            assert_eq!(bodies.open(number).unwrap().read_all(5).await.unwrap(), "hello");
+            assert_eq!(bodies.take(number, headers).is_ok(), is_kept, "{number}");
+        }
+        assert!(bodies.open(7).is_err() && bodies.take(7, headers).is_err());
     }
 }

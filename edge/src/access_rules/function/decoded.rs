@@ -1,54 +1,94 @@
 //! A body as a function reads it: without the content codings that the origin or this edge gave it.
 
 use std::io::{self, Read};
+use std::sync::Arc;
+use std::task::{Poll, ready};
 
-use bytes::Bytes;
-use http::header::{CONTENT_ENCODING, HeaderMap};
+use bytes::{Buf, Bytes};
+use futures_util::FutureExt;
+use http::header::{CONTENT_ENCODING, HeaderMap, HeaderValue};
+use meridian_edge_function::stream::BodyStream;
 use meridian_edge_rules::coding::Coding;
+use parking_lot::Mutex;
 
 /// Buffer of brotli's reader.
 const BROTLI_BUFFER: usize = 4_096;
+/// 8 MiB, the limit of RFC 9659.
+const MAX_ZSTD_WINDOW_LOG: u32 = 23;
+/// Each needs a decoder with its window.
+const MAX_CODINGS: usize = 3;
+/// Max size of a decoded chunk.
+const CHUNK: usize = 32 << 10;
 
 /// `body` without the codings that `fields` name, if it then has at most `most` bytes.
-///
-/// # Errors
-/// For the function: its read fails.
 pub(crate) fn decoded(body: &Bytes, fields: &HeaderMap, most: usize) -> Result<Bytes, String> {
-    let mut body = body.clone();
-    let lines = fields.get_all(CONTENT_ENCODING).iter();
-    let mut codings: Vec<&[u8]> = lines
+    let stream = decode_stream(body.clone().into(), fields.get_all(CONTENT_ENCODING))?;
+    stream.read_all(most).now_or_never().ok_or("the body is incomplete")?
+}
+
+/// `body` without the codings in these `Content-Encoding` lines.
+pub(super) fn decode_stream<'a>(
+    mut body: BodyStream,
+    lines: impl IntoIterator<Item = &'a HeaderValue>,
+) -> Result<BodyStream, String> {
+    let codings: Vec<&[u8]> = lines
+        .into_iter()
         .flat_map(|line| line.as_bytes().split(|byte| *byte == b','))
         .map(<[u8]>::trim_ascii)
         .filter(|name| !name.is_empty() && !name.eq_ignore_ascii_case(b"identity"))
         .collect();
-    while let Some(name) = codings.pop() {
-        let shown = String::from_utf8_lossy(name);
+    if codings.len() > MAX_CODINGS {
+        return Err(format!("the body has more than {MAX_CODINGS} content codings"));
+    }
+    for name in codings.into_iter().rev() {
+        let shown = String::from_utf8_lossy(name).into_owned();
         let coding = Coding::named(name).ok_or_else(|| {
             format!("the body has the content coding {shown}, which cannot be read")
         })?;
-        let plain = without(coding, &body, most);
-        body = plain.map_err(|error| format!("the body is not valid {shown}: {error}"))?;
-        if body.len() > most {
-            return Err(format!("the body has more than {most} bytes"));
-        }
+        body = remove_coding(body, coding, shown).map_err(|error| error.to_string())?;
     }
     Ok(body)
 }
 
-/// At most one byte more than `most`.
-fn without(coding: Coding, body: &[u8], most: usize) -> io::Result<Bytes> {
-    let mut plain = Vec::new();
-    let most = u64::try_from(most).unwrap_or(u64::MAX).saturating_add(1);
-    match coding {
-        Coding::Gzip => {
-            flate2::read::MultiGzDecoder::new(body).take(most).read_to_end(&mut plain)?
+/// The encoded bytes that a decoder has not read yet; `None` at the end of the body.
+#[derive(Clone)]
+struct Input(Arc<Mutex<Option<Bytes>>>);
+
+impl Read for Input {
+    fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
+        match &mut *self.0.lock() {
+            None => Ok(0),
+            Some(bytes) if bytes.is_empty() => Err(io::ErrorKind::WouldBlock.into()),
+            Some(bytes) => bytes.reader().read(buffer),
         }
-        Coding::Br => {
-            brotli::Decompressor::new(body, BROTLI_BUFFER).take(most).read_to_end(&mut plain)?
+    }
+}
+
+fn remove_coding(mut body: BodyStream, coding: Coding, name: String) -> io::Result<BodyStream> {
+    let input = Input(Arc::new(Mutex::new(Some(Bytes::new()))));
+    let mut decoder: Box<dyn Read + Send> = match coding {
+        Coding::Gzip => Box::new(flate2::read::MultiGzDecoder::new(input.clone())),
+        Coding::Br => Box::new(brotli::Decompressor::new(input.clone(), BROTLI_BUFFER)),
+        Coding::Zstd => {
+            let mut decoder = zstd::Decoder::new(input.clone())?;
+            decoder.window_log_max(MAX_ZSTD_WINDOW_LOG)?;
+            Box::new(decoder)
         }
-        Coding::Zstd => zstd::Decoder::new(body)?.take(most).read_to_end(&mut plain)?,
     };
-    Ok(plain.into())
+    let mut buffer = vec![0; CHUNK];
+    Ok(BodyStream::new(None, move |context| {
+        loop {
+            return Poll::Ready(match decoder.read(&mut buffer) {
+                Ok(0) => Ok(None),
+                Ok(length) => Ok(buffer.get(..length).map(Bytes::copy_from_slice)),
+                Err(error) if error.kind() == io::ErrorKind::WouldBlock => {
+                    *input.0.lock() = ready!(body.poll_chunk(context))?;
+                    continue;
+                }
+                Err(error) => Err(format!("the body is not valid {name}: {error}")),
+            });
+        }
+    }))
 }
 
 #[cfg(test)]
@@ -73,6 +113,9 @@ mod tests {
             ("", text.clone(), Ok(600)),
             ("gzip", gzipped(&text), Ok(600)),
             ("zstd", zstd.clone(), Ok(600)),
+            ("zstd", zstd[..zstd.len() - 2].to_vec(), Err("is not valid zstd")),
+            ("gzip", gzipped(&text)[..20].to_vec(), Err("is not valid gzip")),
+            ("br", br[..br.len() - 2].to_vec(), Err("is not valid br")),
             ("br", br, Ok(600)),
             ("zstd, GZip", gzipped(&zstd), Ok(600)),
             ("gzip", gzipped(&b"x".repeat(601)), Err("more than 600")),
@@ -82,7 +125,12 @@ mod tests {
         for (coding, body, want) in rows {
             let mut fields = HeaderMap::new();
             fields.insert(CONTENT_ENCODING, coding.parse().unwrap());
-            match (decoded(&body.into(), &fields, 600), want) {
+            let mut bytes = body.clone().into_iter().map(|byte| Bytes::from(vec![byte]));
+            let trickle = BodyStream::new(None, move |_| Poll::Ready(Ok(bytes.next())));
+            let streamed = decode_stream(trickle, fields.values())
+                .and_then(|stream| stream.read_all(600).now_or_never().unwrap());
+            assert_eq!(streamed, decoded(&body.into(), &fields, 600), "{coding}");
+            match (streamed, want) {
                 (Ok(plain), Ok(length)) => assert_eq!(plain.len(), length, "{coding}"),
                 (Err(why), Err(want)) => assert!(why.contains(want), "{coding}: {why}"),
                 (got, want) => panic!("{coding}: {got:?} and not {want:?}"),

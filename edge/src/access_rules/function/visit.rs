@@ -2,15 +2,15 @@
 
 use std::sync::Arc;
 
-use bytes::Bytes;
 use http::header::{HOST, HeaderMap, HeaderValue};
 use http::{Method, Request, Response, Uri};
 use meridian_config::site_function::KeyUrl;
 use meridian_control_node::client_body::ClientBody;
-use meridian_edge_function::call::{Call, CallBody, Failure, Host, Later, Level, Reply};
+use meridian_edge_function::call::{CacheCall, Call, Host, Later, Level, Reply};
+use meridian_edge_function::stream::BodyStream;
 use parking_lot::{Mutex, MutexGuard};
 
-use crate::access_rules::function::bodies::{Bodies, Taken, collected, in_memory};
+use crate::access_rules::function::bodies::{Bodies, OF_CLIENT};
 use crate::access_rules::function::fields::Fields;
 use crate::access_rules::function::originals::Originals;
 use crate::access_rules::function::subrequest::SubrequestHandler;
@@ -30,9 +30,6 @@ use crate::site::outcome::Outcome;
 use crate::site::{Site, evaluate};
 use crate::state::Core;
 use crate::upstream::peer_edges::remove_internal;
-
-/// A body of another response that goes into a request is read first, up to this length.
-const LONGEST_COPY: usize = 1 << 20;
 
 /// See the module.
 pub(super) struct Visit {
@@ -112,21 +109,11 @@ impl Visit {
         response
     }
 
-    /// The client's own body, which the function sends back.
-    pub(super) async fn echoed(&self, body: ClientBody) -> Result<Body, Failure> {
-        let read = collected(body, LONGEST_COPY).await;
-        read.map(Body::whole).map_err(|_why| Failure::Lost("the client's body did not arrive"))
-    }
-
     /// The client's request as it was before the function, unless its body is gone.
     pub(super) fn as_it_came(&self) -> Option<Request<ClientBody>> {
         let body = match self.has_body {
             false => ClientBody::None,
-            true => match self.bodies.take(0)? {
-                Taken::OfClient(body) => body,
-                Taken::Read(bytes) => in_memory(bytes),
-                Taken::OfResponse(_) => return None,
-            },
+            true => self.bodies.take(OF_CLIENT, &mut HeaderMap::new()).ok()?.into_request_body(),
         };
         let mut request = self.request(self.method.clone(), &self.target, &self.authority, body)?;
         request.headers_mut().extend(self.fields.restored());
@@ -207,20 +194,6 @@ impl Visit {
         clearance
     }
 
-    async fn body_of(&self, body: CallBody) -> Result<ClientBody, String> {
-        let number = match body {
-            CallBody::Empty => return Ok(ClientBody::None),
-            CallBody::Bytes(bytes) => return Ok(in_memory(bytes)),
-            CallBody::Passed(number) => number,
-        };
-        match self.bodies.take(number) {
-            Some(Taken::OfClient(body)) => Ok(body),
-            Some(Taken::Read(bytes)) => Ok(in_memory(bytes)),
-            Some(Taken::OfResponse(body)) => collected(body, LONGEST_COPY).await.map(in_memory),
-            None => Err("this body was already used".to_owned()),
-        }
-    }
-
     async fn fetched(&self, call: Call) -> Result<Reply, String> {
         self.got().has_asked = true;
         if !self.inner.fetches.one_more() {
@@ -237,11 +210,11 @@ impl Visit {
         }
         let function = self.site.function.as_ref();
         let answers = function.is_some_and(|function| answers_conditions(&call.method, function));
-        let (fields, said) =
+        let (mut fields, said) =
             self.fields.for_fetch(&call.headers, &call.options.assigned_headers, answers);
         let said = join_hashes(self.inner.said.as_ref(), said);
         let authority = url.authority().map_or("", |authority| authority.as_str());
-        let body = self.body_of(call.body).await?;
+        let body = self.bodies.take_for_request(call.body, &mut fields)?;
         let request = self.request(call.method, target, authority, body);
         let mut request = request.ok_or("the request is malformed")?;
         request.headers_mut().extend(fields);
@@ -277,8 +250,16 @@ impl Host for Visit {
         Box::pin(self.fetched(call))
     }
 
-    fn body(&self, id: u32, limit: usize) -> Later<'_, Result<Bytes, String>> {
-        Box::pin(self.bodies.read(id, limit))
+    fn use_cache(&self, _call: CacheCall) -> Later<'_, Result<Option<Reply>, String>> {
+        Box::pin(async { Ok(None) })
+    }
+
+    fn open_body(&self, number: u32) -> Result<BodyStream, String> {
+        self.bodies.open(number)
+    }
+
+    fn share_body(&self, number: u32) {
+        self.bodies.share(number);
     }
 
     fn log(&self, level: Level, line: String) {

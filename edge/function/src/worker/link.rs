@@ -1,0 +1,149 @@
+//! The connection to the edge, and the turn that is being recorded for it.
+
+use std::cell::{Cell, RefCell, RefMut};
+use std::io::{self, BufRead, BufReader, Read, Write};
+use std::os::unix::net::UnixStream;
+use std::time::{Duration, Instant};
+
+use rustix::time::{ClockId, clock_gettime};
+
+use crate::wire::{Event, HEAD, MAX_TURN_BYTES, Ticket, ToWorker, Turn, framed, message};
+use crate::worker::confine::Seconds;
+
+/// Large enough to read most batches with one system call.
+const READ_BUFFER: usize = 128 << 10;
+
+/// See the module.
+pub(super) struct Link {
+    socket: RefCell<BufReader<UnixStream>>,
+    seconds: RefCell<Seconds>,
+    events: RefCell<Vec<Event>>,
+    /// Their estimated size.
+    bytes: Cell<usize>,
+    /// The number of turns that were sent.
+    pub(super) count: Cell<u64>,
+    /// The length of a turn.
+    pub(super) turn: Cell<Duration>,
+    turn_start: Cell<Instant>,
+    task_start: Cell<Instant>,
+    /// The index of the running task's entry in `events`.
+    task_index: Cell<usize>,
+    /// The request that the task is for; 0 while the code loads.
+    pub(super) ticket: Cell<Ticket>,
+    /// CPU time of this thread at the end of the last turn.
+    pub(super) cpu: Cell<Duration>,
+    /// The edge has refused to resume the running task.
+    pub(super) is_stopped: Cell<bool>,
+}
+
+/// The CPU time of this thread, to the nanosecond. That of the process comes in steps of some milliseconds.
+pub(super) fn read_cpu_time() -> Duration {
+    Duration::try_from(clock_gettime(ClockId::ThreadCPUTime)).unwrap_or_default()
+}
+
+impl Link {
+    pub(super) fn new(socket: UnixStream) -> io::Result<Self> {
+        let mut seconds = Seconds::default();
+        seconds.allow(Duration::ZERO)?;
+        Ok(Self {
+            socket: RefCell::new(BufReader::with_capacity(READ_BUFFER, socket)),
+            seconds: RefCell::new(seconds),
+            events: RefCell::default(),
+            bytes: Cell::new(0),
+            count: Cell::new(0),
+            turn: Cell::default(),
+            turn_start: Cell::new(Instant::now()),
+            task_start: Cell::new(Instant::now()),
+            task_index: Cell::new(0),
+            ticket: Cell::new(0),
+            cpu: Cell::default(),
+            is_stopped: Cell::new(false),
+        })
+    }
+
+    pub(super) fn socket(&self) -> RefMut<'_, UnixStream> {
+        RefMut::map(self.socket.borrow_mut(), BufReader::get_mut)
+    }
+
+    /// Waits for the message that begins the next turn. `None`: the edge needs this process no more.
+    pub(super) fn receive_message(&self) -> io::Result<Option<ToWorker>> {
+        let mut socket = self.socket.borrow_mut();
+        if socket.fill_buf()?.is_empty() {
+            return Ok(None);
+        }
+        let mut head = [0; HEAD];
+        socket.read_exact(&mut head)?;
+        let length = usize::try_from(u32::from_le_bytes(head)).map_err(io::Error::other)?;
+        let mut frame = vec![0; length];
+        socket.read_exact(&mut frame)?;
+        self.turn_start.set(Instant::now());
+        self.task_start.set(self.turn_start.get());
+        self.is_stopped.set(false);
+        message(&frame).map(Some)
+    }
+
+    pub(super) fn send_turn(&self, is_paused: bool, is_spent: bool) -> io::Result<()> {
+        let total = read_cpu_time();
+        let took = total.saturating_sub(self.cpu.replace(total));
+        self.seconds.borrow_mut().allow(total)?;
+        let mut turn = Turn { took, total, is_paused, is_spent, events: self.events.take() };
+        let frame = framed(&turn)?;
+        turn.events.clear();
+        self.events.replace(turn.events);
+        self.bytes.set(0);
+        self.count.set(self.count.get() + 1);
+        self.socket().write_all(&frame)
+    }
+
+    pub(super) fn begin_task(&self, ticket: Ticket) {
+        let mut events = self.events.borrow_mut();
+        self.ticket.set(ticket);
+        self.task_index.set(events.len());
+        events.push(Event::Task { ticket, elapsed: Duration::ZERO });
+    }
+
+    /// Returns whether the turn has time left.
+    pub(super) fn end_task(&self) -> bool {
+        let (now, mut events) = (Instant::now(), self.events.borrow_mut());
+        if let Some(Event::Task { elapsed, .. }) = events.get_mut(self.task_index.get()) {
+            *elapsed = now - self.task_start.replace(now);
+        }
+        now - self.turn_start.get() < self.turn.get()
+    }
+
+    /// The events of the running task that are not sent yet.
+    pub(super) fn task_events(&self) -> RefMut<'_, [Event]> {
+        let events = self.events.borrow_mut();
+        RefMut::map(events, |events| events.get_mut(self.task_index.get()..).unwrap_or_default())
+    }
+
+    pub(super) fn push_event(&self, event: Event) {
+        if self.bytes.get() > MAX_TURN_BYTES {
+            self.pause_task();
+        }
+        // A stopped task may still answer other requests, which share a promise with it.
+        if self.bytes.get() <= MAX_TURN_BYTES {
+            self.bytes.set(self.bytes.get() + event.estimate_size());
+            self.events.borrow_mut().push(event);
+        }
+    }
+
+    /// The engine calls this regularly. Returns whether it must stop the script.
+    pub(super) fn yield_if_due(&self) -> bool {
+        if self.turn_start.get().elapsed() >= self.turn.get() {
+            self.pause_task();
+        }
+        self.is_stopped.get()
+    }
+
+    /// Ends the turn in the middle of a task, and waits for the edge's decision.
+    fn pause_task(&self) {
+        if self.is_stopped.get() {
+            return;
+        }
+        self.end_task();
+        let decision = self.send_turn(true, false).and_then(|()| self.receive_message());
+        self.is_stopped.set(!matches!(decision, Ok(Some(ToWorker::Resume))));
+        self.begin_task(self.ticket.get());
+    }
+}
