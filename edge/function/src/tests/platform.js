@@ -44,7 +44,7 @@ async function* rows(request) {
   yield ["HMAC is checked", [await crypto.subtle.verify("HMAC", key, mac, bytes("what do ya want for nothing?")), await crypto.subtle.verify("HMAC", key, mac, bytes("else"))], [true, false]];
   yield ["keys have a purpose", await rejected(crypto.subtle.sign("HMAC", await crypto.subtle.importKey("raw", bytes("a"), named, false, ["verify"]), bytes(""))), "InvalidAccessError"];
   yield ["keys are exported if they may", (await crypto.subtle.exportKey("jwk", key)).k, "SmVmZQ"];
-  yield ["what is missing is named", await rejected(crypto.subtle.encrypt({ name: "AES-GCM" }, key, bytes(""))), "NotSupportedError"];
+  yield ["what is missing is named", await rejected(crypto.subtle.encrypt({ name: "ChaCha20" }, key, bytes(""))), "NotSupportedError"];
   const token = "eyJhbGciOiJFUzI1NiJ9.eyJpc3MiOiJqb2UiLA0KICJleHAiOjEzMDA4MTkzODAsDQogImh0dHA6Ly9leGFtcGxlLmNvbS9pc19yb290Ijp0cnVlfQ";
   const ecdsa = { name: "ECDSA", namedCurve: "P-256" };
   const jwk = { kty: "EC", crv: "P-256", x: "f83OJ3D2xF1Bg8vub9tLe1gHMzV76e8Tus9uPHvRVEU", y: "x_FEzRu9m36HLN_tue659LNpXW6pCyStikYjKIWI5a0" };

@@ -2,6 +2,7 @@
 
 import { base64, bytesOf, decode, encode, isBytes, joined } from "./text.js";
 import { ReadableStream } from "./streams.js";
+import { CLONE, tagClasses, toDictionary } from "./webidl.js";
 
 const CHUNK_BYTES = 65_536;
 
@@ -10,11 +11,13 @@ export let contentOf;
 export class Blob {
   #bytes; #type;
   static { contentOf = (blob) => blob.#bytes; }
-  constructor(parts = [], { type = "" } = {}) {
+  constructor(parts = [], options = undefined) {
     const part = (one) => (one instanceof Blob ? one.#bytes : isBytes(one) ? bytesOf(one).slice() : encode(one));
     this.#bytes = joined([new Uint8Array(), ...[...parts].map(part)]);
-    this.#type = String(type).toLowerCase();
+    const { type = "" } = toDictionary(options);
+    this.#type = /[^ -~]/.test(type) ? "" : `${type}`.toLowerCase();
   }
+  [CLONE]() { return new Blob([this], { type: this.#type }); }
   get size() { return this.#bytes.length; }
   get type() { return this.#type; }
   async text() { return decode(this.#bytes); }
@@ -37,8 +40,9 @@ export class File extends Blob {
   constructor(parts, name, options = {}) {
     super(parts, options);
     this.#name = String(name);
-    this.#lastModified = options.lastModified ?? Date.now();
+    this.#lastModified = Math.trunc(options?.lastModified ?? Date.now()) || 0;
   }
+  [CLONE]() { return new File([this], this.#name, this); }
   get name() { return this.#name; }
   get lastModified() { return this.#lastModified; }
 }
@@ -67,6 +71,8 @@ export class FormData {
   entries() { return this.#entries.map((entry) => [...entry]).values(); }
   [Symbol.iterator]() { return this.entries(); }
 }
+
+tagClasses(Blob, File, FormData);
 
 const quoted = (text) => text.replace(/\r?\n|\r/g, "%0D%0A").replaceAll('"', "%22");
 

@@ -1,10 +1,17 @@
 // `structuredClone`.
 
+import { CLONE, toDictionary } from "./webidl.js";
+
 const COPIED = [Date, RegExp, Boolean, Number, String];
 
-export function structuredClone(value, { transfer = [] } = {}) {
-  if (transfer.length > 0) throw new DOMException("transferring objects is not supported", "DataCloneError");
-  return copy(value, new Map());
+export function structuredClone(value, options) {
+  const transfer = [...toDictionary(options).transfer ?? []];
+  if (new Set(transfer).size < transfer.length || transfer.some((one) => !(one instanceof ArrayBuffer) || one.detached)) {
+    throw new DOMException("only an ArrayBuffer can be transferred, and only once", "DataCloneError");
+  }
+  const result = copy(value, new Map());
+  for (const buffer of transfer) buffer.transfer(0);
+  return result;
 }
 
 function copy(value, known) {
@@ -16,10 +23,18 @@ function copy(value, known) {
   const keep = (made) => { known.set(value, made); return made; };
   const kind = COPIED.find((kind) => value instanceof kind);
   if (kind) return keep(new kind(value.valueOf()));
-  if (value instanceof ArrayBuffer) return keep(value.slice(0));
+  if (value instanceof BigInt) return keep(Object(value.valueOf()));
+  if (value instanceof DOMException) return keep(new DOMException(value.message, value.name));
+  if (CLONE in value) return keep(value[CLONE]());
+  if (value instanceof ArrayBuffer) {
+    if (value.detached) throw new DOMException("a detached ArrayBuffer cannot be cloned", "DataCloneError");
+    const made = new ArrayBuffer(value.byteLength, value.resizable ? { maxByteLength: value.maxByteLength } : {});
+    new Uint8Array(made).set(new Uint8Array(value));
+    return keep(made);
+  }
   if (ArrayBuffer.isView(value)) {
     const buffer = copy(value.buffer, known);
-    return keep(new value.constructor(buffer, value.byteOffset, value.length ?? value.byteLength));
+    return keep(new globalThis[value[Symbol.toStringTag]](buffer, value.byteOffset, value.length ?? value.byteLength));
   }
   if (value instanceof Map) {
     const made = keep(new Map());
@@ -33,7 +48,7 @@ function copy(value, known) {
   }
   if (value instanceof Error) {
     const kind = [EvalError, RangeError, ReferenceError, SyntaxError, TypeError, URIError].find((kind) => value instanceof kind);
-    const made = keep(new (kind ?? Error)(value.message));
+    const made = keep(new (kind ?? Error)(value.message || undefined));
     if ("cause" in value) made.cause = copy(value.cause, known);
     return made;
   }
@@ -41,6 +56,9 @@ function copy(value, known) {
     throw new DOMException(`a ${value.constructor.name} cannot be cloned`, "DataCloneError");
   }
   const made = keep(Array.isArray(value) ? new Array(value.length) : {});
-  for (const key of Object.keys(value)) made[key] = copy(value[key], known);
+  for (const key of Object.keys(value)) {
+    // Not an assignment: the key may be "__proto__".
+    Object.defineProperty(made, key, { value: copy(value[key], known), writable: true, enumerable: true, configurable: true });
+  }
   return made;
 }

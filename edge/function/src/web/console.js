@@ -1,6 +1,7 @@
 // `console`: lines for the log of the site.
 
 import host from "./host.js";
+import { now } from "./webidl.js";
 
 const DEEPEST = 4;
 
@@ -17,7 +18,7 @@ export function shown(value, depth = 0, seen = []) {
   const inner = (one) => shown(one, depth + 1, [...seen, value]);
   const name = value.constructor?.name ?? "";
   if (Array.isArray(value) || ArrayBuffer.isView(value)) {
-    const items = Array.from(value).slice(0, 100).map(inner).join(", ");
+    const items = Array.prototype.slice.call(value, 0, 100).map(inner).join(", ");
     return `${Array.isArray(value) ? "" : `${name} `}[${items}${value.length > 100 ? ", ..." : ""}]`;
   }
   if (typeof value.entries === "function" && typeof value[Symbol.iterator] === "function") {
@@ -25,6 +26,7 @@ export function shown(value, depth = 0, seen = []) {
     const items = [...value].map((one) => (isSet ? inner(one) : `${inner(one[0])} => ${inner(one[1])}`));
     return `${name} {${items.join(", ")}}`;
   }
+  if (name === "URL") return String(value);
   const pairs = Object.entries(value).map(([key, one]) => `${key}: ${inner(one)}`);
   return `${name === "Object" ? "" : `${name} `}{${pairs.join(", ")}}`;
 }
@@ -35,10 +37,38 @@ function failure(error) {
   return [`${error.name}: ${error.message}`, ...places].join("\n") + cause;
 }
 
-const log = (level) => (...values) => host.log(level, values.map((value) => shown(value)).join(" "));
-const [debug, info, warn, error] = [0, 1, 2, 3].map(log);
+const FORMATS = { s: shown, o: shown, O: shown, d: (value) => parseInt(String(value), 10), f: (value) => parseFloat(String(value)), c: () => "" };
 
+function format(values) {
+  if (typeof values[0] === "string" && values.length > 1) {
+    const substitute = (mark, letter) => (letter === "%" ? "%" : values.length > 1 ? (FORMATS[letter] ?? FORMATS.d)(values.splice(1, 1)[0]) : mark);
+    // Not what looks like the percent-encoding of a URL.
+    values[0] = values[0].replace(/%(?![cdf][\da-f])([sdifoOc%])/g, substitute);
+  }
+  return values.map((value) => shown(value)).join(" ");
+}
+
+const log = (level) => (...values) => host.log(level, format(values));
+const [debug, info, warn, error] = [0, 1, 2, 3].map(log);
+const [counts, timers] = [new Map(), new Map()];
+
+function timeLog(label = "default", ...values) {
+  const start = timers.get(`${label}`);
+  if (start === undefined) warn(`there is no timer ${label}`); else info("%s: %s ms", label, (now() - start).toFixed(3), ...values);
+}
+
+// Groups do not indent, because the lines of concurrent requests are mixed.
 export const console = {
-  debug, info, warn, error, log: info, dir: info, table: info, trace: debug, group: info, groupEnd() {},
+  debug, info, warn, error, log: info, dir: info, dirxml: info, table: info, trace: debug,
+  group: info, groupCollapsed: info, groupEnd() {}, clear() {},
   assert(holds, ...values) { if (!holds) error("assertion failed:", ...values); },
+  count(label = "default") {
+    const count = (counts.get(`${label}`) ?? 0) + 1;
+    counts.set(`${label}`, count);
+    info(`${label}: ${count}`);
+  },
+  countReset(label = "default") { counts.delete(`${label}`); },
+  time(label = "default") { timers.set(`${label}`, now()); },
+  timeLog,
+  timeEnd(label = "default") { timeLog(label); timers.delete(`${label}`); },
 };

@@ -3,7 +3,7 @@
 import host from "./host.js";
 import { shown } from "./console.js";
 import { setTimeout } from "./wait.js";
-import { isObject, tagClasses, toDictionary, toUnsigned } from "./webidl.js";
+import { isObject, now, tagClasses, toDictionary, toUnsigned } from "./webidl.js";
 
 const PHASES = { NONE: 0, CAPTURING_PHASE: 1, AT_TARGET: 2, BUBBLING_PHASE: 3 };
 
@@ -15,7 +15,7 @@ export class Event {
   constructor(type, options = undefined) {
     if (arguments.length === 0) throw new TypeError("an event needs a type");
     const { bubbles, cancelable, composed } = toDictionary(options);
-    this.#state = { type: `${type}`, bubbles, cancelable, composed, target: null, currentTarget: null, timeStamp: performance.now() };
+    this.#state = { type: `${type}`, bubbles, cancelable, composed, target: null, currentTarget: null, timeStamp: now() };
   }
   get type() { return this.#state.type; }
   get target() { return this.#state.target; }

@@ -6,16 +6,21 @@ import { loadModule } from "./webidl.js";
 const EXPORTS = {
   "blob.js": ["Blob", "File", "FormData"],
   "byte-streams.js": ["ReadableByteStreamController", "ReadableStreamBYOBReader", "ReadableStreamBYOBRequest"],
+  "channel.js": ["MessageChannel", "MessagePort"],
   "clone.js": ["structuredClone"],
+  "compression.js": ["CompressionStream", "DecompressionStream"],
   "console.js": ["console"],
-  "crypto.js": ["crypto", "CryptoKey"],
+  "crypto.js": ["crypto", "Crypto"],
   "events.js": [
     "AbortController", "AbortSignal", "CustomEvent", "ErrorEvent", "Event", "EventTarget", "MessageEvent", "PromiseRejectionEvent",
     "reportError",
   ],
+  "performance.js": ["performance", "Performance"],
   "streams.js": ["ReadableStream", "ReadableStreamDefaultController", "ReadableStreamDefaultReader"],
+  "subtle.js": ["CryptoKey", "SubtleCrypto"],
   "text.js": ["TextDecoder", "TextEncoder"],
   "transform.js": ["TextDecoderStream", "TextEncoderStream", "TransformStream", "TransformStreamDefaultController"],
+  "url-pattern.js": ["URLPattern"],
   "url.js": ["URL", "URLSearchParams"],
   "writable.js": [
     "ByteLengthQueuingStrategy", "CountQueuingStrategy", "WritableStream", "WritableStreamDefaultController",
@@ -34,7 +39,7 @@ for (const [file, names] of Object.entries(EXPORTS)) {
     Object.defineProperty(globalThis, name, {
       configurable: true,
       get: () => defineGlobal(name, loadModule(file)[name]),
-      set: (value) => defineGlobal(name, value),
+      set: (value) => { defineGlobal(name, value); },
     });
   }
 }

@@ -1,21 +1,28 @@
 // Bytes and text. Bytes cross the border in base64, which the engine makes quickly.
 
 import host from "./host.js";
+import { tagClasses, toDictionary } from "./webidl.js";
 
 const toBase64 = Function.prototype.call.bind(Uint8Array.prototype.toBase64);
 
-/// `data`, an ArrayBuffer or a view, as bytes that share its memory.
+/** `data`, an ArrayBuffer or a view, as a plain array that shares its memory. @returns {Uint8Array} */
 export function bytesOf(data) {
-  if (data instanceof Uint8Array) return data;
-  if (ArrayBuffer.isView(data)) return new Uint8Array(data.buffer, data.byteOffset, data.byteLength);
-  if (data instanceof ArrayBuffer) return new Uint8Array(data);
-  throw new TypeError("this needs an ArrayBuffer or a view of one");
+  const isView = ArrayBuffer.isView(data);
+  if (isView && data.constructor === Uint8Array && data.length > 0) return data; // not a Buffer, whose slice() does not copy
+  const buffer = isView ? data.buffer : data;
+  if (!(buffer instanceof ArrayBuffer || buffer instanceof SharedArrayBuffer)) throw new TypeError("this needs an ArrayBuffer or a view of one");
+  return buffer.detached ? new Uint8Array() : new Uint8Array(buffer, data.byteOffset, data.byteLength);
 }
 
 export const isBytes = (data) => data instanceof ArrayBuffer || ArrayBuffer.isView(data);
 export const base64 = (data) => toBase64(bytesOf(data));
+export const base64url = (bytes) => toBase64(bytes, { alphabet: "base64url", omitPadding: true });
+/// Accepts both alphabets.
+export const fromBase64 = (text) => Uint8Array.fromBase64(text.replaceAll("-", "+").replaceAll("_", "/"));
+export const toHex = (bytes) => bytes.toHex();
+export const fromHex = (text) => Uint8Array.fromHex(text);
 export const encode = (text) => host.encode(String(text).toWellFormed());
-export const decode = (data) => host.decode("utf-8", base64(data), false, false);
+export const decode = (data) => host.decode(base64(data));
 
 export function joined(parts) {
   if (parts.length === 1) return parts[0];
@@ -29,22 +36,25 @@ export class TextEncoder {
   get encoding() { return "utf-8"; }
   encode(text = "") { return encode(text); }
   encodeInto(text, into) {
-    let [read, written] = [0, 0];
-    for (const one of String(text)) {
-      const bytes = encode(one);
-      if (written + bytes.length > into.length) break;
-      into.set(bytes, written);
-      written += bytes.length;
-      read += one.length;
-    }
+    if (!(into instanceof Uint8Array)) throw new TypeError("the destination must be a Uint8Array");
+    text = `${text}`.slice(0, into.length + 1); // each unit takes a byte or more
+    const bytes = encode(text);
+    let written = Math.min(bytes.length, into.length);
+    while ((bytes[written] & 0xc0) === 0x80) written--;
+    if (written > 0) into.set(bytes.subarray(0, written));
+    if (written === bytes.length) return { read: text.length, written };
+    if (bytes.length === text.length) return { read: written, written };
+    let read = text.length;
+    for (let at = written; at < bytes.length; at++) if ((bytes[at] & 0xc0) !== 0x80) read -= bytes[at] >= 0xf0 ? 2 : 1;
     return { read, written };
   }
 }
 
 export class TextDecoder {
-  #encoding; #fatal; #ignoreBOM; #rest = new Uint8Array();
-  constructor(label = "utf-8", { fatal = false, ignoreBOM = false } = {}) {
-    this.#encoding = host.encoding(String(label));
+  #encoding; #fatal; #ignoreBOM; #decode;
+  constructor(label = "utf-8", options = {}) {
+    const { fatal, ignoreBOM } = toDictionary(options);
+    this.#encoding = host.encoding(`${label}`.toWellFormed());
     if (this.#encoding === undefined) throw new RangeError(`${label} is not a supported encoding`);
     this.#fatal = Boolean(fatal);
     this.#ignoreBOM = Boolean(ignoreBOM);
@@ -52,21 +62,12 @@ export class TextDecoder {
   get encoding() { return this.#encoding; }
   get fatal() { return this.#fatal; }
   get ignoreBOM() { return this.#ignoreBOM; }
-  decode(data = new Uint8Array(), { stream = false } = {}) {
-    let bytes = joined([this.#rest, bytesOf(data)]);
-    const whole = stream && this.#encoding === "utf-8" ? wholeCharacters(bytes) : bytes.length;
-    this.#rest = bytes.slice(whole);
-    bytes = bytes.subarray(0, whole);
-    return host.decode(this.#encoding, base64(bytes), this.#fatal, this.#ignoreBOM);
+  /** @param {unknown} data */
+  decode(data = new Uint8Array(), options = {}) {
+    const { stream } = toDictionary(options);
+    this.#decode ??= host.createDecoder(this.#encoding, this.#fatal, this.#ignoreBOM);
+    return this.#decode(base64(data), !stream);
   }
 }
 
-// How many bytes come before a character of UTF-8 whose end is missing.
-function wholeCharacters(bytes) {
-  for (let back = 1; back <= Math.min(3, bytes.length); back++) {
-    const byte = bytes[bytes.length - back];
-    if (byte >= 0xc0) return (byte >= 0xf0 ? 4 : byte >= 0xe0 ? 3 : 2) > back ? bytes.length - back : bytes.length;
-    if (byte < 0x80) break;
-  }
-  return bytes.length;
-}
+tagClasses(TextEncoder, TextDecoder);

@@ -84,11 +84,14 @@ class Transform {
       this.fail(error);
       throw error;
     });
-    if (!this.#backpressure) return transform();
+    return this.#backpressure ? this.waitForReader(transform) : transform();
+  }
+  /** @param {Callback} [proceed] */
+  waitForReader(proceed) {
     const isEarly = this.#earlyBytesLeft > 0 && !this.readable.isDisturbed && !this.readable.isPipedThrough;
-    return react(isEarly ? Promise.resolve() : this.#backpressure.promise, () => {
+    return react(isEarly || !this.#backpressure ? Promise.resolve() : this.#backpressure.promise, () => {
       if (this.writable.state === "erroring") throw this.writable.reason;
-      return transform();
+      return proceed?.();
     });
   }
   /** @param {string} name @param {unknown} argument @param {Callback} succeed */
@@ -127,8 +130,12 @@ export class TransformStream {
   get writable() { return this.#writable; }
 }
 
+/** @type {(controller: TransformStreamDefaultController) => Promise<void>} Backpressure within one chunk. */
+export let waitForReader;
+
 export class TransformStreamDefaultController {
   #stream;
+  static { waitForReader = (controller) => controller.#stream.waitForReader(); }
   /** @param {symbol} token @param {Transform} stream */
   constructor(token, stream) { checkInternal(token); this.#stream = stream; }
   get desiredSize() { return this.#stream.readable.source.desiredSize; }

@@ -5,12 +5,13 @@ import host from "./host.js";
 // In the order in which the host returns them.
 const PARTS = ["href", "protocol", "username", "password", "host", "hostname", "port", "pathname", "search", "hash", "origin"];
 
-let linked;
+let linked, reparse;
 
 export class URLSearchParams {
   #pairs; #changed;
   static {
     linked = (query, changed) => { const params = new URLSearchParams(query); params.#changed = changed; return params; };
+    reparse = (params, search) => { params.#pairs = host.query(search.slice(1)); };
   }
 
   constructor(init = "") {
@@ -30,7 +31,10 @@ export class URLSearchParams {
     const values = this.getAll(name);
     return value === undefined ? values.length > 0 : values.includes(text(value));
   }
-  append(name, value) { this.#become([...this.#pairs, text(name), text(value)]); }
+  append(name, value) {
+    this.#pairs.push(text(name), text(value));
+    this.#become(this.#pairs);
+  }
   delete(name, value) {
     const [pairs, gone, only] = [this.#pairs, text(name), value === undefined ? undefined : text(value)];
     const goes = (at) => pairs[at] === gone && (only === undefined || pairs[at + 1] === only);
@@ -82,7 +86,7 @@ export class URL {
       const set = function (value) {
         if (name === "href") this.#parts = new URL(value).#parts;
         else this.#parts = host.change(this.#parts[0], name, text(value));
-        this.#params = undefined;
+        if (this.#params) reparse(this.#params, this.search);
       };
       const accessor = { get, set: name === "origin" ? undefined : set, enumerable: true, configurable: true };
       Object.defineProperty(URL.prototype, name, accessor);

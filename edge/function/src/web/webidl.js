@@ -14,6 +14,12 @@ export const loadModule = (name) => loaded[name] ??= host.loadModule(name);
 /** The first argument of constructors that scripts may not call. */
 export const INTERNAL = Symbol();
 
+/** The method that copies an object for `structuredClone`. */
+export const CLONE = Symbol();
+
+/** Milliseconds since the engine started. */
+export const now = performance.now.bind(performance);
+
 /** @param {unknown} token */
 export function checkInternal(token) {
   if (token !== INTERNAL) throw new TypeError("illegal constructor");
@@ -24,7 +30,7 @@ export function tagClasses(...classes) {
   for (const { prototype, name } of classes) Object.defineProperty(prototype, Symbol.toStringTag, { value: name, configurable: true });
 }
 
-/** @param {unknown} value */
+/** @param {unknown} value @returns {boolean} */
 export const isObject = (value) => (typeof value === "object" && value !== null) || typeof value === "function";
 
 const EMPTY = Object.freeze(Object.create(null));

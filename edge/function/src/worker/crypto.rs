@@ -1,101 +1,96 @@
-//! What `crypto.subtle` offers: digests, HMAC, and the signatures that tokens have.
+//! The primitives of `crypto.subtle`. `src/web/subtle.js` checks the arguments and has the key formats.
+//!
+//! - here: digests, HMAC, key derivation, random numbers · [`aes`] · [`curves`] · [`hash`] · [`rsa`]
+//!
+//! No key stays in native memory. `None` reaches the script as `undefined`, which means that the operation failed.
 
-use aws_lc_rs::signature::{
-    self, RsaParameters, RsaPublicKeyComponents, UnparsedPublicKey, VerificationAlgorithm,
-};
-use aws_lc_rs::{constant_time, digest, hmac, rand};
+mod aes;
+mod curves;
+mod hash;
+mod rsa;
+
+use std::num::NonZeroU32;
+
+use aws_lc_rs::{constant_time, hkdf, hmac, pbkdf2, rand};
 use rquickjs::function::Func;
-use rquickjs::{Ctx, Exception, Object, Result, TypedArray};
+use rquickjs::{Object, Result};
 
-use crate::worker::text::octets;
+use crate::worker::crypto::hash::Hash;
+use crate::worker::text::Octets;
 
-type Bytes<'js> = TypedArray<'js, u8>;
+/// Of random or derived bytes in one call.
+const MAX_OUTPUT: usize = 65_536;
 
 pub(super) fn define(host: &Object<'_>) -> Result<()> {
-    host.set("digest", Func::from(hashed))?;
-    host.set("hmac", Func::from(signed))?;
-    host.set("equal", Func::from(equal))?;
-    host.set("verify", Func::from(verified))?;
-    host.set("random", Func::from(random))
+    host.set("digest", Func::from(compute_digest))?;
+    host.set("hmac", Func::from(compute_hmac))?;
+    host.set("hkdf", Func::from(derive_hkdf))?;
+    host.set("pbkdf2", Func::from(derive_pbkdf2))?;
+    host.set("equal", Func::from(is_equal))?;
+    host.set("random", Func::from(generate_random))?;
+    aes::define(host)?;
+    curves::define(host)?;
+    rsa::define(host)
 }
 
-fn unknown(ctx: &Ctx<'_>, name: &str) -> rquickjs::Error {
-    Exception::throw_dom(ctx, "NotSupportedError", &format!("{name} is not supported"))
+fn compute_digest(hash: Hash, data: Octets) -> Octets {
+    Octets::copy(hash.digest(&data))
 }
 
-fn hashed<'js>(ctx: Ctx<'js>, name: String, data: String) -> Result<Bytes<'js>> {
-    let algorithm = match name.as_str() {
-        "SHA-1" => &digest::SHA1_FOR_LEGACY_USE_ONLY,
-        "SHA-256" => &digest::SHA256,
-        "SHA-384" => &digest::SHA384,
-        "SHA-512" => &digest::SHA512,
-        _ => return Err(unknown(&ctx, &name)),
-    };
-    let hash = digest::digest(algorithm, &octets(&ctx, &data)?);
-    TypedArray::new_copy(ctx, hash.as_ref())
+fn compute_hmac(hash: Hash, key: Octets, data: Octets) -> Octets {
+    Octets::copy(hmac::sign(&hmac::Key::new(hash.hkdf().hmac_algorithm(), &key), &data))
 }
 
-fn signed<'js>(ctx: Ctx<'js>, name: String, key: String, data: String) -> Result<Bytes<'js>> {
-    let algorithm = match name.as_str() {
-        "SHA-1" => hmac::HMAC_SHA1_FOR_LEGACY_USE_ONLY,
-        "SHA-256" => hmac::HMAC_SHA256,
-        "SHA-384" => hmac::HMAC_SHA384,
-        "SHA-512" => hmac::HMAC_SHA512,
-        _ => return Err(unknown(&ctx, &name)),
-    };
-    let key = hmac::Key::new(algorithm, &octets(&ctx, &key)?);
-    TypedArray::new_copy(ctx.clone(), hmac::sign(&key, &octets(&ctx, &data)?).as_ref())
+fn allocate_output(length: usize) -> Option<Vec<u8>> {
+    (length <= MAX_OUTPUT).then(|| vec![0; length])
 }
 
-/// Does not say by its time how much is equal.
-fn equal(ctx: Ctx<'_>, one: String, other: String) -> Result<bool> {
-    Ok(constant_time::verify_slices_are_equal(&octets(&ctx, &one)?, &octets(&ctx, &other)?).is_ok())
-}
+struct Length(usize);
 
-/// Whether a signature is right. A key of RSA may have two parts, modulus and exponent.
-fn verified(
-    ctx: Ctx<'_>,
-    name: String,
-    key: Vec<String>,
-    signature: String,
-    data: String,
-) -> Result<bool> {
-    let key: Vec<Vec<u8>> = key.iter().map(|part| octets(&ctx, part)).collect::<Result<_>>()?;
-    let (signature, data) = (octets(&ctx, &signature)?, octets(&ctx, &data)?);
-    if let Some(algorithm) = rsa(&name) {
-        let result = match key.as_slice() {
-            [n, e] => RsaPublicKeyComponents { n, e }.verify(algorithm, &data, &signature),
-            _ => UnparsedPublicKey::new(algorithm, key.concat()).verify(&data, &signature),
-        };
-        return Ok(result.is_ok());
+impl hkdf::KeyType for Length {
+    fn len(&self) -> usize {
+        self.0
     }
-    let algorithm: &'static dyn VerificationAlgorithm = match name.as_str() {
-        "ECDSA P-256 SHA-256" => &signature::ECDSA_P256_SHA256_FIXED,
-        "ECDSA P-384 SHA-384" => &signature::ECDSA_P384_SHA384_FIXED,
-        "Ed25519" => &signature::ED25519,
-        _ => return Err(unknown(&ctx, &name)),
+}
+
+fn derive_hkdf(
+    hash: Hash,
+    key: Octets,
+    salt: Octets,
+    info: Octets,
+    length: usize,
+) -> Option<Octets> {
+    let mut output = allocate_output(length)?;
+    let secret = hkdf::Salt::new(hash.hkdf(), &salt).extract(&key);
+    secret.expand(&[&info], Length(length)).ok()?.fill(&mut output).ok()?;
+    Some(Octets(output))
+}
+
+fn derive_pbkdf2(
+    hash: Hash,
+    key: Octets,
+    salt: Octets,
+    iterations: u32,
+    length: usize,
+) -> Option<Octets> {
+    let algorithm = match hash {
+        Hash::Sha1 => pbkdf2::PBKDF2_HMAC_SHA1,
+        Hash::Sha256 => pbkdf2::PBKDF2_HMAC_SHA256,
+        Hash::Sha384 => pbkdf2::PBKDF2_HMAC_SHA384,
+        Hash::Sha512 => pbkdf2::PBKDF2_HMAC_SHA512,
     };
-    Ok(UnparsedPublicKey::new(algorithm, key.concat()).verify(&data, &signature).is_ok())
+    let mut output = allocate_output(length)?;
+    pbkdf2::derive(algorithm, NonZeroU32::new(iterations)?, &salt, &key, &mut output);
+    Some(Octets(output))
 }
 
-fn rsa(name: &str) -> Option<&'static RsaParameters> {
-    Some(match name {
-        "RSASSA-PKCS1-v1_5 SHA-256" => &signature::RSA_PKCS1_2048_8192_SHA256,
-        "RSASSA-PKCS1-v1_5 SHA-384" => &signature::RSA_PKCS1_2048_8192_SHA384,
-        "RSASSA-PKCS1-v1_5 SHA-512" => &signature::RSA_PKCS1_2048_8192_SHA512,
-        "RSA-PSS SHA-256" => &signature::RSA_PSS_2048_8192_SHA256,
-        "RSA-PSS SHA-384" => &signature::RSA_PSS_2048_8192_SHA384,
-        "RSA-PSS SHA-512" => &signature::RSA_PSS_2048_8192_SHA512,
-        _ => return None,
-    })
+/// Compares in constant time.
+fn is_equal(one: Octets, other: Octets) -> bool {
+    constant_time::verify_slices_are_equal(&one, &other).is_ok()
 }
 
-fn random<'js>(ctx: Ctx<'js>, length: usize) -> Result<Bytes<'js>> {
-    let mut bytes = vec![0; length.min(MAX_RANDOM)];
-    rand::fill(&mut bytes)
-        .map_err(|_unspecified| Exception::throw_internal(&ctx, "no random numbers"))?;
-    TypedArray::new_copy(ctx, bytes)
+fn generate_random(length: usize) -> Option<Octets> {
+    let mut output = allocate_output(length)?;
+    rand::fill(&mut output).ok()?;
+    Some(Octets(output))
 }
-
-/// That of the standard.
-const MAX_RANDOM: usize = 65_536;

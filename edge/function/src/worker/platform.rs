@@ -1,4 +1,8 @@
 //! The web platform in JavaScript, as modules of the engine, and what functions may import.
+//!
+//! - [`compression`] the codecs of compression streams
+
+mod compression;
 
 use rquickjs::function::Func;
 use rquickjs::loader::{ImportAttributes, Loader, Resolver};
@@ -9,13 +13,18 @@ use crate::worker::{crypto, text, urls};
 
 /// The modules in `src/web`, by their names in stacks.
 const MODULES: &[(&str, &str)] = &[
+    ("web/algorithms.js", include_str!("../web/algorithms.js")),
     ("web/blob.js", include_str!("../web/blob.js")),
     ("web/body.js", include_str!("../web/body.js")),
+    ("web/buffer.js", include_str!("../web/buffer.js")),
     ("web/byte-streams.js", include_str!("../web/byte-streams.js")),
     ("web/cache.js", include_str!("../web/cache.js")),
+    ("web/channel.js", include_str!("../web/channel.js")),
     ("web/clone.js", include_str!("../web/clone.js")),
+    ("web/compression.js", include_str!("../web/compression.js")),
     ("web/console.js", include_str!("../web/console.js")),
     ("web/crypto.js", include_str!("../web/crypto.js")),
+    ("web/der.js", include_str!("../web/der.js")),
     ("web/events.js", include_str!("../web/events.js")),
     ("web/fetch.js", include_str!("../web/fetch.js")),
     ("web/forward.js", include_str!("../web/forward.js")),
@@ -23,14 +32,19 @@ const MODULES: &[(&str, &str)] = &[
     ("web/headers.js", include_str!("../web/headers.js")),
     ("web/host.js", include_str!("../web/host.js")),
     ("web/html.js", include_str!("../web/html.js")),
+    ("web/key-formats.js", include_str!("../web/key-formats.js")),
     ("web/main.js", include_str!("../web/main.js")),
     ("web/message.js", include_str!("../web/message.js")),
     ("web/output.js", include_str!("../web/output.js")),
+    ("web/pattern-syntax.js", include_str!("../web/pattern-syntax.js")),
+    ("web/performance.js", include_str!("../web/performance.js")),
     ("web/piping.js", include_str!("../web/piping.js")),
     ("web/streams.js", include_str!("../web/streams.js")),
+    ("web/subtle.js", include_str!("../web/subtle.js")),
     ("web/tee.js", include_str!("../web/tee.js")),
     ("web/text.js", include_str!("../web/text.js")),
     ("web/transform.js", include_str!("../web/transform.js")),
+    ("web/url-pattern.js", include_str!("../web/url-pattern.js")),
     ("web/url.js", include_str!("../web/url.js")),
     ("web/wait.js", include_str!("../web/wait.js")),
     ("web/webidl.js", include_str!("../web/webidl.js")),
@@ -43,6 +57,7 @@ const IMPORTER: &str = "web/import";
 /// Evaluates the platform: the names of its globals are there afterwards. The result has what this process calls.
 pub(super) fn load<'js>(ctx: &Ctx<'js>, host: Result<Object<'js>>) -> Result<Object<'js>> {
     let host = host?;
+    compression::define(&host)?;
     crypto::define(&host)?;
     text::define(&host)?;
     urls::define(&host)?;
@@ -60,7 +75,7 @@ fn load_module(ctx: Ctx<'_>, file: String) -> Result<Object<'_>> {
     module.namespace()
 }
 
-/// Lets the platform import its modules. Functions get an error that says what to do.
+/// Lets the platform import its modules, and functions `node:buffer`. Other imports get an error that says what to do.
 pub(super) fn allow_imports(runtime: &Runtime) {
     runtime.set_loader(Imports, Imports);
 }
@@ -79,6 +94,13 @@ impl Resolver for Imports {
         name: &str,
         _attributes: Option<ImportAttributes<'js>>,
     ) -> Result<String> {
+        if matches!(name, "node:buffer" | "buffer") {
+            return Ok("web/buffer.js".to_owned());
+        }
+        if name.starts_with("node:") {
+            let why = format!("cannot import {name:?}: the only Node.js module is node:buffer");
+            return Err(Exception::throw_type(ctx, &why));
+        }
         let own = name.strip_prefix("./").filter(|_| base == IMPORTER || source(base).is_some());
         own.map(|name| format!("web/{name}")).ok_or_else(|| {
             let why = format!(

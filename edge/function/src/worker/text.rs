@@ -1,12 +1,45 @@
 //! Text and its encodings.
 
 use std::borrow::Cow;
+use std::ops::Deref;
 
 use base64::Engine;
 use base64::prelude::BASE64_STANDARD;
-use encoding_rs::{Encoding, UTF_8};
-use rquickjs::function::Func;
-use rquickjs::{Ctx, Exception, Object, Result, TypedArray};
+use encoding_rs::{Decoder, Encoding, UTF_8};
+use rquickjs::function::{Func, MutFn};
+use rquickjs::{
+    Ctx, Error, Exception, FromJs, Function, IntoJs, Object, Result, TypedArray, Value,
+};
+
+/// Bytes as an argument or result. They arrive in base64, because only unsafe code can read a typed array.
+pub(super) struct Octets(pub(super) Vec<u8>);
+
+impl Octets {
+    pub(super) fn copy(bytes: impl AsRef<[u8]>) -> Self {
+        Self(bytes.as_ref().to_vec())
+    }
+}
+
+impl Deref for Octets {
+    type Target = [u8];
+
+    fn deref(&self) -> &[u8] {
+        &self.0
+    }
+}
+
+impl<'js> FromJs<'js> for Octets {
+    fn from_js(ctx: &Ctx<'js>, value: Value<'js>) -> Result<Self> {
+        octets(ctx, &String::from_js(ctx, value)?).map(Self)
+    }
+}
+
+impl<'js> IntoJs<'js> for Octets {
+    /// Copies, so that the bytes count for the memory limit.
+    fn into_js(self, ctx: &Ctx<'js>) -> Result<Value<'js>> {
+        TypedArray::<u8>::new_copy(ctx.clone(), self.0).map(TypedArray::into_value)
+    }
+}
 
 /// Bytes of a script.
 pub(super) fn octets(ctx: &Ctx<'_>, base64: &str) -> Result<Vec<u8>> {
@@ -18,11 +51,11 @@ pub(super) fn utf8(bytes: &[u8]) -> Cow<'_, str> {
     UTF_8.decode_with_bom_removal(bytes).0
 }
 
-pub(super) fn define<'js>(host: &Object<'js>) -> Result<()> {
-    let encode = |ctx: Ctx<'js>, text: String| TypedArray::<u8>::new_copy(ctx, text.as_bytes());
-    host.set("encode", Func::from(encode))?;
+pub(super) fn define(host: &Object<'_>) -> Result<()> {
+    host.set("encode", Func::from(|text: String| Octets(text.into_bytes())))?;
+    host.set("decode", Func::from(|bytes: Octets| utf8(&bytes).into_owned()))?;
     host.set("encoding", Func::from(encoding))?;
-    host.set("decode", Func::from(decode))
+    host.set("createDecoder", Func::from(create_decoder))
 }
 
 /// The name of the encoding for `label`.
@@ -31,21 +64,28 @@ fn encoding(label: String) -> Option<String> {
         .map(|encoding| encoding.name().to_ascii_lowercase())
 }
 
-fn decode(
-    ctx: Ctx<'_>,
+/// A function that decodes one text after another, each in any number of chunks.
+fn create_decoder<'js>(
+    ctx: Ctx<'js>,
     label: String,
-    base64: String,
     is_fatal: bool,
     keeps_mark: bool,
-) -> Result<String> {
-    let bytes = octets(&ctx, &base64)?;
+) -> Result<Function<'js>> {
     let encoding = Encoding::for_label(label.as_bytes()).unwrap_or(UTF_8);
-    let (text, is_broken) = match keeps_mark {
-        true => encoding.decode_without_bom_handling(&bytes),
-        false => encoding.decode_with_bom_removal(&bytes),
+    let mut unfinished: Option<Decoder> = None;
+    let decode = move |ctx: Ctx<'js>, bytes: Octets, is_last: bool| {
+        let mut decoder = unfinished.take().unwrap_or_else(|| match keeps_mark {
+            true => encoding.new_decoder_without_bom_handling(),
+            false => encoding.new_decoder_with_bom_removal(),
+        });
+        let capacity = decoder.max_utf8_buffer_length(bytes.len()).ok_or(Error::Allocation)?;
+        let mut text = String::with_capacity(capacity);
+        let (_, _, is_broken) = decoder.decode_to_string(&bytes, &mut text, is_last);
+        unfinished = (!is_last).then_some(decoder);
+        if is_broken && is_fatal {
+            return Err(Exception::throw_type(&ctx, &format!("the data is not valid {label}")));
+        }
+        Ok(text)
     };
-    if is_broken && is_fatal {
-        return Err(Exception::throw_type(&ctx, &format!("the data is not valid {label}")));
-    }
-    Ok(text.into_owned())
+    Function::new(ctx, MutFn::new(decode))
 }
