@@ -2,6 +2,7 @@
 
 import { callNative, check } from "./crypto.js";
 import { AES, CURVE, HMAC, PASSWORD, RSA } from "./key-formats.js";
+import { toHex } from "./text.js";
 
 /** @import { Family, Material, Params } from "./key-formats.js" */
 /** @typedef {(params: Params, key: Material, data: any, signature?: Uint8Array) => any} Operation Returns `undefined` if it fails. */
@@ -55,6 +56,20 @@ function signOrVerifyRsa({ name, saltLength }, key, data, signature) {
   check(hash !== "SHA-1" || (signature && name !== "RSA-PSS"), "NotSupportedError", "RSA signatures with SHA-1 can only be verified, and not with PSS");
   const salt = name === "RSA-PSS" ? Math.min(saltLength ?? HASH_BITS[hash] / 8, 0xffff) : undefined;
   return callNative(signature ? "verifyRsa" : "signRsa", hash, salt, checkRsaKey(key), data, signature);
+}
+
+/** The y coordinates of these points on Ed25519. The library accepts them, though one signature then fits many messages. */
+const SMALL_ORDER = [
+  /^0[01]0{62}$|^e[cde]f{60}7f$/,
+  /^26e8958fc2b227b045c3f489f2ef98f0d5dfac05d3c63339b13802886d53fc05$/,
+  /^c7176a703d4dd84fba3c0b760d10670f2a2053fa2c39ccc64ec7fd7792ac037a$/,
+];
+
+/** @param {Uint8Array} bytes A public key, or a signature, which starts with a point. */
+function hasSmallOrder(bytes) {
+  const y = bytes.slice(0, 32);
+  y[31] &= 0x7f;
+  return SMALL_ORDER.some((pattern) => pattern.test(toHex(y)));
 }
 
 /** @type {Operation} */
@@ -121,7 +136,8 @@ export const ALGORITHMS = {
     family: CURVE, usages: SIGNING,
     operations: {
       sign: (_params, key, data) => callNative("signEd25519", key.private, data),
-      verify: (_params, key, data, signature) => callNative("verifyEd25519", key.public, data, signature),
+      verify: (_params, key, data, signature) =>
+        !hasSmallOrder(key.public) && !(signature && hasSmallOrder(signature)) && callNative("verifyEd25519", key.public, data, signature),
     },
   },
   ECDH: { ...NIST_KEYS, ...AGREEMENT },

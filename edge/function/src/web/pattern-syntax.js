@@ -127,7 +127,8 @@ export function compileComponent(input, encode, { delimiter = "", prefix = "", i
   const groups = parts.filter(({ name }) => name);
   try {
     return {
-      regexp: new RegExp(`^${parts.map(writeRegExp).join("")}$`, ignoreCase ? "vi" : "v"),
+      // The standard has the flag v, with which the engine rejects a "-" outside of a class.
+      regexp: new RegExp(`^${parts.map(writeRegExp).join("")}$`, ignoreCase ? "ui" : "u"),
       pattern: parts.map((_, at) => writePattern(parts, at, prefix, segment)).join(""),
       names: groups.map(({ name }) => name),
       hasRegExpGroups: groups.some(({ regexp }) => regexp !== segment && regexp !== ANYTHING),

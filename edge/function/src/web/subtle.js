@@ -93,10 +93,7 @@ function prepare(usage, identifier, cryptoKey) {
 
 /** @param {string[]} usages @param {string[]} allowed */
 function checkUsages([...usages], allowed) {
-  for (const usage of usages) {
-    if (!USAGES.includes(usage)) throw new TypeError(`${usage} is not a key usage`);
-    check(allowed.includes(usage), "SyntaxError", `this key cannot ${usage}`);
-  }
+  for (const usage of usages) check(allowed.includes(usage), "SyntaxError", `this key cannot ${usage}`);
   return USAGES.filter((usage) => usages.includes(usage));
 }
 

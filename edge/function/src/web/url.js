@@ -1,6 +1,7 @@
 // `URL` and `URLSearchParams`. The edge's own parser does the work.
 
 import host from "./host.js";
+import { isObject } from "./webidl.js";
 
 // In the order in which the host returns them.
 const PARTS = ["href", "protocol", "username", "password", "host", "hostname", "port", "pathname", "search", "hash", "origin"];
@@ -15,8 +16,8 @@ export class URLSearchParams {
   }
 
   constructor(init = "") {
-    if (typeof init === "object" && init !== null) {
-      const pairs = [...(init[Symbol.iterator] ? init : Object.entries(init))];
+    if (isObject(init)) {
+      const pairs = [...(init[Symbol.iterator] ? init : new Map(Object.entries(init).map((pair) => pair.map(text))))];
       if (pairs.some((pair) => [...pair].length !== 2)) throw new TypeError("a parameter is a pair of name and value");
       this.#pairs = pairs.flatMap(([name, value]) => [text(name), text(value)]);
     } else {
