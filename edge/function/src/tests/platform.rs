@@ -20,6 +20,47 @@ async fn the_web_platform_is_as_documented() {
     assert_eq!(wrong, "", "in platform.js");
 }
 
+/// Completes a script in `platform/`, which defines `run`. The response lists what was wrong.
+const HARNESS: &str = r#"
+    const wrong = [];
+    function expect(claim, ...values) {
+        const [got, want] = values.map((value) => JSON.stringify(value));
+        if (got !== want) wrong.push(`${claim}: ${got}, not ${want}`);
+    }
+    function bytes(text) { return new TextEncoder().encode(text); }
+    async function failureOf(act) { try { await act(); } catch (error) { return error.name; } }
+    export default { async fetch() { await run(); return new Response(wrong.join("\n")); } };"#;
+
+/// The failed expectations of `script`, and its log.
+async fn run_script(script: &str) -> String {
+    let (world, code) = (World::echo(), code("shop", &format!("{script}{HARNESS}")));
+    let (_, _, wrong) =
+        world.answer(&functions(generous()), &code, "GET http://shop.example/").await;
+    wrong + &world.lines().join("\n")
+}
+
+#[tokio::test]
+async fn streams_have_backpressure() {
+    assert_eq!(run_script(include_str!("platform/streams.js")).await, "");
+}
+
+#[tokio::test]
+async fn crypto_works_in_the_sandbox() {
+    assert_eq!(run_script(include_str!("platform/crypto.js")).await, "");
+}
+
+#[tokio::test]
+async fn globals_load_on_first_use() {
+    assert_eq!(run_script(include_str!("platform/globals.js")).await, "");
+}
+
+#[tokio::test]
+async fn failed_expectations_and_logs_are_reported() {
+    assert_eq!(run_script("const run = () => expect('a', 1, 2);").await, "a: 1, not 2");
+    let script = "function run() { console.log('%s /%c3 %d', 'a', 1.5, 2); reportError('b'); }";
+    assert_eq!(run_script(script).await, "info: a /%c3 1 2\nerror: uncaught: b");
+}
+
 #[tokio::test]
 async fn errors_in_code_have_their_place() {
     let functions = functions(generous());
@@ -27,6 +68,7 @@ async fn errors_in_code_have_their_place() {
         ("export default {\n  fetch() { return 1 + ; }\n};", "SyntaxError", Some(2)),
         ("\n\nthrow new Error(\"no\");", "Error: no", Some(3)),
         ("const a = 1;", "the module needs `export default", None),
+        ("import \"node:fs\";", "the only Node.js module is node:buffer", None),
         ("import x from \"lodash\";", "a function is one file. Bundle it first", None),
         (
             "await fetch(\"http://a.example/\");\nexport default { fetch() {} };",
