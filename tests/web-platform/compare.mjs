@@ -38,12 +38,16 @@ function runTests (scripts, resources) {
   })
 }
 
-function writeCall (file) {
+// Long files name ranges of their tests, each of which fits the CPU limit.
+const listRanges = file => read(file).match(/(?<=^\/\/ META: variant=)\?\d+-\w+/gm) ?? ['']
+
+function writeCall (file, range) {
   const locate = name => name.startsWith('/') ? name : path.join(path.dirname(file), name)
   const included = [...read(file).matchAll(/^\/\/ META: script=(\S+)/gm)].map(match => locate(match[1]))
   // sab.js gets its SharedArrayBuffer from WebAssembly.
   const scripts = ['resources/testharness.js', ...included, file].map(name =>
     name === '/common/sab.js' ? 'const createBuffer = (type, ...rest) => new self[type](...rest)' : read(name))
+  if (range) scripts[0] += `;location.search = '${range}'`
   const names = scripts.slice(1).join().match(/(?<=["'])resources\/[\w-]+\.json/g) ?? []
   const resources = Object.fromEntries(names.map(name => [name, read(locate(name))]))
   return `(${runTests})(${JSON.stringify(scripts)}, ${JSON.stringify(resources)})`
@@ -99,8 +103,12 @@ const failures = fs.openSync(path.join(work, 'failures.txt'), 'w')
 for (const suite of chosen.length > 0 ? chosen : SUITES) {
   let [passed, total] = [0, 0]
   for (const file of listFiles(suite)) {
-    const call = writeCall(file)
-    const [theirs, ours] = [runInNode(call), await runInEdge(call)]
+    const [theirs, ours] = [{}, {}]
+    for (const range of listRanges(file)) {
+      const call = writeCall(file, range)
+      Object.assign(theirs, runInNode(call))
+      Object.assign(ours, await runInEdge(call))
+    }
     const expected = Object.keys(theirs).filter(name => theirs[name] === null && !UNLISTED.test(name))
     const failed = expected.filter(name => ours[name] !== null)
     for (const name of failed) fs.writeSync(failures, `${file}: ${JSON.stringify([name, ours[name] ?? ours.setup ?? 'no result'])}\n`)

@@ -128,7 +128,6 @@ class StreamIterator {
     this.#reader.release();
   }
 }
-Reflect.deleteProperty(StreamIterator.prototype, "constructor");
 Object.setPrototypeOf(StreamIterator.prototype, Object.getPrototypeOf(Object.getPrototypeOf(async function* () {}).prototype));
 
 /** @param {Readable} stream @param {boolean} preventCancel */
