@@ -11,7 +11,7 @@ export let contentOf;
 export class Blob {
   #bytes; #type;
   static { contentOf = (blob) => blob.#bytes; }
-  constructor(parts = [], options = undefined) {
+  constructor(parts = [], options = {}) {
     const part = (one) => (one instanceof Blob ? one.#bytes : isBytes(one) ? bytesOf(one).slice() : encode(one));
     this.#bytes = joined([new Uint8Array(), ...[...parts].map(part)]);
     const { type = "" } = toDictionary(options);

@@ -271,7 +271,7 @@ export class ReadableStream {
   cancel(reason = undefined) {
     return attempt(() => { this.#stream.checkUnlocked(); return this.#stream.cancel(reason); });
   }
-  /** @param {unknown} options */
+  /** @param {unknown} options @returns {ReadableStreamDefaultReader} Or a BYOB reader. */
   getReader(options = undefined) {
     const { mode } = toDictionary(options);
     if (mode === undefined) return new ReadableStreamDefaultReader(this);

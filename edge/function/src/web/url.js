@@ -93,6 +93,10 @@ export class URL {
       Object.defineProperty(URL.prototype, name, accessor);
     });
   }
+  // For the type checker, which does not see the accessors above. They replace these.
+  get href() { return this.#parts[0]; }
+  get protocol() { return this.#parts[1]; }
+  get host() { return this.#parts[4]; }
   get searchParams() {
     const changed = (query) => { this.#parts = host.change(this.#parts[0], "search", query); };
     return this.#params ??= linked(this.search, changed);
