@@ -363,8 +363,10 @@ pub(crate) fn parse_headers(text: String) -> Result<HeaderMap, String> {
         false => text.chars().map(|one| u8::try_from(one).unwrap_or(0)).collect(),
     };
     let mut headers = HeaderMap::with_capacity(12);
-    for line in bytes.split(|byte| *byte == b'\n').skip(1) {
-        let mut parts = line.splitn(2, |byte| *byte == b':');
+    let mut starts = memchr::memchr_iter(b'\n', &bytes).peekable();
+    while let Some(start) = starts.next() {
+        let line = bytes.get(start + 1..starts.peek().map_or(bytes.len(), |end| *end));
+        let mut parts = line.unwrap_or_default().splitn(2, |byte| *byte == b':');
         let name = HeaderName::from_bytes(parts.next().unwrap_or_default());
         let name = name.map_err(|error| error.to_string())?;
         let value = bytes.slice_ref(parts.next().unwrap_or_default());

@@ -65,31 +65,34 @@ function createAlgorithms(origin) {
   return { pull, cancel };
 }
 
-const LAZY_SOURCE = {
-  configurable: true,
-  /** @this {Readable & { origin: Origin }} */
-  get() {
-    Object.defineProperty(this, "source", { value: undefined, writable: true });
-    new (loadModule("byte-streams.js").ByteSource)(this, createAlgorithms(this.origin), { highWaterMark: 0 }).start();
-    return this.source;
-  },
-};
+/** The stream of a body. Most are only passed on, so its source is set up on first use. */
+class BodyReadable extends Readable {
+  /** @param {Origin} origin */
+  constructor(origin) { super(); this.origin = origin; }
+  get source() {
+    if (!super.source) new (loadModule("byte-streams.js").ByteSource)(this, createAlgorithms(this.origin), { highWaterMark: 0 }).start();
+    return super.source;
+  }
+  set source(source) { super.source = source; }
+}
+
+/** Locks the streams whose origin was taken. */
+const TAKEN = new Reader(new Readable());
 
 /** @param {Origin | ReadableStream} origin */
-export function toStream(origin) {
-  if (origin instanceof ReadableStream) return origin;
-  return wrapReadable(Object.defineProperty(Object.assign(new Readable(), { origin }), "source", LAZY_SOURCE));
-}
-
-/** @param {ReadableStream} stream */
-function markUsed(stream) {
-  const inner = unwrapReadable(stream);
-  inner.isDisturbed = true;
-  new Reader(inner);
-}
+export const toStream = (origin) => (origin instanceof ReadableStream ? origin : wrapReadable(new BodyReadable(origin)));
 
 /** @param {ReadableStream} stream @returns {Origin | undefined} */
 const findOrigin = (stream) => Reflect.get(unwrapReadable(stream), "origin");
+
+/** @param {ReadableStream} stream */
+function takeOrigin(stream) {
+  const inner = unwrapReadable(stream);
+  if (!(inner instanceof BodyReadable)) return undefined;
+  inner.isDisturbed = true;
+  inner.reader = TAKEN;
+  return inner.origin;
+}
 
 /** Takes the body of a message, which is used then. @type {(message: Body) => Content} */
 export let takeBody;
@@ -106,13 +109,13 @@ export class Body {
       throw new TypeError("this body was read or sent before: use clone() to do so twice");
     };
     takeBody = (message) => {
-      if (message.#content === null) return null;
-      const content = checkUnused(message.#content);
+      let content = message.#content;
+      if (content === null) return null;
+      if (typeof content === "string" || isEdgeBody(content)) { message.#content = undefined; return content; }
+      content = checkUnused(content);
       message.#content = undefined;
       if (!(content instanceof ReadableStream)) return content;
-      const origin = findOrigin(content);
-      if (origin !== undefined) markUsed(content);
-      return origin ?? content;
+      return takeOrigin(content) ?? content;
     };
     cloneBody = (message) => {
       const content = checkUnused(message.#content);
@@ -128,7 +131,7 @@ export class Body {
   /** @param {Content} content */
   constructor(content) { this.#content = content; }
   get body() {
-    if (this.#content === undefined) markUsed(this.#content = toStream(""));
+    if (this.#content === undefined) takeOrigin(this.#content = toStream(""));
     return this.#content === null ? null : this.#content = toStream(this.#content);
   }
   get bodyUsed() {

@@ -7,7 +7,7 @@ import { findHeader, listAssigned, replaceLines } from "./headers.js";
 import { getRequestState, REDIRECTS, Request, Response, toHeaderText } from "./message.js";
 import { prepareMessage } from "./output.js";
 import { URL } from "./url.js";
-import { listen, wait } from "./wait.js";
+import { wait, waits } from "./wait.js";
 import { INTERNAL } from "./webidl.js";
 
 /** @import { RequestState } from "./message.js" */
@@ -21,14 +21,12 @@ export function fetch(input, init = undefined) {
     signal?.throwIfAborted();
     const options = collectOptions(state, init?.skipAccessRules === true);
     const prepared = prepareMessage(ticket, toHeaderText(state.headers), takeBody(request), false);
-    if (state.redirect !== "manual" || prepared instanceof Promise) return followRedirects(ticket, state, prepared, options);
+    if (state.redirect !== "manual" || signal !== undefined || !("body" in prepared)) return followRedirects(ticket, state, prepared, options);
     const ask = host.fetch(ticket, state.method, url, prepared.headers, prepared.body, options);
-    const promise = new Promise((resolve, reject) => {
-      listen(ticket, ask, signal, (status, headers, body) => {
-        resolve(new Response(INTERNAL, { status, headers, url }, receiveBody(ticket, body, signal)));
-      }, reject);
-    });
-    if (signal === undefined) watchFetch(promise, ask);
+    const open = Promise.withResolvers(), { promise, resolve } = open;
+    open.resolve = (status, headers = "", body = null) => resolve(new Response(INTERNAL, { status, headers, url }, receiveBody(ticket, body)));
+    waits.set(ask, open);
+    watchFetch(promise, ask);
     return promise;
   } catch (error) {
     return Promise.reject(error);

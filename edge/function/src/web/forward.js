@@ -18,6 +18,10 @@ let result;
 /** @type {unknown} */
 let adopter;
 
+/** Watching has a cost, so a function whose fetches are never forwarded is only sampled. */
+const SAMPLE = 32;
+let fetchesSinceForward = 0;
+
 const watchedPrototype = Object.create(Promise.prototype, {
   then: {
     get() {
@@ -56,6 +60,7 @@ export function trackAdoption(promise) { adopter = promise; }
 
 /** @param {Promise<unknown>} promise @param {number} ask */
 export function watchFetch(promise, ask) {
+  if (++fetchesSinceForward > SAMPLE && fetchesSinceForward % SAMPLE !== 0) return;
   candidate = { ask, promise: Object.setPrototypeOf(promise, watchedPrototype), isReturned: false, isAdoptable: false };
 }
 
@@ -72,6 +77,7 @@ export function watchResult(returned, deliver, fail) {
 /** To be called at the end of the task. @param {boolean} mayForward */
 export function forwardResult(mayForward) {
   if (mayForward && candidate?.isReturned && host.forward(candidate.ask)) {
+    fetchesSinceForward = 0;
     waits.delete(candidate.ask);
     Object.setPrototypeOf(candidate.promise, forwardedPrototype);
   }

@@ -3,14 +3,16 @@
 import { INTERNAL, isObject, tagClasses } from "./webidl.js";
 
 export const TOKEN = /^[!#$%&'*+\-.^_`|~0-9A-Za-z]+$/;
-const PLAIN_VALUE = /^[!-~][ -~]*$/;
+const PLAIN_VALUE = /^[!-~][ -~]*(?<! )$/;
 const INVALID_VALUE = /[\0\n\r\u0100-\uffff]/;
 const WHITESPACE = " \t\r\n";
-const MAX_PREFIXES = 512, MAX_CACHED_NAME = 64;
+const MAX_CACHED = 512, MAX_CACHED_LENGTH = 64;
 const SET_COOKIE = "\nset-cookie:";
 
 /** Checking a name takes longer than the rest of most calls. @type {Map<string, string>} */
 const prefixes = new Map();
+/** The same for the first values, which include a script's constants. @type {Set<string>} */
+const plainValues = new Set();
 
 /** The start of the lines with this name. @param {unknown} given */
 function toPrefix(given) {
@@ -19,15 +21,19 @@ function toPrefix(given) {
   if (prefix !== undefined) return prefix;
   if (!TOKEN.test(name)) throw new TypeError(`${JSON.stringify(name)} is not a valid header name`);
   prefix = `\n${name.toLowerCase()}:`;
-  if (prefixes.size >= MAX_PREFIXES) prefixes.clear();
-  if (name.length <= MAX_CACHED_NAME) prefixes.set(name, prefix);
+  if (prefixes.size >= MAX_CACHED) prefixes.clear();
+  if (name.length <= MAX_CACHED_LENGTH) prefixes.set(name, prefix);
   return prefix;
 }
 
 /** @param {string} prefix @param {unknown} given */
 function toLine(prefix, given) {
   let value = `${given}`, start = 0, end = value.length;
-  if (PLAIN_VALUE.test(value)) return prefix + value.trimEnd();
+  if (plainValues.has(value)) return prefix + value;
+  if (PLAIN_VALUE.test(value)) {
+    if (plainValues.size < MAX_CACHED && end <= MAX_CACHED_LENGTH) plainValues.add(value);
+    return prefix + value;
+  }
   while (start < end && WHITESPACE.includes(value[start])) start++;
   while (start < end && WHITESPACE.includes(value[end - 1])) end--;
   value = value.slice(start, end);
@@ -63,8 +69,8 @@ export function replaceLines(text, prefix, line = "") {
 
 /** @param {string} text @param {unknown} name */
 export function findHeader(text, name) {
-  const values = findValues(text, toPrefix(name));
-  return values.length === 0 ? null : values.join(", ");
+  const prefix = toPrefix(name);
+  return text.includes(prefix) ? findValues(text, prefix).join(", ") : null;
 }
 
 /** Sorted, and each name once: only cookies keep their lines. @param {string} text */

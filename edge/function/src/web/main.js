@@ -66,32 +66,42 @@ function waitUntil(promise) { Promise.resolve(promise).catch((error) => host.log
  * @param {number} ticket @param {string} method @param {string} url @param {string} headers @param {unknown} body @param {string} [cf]
  */
 export function serve(ticket, method, url, headers, body, cf) {
-  let passesThrough = false;
-  /** @param {any} error */
-  const fail = (error) => {
-    // Without memory for an error, the engine throws null.
-    if (!passesThrough) return host.fail(ticket, shown(error), error === null || error?.message === "out of memory");
-    passesThrough = false;
-    host.log(3, shown(error));
-    fetch(receiveRequest(ticket, method, url, headers, body, cf)).then(deliver, fail);
-  };
-  /** @param {unknown} response */
-  const deliver = (response) => {
-    try { sendResponse(ticket, response)?.catch(fail); } catch (error) { fail(error); }
-  };
-  const context = { waitUntil, passThroughOnException() { passesThrough = true; passingTicket = ticket; }, props: {} };
+  // Closures that refer to each other would leave a cycle for the garbage collector.
+  const call = { ticket, passesThrough: false, request: [method, url, headers, body, cf] };
+  const context = { waitUntil, passThroughOnException: () => allowPassing(call), props: {} };
   try {
     const result = handler.fetch(receiveRequest(ticket, method, url, headers, body, cf), env, context);
-    if (result instanceof Response) deliver(result); else watchResult(result, deliver, fail);
-  } catch (error) { fail(error); }
+    if (result instanceof Response) deliver(call, result);
+    else watchResult(result, (response) => deliver(call, response), (error) => fail(call, error));
+  } catch (error) { fail(call, error); }
 }
 
-/** @param {number} ticket @param {unknown} response @returns {Promise<void> | undefined} */
-function sendResponse(ticket, response) {
-  if (!(response instanceof Response)) throw new TypeError(`fetch() returned no Response, but: ${shown(response)}`);
-  const { status, headers, isEncoded } = getResponseState(response), text = toHeaderText(headers);
-  if (status === 0) throw new TypeError("fetch() returned Response.error()");
-  const prepared = prepareMessage(ticket, text, takeBody(response), true);
-  if (!(prepared instanceof Promise)) return host.answer(ticket, status, isEncoded ? text : prepared.headers, prepared.body);
-  return prepared.then((later) => host.answer(ticket, status, isEncoded ? text : later.headers, later.body));
+/** @typedef {{ ticket: number, passesThrough: boolean, request: any[] }} Call */
+
+/** @param {Call} call */
+function allowPassing(call) {
+  call.passesThrough = true;
+  passingTicket = call.ticket;
+}
+
+/** @param {Call} call @param {any} error */
+function fail(call, error) {
+  // Without memory for an error, the engine throws null.
+  if (!call.passesThrough) return host.fail(call.ticket, shown(error), error === null || error?.message === "out of memory");
+  call.passesThrough = false;
+  host.log(3, shown(error));
+  const [method, url, headers, body, cf] = call.request;
+  fetch(receiveRequest(call.ticket, method, url, headers, body, cf)).then((response) => deliver(call, response), (next) => fail(call, next));
+}
+
+/** @param {Call} call @param {unknown} response */
+function deliver(call, response) {
+  try {
+    if (!(response instanceof Response)) throw new TypeError(`fetch() returned no Response, but: ${shown(response)}`);
+    const { status, headers, isEncoded } = getResponseState(response), text = toHeaderText(headers), { ticket } = call;
+    if (status === 0) throw new TypeError("fetch() returned Response.error()");
+    const prepared = prepareMessage(ticket, text, takeBody(response), true);
+    if ("body" in prepared) host.answer(ticket, status, isEncoded ? text : prepared.headers, prepared.body);
+    else prepared.then((later) => host.answer(ticket, status, isEncoded ? text : later.headers, later.body)).catch((error) => fail(call, error));
+  } catch (error) { fail(call, error); }
 }

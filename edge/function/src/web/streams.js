@@ -53,12 +53,14 @@ export class Readable {
   /** @type {Reader | undefined} */
   reader;
   /** @type {any} A `DefaultSource` or a `ByteSource`. */
-  source;
+  #source;
   /** @type {ReadRequest[]} */
   requests = [];
   isDisturbed = false;
   isPipedThrough = false;
 
+  get source() { return this.#source; }
+  set source(source) { this.#source = source; }
   checkUnlocked() {
     if (this.reader) throw new TypeError("this stream has a reader");
   }

@@ -21,22 +21,14 @@ export function withdraw(ticket, ask) {
   return isOpen;
 }
 
-/**
- * Calls `resolve` or `reject` when the wait ends or the signal aborts it.
- * @param {number} ticket @param {number} ask @param {AbortSignal | undefined} signal @param {Callback} resolve @param {Callback} reject
- */
-export function listen(ticket, ask, signal, resolve, reject) {
-  if (signal === undefined) return void waits.set(ask, { resolve, reject });
-  const abort = () => { if (withdraw(ticket, ask)) reject(signal.reason); };
-  /** @type {(end: Callback) => Callback} */
-  const wrap = (end) => (...values) => { signal.removeEventListener("abort", abort); end(...values); };
-  waits.set(ask, { resolve: wrap(resolve), reject: wrap(reject) });
-  if (signal.aborted) abort(); else signal.addEventListener("abort", abort);
-}
-
 /** @param {number} ticket @param {number} ask @param {AbortSignal} [signal] @returns {Promise<any[]>} */
 export const wait = (ticket, ask, signal) => new Promise((resolve, reject) => {
-  listen(ticket, ask, signal, (...values) => resolve(values), reject);
+  const abort = () => { if (withdraw(ticket, ask)) reject(signal?.reason); };
+  waits.set(ask, {
+    resolve(...values) { signal?.removeEventListener("abort", abort); resolve(values); },
+    reject(error) { signal?.removeEventListener("abort", abort); reject(error); },
+  });
+  if (signal?.aborted) abort(); else signal?.addEventListener("abort", abort);
 });
 
 /** @type {(ask: number, error?: string, first?: unknown, second?: unknown, third?: unknown) => void} */

@@ -4,12 +4,13 @@
 //! - Each request gets one answer, whatever the process does or sends.
 //! - A request is known until nothing is left that its script waits for, or its time is over.
 
-use std::collections::{BTreeSet, HashMap, VecDeque};
+use std::collections::{BTreeSet, VecDeque};
 use std::io;
 use std::sync::Arc;
 use std::task::{Context, Poll, Waker};
 use std::time::Duration;
 
+use foldhash::HashMap;
 use tokio::task::JoinSet;
 use tokio::time::Instant;
 
@@ -30,7 +31,11 @@ const MAX_RESULTS: usize = 100_000;
 /// That of `setTimeout`.
 const MAX_TIMER: Duration = Duration::from_millis(1 << 31);
 
-type Finished = (Ticket, AskId, Result<Done, String>);
+struct Finished {
+    ticket: Ticket,
+    ask: AskId,
+    result: Result<Done, String>,
+}
 
 /// See the module.
 pub(super) struct Sessions {
@@ -56,7 +61,7 @@ impl Sessions {
     pub(super) fn new(limits: Limits) -> Self {
         Self {
             limits,
-            by_ticket: HashMap::new(),
+            by_ticket: HashMap::default(),
             current: 0,
             futures: JoinSet::new(),
             timers: BTreeSet::new(),
@@ -258,7 +263,7 @@ impl Sessions {
             };
             current.waits.push((ask, Wait::Ready));
             let why = "this belongs to another request, which has ended".to_owned();
-            return self.finish_work((self.current, ask, Err(why)));
+            return self.finish_work(Finished { ticket: self.current, ask, result: Err(why) });
         };
         // Decoding takes too long to do it for a whole batch without a pause for other clients.
         let is_quick = !matches!(want, Want::Body { .. } | Want::Chunk { .. });
@@ -274,17 +279,19 @@ impl Sessions {
                 let mut context = Context::from_waker(Waker::noop());
                 let polled = is_quick.then(|| work.as_mut().poll(&mut context));
                 let Some(Poll::Ready(result)) = polled else {
-                    let handle = self.futures.spawn(async move { (ticket, ask, work.await) });
+                    let handle = self
+                        .futures
+                        .spawn(async move { Finished { ticket, ask, result: work.await } });
                     return session.waits.push((ask, Wait::Task(handle)));
                 };
                 result
             }
         };
         session.waits.push((ask, Wait::Ready));
-        self.finish_work((ticket, ask, result));
+        self.finish_work(Finished { ticket, ask, result });
     }
 
-    fn finish_work(&mut self, (ticket, ask, result): Finished) {
+    fn finish_work(&mut self, Finished { ticket, ask, result }: Finished) {
         let result = match result {
             Err(why) => Err(why),
             Ok(Done::Given(given)) => Ok(given),
