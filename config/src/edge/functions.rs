@@ -66,15 +66,15 @@ impl Default for Functions {
             turn: HumanDuration::millis(10),
             cpu: HumanDuration::secs(2), // an interpreter needs about 40 times as long as a JIT
             time: HumanDuration::secs(30),
-            memory: ByteSize::mib(64), // the largest code leaves over half of it
-            share: Ratio::new(0.5),    // leaves the other half to the edge
+            memory: ByteSize::mib(128), // same as on other platforms
+            share: Ratio::new(0.5),     // leaves the other half to the edge
             body: ByteSize::mib(1),
             log_lines: NonZeroU32::new(100).unwrap_or(NonZeroU32::MIN),
             start: HumanDuration::secs(5), // several times what the largest code needs
             max_waiting: NonZeroU32::new(256).unwrap_or(NonZeroU32::MIN),
             max_streams: NonZeroU32::new(1_024).unwrap_or(NonZeroU32::MIN),
             stream_timeout: HumanDuration::secs(300),
-            max_running: NonZeroU16::new(16).unwrap_or(NonZeroU16::MIN), // 1 GiB, if all are full
+            max_running: NonZeroU16::new(16).unwrap_or(NonZeroU16::MIN), // 2 GiB, if all are full
             idle_timeout: HumanDuration::secs(60),
         }
     }

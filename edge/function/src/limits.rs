@@ -42,7 +42,7 @@ impl Default for Limits {
             total: Duration::from_secs(2),
             start: Duration::from_secs(5),
             time: Duration::from_secs(30),
-            memory: 64 << 20,
+            memory: 128 << 20,
             share: 0.5,
             body: 1 << 20,
             fetches: 8,

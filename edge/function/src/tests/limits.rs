@@ -8,7 +8,7 @@ use crate::tests::world::{World, code, failure, functions, generous, request};
 
 /// Little for a request.
 fn tight() -> Limits {
-    Limits { turn: Duration::from_millis(30), total: Duration::from_millis(300), ..generous() }
+    Limits { turn: Duration::from_millis(30), total: Duration::from_millis(150), ..generous() }
 }
 
 /// Endless or far too long, in scripts and in functions of the engine.
@@ -159,4 +159,27 @@ async fn the_time_of_the_shortest_call_is_counted() {
     let code = code("shop", "export default { fetch() { return new Response(); } };");
     let outcome = world.call(&functions, &code, request("GET http://shop.example/")).await;
     assert!(outcome.result.is_ok() && outcome.cost.cpu > Duration::ZERO, "{outcome:?}");
+}
+
+/// If each `test` scanned the text, this would take many minutes of CPU time.
+#[tokio::test]
+async fn anchored_patterns_do_not_scan_the_text() {
+    let source = r"export default { fetch() {
+        const text = 'a'.repeat(1e6) + '\nb', anchored = /^(?:b|c)|^[|]/, start = /^a/;
+        for (let n = 0; n < 5e4; n++) anchored.test(text);
+        const patterns = [anchored, start, start, /^c|b/, /^[(]|b/, /^\(|b/, /^[\]]|b/, /^b/m];
+        return new Response(patterns.map((pattern) => pattern.exec(text)?.index % 10).join());
+    } };";
+    let (functions, code) = (functions(generous()), code("shop", source));
+    let (_, _, body) = World::echo().answer(&functions, &code, "GET http://a/").await;
+    assert_eq!(body, "NaN,0,0,1,1,1,1,1");
+}
+
+#[tokio::test]
+async fn code_that_does_not_fit_names_the_limit() {
+    let functions = functions(Limits { memory: 4 << 20, ..generous() });
+    for source in ["(x) => x;".repeat(50_000), "new Uint8Array(2 ** 30);".to_owned()] {
+        let error = functions.check(&code("shop", &source)).await.unwrap_err();
+        assert!(error.message.contains("functions.memory"), "{error}");
+    }
 }

@@ -34,6 +34,7 @@ pub(super) fn generous() -> Limits {
         start: long,
         time: 3 * long,
         share: 1_000.0,
+        memory: 32 << 20,
         ..Limits::default()
     }
 }

@@ -2,6 +2,7 @@
 
 import host from "./host.js";
 import "./globals.js";
+import "./regexp.js";
 import { takeBody } from "./body.js";
 import { Cache, caches } from "./cache.js";
 import { shown } from "./console.js";

@@ -205,6 +205,15 @@ fn load_module<'js>(ctx: &Ctx<'js>, start: Entry, load: Load) -> rquickjs::Resul
 
 /// What was thrown, with its place in `file`.
 fn thrown(error: &CaughtError<'_>, file: &str) -> Thrown {
+    // Without memory for an error, the engine throws null.
+    let is_memory = match error {
+        CaughtError::Value(value) => value.is_null(),
+        CaughtError::Exception(exception) => exception.message().as_deref() == Some(OUT_OF_MEMORY),
+        CaughtError::Error(error) => matches!(error, Error::Allocation),
+    };
+    if is_memory {
+        return Thrown { message: format!("{OUT_OF_MEMORY} (functions.memory)"), place: None };
+    }
     let CaughtError::Exception(exception) = error else {
         return Thrown { message: error.to_string().trim_end().to_owned(), place: None };
     };

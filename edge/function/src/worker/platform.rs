@@ -39,6 +39,7 @@ const MODULES: &[(&str, &str)] = &[
     ("web/pattern-syntax.js", include_str!("../web/pattern-syntax.js")),
     ("web/performance.js", include_str!("../web/performance.js")),
     ("web/piping.js", include_str!("../web/piping.js")),
+    ("web/regexp.js", include_str!("../web/regexp.js")),
     ("web/streams.js", include_str!("../web/streams.js")),
     ("web/subtle.js", include_str!("../web/subtle.js")),
     ("web/tee.js", include_str!("../web/tee.js")),
