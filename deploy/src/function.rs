@@ -54,14 +54,14 @@ fn deploy(args: &FunctionDeployArgs) -> Result<(), CommandError> {
             );
             return Err(CommandError::Usage(text));
         }
-        module.publish(&target.control).await?;
+        let code = module.publish(&target.control).await?;
         let mut versions = Versions::read(&target.control, &args.site).await?;
         // Without a list, the version before could not be returned to.
         versions.begin_with(switch.code());
-        versions.add(&module.name, &module.file);
+        versions.add(&code.name, &module.file, code.parts);
         let dropped = versions.write(&target.control, &args.site).await?;
         let change = Change {
-            code: &module.name,
+            code: &code.name,
             regions: &args.region,
             share: args.share,
             env: &env,
@@ -69,7 +69,7 @@ fn deploy(args: &FunctionDeployArgs) -> Result<(), CommandError> {
         };
         switch.to(&change).await?;
         versions::forget(&target.control, dropped).await?;
-        let rollout = Rollout { target: &target, site: &args.site, code: &module.name, args: &args.rollout };
+        let rollout = Rollout { target: &target, site: &args.site, code: &code.name, args: &args.rollout };
         rollout.wait(&args.region).await
     })?;
     write_result(&rolled, Format::of(args.rollout.target.json), rollout::text)?;
@@ -93,7 +93,7 @@ fn rollback(args: &FunctionRollbackArgs) -> Result<(), CommandError> {
         let switch = Switch::open(&target, &args.site).await?;
         let mut versions = Versions::read(&target.control, &args.site).await?;
         let chosen = versions.chosen(&args.wanted).map_err(CommandError::Usage)?.clone();
-        versions.add(&chosen.code, &chosen.file);
+        versions.add(&chosen.code, &chosen.file, chosen.parts);
         versions.write(&target.control, &args.site).await?;
         switch.to(&Change::all_to(&chosen.code)).await?;
         let rollout =

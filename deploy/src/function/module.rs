@@ -7,6 +7,8 @@ use std::sync::Arc;
 use http::StatusCode;
 use meridian_config::text::text_in;
 use meridian_config::units::CodeName;
+use meridian_edge::code_parts::{CodeParts, MAX_CODE_SIZE, hash_code, list_parts, split_code};
+use meridian_edge::suggest_bundling;
 use meridian_edge_function::call::{Code, ScriptError};
 use meridian_edge_function::limits::Limits;
 use meridian_edge_function::pool::{Functions, Options};
@@ -15,17 +17,25 @@ use sha2::{Digest, Sha256};
 
 use crate::client::error::ClientError;
 use crate::client::{Client, query_value};
-use crate::error::CommandError;
-use crate::function::names::short_of;
+use crate::config::current_in;
+use crate::error::{CommandError, chain};
 use crate::run::runtime;
 
-/// Size limit of a file, as at edges.
-const LARGEST: u64 = 4 << 20;
+/// Larger code fits no register, whatever `journal.register_size` is.
+const MAX_REGISTER: usize = (1 << 20) - 16;
+
+/// Code in the control plane.
+#[derive(Debug)]
+pub(super) struct Published {
+    pub(super) name: CodeName,
+    /// The number of its parts, if it has any.
+    pub(super) parts: usize,
+}
 
 /// A module with its name.
 #[derive(Debug)]
 pub(crate) struct Module {
-    pub(super) name: CodeName,
+    name: CodeName,
     /// The name of the file, for messages.
     pub(super) file: String,
     source: Arc<str>,
@@ -35,7 +45,7 @@ pub(crate) struct Module {
 impl Module {
     pub(crate) fn read(file: &Path) -> Result<Self, CommandError> {
         let wrong = |rule: String| CommandError::Usage(format!("{}: {rule}", file.display()));
-        let source = text_in(file, LARGEST).map_err(|error| wrong(error.to_string()))?;
+        let source = text_in(file, MAX_CODE_SIZE).map_err(|error| wrong(error.to_string()))?;
         if source.trim().is_empty() {
             return Err(wrong("is empty".to_owned()));
         }
@@ -62,29 +72,53 @@ impl Module {
         loaded.map_err(|error| CommandError::Usage(told(&self.file, &error)))
     }
 
-    /// Writes the code to the control plane, unless it is there.
-    pub(super) async fn publish(&self, control: &Client) -> Result<(), CommandError> {
-        let path = format!("/v1/config/{}", query_value(&self.name.register()));
-        match control.get_tagged(&path).await {
-            Ok(_known) => return Ok(()), // it has the name of its content
-            Err(error) if error.is_missing() => {}
-            Err(error) => return Err(error.into()),
+    /// Writes the code to the control plane: in one register if it fits, which older edges can load too.
+    pub(super) async fn publish(&self, control: &Client) -> Result<Published, CommandError> {
+        let failed = |error: &dyn std::error::Error| {
+            CommandError::Failed(format!("cannot store {}: {}", self.file, chain(error)))
+        };
+        if json!(&*self.source).to_string().len() <= MAX_REGISTER {
+            match store_code(control, &self.source).await {
+                Ok(()) => return Ok(Published { name: self.name.clone(), parts: 0 }),
+                Err(ClientError::Refused { status: StatusCode::PAYLOAD_TOO_LARGE, .. }) => {}
+                Err(error) => return Err(failed(&error)),
+            }
         }
-        match control.put(&path, &json!({ "value": &*self.source })).await {
-            Ok(_written) => Ok(()),
-            Err(ClientError::Refused { status: StatusCode::PAYLOAD_TOO_LARGE, detail, .. }) => {
-                let text = format!(
-                    "{}: the code is too large for the control plane ({detail}): minify it, or raise that limit",
-                    self.file
-                );
-                Err(CommandError::Usage(text))
-            }
-            Err(error) => {
-                let text = format!("cannot store version {}", short_of(&self.name));
-                Err(CommandError::Failed(format!("{text}: {}", crate::error::chain(&error))))
-            }
+        let CodeParts { index, parts } =
+            split_code(&self.source).map_err(|error| failed(&error))?;
+        // One at a time, so that a purge waits for one part at most.
+        for text in parts.iter().chain([&index]) {
+            store_code(control, text).await.map_err(|error| failed(&error))?;
+        }
+        Ok(Published { name: hash_code(&index), parts: parts.len() })
+    }
+}
+
+fn format_path(code: &CodeName) -> String {
+    format!("/v1/config/{}", query_value(&code.register()))
+}
+
+/// Writes one register, unless it exists.
+async fn store_code(control: &Client, text: &str) -> Result<(), ClientError> {
+    let path = format_path(&hash_code(text));
+    match control.get_tagged(&path).await {
+        Err(error) if error.is_missing() => {
+            control.put(&path, &json!({ "value": text })).await.map(drop)
+        }
+        found => found.map(drop),
+    }
+}
+
+/// Removes code and its parts. The index goes first, as a rollback only checks that.
+pub(super) async fn remove_code(control: &Client, code: &CodeName) -> Result<(), CommandError> {
+    let Some((text, _)) = current_in(control, &code.register()).await? else { return Ok(()) };
+    for name in [code].into_iter().chain(&list_parts(text.as_str().unwrap_or_default())) {
+        match control.delete_if(&format_path(name), None).await {
+            Err(error) if !error.is_missing() => return Err(error.into()),
+            Ok(()) | Err(_) => {}
         }
     }
+    Ok(())
 }
 
 /// The absolute path of a file, if its code can be loaded.
@@ -101,7 +135,7 @@ pub(crate) fn loadable(file: &Path) -> Result<PathBuf, CommandError> {
 /// Where code is wrong, and why.
 pub(super) fn told(file: &str, error: &ScriptError) -> String {
     let at = error.place.as_ref().map(|place| format!(":{}:{}", place.line, place.column));
-    format!("{file}{}: {}", at.unwrap_or_default(), error.message)
+    format!("{file}{}: {}{}", at.unwrap_or_default(), error.message, suggest_bundling(file))
 }
 
 /// `NAME=VALUE` pairs for `env`.
@@ -116,6 +150,7 @@ pub(super) fn values(pairs: &[String]) -> Result<BTreeMap<String, String>, Comma
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::function::names::short_of;
 
     #[test]
     fn reads_modules_and_values() {

@@ -17,12 +17,15 @@ use serde_json::{Value, json};
 use crate::client::{Client, query_value};
 use crate::config::{current_in, write};
 use crate::error::CommandError;
+use crate::function::module::remove_code;
 use crate::function::names::short_of;
 use crate::function::switch::Switch;
 use crate::table::Table;
 
 /// Versions that can be returned to.
 const MAX_VERSIONS: usize = 20;
+/// The parts of all versions of a site, about 16 MiB: each edge has them in memory. The two largest fit.
+const MAX_PARTS: usize = 256;
 /// Prefix of the registers with lists.
 const LISTS: &str = "versions/";
 
@@ -44,6 +47,9 @@ pub(super) struct Version {
     pub(super) file: String,
     /// When it was last deployed: RFC 3339, UTC.
     at: String,
+    /// The number of its parts in the control plane.
+    #[serde(default)]
+    pub(super) parts: usize,
 }
 
 /// A version, for output.
@@ -73,10 +79,10 @@ impl Versions {
     }
 
     /// Makes this version the last used one.
-    pub(super) fn add(&mut self, code: &CodeName, file: &str) {
+    pub(super) fn add(&mut self, code: &CodeName, file: &str, parts: usize) {
         self.versions.retain(|known| known.code != *code);
         let at = format_rfc3339_seconds(UNIX_EPOCH + sys::wall()).to_string();
-        self.versions.insert(0, Version { code: code.clone(), file: file.to_owned(), at });
+        self.versions.insert(0, Version { code: code.clone(), file: file.to_owned(), at, parts });
     }
 
     /// Adds the version that a site uses, if it was deployed otherwise.
@@ -84,8 +90,17 @@ impl Versions {
         if let Some(code) =
             code.filter(|code| self.versions.iter().all(|known| known.code != *code))
         {
-            self.add(&code, "-");
+            self.add(&code, "-", 0);
         }
+    }
+
+    fn count_kept(&self) -> usize {
+        let mut parts = 0_usize;
+        let fits = |version: &&Version| {
+            parts = parts.saturating_add(version.parts);
+            parts <= MAX_PARTS
+        };
+        self.versions.iter().take(MAX_VERSIONS).take_while(fits).count()
     }
 
     /// Writes the list. Returns the versions that had no room.
@@ -94,7 +109,7 @@ impl Versions {
         control: &Client,
         site: &str,
     ) -> Result<Vec<CodeName>, CommandError> {
-        let dropped = self.versions.split_off(self.versions.len().min(MAX_VERSIONS));
+        let dropped = self.versions.split_off(self.count_kept());
         write(control, &format!("{LISTS}{site}"), &json!(self), self.seen.as_deref()).await?;
         Ok(dropped.into_iter().map(|version| version.code).collect())
     }
@@ -177,13 +192,7 @@ pub(super) async fn forget(control: &Client, dropped: Vec<CodeName>) -> Result<(
     }
     let used = used(control).await?;
     for code in dropped.iter().filter(|code| !used.contains(code.hash())) {
-        match control
-            .delete_if(&format!("/v1/config/{}", query_value(&code.register())), None)
-            .await
-        {
-            Err(error) if !error.is_missing() => return Err(error.into()),
-            Ok(()) | Err(_) => {}
-        }
+        remove_code(control, code).await?;
     }
     Ok(())
 }
@@ -234,7 +243,7 @@ mod tests {
 
     fn versions(all: &[u8]) -> Versions {
         let mut versions = Versions::default();
-        all.iter().rev().for_each(|n| versions.add(&name(*n), "a.js"));
+        all.iter().rev().for_each(|n| versions.add(&name(*n), "a.js", 0));
         versions
     }
 
@@ -245,12 +254,12 @@ mod tests {
             versions.chosen(wanted).ok().map(|one| one.code.clone())
         };
         assert_eq!(chosen(&versions, "previous"), Some(name(0x11)));
-        versions.add(&name(0x11), "a.js");
+        versions.add(&name(0x11), "a.js", 0);
         assert_eq!(chosen(&versions, "previous"), Some(name(0x22)), "back and forth");
         assert_eq!(chosen(&versions, "2"), Some(name(0x22)));
         assert_eq!(chosen(&versions, "sha256:1111"), Some(name(0x11)));
         assert!(versions.chosen("3").unwrap_err().contains("there are 111111111111, 222222222222"));
-        versions.add(&name(0x12), "a.js");
+        versions.add(&name(0x12), "a.js", 0);
         assert!(versions.chosen("1").unwrap_err().contains("several versions"));
         assert!(self::versions(&[1]).chosen("previous").is_err());
     }

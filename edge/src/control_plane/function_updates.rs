@@ -3,10 +3,12 @@
 //! # Invariants
 //! - A site that is there changes to another function only when the code has come and can be loaded. Until then, all
 //!   of it stays as it was.
-//! - Loading code takes time, and happens before the change is applied in its turn ([`prepare`]).
+//! - Loading code takes time, and happens before the change is applied in its turn ([`prepare`]). Large code
+//!   is loaded in the background, so that purges do not wait for it. Its site changes afterwards.
 
 use std::collections::HashMap;
 use std::path::PathBuf;
+use std::sync::atomic::Ordering;
 
 use meridian_config::edge::{Edge as EdgeConfig, Site as SiteConfig};
 use meridian_config::units::{CODE, CodeName};
@@ -22,6 +24,8 @@ use crate::state::Edge;
 pub(super) enum Unready {
     #[error("the code {} of its function has not arrived yet", short(.0))]
     Waits(CodeName),
+    #[error("its function {} is being loaded", short(.0))]
+    Loading(CodeName),
     #[error("its function {} cannot be loaded: {}", short(.0), .1)]
     Broken(CodeName, Broken),
     #[error("function.file: the configuration of this edge does not name {}", .0.display())]
@@ -32,7 +36,7 @@ impl Unready {
     /// What to remember of it for a site with this value.
     pub(super) fn refused(&self, site: &Value) -> Option<Refused> {
         let (code, broken) = match self {
-            Self::Waits(code) => (code, None),
+            Self::Waits(code) | Self::Loading(code) => (code, None),
             Self::Broken(code, broken) => (code, Some(broken.clone())),
             Self::File(_) => return None,
         };
@@ -52,13 +56,23 @@ pub(super) async fn prepare(edge: &Edge, frames: &[Frame]) {
     for frame in frames {
         let Some((key, value)) = read_value(frame) else { continue };
         if let Some(Ok(code)) = key.strip_prefix(CODE).map(str::parse::<CodeName>) {
-            for (site, _value) in shelf.waiting_for(&code) {
-                shelf.judge(&site, &code, &*edge.functions.loading).await;
+            for (site, value) in shelf.waiting_for(&code) {
+                load_code(edge, &site, &value).await;
             }
         } else if let Some(site) = key.strip_prefix("site/") {
-            for code in codes(value) {
-                shelf.judge(site, &code, &*edge.functions.loading).await;
-            }
+            load_code(edge, site, value).await;
+        }
+    }
+}
+
+/// Loads or queues the code that the `value` of a site names.
+async fn load_code(edge: &Edge, site: &str, value: &Value) {
+    // An edge that starts must have its functions before it is ready.
+    let has_caught_up = edge.counters.attached.load(Ordering::Relaxed) != 0;
+    let shelf = &edge.functions.shelf;
+    for code in codes(value) {
+        if !(has_caught_up && shelf.queue_if_large(site, &code)) {
+            shelf.judge(site, &code, &*edge.functions.loading).await;
         }
     }
 }
@@ -102,6 +116,9 @@ pub(super) fn check_site(
         return Err(Unready::File(file.clone()));
     }
     for code in function.codes().filter(|_| known.is_some()) {
+        if shelf.is_queued(code) {
+            return Err(Unready::Loading(code.clone()));
+        }
         if shelf.told(code).is_none() {
             return Err(Unready::Waits(code.clone()));
         }
@@ -117,6 +134,7 @@ mod tests {
     use serde_json::json;
 
     use super::*;
+    use crate::functions::code_parts::{hash_code, split_code};
     use crate::functions::version::Text;
 
     fn edge(function: &str) -> EdgeConfig {
@@ -142,6 +160,21 @@ mod tests {
         assert!(check(&shelf, &before, &after).is_ok());
         let unknown = edge("[site.function]\nfile = \"/etc/shadow\"");
         assert!(matches!(check(&shelf, &before, &unknown), Err(Unready::File(_))));
+    }
+
+    #[test]
+    fn a_site_waits_for_all_parts_and_for_loading() {
+        let (shelf, split) = (Shelf::default(), split_code("export default {}").unwrap());
+        let (index, part) = (hash_code(&split.index), hash_code(&split.parts[0]));
+        let (before, after) = (edge(""), edge(&format!("function.code = \"{index}\"")));
+        shelf.tell(&index.register(), Some(&split.index));
+        shelf.refuse("a", check(&shelf, &before, &after).unwrap_err().refused(&json!({})));
+        assert_eq!(shelf.waiting_for(&part).len(), 1);
+        shelf.tell(&part.register(), Some(&split.parts[0]));
+        assert!(shelf.queue_if_large("a", &index));
+        assert!(matches!(check(&shelf, &before, &after), Err(Unready::Loading(_))));
+        shelf.dequeue(&index);
+        assert!(check(&shelf, &before, &after).is_ok());
     }
 
     #[test]

@@ -158,7 +158,15 @@ impl Stream {
     }
 
     /// Follows one replica after the other, forever. Cancel-safe.
-    pub(crate) async fn follow(&self, mut access: Access<'_>) -> Infallible {
+    pub(crate) async fn follow(&self, access: Access<'_>) -> Infallible {
+        tokio::select! {
+            biased;
+            never = self.follow_replicas(access) => never,
+            never = self.load_queued_code() => never,
+        }
+    }
+
+    async fn follow_replicas(&self, mut access: Access<'_>) -> Infallible {
         let mut ring = Ring::new(access.replicas.len(), PAUSES, &mut rand::rng());
         let mut reported = false;
         loop {

@@ -9,20 +9,26 @@ use std::fmt;
 use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
+use std::time::{SystemTime, UNIX_EPOCH};
 
 use arc_swap::ArcSwap;
 use meridian_config::text::text_in;
 use meridian_config::units::{CODE, CodeName};
+use meridian_control_node::sys;
 use meridian_edge_function::call::ScriptError;
 use parking_lot::Mutex;
 use serde_json::Value;
+use tokio::sync::Notify;
 
+use crate::functions::code_parts::{MAX_CODE_SIZE, join_parts, list_parts};
 use crate::functions::record::Record;
 use crate::functions::runtime::Runtime;
-use crate::functions::version::Text;
+use crate::functions::version::{Text, short};
 
-/// Size limit of a file with code: as much as a large bundle has.
-const LARGEST_FILE: u64 = 4 << 20;
+/// Replaces code whose parts cannot be joined, which then fails like any code that does not load.
+const INVALID_PARTS: &str = "throw new Error('the parts of this code are invalid, or exceed 5MiB')";
+/// A larger file is read again only if its size or modification time has changed.
+const SMALL_FILE: u64 = 64 << 10;
 
 /// Why code cannot be used.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -52,12 +58,17 @@ impl From<ScriptError> for Broken {
 #[derive(Default)]
 pub(crate) struct Shelf {
     known: Mutex<Known>,
+    queued: Notify,
     saved: ArcSwap<BTreeMap<PathBuf, Arc<Saved>>>,
 }
 
 #[derive(Default)]
 struct Known {
     told: BTreeMap<CodeName, Arc<str>>,
+    /// The code of indexes that are in use, or were joined last.
+    joined: BTreeMap<CodeName, Arc<str>>,
+    /// Code that is being loaded in the background, with its site.
+    loading: BTreeMap<CodeName, String>,
     /// What came of loading it, as far as that was tried.
     judged: BTreeMap<CodeName, Option<Broken>>,
     records: BTreeMap<String, Arc<Record>>,
@@ -85,10 +96,31 @@ pub(crate) struct Saved {
     seen: Mutex<Option<CodeName>>,
     /// Why the file could not be read at the last look.
     pub(crate) unreadable: Mutex<Option<String>>,
+    /// The size and modification time at the last read.
+    modified: Mutex<Option<(u64, SystemTime)>>,
+    /// The logs of the sites that use it.
+    pub(crate) records: Mutex<BTreeMap<String, Arc<Record>>>,
+}
+
+/// What to add to the error of `file`, if its name shows that it is not plain JavaScript.
+pub fn suggest_bundling(file: &str) -> String {
+    let language = match file.rsplit('.').next().unwrap_or_default().to_ascii_lowercase().as_str() {
+        "ts" | "mts" | "cts" | "tsx" => "TypeScript",
+        "jsx" => "JSX",
+        _ => return String::new(),
+    };
+    format!(
+        "; {language} must be compiled first: npx esbuild {file:?} --bundle --format=esm \
+         --outfile=function.js"
+    )
+}
+
+fn log_broken(record: &Record, code: &CodeName, broken: &Broken) {
+    record.say(short(code), format!("error: not loaded: {broken}"), UNIX_EPOCH + sys::wall());
 }
 
 fn read(path: &Path) -> io::Result<Text> {
-    text_in(path, LARGEST_FILE).map(|text| Text::of(&text)).map_err(io::Error::other)
+    text_in(path, MAX_CODE_SIZE).map(|text| Text::of(&text)).map_err(io::Error::other)
 }
 
 impl Saved {
@@ -126,7 +158,12 @@ impl Saved {
         if self.seen.lock().replace(name.clone()).is_some_and(|last| last == name) {
             return None;
         }
-        let loaded = load(runtime, &text, "", &self.name()).await;
+        let mut loaded =
+            runtime.check(&text.code("", &self.name(), None)).await.map_err(Broken::from);
+        if let Err(broken) = &mut loaded {
+            broken.message += &suggest_bundling(&self.name());
+            self.records.lock().values().for_each(|record| log_broken(record, &name, broken));
+        }
         *self.refused.lock() = loaded.clone().err().map(|broken| (name.clone(), broken));
         if loaded.is_ok() {
             self.text.store(Arc::new(text));
@@ -135,9 +172,11 @@ impl Saved {
     }
 }
 
-/// Whether code can be loaded. `site` and `file` are those that it will have.
-async fn load(runtime: &dyn Runtime, text: &Text, site: &str, file: &str) -> Result<(), Broken> {
-    runtime.check(&text.code(site, file, None)).await.map_err(Broken::from)
+impl Known {
+    /// The parts of an index; empty for ordinary code. `None`: something has not arrived.
+    fn find_parts(&self, name: &CodeName) -> Option<Vec<Arc<str>>> {
+        list_parts(self.told.get(name)?).iter().map(|part| self.told.get(part).cloned()).collect()
+    }
 }
 
 impl Shelf {
@@ -159,7 +198,9 @@ impl Shelf {
             let text = read(path).unwrap_or_else(|_unreadable| Text::of(""));
             let (text, refused) = (ArcSwap::from_pointee(text), Mutex::default());
             let (seen, unreadable) = (Mutex::default(), Mutex::default());
-            let saved = Saved { path: path.clone(), text, refused, seen, unreadable };
+            let (modified, records) = (Mutex::default(), Mutex::default());
+            let saved =
+                Saved { path: path.clone(), text, refused, seen, unreadable, modified, records };
             (path.clone(), Arc::new(saved))
         });
         self.saved.store(Arc::new(saved.collect()));
@@ -183,6 +224,7 @@ impl Shelf {
             None => {
                 known.told.remove(&name);
                 known.judged.remove(&name);
+                known.joined.remove(&name);
             }
         }
     }
@@ -190,25 +232,78 @@ impl Shelf {
     /// Forgets code whose register is not in `keys`.
     pub(crate) fn keep_only(&self, keys: &BTreeSet<String>) {
         let mut known = self.known.lock();
-        let Known { told, judged, refused, .. } = &mut *known;
+        let Known { told, joined, judged, refused, .. } = &mut *known;
         told.retain(|name, _| keys.contains(&name.register()));
+        joined.retain(|name, _| told.contains_key(name));
         judged.retain(|name, _| told.contains_key(name));
         refused.retain(|site, _| keys.contains(&format!("site/{site}")));
     }
 
-    /// Code that the control plane has told.
+    /// Code from the control plane, if all of its parts have arrived.
     pub(crate) fn told(&self, name: &CodeName) -> Option<Text> {
-        let source = Arc::clone(self.known.lock().told.get(name)?);
+        let known = self.known.lock();
+        if let Some(source) = known.joined.get(name) {
+            return Some(Text { name: name.clone(), source: Arc::clone(source) });
+        }
+        let (mut source, parts) = (Arc::clone(known.told.get(name)?), known.find_parts(name)?);
+        drop(known);
+        if !parts.is_empty() {
+            source = join_parts(&parts).as_deref().unwrap_or(INVALID_PARTS).into();
+            let joined = &mut self.known.lock().joined;
+            joined.retain(|_, source| Arc::strong_count(source) > 1);
+            joined.insert(name.clone(), Arc::clone(&source));
+        }
         Some(Text { name: name.clone(), source })
     }
 
+    /// Queues code for [`Self::wait_for_queued`] if it has parts and was not loaded before.
+    pub(crate) fn queue_if_large(&self, site: &str, name: &CodeName) -> bool {
+        let mut known = self.known.lock();
+        let is_queued = !known.judged.contains_key(name)
+            && known.find_parts(name).is_some_and(|parts| !parts.is_empty());
+        if is_queued {
+            known.loading.insert(name.clone(), site.to_owned());
+            self.queued.notify_one();
+        }
+        is_queued
+    }
+
+    /// The next code to load, with its site. It stays queued until [`Self::dequeue`].
+    pub(crate) async fn wait_for_queued(&self) -> (CodeName, String) {
+        loop {
+            if let Some((name, site)) = self.known.lock().loading.first_key_value() {
+                return (name.clone(), site.clone());
+            }
+            self.queued.notified().await;
+        }
+    }
+
+    pub(crate) fn is_queued(&self, name: &CodeName) -> bool {
+        self.known.lock().loading.contains_key(name)
+    }
+
+    pub(crate) fn dequeue(&self, name: &CodeName) {
+        self.known.lock().loading.remove(name);
+    }
+
     /// Loads code that was not loaded before, so that [`Self::broken`] knows it.
-    pub(crate) async fn judge(&self, site: &str, name: &CodeName, runtime: &dyn Runtime) {
-        let Some(text) = self.told(name) else { return };
+    pub(crate) async fn judge(
+        self: &Arc<Self>,
+        site: &str,
+        name: &CodeName,
+        runtime: &dyn Runtime,
+    ) {
         if self.known.lock().judged.contains_key(name) {
             return;
         }
-        let broken = load(runtime, &text, site, &format!("{site}.js")).await.err();
+        // Joining and hashing would delay the heartbeats and purges of this thread.
+        let (shelf, wanted, owner) = (Arc::clone(self), name.clone(), site.to_owned());
+        let build = move || Some(shelf.told(&wanted)?.code(&owner, &format!("{owner}.js"), None));
+        let Ok(Some(code)) = sys::blocking(build).await else { return };
+        let broken = runtime.check(&code).await.err().map(Broken::from);
+        if let Some(broken) = &broken {
+            log_broken(&self.record(site), name, broken);
+        }
         self.known.lock().judged.insert(name.clone(), broken);
     }
 
@@ -231,10 +326,15 @@ impl Shelf {
         self.known.lock().refused.get(site).cloned()
     }
 
-    /// The sites that wait for code, with their values.
+    /// The sites that wait for code or for a part of it, with their values.
     pub(crate) fn waiting_for(&self, code: &CodeName) -> Vec<(String, Value)> {
         let known = self.known.lock();
-        let waits = |refused: &&Refused| refused.broken.is_none() && refused.code == *code;
+        let has_part = |name: &CodeName| {
+            known.told.get(name).is_some_and(|index| list_parts(index).contains(code))
+        };
+        let waits = |refused: &&Refused| {
+            refused.broken.is_none() && (refused.code == *code || has_part(&refused.code))
+        };
         let waiting = known.refused.iter().filter(|(_, refused)| waits(refused));
         waiting.map(|(site, refused)| (site.clone(), refused.site.clone())).collect()
     }
@@ -246,10 +346,17 @@ impl Shelf {
     }
 }
 
-/// What is in the file of `saved` now. Blocks.
+/// What is in the file of `saved` now, unless it is known to be unchanged. Blocks.
 ///
 /// # Errors
 /// If it cannot be read, as while an editor replaces it.
-pub(crate) fn content(saved: &Saved) -> io::Result<Text> {
-    read(&saved.path)
+pub(crate) fn content(saved: &Saved) -> io::Result<Option<Text>> {
+    let file = saved.path.metadata().ok().filter(|file| file.len() > SMALL_FILE);
+    let modified = file.and_then(|file| Some((file.len(), file.modified().ok()?)));
+    if modified.is_some() && *saved.modified.lock() == modified {
+        return Ok(None);
+    }
+    let text = read(&saved.path)?;
+    *saved.modified.lock() = modified;
+    Ok(Some(text))
 }

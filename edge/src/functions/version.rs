@@ -7,6 +7,7 @@ use meridian_config::units::CodeName;
 use meridian_edge_function::call::Code;
 use sha2::{Digest, Sha256};
 
+use crate::functions::code_parts::hash_code;
 use crate::functions::record::{Counters, Record};
 
 /// Code with its name.
@@ -18,8 +19,7 @@ pub(crate) struct Text {
 
 impl Text {
     pub(crate) fn of(source: &str) -> Self {
-        let name = CodeName::of(&Sha256::digest(source.as_bytes()));
-        Self { name, source: source.into() }
+        Self { name: hash_code(source), source: source.into() }
     }
 
     /// For the engine. `file` is its name in messages.

@@ -34,6 +34,7 @@ async fn look(saved: &Arc<Saved>, runtime: &dyn Runtime) {
         Err(error) => return error!(%error, "cannot check the file of a function"),
     };
     *saved.unreadable.lock() = None;
+    let Some(text) = text else { return };
     let file = saved.name();
     match saved.look(text, runtime).await {
         None => {}

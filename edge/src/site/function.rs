@@ -57,6 +57,9 @@ impl SiteFunction {
         spelled: impl Fn(&str) -> String,
     ) -> Self {
         let saved = config.file.as_ref().and_then(|file| shelf.file(file));
+        if let Some(saved) = &saved {
+            saved.records.lock().insert(site.to_owned(), shelf.record(site));
+        }
         let main = match (&config.code, saved) {
             (Some(name), _) => Source::Told(Told::new(name)),
             (None, Some(saved)) => Source::Saved(saved, ArcSwapOption::empty()),

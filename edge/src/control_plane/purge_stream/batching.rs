@@ -8,6 +8,7 @@
 //! - The cursor does not move past a frame in a batch, so a dropped batch is sent again.
 //! - A batch has at most [`MAX_SIZE`] bytes and one piece of the stream.
 
+use std::convert::Infallible;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -17,6 +18,7 @@ use meridian_control_wire::frame::{Bye, Frame};
 use meridian_control_wire::operation::Operation;
 use meridian_control_wire::selector::Selector;
 use meridian_control_wire::site_purge::find_host;
+use tracing::error;
 
 use crate::control_plane::function_updates::prepare;
 use crate::control_plane::purge_stream::Stream;
@@ -92,6 +94,24 @@ impl Stream {
         let due = batch.applied.map(|applied| applied + (PAUSE_PER_SITE * sites).min(MAX_WAIT));
         let wait = due.map(|due| due.saturating_duration_since(self.edge.clock.mono()));
         Some(wait.unwrap_or_default().max(MIN_WAIT))
+    }
+
+    /// Loads large code, and then applies the sites that wait for it, between two batches. Cancel-safe.
+    pub(super) async fn load_queued_code(&self) -> Infallible {
+        let functions = &self.edge.functions;
+        loop {
+            let (code, site) = functions.shelf.wait_for_queued().await;
+            functions.shelf.judge(&site, &code, &*functions.loading).await;
+            let turn = Arc::clone(&self.applying).lock_owned().await;
+            let (edge, book) = (Arc::clone(&self.edge), Arc::clone(&self.book));
+            let applied = sys::blocking(move || {
+                book.apply_loaded(&edge, &code);
+                drop(turn);
+            });
+            if let Err(error) = applied.await {
+                error!(%error, site, "cannot apply a site after loading its function");
+            }
+        }
     }
 
     /// Purges what the current sites have cached for `operation`.

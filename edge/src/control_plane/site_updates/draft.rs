@@ -22,7 +22,7 @@ use meridian_control_wire::site_purge::find_host;
 use serde_json::Value;
 use tracing::info;
 
-use crate::control_plane::function_updates;
+use crate::control_plane::function_updates::{self, Unready};
 use crate::control_plane::site_building::Builder;
 use crate::control_plane::site_updates::{
     KEY, REJECTED, Refusal, SiteBook, count_origins, fail_closed, outdated, report_refusal,
@@ -78,6 +78,12 @@ impl SiteBook {
         let _never_breaks_without_purges = self.edit(edge, |draft| {
             changes.into_iter().try_for_each(|(key, value)| draft.add_change(key, value))
         });
+    }
+
+    /// Applies the sites that have waited while `code` was loaded. Blocks.
+    pub(crate) fn apply_loaded(&self, edge: &Edge, code: &CodeName) {
+        self.shelf.dequeue(code);
+        let _never_breaks_without_purges = self.edit(edge, |draft| draft.add_waiting_sites(code));
     }
 
     fn edit<T>(&self, edge: &Edge, edit: impl FnOnce(&mut Draft<'_>) -> T) -> T {
@@ -142,7 +148,11 @@ impl Draft<'_> {
         if let Some(stored) = &self.book.code {
             stored.keep(&code, Some(source));
         }
-        for (name, site) in self.book.shelf.waiting_for(&code) {
+        self.add_waiting_sites(&code)
+    }
+
+    fn add_waiting_sites(&mut self, code: &CodeName) -> ControlFlow<()> {
+        for (name, site) in self.book.shelf.waiting_for(code) {
             self.add_site(&format!("{KEY}{name}"), &name, Some(&site))?;
         }
         ControlFlow::Continue(())
@@ -165,10 +175,14 @@ impl Draft<'_> {
             self.book.sealed.forget(key);
         }
         let result = site.and_then(|site| self.set_site(key, name, site));
-        if let Err(refusal) = &result {
+        let refusal = result
+            .as_ref()
+            .err()
+            .filter(|why| !matches!(why, Refusal::Function(Unready::Loading(_))));
+        if let Some(refusal) = refusal {
             report_refusal(self.edge, key, refusal);
         }
-        let message = result.as_ref().err().map(Refusal::to_string);
+        let message = refusal.map(Refusal::to_string);
         self.edge.counters.problems.set(REJECTED, name, message);
         let refused = match result {
             Err(Refusal::Function(why)) => value.and_then(|value| why.refused(value)),
