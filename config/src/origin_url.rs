@@ -47,6 +47,11 @@ impl OriginUrl {
         self.transport == Transport::S3
     }
 
+    /// Whether it is an `http://` or `https://` URL without a path.
+    pub fn is_web_origin(&self) -> bool {
+        matches!(self.transport, Transport::Http | Transport::Https) && self.base_path.is_empty()
+    }
+
     /// Its host, unless it is a socket.
     pub fn host(&self) -> Option<&str> {
         self.address.rsplit_once(':').map(|(host, _)| host)

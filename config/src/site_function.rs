@@ -9,6 +9,7 @@ use std::path::PathBuf;
 
 use serde::{Deserialize, Serialize};
 
+use crate::origin_url::OriginRef;
 use crate::site_rule::When;
 use crate::site_rule::when::check_when;
 use crate::units::{CodeName, Ratio, Region};
@@ -61,6 +62,12 @@ pub struct Function {
     /// Which URLs identify the responses that the function fetches in the cache.
     #[serde(default)]
     pub key_url: KeyUrl,
+    /// Other servers that `fetch()` may reach, at most 32: `http://` or `https://` URLs without a
+    /// path, or names of the site's `[[upstream]]` tables. `control.origin_networks` applies to
+    /// them as to the site's origins.
+    /// Example: `["https://auth.example.com"]`
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub fetch_origins: Vec<OriginRef>,
     /// See [`Canary`].
     #[serde(default)]
     pub canary: Vec<Canary>,

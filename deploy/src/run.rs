@@ -135,6 +135,7 @@ where
         let own = config.own_addresses().into_iter();
         own.filter(|own| handover::listeners_at(*own) == 0).try_for_each(refuse_taken)?;
     }
+    telemetry::log_functions(args.supervised);
     telemetry::init(config.log());
     reloads.then(|config| telemetry::set_level(config.log()));
     let name = config.name().to_string();

@@ -13,6 +13,7 @@ use std::fmt;
 use std::io::IsTerminal;
 use std::panic;
 use std::sync::OnceLock;
+use std::sync::atomic::{AtomicBool, Ordering};
 
 use meridian_config::shared::{Level, Log};
 use tracing::{Event, Subscriber};
@@ -34,6 +35,11 @@ pub(crate) const STARTING_TARGET: &str = "starting";
 /// Target of access log lines; written only if the configuration enables them.
 const ACCESS_TARGET: &str = "access";
 
+/// Target of what functions log. It may have personal data, so only the nodes of `up` write it.
+pub(crate) const FUNCTION_TARGET: &str = "function";
+
+static LOGS_FUNCTIONS: AtomicBool = AtomicBool::new(false);
+
 /// What selects the events of this process.
 static FILTER: OnceLock<reload::Handle<Targets, Registry>> = OnceLock::new();
 
@@ -54,6 +60,11 @@ pub(crate) fn init(log: &Log) {
     }));
 }
 
+/// Whether to write [`FUNCTION_TARGET`]. Call it before [`init`].
+pub(crate) fn log_functions(is_enabled: bool) {
+    LOGS_FUNCTIONS.store(is_enabled, Ordering::Relaxed);
+}
+
 /// Changes what is logged from now on.
 pub(crate) fn set_level(log: &Log) {
     if let Some(Err(error)) = FILTER.get().map(|handle| handle.reload(filter(log))) {
@@ -69,11 +80,13 @@ fn filter(log: &Log) -> Targets {
         Level::Info => LevelFilter::INFO,
         Level::Debug => LevelFilter::DEBUG,
     };
+    let functions = if LOGS_FUNCTIONS.load(Ordering::Relaxed) { LevelFilter::INFO } else { LevelFilter::OFF };
     Targets::new()
         .with_default(level.min(LevelFilter::WARN))
         .with_target("meridian", level)
         .with_target(EVENT_TARGET, LevelFilter::INFO)
         .with_target(STARTING_TARGET, LevelFilter::INFO)
+.with_target(FUNCTION_TARGET, functions)
         .with_target(ACCESS_TARGET, if log.access { LevelFilter::INFO } else { LevelFilter::OFF })
 }
 

@@ -40,6 +40,11 @@ impl Site {
         all
     }
 
+    /// The other servers that its function may fetch from.
+    pub fn fetch_origins(&self) -> &[OriginRef] {
+        self.function.as_ref().map_or(&[], |function| &function.fetch_origins)
+    }
+
     /// Whether an entry of `origins` serves only the rules that name it.
     pub(super) fn is_rule_only(&self, name: &OriginRef) -> bool {
         self.origins.first() != Some(name)
@@ -71,7 +76,7 @@ impl Site {
 
     /// The URLs of all origins that it brings; for a bucket, that of its endpoint if it names one.
     pub fn list_urls(&self) -> impl Iterator<Item = &OriginUrl> {
-        self.ordered_origins().into_iter().filter_map(|origin| {
+        self.ordered_origins().into_iter().chain(self.fetch_origins()).filter_map(|origin| {
             self.find_bucket(origin).and_then(|s3| s3.endpoint.as_ref()).or(self.find_url(origin))
         })
     }
@@ -138,6 +143,23 @@ impl Site {
         for (index, rule) in self.rule.iter().enumerate() {
             self.check_rule_origin(rule, at, &at.key("rule").index(index), found);
         }
+        self.check_fetch_origins(&at.key("function").key("fetch_origins"), found);
+    }
+
+    fn check_fetch_origins(&self, at: &KeyPath<'_>, found: &mut Vec<Violation>) {
+        const MAX_FETCH_ORIGINS: usize = 32;
+        let origins = self.fetch_origins();
+        if origins.len() > MAX_FETCH_ORIGINS {
+            found.push(at.breaks(&origins.len(), format!("must have at most {MAX_FETCH_ORIGINS} entries")));
+        }
+        unique(at, None, origins.iter().map(OriginRef::as_str), found);
+        for (index, origin) in origins.iter().enumerate() {
+            if !self.find_url(origin).is_some_and(OriginUrl::is_web_origin) {
+                let rule = "must be an http:// or https:// URL without a path, or the name of an \
+                            [[upstream]] with such a URL";
+                found.push(at.index(index).breaks(origin, rule));
+            }
+        }
     }
 
     fn check_upstreams(&self, at: &KeyPath<'_>, found: &mut Vec<Violation>) {
@@ -149,7 +171,7 @@ impl Site {
             if upstream.url.is_none() {
                 found.push(here.key("url").lacks("is required"));
             }
-            if !used.iter().any(|origin| origin.as_str() == upstream.name.as_str()) {
+            if !used.iter().copied().chain(self.fetch_origins()).any(|origin| origin.as_str() == upstream.name.as_str()) {
                 let rule = "is not used: name it in origin, origins, backup_origins or a rule";
                 found.push(here.key("name").breaks(&upstream.name, rule));
             }

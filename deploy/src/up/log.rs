@@ -11,7 +11,7 @@ use std::time::{Duration, Instant};
 
 use tokio::io::{AsyncBufRead, AsyncBufReadExt, AsyncRead, BufReader};
 
-use crate::telemetry::Parsed;
+use crate::telemetry::{FUNCTION_TARGET, Parsed};
 
 /// A larger log file is renamed to `NAME.log.1`.
 const LARGEST_FILE: u64 = 16 << 20;
@@ -113,6 +113,7 @@ pub(crate) const ERROR: &str = "error: ";
 /// The part of a line to show on the terminal, if it is important.
 pub(crate) fn for_people(line: &str) -> Option<String> {
     match Parsed::parse(line) {
+        Some(parsed) if parsed.target == FUNCTION_TARGET => Some(parsed.text.to_owned()),
         Some(parsed) if !parsed.is_for_people() => None,
         Some(parsed) if parsed.level == "INFO" => Some(cut(parsed.text)),
         Some(parsed) => Some(cut(&format!("{}: {}", parsed.level.to_lowercase(), parsed.text))),
@@ -134,6 +135,8 @@ fn cut(line: &str) -> String {
 #[derive(Debug)]
 pub(crate) struct Attention {
     tokens: f64,
+    /// The tokens that a line takes.
+    cost: f64,
     at: Instant,
     kept_back: u64,
 }
@@ -141,7 +144,12 @@ pub(crate) struct Attention {
 impl Attention {
     /// A full bucket.
     pub(crate) fn new(now: Instant) -> Self {
-        Self { tokens: BURST, at: now, kept_back: 0 }
+        Self { tokens: BURST, cost: 1.0, at: now, kept_back: 0 }
+    }
+
+    /// One for what functions log, with 25 times as many lines.
+    pub(crate) fn for_functions(now: Instant) -> Self {
+        Self { cost: 0.04, ..Self::new(now) }
     }
 
     /// Whether to show another line, and the number of lines omitted before it.
@@ -149,11 +157,11 @@ impl Attention {
         let passed: Duration = now.saturating_duration_since(self.at);
         self.tokens = (self.tokens + passed.as_secs_f64() * PER_SECOND).min(BURST);
         self.at = now;
-        if self.tokens < 1.0 {
+        if self.tokens < self.cost {
             self.kept_back += 1;
             return None;
         }
-        self.tokens -= 1.0;
+        self.tokens -= self.cost;
         Some(std::mem::take(&mut self.kept_back))
     }
 }

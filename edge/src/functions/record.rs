@@ -4,10 +4,10 @@
 //! - A log has at most [`MAX_LINES`] lines and [`MAX_BYTES`] bytes: the oldest go first.
 //! - No line has a secret of the function.
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::time::{Duration, SystemTime};
+use std::time::{Duration, Instant, SystemTime};
 
 use meridian_config::units::CodeName;
 use meridian_edge_function::call::Failure;
@@ -20,6 +20,9 @@ const MAX_LINES: usize = 1_000;
 const MAX_BYTES: usize = 256 << 10;
 /// Versions with counters: those in use, and the last ones before.
 const MAX_VERSIONS: usize = 16;
+/// A warning is logged once in this time, and at most [`MAX_WARNINGS`] different ones are.
+const WARNING_PERIOD: Duration = Duration::from_secs(60);
+const MAX_WARNINGS: usize = 32;
 /// Shorter secrets would mask ordinary words.
 const SHORTEST_SECRET: usize = 4;
 
@@ -108,6 +111,8 @@ pub(crate) struct Line {
 #[derive(Debug, Default)]
 pub(crate) struct Record {
     said: Mutex<Said>,
+    /// The start of the current period, and its warnings.
+    warned: Mutex<Option<(Instant, BTreeSet<String>)>>,
     versions: Mutex<Versions>,
     pub(crate) fetches: LastFetches,
 }
@@ -134,6 +139,14 @@ impl Record {
             let Some(oldest) = said.lines.pop_front() else { break };
             said.bytes -= oldest.text.len();
         }
+    }
+
+    /// Whether to log a warning now. Each request may cause the same one.
+    pub(crate) fn admit_warning(&self, text: &str, now: Instant) -> bool {
+        let mut warned = self.warned.lock();
+        warned.take_if(|(since, _)| now.saturating_duration_since(*since) >= WARNING_PERIOD);
+        let (_, texts) = warned.get_or_insert_with(|| (now, BTreeSet::new()));
+        texts.len() < MAX_WARNINGS && texts.insert(text.to_owned())
     }
 
     /// The lines from this number on, and the number of the next one.

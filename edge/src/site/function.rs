@@ -7,9 +7,11 @@ use arc_swap::ArcSwapOption;
 use http::{HeaderMap, Method, Uri};
 use meridian_config::site_function::{Function, OnError};
 use meridian_config::units::{CodeName, Ratio, Region};
+use meridian_edge_rules::time::Now;
+use tracing::info;
 use xxhash_rust::xxh3::xxh3_64;
 
-use crate::functions::record::Record;
+use crate::functions::record::{Record, masked};
 use crate::functions::shelf::{Saved, Shelf};
 use crate::functions::version::Version;
 use crate::http::host;
@@ -18,10 +20,15 @@ use crate::site::rules::{Seen, When};
 use crate::site::visitor::Visitor;
 use crate::store::key::spelled;
 
+/// Warnings quote names that a script chooses.
+const MAX_WARNING: usize = 512;
+
 /// The function of one site.
 pub(crate) struct SiteFunction {
     pub(crate) config: Function,
     pub(crate) record: Arc<Record>,
+    /// `request.cf.colo`
+    pub(crate) colo: String,
     site: String,
     shelf: Arc<Shelf>,
     when: When,
@@ -71,6 +78,7 @@ impl SiteFunction {
         Self {
             config: config.clone(),
             record: shelf.record(site),
+colo: region.as_str().to_ascii_uppercase(),
             site: site.to_owned(),
             shelf: Arc::clone(shelf),
             when: When::new(&config.when, spelled),
@@ -97,6 +105,21 @@ impl SiteFunction {
     /// Whether it is for `target` but not for the whole site, as a function that guards some paths is.
     pub(crate) fn may_guard(&self, target: &Uri, headers: &HeaderMap) -> bool {
         !self.when.matches_reading(b"/") && self.is_for(&Method::GET, target, headers)
+    }
+
+    /// Adds a line to its log, and to the terminal of `up`.
+    pub(crate) fn log(&self, version: &str, text: &str, now: Now) {
+        let text = masked(text.to_owned(), &self.config.secrets);
+        info!(target: "function", "[{}] {text}", self.site);
+        self.record.say(version, text, now.wall);
+    }
+
+    /// Logs what the edge has not done as the function wrote it, unless that was logged recently.
+    pub(crate) fn warn(&self, version: &str, text: &str, now: Now) {
+        let text: String = masked(text.to_owned(), &self.config.secrets).chars().take(MAX_WARNING).collect();
+        if self.record.admit_warning(&text, now.mono) {
+            self.log(version, &format!("warn: {text}"), now);
+        }
     }
 
     /// Whether clients get the answer without it if it fails.

@@ -23,6 +23,7 @@ pub(crate) fn full(when: When) -> Function {
         secrets: [("B".to_owned(), "c".to_owned())].into(),
         sees_ranges: true,
         key_url: KeyUrl::Fetched,
+        fetch_origins: vec!["https://auth.example.com".parse().unwrap()],
         canary: vec![Canary {
             code: code(),
             regions: vec!["fra".parse().unwrap()],
