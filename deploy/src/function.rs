@@ -65,6 +65,7 @@ fn deploy(args: &FunctionDeployArgs) -> Result<(), CommandError> {
             regions: &args.region,
             share: args.share,
             env: &env,
+            fetch_origins: &args.fetch_origins,
             on_error: args.on_error,
         };
         switch.to(&change).await?;

@@ -80,13 +80,14 @@ fn filter(log: &Log) -> Targets {
         Level::Info => LevelFilter::INFO,
         Level::Debug => LevelFilter::DEBUG,
     };
-    let functions = if LOGS_FUNCTIONS.load(Ordering::Relaxed) { LevelFilter::INFO } else { LevelFilter::OFF };
+    let functions =
+        if LOGS_FUNCTIONS.load(Ordering::Relaxed) { LevelFilter::INFO } else { LevelFilter::OFF };
     Targets::new()
         .with_default(level.min(LevelFilter::WARN))
         .with_target("meridian", level)
         .with_target(EVENT_TARGET, LevelFilter::INFO)
         .with_target(STARTING_TARGET, LevelFilter::INFO)
-.with_target(FUNCTION_TARGET, functions)
+        .with_target(FUNCTION_TARGET, functions)
         .with_target(ACCESS_TARGET, if log.access { LevelFilter::INFO } else { LevelFilter::OFF })
 }
 

@@ -39,7 +39,7 @@ use meridian_edge_access::layers::Layers;
 use meridian_edge_access::respond::Respond;
 
 use crate::access_rules::passage::{Passage, Waiting};
-use crate::access_rules::progress::{Progress, Stage};
+use crate::access_rules::progress::{Clearance, Progress, Stage};
 use crate::downstream::body::Body;
 use crate::downstream::client_request::Peer;
 use crate::http::extra_fields::Extra;
@@ -171,6 +171,19 @@ pub(crate) fn pass(
     halt
 }
 
+/// Keeps the Cache API from leading around access rules: its entries are for clients with the same `guards`.
+fn add_guards(guards: &mut Matched, site: &Site, rules: &AccessRules, peer: Peer<'_>) {
+    if site.function.is_none() && peer.inner.is_none() || !site.rules.has_access_rules() {
+        return;
+    }
+    let added =
+        rules.networks.and(rules.passwords).and(rules.auth).without(*guards).and(rules.signed);
+    if let Some(sources) = peer.cache_sources().filter(|_| !added.is_empty()) {
+        sources.forbid_puts("the function has fetched a URL with further access rules");
+    }
+    *guards = guards.and(added);
+}
+
 /// Runs the remaining steps for the current URL of a request.
 fn check_url(
     core: &Arc<Core>,
@@ -180,7 +193,7 @@ fn check_url(
     progress: &mut Progress,
 ) -> Option<Halt> {
     let (matched, stage) = (progress.matched, progress.stage);
-    let passed = &progress.clearance.passed;
+    let Clearance { passed, guards, .. } = &mut progress.clearance;
     let required = *progress.required.get_or_insert_with(|| {
         let all = AccessRules::select(
             site,
@@ -190,6 +203,7 @@ fn check_url(
             request.headers(),
             peer.visitor,
         );
+        add_guards(guards, site, &all, peer);
         // A signature is for one path, so it is checked again.
         AccessRules { signed: all.signed, ..all.without(*passed) }
     });

@@ -7,6 +7,7 @@ mod affinity;
 pub(crate) mod attempts;
 pub(crate) mod body;
 pub(crate) mod diagnosis;
+mod for_function;
 pub(crate) mod last_resort;
 mod not_storable;
 mod origin_path;
@@ -37,6 +38,7 @@ use crate::fetch::request_head::{Purpose, varies_by_edge};
 use crate::fetch::slice_run::SlicedBody;
 use crate::fetch::storing::{list_surrogate_headers, prepare, set_length};
 use crate::fetch::task::{Fetch, Received};
+use crate::functions::cache_options::CacheOptions;
 use crate::http::header_kinds::HeaderKinds;
 use crate::purge::epochs::Mark;
 use crate::purge::tags::labels;
@@ -72,7 +74,7 @@ pub(crate) async fn run(task: Fetch) {
 pub(crate) async fn receive(task: &Fetch, received: Received<'_>) {
     let Received { answered: Answered { response, upstream }, validated, times } = received;
     let Fetch { context, key, forward, lead } = task;
-    let RequestContext { core, site, client, .. } = context;
+    let RequestContext { core, site, .. } = context;
     let times = &times;
     let fill = Fill::of(&response);
     if let Some(fill) = fill {
@@ -97,7 +99,7 @@ pub(crate) async fn receive(task: &Fetch, received: Received<'_>) {
     let view = ResponseView { status: head.status, headers: &head.headers };
     let is_unknown = fill.is_some_and(|fill| !fill.may_be_stored());
     let refuse = head.status.is_server_error() && (is_unknown || has_older_response(task));
-    let storable = evaluate::stored_head(site, client.matched, &request, &view, times);
+    let storable = context.build_head(&view, times);
     let sliced = storable.as_ref().ok().and_then(|head| task.find_sliced_length(head, &body));
     let too_large = check_size(core, &body).err().filter(|_| sliced.is_none());
     let mut storable = match storable {
@@ -159,6 +161,7 @@ fn apply_not_modified(
         matched: client.matched,
         stamp: lead.flight.filled(),
         fill,
+        options: client.cache_options(),
     };
     let stored = confirmed(core, site, key, stored, &update);
     diagnosis::note_unchanged(context, forward.why);
@@ -218,6 +221,7 @@ pub(crate) struct Update<'a> {
     pub(crate) stamp: u64,
     /// Set if the response came through a shield.
     pub(crate) fill: Option<Fill>,
+    pub(crate) options: Option<&'a CacheOptions>,
 }
 
 /// Stores the result of a 304: updates the validated response, and all others that fit the request
@@ -259,7 +263,7 @@ pub(crate) fn freshened(
     stored: &Stored,
     update: &Update<'_>,
 ) -> Stored {
-    let Update { request, response, times, matched, stamp, fill } = *update;
+    let Update { request, response, times, matched, stamp, fill, options } = *update;
     if stored.head().is_last_resort_only() {
         return stored.clone(); // nothing shows that its body is still right
     }
@@ -273,7 +277,7 @@ pub(crate) fn freshened(
             before.headers.append(name.clone(), value.clone());
         }
     }
-    let mut head = evaluate::freshened(site, matched, before, request, response, times);
+    let mut head = evaluate::freshened(site, matched, before, request, response, times, options);
     if site.auth.has_identity(request) {
         head.memory_only = true;
     }

@@ -59,8 +59,8 @@ pub fn openapi() -> serde_json::Value {
     admin::routes::document()
 }
 
-pub use crate::functions::code_parts;
 pub use crate::functions::shelf::suggest_bundling;
+pub use crate::functions::{code_parts, standalone};
 pub use crate::run::preflight::check_files;
 pub use crate::run::site_model::{CachePrediction, SiteModel};
 pub use crate::run::test_bench::{TestBench, Totals};

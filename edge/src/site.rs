@@ -28,6 +28,7 @@ use http::{HeaderValue, StatusCode};
 use meridian_config::control_loss::ControlLoss;
 use meridian_config::edge::{Profile, RangeFill, Site as SiteConfig};
 use meridian_config::host_pattern::list_parents;
+use meridian_config::origin_url::OriginUrl;
 use meridian_config::query::Query;
 use meridian_config::site_rule::SiteRule;
 use meridian_config::tls::ClearText;
@@ -91,6 +92,8 @@ pub(crate) struct Site {
     pub(crate) security_headers: Box<[Option<Box<[FieldChange]>>]>,
     /// Code that handles its requests.
     pub(crate) function: Option<Box<SiteFunction>>,
+    /// For each of `function.fetch_origins`, a site of the same name without hosts and rules.
+    pub(crate) external: Box<[Arc<Self>]>,
     /// Behaviour while purges may be missing; `None`: there is no control plane.
     pub(crate) control: Option<SiteControl>,
     /// Whether `Cache-Status` goes to clients, and whether it contains the key.
@@ -186,6 +189,14 @@ impl Site {
         let only = self.rules.origin(matched).and_then(|at| self.origins.get(at..=at));
         let general = self.resilience.own_origins + self.config.backup_origins.len();
         only.or(self.origins.get(..general)).unwrap_or_default()
+    }
+
+    /// The URL of its origin, if it is one of [`Self::external`].
+    pub(crate) fn external_url(&self) -> Option<&OriginUrl> {
+        let config = &self.config;
+        config.find_url(
+            config.origin.as_ref().filter(|_| !config.default && config.hosts.is_empty())?,
+        )
     }
 
     /// The first of its hosts that is no wildcard.
@@ -425,6 +436,10 @@ impl Sites {
             sites
                 .own_upstreams
                 .extend(site.origins.iter().filter(|origin| origin.is_of_site()).cloned());
+            let external = site.external.iter().flat_map(|external| &external.origins);
+            let is_new =
+                |one: &&Arc<Upstream>| !site.origins.iter().any(|own| Arc::ptr_eq(own, one));
+            sites.own_upstreams.extend(external.filter(is_new).cloned());
             if config.default {
                 sites.default = Some(Arc::clone(&site));
             }

@@ -150,7 +150,9 @@ impl Site {
         const MAX_FETCH_ORIGINS: usize = 32;
         let origins = self.fetch_origins();
         if origins.len() > MAX_FETCH_ORIGINS {
-            found.push(at.breaks(&origins.len(), format!("must have at most {MAX_FETCH_ORIGINS} entries")));
+            found.push(
+                at.breaks(&origins.len(), format!("must have at most {MAX_FETCH_ORIGINS} entries")),
+            );
         }
         unique(at, None, origins.iter().map(OriginRef::as_str), found);
         for (index, origin) in origins.iter().enumerate() {
@@ -171,7 +173,12 @@ impl Site {
             if upstream.url.is_none() {
                 found.push(here.key("url").lacks("is required"));
             }
-            if !used.iter().copied().chain(self.fetch_origins()).any(|origin| origin.as_str() == upstream.name.as_str()) {
+            if !used
+                .iter()
+                .copied()
+                .chain(self.fetch_origins())
+                .any(|origin| origin.as_str() == upstream.name.as_str())
+            {
                 let rule = "is not used: name it in origin, origins, backup_origins or a rule";
                 found.push(here.key("name").breaks(&upstream.name, rule));
             }

@@ -3,6 +3,7 @@
 use std::path::PathBuf;
 
 use clap::{Args, Subcommand, ValueEnum};
+use meridian_config::origin_url::OriginUrl;
 use meridian_config::places::named_region;
 use meridian_config::units::{HumanDuration, Ratio, Region};
 use meridian_control_wire::wait::Wait;
@@ -75,6 +76,14 @@ pub(crate) struct FunctionTestArgs {
     /// Send fetch() requests to this server
     #[arg(long, value_name = "URL")]
     pub(crate) origin: Option<String>,
+    /// Let fetch() reach this other server, such as `https://auth.example.com`; repeatable
+    #[arg(long = "fetch-origin", value_name = "URL", value_parser = parse_fetch_origin)]
+    pub(crate) fetch_origins: Vec<OriginUrl>,
+}
+
+fn parse_fetch_origin(text: &str) -> Result<OriginUrl, String> {
+    let url = Some(text.parse()?).filter(OriginUrl::is_web_origin);
+    url.ok_or_else(|| "must be an http:// or https:// URL without a path".to_owned())
 }
 
 /// `meridian function deploy`.
@@ -102,6 +111,9 @@ pub(crate) struct FunctionDeployArgs {
     /// Set env.NAME for the function and keep the other variables; repeatable
     #[arg(long = "env", value_name = "NAME=VALUE")]
     pub(crate) env: Vec<String>,
+    /// Let fetch() reach this other server, and keep those that the site lists; repeatable
+    #[arg(long = "fetch-origin", value_name = "URL", value_parser = parse_fetch_origin)]
+    pub(crate) fetch_origins: Vec<OriginUrl>,
     /// If the function fails, return an error (fail) or bypass the function (pass) [default:
     /// unchanged; initially fail]
     #[arg(long, value_name = "fail|pass")]

@@ -73,9 +73,13 @@ async fn new_lines(sources: &mut [Source], site: &str) -> Vec<Line> {
         match source.client.get::<FunctionLog>(&path).await {
             Ok(log) => {
                 let is_new = log.next < source.next; // the edge has started again: its lines begin anew
-                let missed = log.next.saturating_sub(source.next).saturating_sub(log.lines.len() as u64);
+                let missed =
+                    log.next.saturating_sub(source.next).saturating_sub(log.lines.len() as u64);
                 if missed > 0 {
-                    notice(&format!("{}: {missed} earlier lines are no longer in its log", source.edge));
+                    notice(&format!(
+                        "{}: {missed} earlier lines are no longer in its log",
+                        source.edge
+                    ));
                 }
                 source.next = if is_new { 0 } else { log.next };
                 source.is_silent = false;

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 
+use meridian_config::origin_url::OriginUrl;
 use meridian_config::site_function::{Canary, Function};
 use meridian_config::units::{CodeName, Ratio, Region};
 use serde::Deserialize;
@@ -30,6 +31,7 @@ pub(super) struct Change<'c> {
     pub(super) regions: &'c [Region],
     pub(super) share: Option<Ratio>,
     pub(super) env: &'c BTreeMap<String, String>,
+    pub(super) fetch_origins: &'c [OriginUrl],
     pub(super) on_error: Option<OnErrorArg>,
 }
 
@@ -38,7 +40,14 @@ static NO_VALUES: BTreeMap<String, String> = BTreeMap::new();
 impl<'c> Change<'c> {
     /// All clients get this version; the rest stays.
     pub(super) fn all_to(code: &'c CodeName) -> Self {
-        Self { code, regions: &[], share: None, env: &NO_VALUES, on_error: None }
+        Self {
+            code,
+            regions: &[],
+            share: None,
+            env: &NO_VALUES,
+            fetch_origins: &[],
+            on_error: None,
+        }
     }
 
     /// The function of a site after the change.
@@ -61,6 +70,13 @@ impl<'c> Change<'c> {
                 function.get("env").and_then(Value::as_object).cloned().unwrap_or_default();
             env.extend(self.env.iter().map(|(name, value)| (name.clone(), value.clone().into())));
             function.insert("env".to_owned(), env.into());
+        }
+        for origin in self.fetch_origins.iter().map(|origin| json!(origin)) {
+            let listed =
+                function.entry("fetch_origins").or_insert_with(|| json!([])).as_array_mut();
+            if let Some(listed) = listed.filter(|listed| !listed.contains(&origin)) {
+                listed.push(origin);
+            }
         }
         function.into()
     }

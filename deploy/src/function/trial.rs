@@ -10,6 +10,10 @@ use std::time::Duration;
 use bytes::Bytes;
 use http::header::{CONTENT_LENGTH, CONTENT_TYPE, HOST};
 use http::{HeaderMap, HeaderName, HeaderValue, Method, StatusCode};
+use meridian_config::origin_url::OriginUrl;
+use meridian_edge::standalone::{
+    LocalCache, check_options, format_request_cf, is_at_origin, remove_client_headers,
+};
 use meridian_edge_function::call::{
     CacheCall, Call, CallBody, Failure, FetchOptions, Host, Later, Level, Outcome, Reply,
 };
@@ -41,6 +45,9 @@ pub(super) fn trial(args: &FunctionTestArgs) -> Result<(), CommandError> {
     let around = Arc::new(Around {
         origin: origin.map(|origin| origin.within(ASK)),
         bodies: Mutex::default(),
+        fetch_origins: args.fetch_origins.clone(),
+        client: call.headers.clone(),
+        cache: Mutex::default(),
     });
     runtime(1)?.block_on(async {
         module.check().await?;
@@ -80,7 +87,8 @@ fn call(args: &FunctionTestArgs) -> Result<Call, CommandError> {
     })?;
     let body = args.data.clone().map_or(CallBody::Empty, |data| CallBody::Bytes(data.into()));
     let client = Some(Ipv4Addr::LOCALHOST.into());
-    Ok(Call { method, url, headers, body, client, cf: None, options: FetchOptions::default() })
+    let cf = Some(format_request_cf("LOCAL", http::Version::HTTP_11, None, None));
+    Ok(Call { method, url, headers, body, client, cf, options: FetchOptions::default() })
 }
 
 fn parsed_field(field: &str) -> Option<(HeaderName, HeaderValue)> {
@@ -92,6 +100,10 @@ fn parsed_field(field: &str) -> Option<(HeaderName, HeaderValue)> {
 struct Around {
     /// What answers its requests.
     origin: Option<Client>,
+    fetch_origins: Vec<OriginUrl>,
+    /// The headers of the request.
+    client: HeaderMap,
+    cache: Mutex<LocalCache>,
     /// Bodies of responses, by number.
     bodies: Mutex<BTreeMap<u32, Bytes>>,
 }
@@ -121,13 +133,35 @@ impl Around {
         }
     }
 
-    async fn fetched(&self, call: Call) -> Result<Reply, String> {
+    /// The client for `url`, if `--fetch-origin` names its server.
+    fn open_external(&self, url: &http::Uri) -> Result<Option<Client>, String> {
+        if let Some(origin) = self.fetch_origins.iter().find(|origin| is_at_origin(url, origin)) {
+            let client = Client::of_site(origin.as_str(), None).map_err(|error| chain(&error))?;
+            return Ok(Some(client.within(ASK)));
+        }
+        if let Some(host) = url
+            .authority()
+            .filter(|host| self.client.get(HOST).is_none_or(|own| own != host.as_str()))
+        {
+            print_warning(&format!(
+                "{host} is treated as a site of the CDN: to reach it, use --fetch-origin"
+            ));
+        }
+        Ok(None)
+    }
+
+    async fn fetched(&self, mut call: Call) -> Result<Reply, String> {
         notice(&format!("fetch {} {}", call.method, call.url));
-        let Call { method, url, mut headers, body, .. } = call;
-        let url: http::Uri = url.parse().map_err(|error| format!("{url}: {error}"))?;
+        let url: http::Uri = call.url.parse().map_err(|error| format!("{}: {error}", call.url))?;
+        check_options(&call, &print_warning)?;
+        let external = self.open_external(&url)?;
+        if external.is_some() {
+            remove_client_headers(&mut call, &self.client, &print_warning);
+        }
+        let Call { method, mut headers, body, .. } = call;
         let target = url.path_and_query().map_or("/", |target| target.as_str());
         let body = self.open(body).read_all(MAX_UPLOAD).await?;
-        let (status, mut fields, body) = match &self.origin {
+        let (status, mut fields, body) = match external.as_ref().or(self.origin.as_ref()) {
             None => shown(&method, &url, &headers, &body),
             Some(origin) => {
                 headers.remove(HOST); // the client names the web server
@@ -141,6 +175,10 @@ impl Around {
         fields.remove(http::header::TRANSFER_ENCODING);
         Ok(Reply { status, headers: fields, body: self.keep(body) })
     }
+}
+
+fn print_warning(text: &str) {
+    notice(&format!("warn: {text}"));
 }
 
 /// A page that shows a request.
@@ -185,8 +223,12 @@ impl Host for Around {
         Box::pin(self.fetched(call))
     }
 
-    fn use_cache(&self, _call: CacheCall) -> Later<'_, Result<Option<Reply>, String>> {
-        Box::pin(async { Ok(None) })
+    fn use_cache(&self, call: CacheCall) -> Later<'_, Result<Option<Reply>, String>> {
+        let found = self.cache.lock().run(call, &print_warning).map(|reply| match reply.body {
+            CallBody::Bytes(bytes) => Reply { body: self.keep(bytes), ..reply },
+            _ => reply,
+        });
+        Box::pin(async { Ok(found) })
     }
 
     fn open_body(&self, number: u32) -> Result<BodyStream, String> {

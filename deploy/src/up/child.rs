@@ -179,14 +179,15 @@ impl Running {
         let mut hearing = JoinSet::new();
         hearing.spawn(async move {
             let mut attention = Attention::new(Instant::now());
-let mut of_functions = Attention::for_functions(Instant::now());
+            let mut of_functions = Attention::for_functions(Instant::now());
             read_lines(stderr, |line| {
                 let written = log.write(line);
                 let unwritten = written.err().map(|error| format!("cannot write its log: {error}"));
                 let is_progress = Parsed::parse(line).is_some_and(|line| line.is_progress());
                 let what = if is_progress { What::Progress } else { What::Said };
-let is_of_function = Parsed::parse(line).is_some_and(|line| line.target == FUNCTION_TARGET);
-let attention = if is_of_function { &mut of_functions } else { &mut attention };
+                let is_of_function =
+                    Parsed::parse(line).is_some_and(|line| line.target == FUNCTION_TARGET);
+                let attention = if is_of_function { &mut of_functions } else { &mut attention };
                 for shown in for_people(line).into_iter().chain(unwritten) {
                     show_line(index, &events, attention, shown, what);
                 }

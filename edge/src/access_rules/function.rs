@@ -6,6 +6,7 @@
 //! - [`fields`] what it sees and may change · [`visit`] what it asks for while it runs · [`bodies`] those that it
 //!   does not read · [`decoded`] those that it reads · [`tee`] clones · [`answer`] from what it returned to the response, without the
 //!   fields of [`originals`]
+//! - [`fetch_plan`] the server and cache key of a fetch · [`cache_api`] its own entries in the cache
 //!
 //! # Invariants
 //! - A site's function runs once for a request of a client, at the edge where that came in.
@@ -14,17 +15,21 @@
 
 mod answer;
 mod bodies;
+mod cache_api;
 pub(crate) mod decoded;
+mod fetch_plan;
 mod fields;
 mod originals;
 pub(crate) mod subrequest;
 mod tee;
 mod visit;
 
-use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use std::sync::{Arc, OnceLock};
 
 use http::{HeaderMap, Method, Request, Response, StatusCode, Uri};
 use meridian_control_node::client_body::ClientBody;
+use meridian_edge_access::countries::Country;
 use meridian_edge_function::call::{Call, CallBody, Failure, FetchOptions, Outcome as Ended};
 use parking_lot::Mutex;
 
@@ -37,7 +42,9 @@ use crate::access_rules::progress::{AccessCheck, Clearance};
 use crate::downstream::body::Body;
 use crate::downstream::client_request::Peer;
 use crate::downstream::inner::{Fetches, Inner};
+use crate::functions::cache_sources::CacheSources;
 use crate::functions::record::Ending;
+use crate::functions::request_cf::format_request_cf;
 use crate::functions::version::Version;
 use crate::http::host;
 use crate::respond;
@@ -117,11 +124,25 @@ impl Begins<'_> {
             headers: fields.shown.clone(),
             body,
             client: Some(client),
-            cf: country.map(|country| format!(r#"{{"country":"{}"}}"#, country.as_str())),
+            cf: Some(describe_client(function, &fields, peer, http, country)),
             options: FetchOptions::default(),
         };
+        let sources = peer.inner.and_then(|inner| inner.sources.clone()).or_else(|| {
+            version
+                .as_ref()?
+                .names_caches
+                .then(|| Arc::new(CacheSources::new(core.edge.epochs.stamp())))
+        });
         // Headers that the function of another site has set stay in the key.
-        let inner = Inner { scheme, begun, said: peer.said().cloned(), fetches };
+        let inner = Inner {
+            scheme,
+            begun,
+            said: peer.said().cloned(),
+            fetches,
+            options: None,
+            sources,
+            failure: OnceLock::new(),
+        };
         let visit = Visit {
             core: Arc::clone(core),
             site: Arc::clone(site),
@@ -141,6 +162,21 @@ impl Begins<'_> {
         };
         Box::pin(answered(Arc::new(visit), version, call))
     }
+}
+
+/// `request.cf`. Behind a front door, the connection is not the client's.
+fn describe_client(
+    function: &SiteFunction,
+    fields: &Fields,
+    peer: Peer<'_>,
+    http: http::Version,
+    country: Option<Country>,
+) -> String {
+    let (http, tls) = match peer.connection.is_from_node.load(Ordering::Relaxed) {
+        true => (fields.find_front_version().unwrap_or(http), None),
+        false => (http, peer.connection.tls()),
+    };
+    format_request_cf(&function.colo, http, tls, country.as_ref().map(Country::as_str))
 }
 
 /// Calls the function, and makes a response of what it returned.

@@ -41,6 +41,8 @@ pub(crate) enum AccessCheck {
 pub(crate) struct Clearance {
     pub(super) credentials: Credentials,
     pub(crate) passed: AccessRules,
+    /// The rules that have restricted which clients get here. Only for sites with a function.
+    pub(super) guards: Matched,
     /// The rule whose auth service decides on a miss.
     pub(crate) miss_auth: Option<u16>,
     /// The function runs for the client's URL only, so the rewrite applies to its subrequests.

@@ -45,7 +45,8 @@ impl Unready {
 }
 
 /// Takes over new code, and loads what `frames` bring or name, before [`super::site_updates::SiteBook`] applies them.
-pub(super) async fn prepare(edge: &Edge, frames: &[Frame]) {
+/// `may_queue`: the sites are applied again after a load in the background.
+pub(super) async fn prepare(edge: &Edge, frames: &[Frame], may_queue: bool) {
     let shelf = &edge.functions.shelf;
     // All code first: a site may come before its code.
     for (key, value) in frames.iter().filter_map(read_value) {
@@ -57,21 +58,21 @@ pub(super) async fn prepare(edge: &Edge, frames: &[Frame]) {
         let Some((key, value)) = read_value(frame) else { continue };
         if let Some(Ok(code)) = key.strip_prefix(CODE).map(str::parse::<CodeName>) {
             for (site, value) in shelf.waiting_for(&code) {
-                load_code(edge, &site, &value).await;
+                load_code(edge, &site, &value, may_queue).await;
             }
         } else if let Some(site) = key.strip_prefix("site/") {
-            load_code(edge, site, value).await;
+            load_code(edge, site, value, may_queue).await;
         }
     }
 }
 
 /// Loads or queues the code that the `value` of a site names.
-async fn load_code(edge: &Edge, site: &str, value: &Value) {
+async fn load_code(edge: &Edge, site: &str, value: &Value, may_queue: bool) {
     // An edge that starts must have its functions before it is ready.
     let has_caught_up = edge.counters.attached.load(Ordering::Relaxed) != 0;
     let shelf = &edge.functions.shelf;
     for code in codes(value) {
-        if !(has_caught_up && shelf.queue_if_large(site, &code)) {
+        if !(may_queue && has_caught_up && shelf.queue_if_large(site, &code)) {
             shelf.judge(site, &code, &*edge.functions.loading).await;
         }
     }

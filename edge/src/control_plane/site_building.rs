@@ -7,9 +7,10 @@ use http::HeaderName;
 use meridian_config::edge::site_value::stored_site_from_json;
 use meridian_config::edge::{Edge as EdgeConfig, Profile, Site as SiteConfig};
 use meridian_config::load;
+use meridian_config::origin_url::OriginRef;
 use meridian_config::violation::KeyPath;
 use meridian_control_wire::dialect::TAG_HEADERS;
-use serde_json::Value;
+use serde_json::{Value, json};
 use tracing::warn;
 
 use crate::error::RunError;
@@ -60,9 +61,52 @@ impl Builder<'_> {
             }
             let is_of_file = of_file.get(&site.name) == Some(&site);
             let origins = self.build_origins(site, is_of_file, same, &upstreams)?;
-            self.build_site(site, origins, same).map(Arc::new)
+            let built = self.build_site(site, origins, same)?;
+            let external = site
+                .fetch_origins()
+                .iter()
+                .map(|origin| self.build_external(&built, origin, is_of_file, same));
+            let external = external.collect::<Result<_, _>>()?;
+            Ok(Arc::new(Site { external, ..built }))
         });
         Ok(Sites::new(ready.collect::<Result<_, RunError>>()?))
+    }
+
+    /// One of [`Site::external`]. It shares the purges and counters of `site`, but no setting that is meant for the
+    /// site's own origins. `same` is that site so far.
+    fn build_external(
+        &self,
+        site: &Site,
+        origin: &OriginRef,
+        is_of_file: bool,
+        same: Option<&Arc<Site>>,
+    ) -> Result<Arc<Site>, RunError> {
+        let own = &site.config;
+        let plain = json!({
+            "name": own.name, "origin": origin, "origins": [], "shielded": false,
+            "stale_if_error": "0s", "stale_if_disconnected": "0s",
+        });
+        let config = SiteConfig {
+            upstream: own.upstream.clone(),
+            disk: own.disk,
+            cache_status: own.cache_status,
+            control_loss: own.control_loss,
+            max_control_lag: own.max_control_lag,
+            ..serde_json::from_value(plain).expect("these are valid keys of a site")
+        };
+        let same = same
+            .and_then(|same| same.external.iter().find(|one| one.config.origin == config.origin));
+        let origins = match own
+            .ordered_origins()
+            .into_iter()
+            .zip(&site.origins)
+            .find(|(name, _)| *name == origin)
+        {
+            Some((_, shared)) => vec![Arc::clone(shared)],
+            None => self.build_origins(&config, is_of_file, same, &HashMap::new())?,
+        };
+        let (counters, traffic) = (Arc::clone(&site.counters), Arc::clone(&site.traffic));
+        Ok(Arc::new(Site { counters, traffic, ..self.build_site(&config, origins, same)? }))
     }
 
     /// An origin of the site whose settings stay the same keeps its connections and breaker.
@@ -152,6 +196,7 @@ impl Builder<'_> {
                 let (name, region) = (site.name.as_str(), &config.region);
                 Box::new(SiteFunction::new(name, function, region, shelf, spelled))
             }),
+            external: Box::default(),
             control: control.map(|(lag, held)| SiteControl::of(site, lag, held)),
             shows_cache_status: site.cache_status,
             shows_key: site.cache_status_key,

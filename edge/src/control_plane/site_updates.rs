@@ -445,6 +445,7 @@ fn rewritten<'s>(
     let differs = |old: &&SiteConfig| {
         after.get(old.name.as_str()).is_none_or(|new| {
             new.query != old.query
+                || old.function.is_some() && new.function.is_none()
                 || new.preserves_host() != old.preserves_host()
                 || has_other_urls(old, new)
                 || describe_own_buckets(old) != describe_own_buckets(new)
@@ -478,6 +479,8 @@ fn rules_of_keys<'s>(sites: impl IntoIterator<Item = &'s SiteConfig>) -> BTreeMa
         text.extend(site.store_with_cookies.filter(|stores| !stores).map(|_| 0));
         text.extend(describe_own_buckets(site).bytes());
         entries.insert(name.to_string(), xxh3_64(&text));
+        // Without a function, URL purges skip custom keys, which must not return with the next one.
+        entries.extend(site.function.as_ref().map(|_| (format!("{name} function"), 0)));
         let hosts = site.hosts.iter().map(|host| host.as_str()).chain(site.default.then_some("*"));
         entries.extend(hosts.map(|host| (format!("{name}{HOST}{host}"), 0)));
         let origins = site.origin.iter().chain(&site.origins).chain(&site.backup_origins);

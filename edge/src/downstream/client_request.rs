@@ -18,6 +18,8 @@ use parking_lot::Mutex;
 use crate::downstream::connection::Connection;
 use crate::downstream::inner::Inner;
 use crate::downstream::login::{Login, Sender};
+use crate::functions::cache_options::CacheOptions;
+use crate::functions::cache_sources::CacheSources;
 use crate::http::header_kinds::HeaderKinds;
 use crate::http::host;
 use crate::http::proxy_headers::{PublicUrl, find_real_ip};
@@ -117,6 +119,10 @@ impl<'c> Peer<'c> {
             (Some(inner), _) => inner.said.as_ref(),
             (None, child) => child.and_then(|child| child.said.as_ref()),
         }
+    }
+
+    pub(crate) fn cache_sources(&self) -> Option<&'c CacheSources> {
+        self.inner?.sources.as_deref()
     }
 
     /// Whether the request belongs to an NTLM or Negotiate login, and must bypass the cache.
@@ -251,6 +257,8 @@ pub(crate) struct ClientRequest {
     pub(crate) seen_as: Option<Arc<SeenAs>>,
     /// See [`Peer::said`].
     pub(crate) said: Option<Arc<str>>,
+    /// Set if a function sent it.
+    pub(crate) inner: Option<Arc<Inner>>,
     /// See [`Peer::is_logged_in`].
     pub(crate) login: Option<Login>,
     /// Why it goes upstream, if its fetch has found out more than its outcome says.
@@ -294,6 +302,7 @@ impl ClientRequest {
             is_plain: peer.is_plain,
             seen_as: peer.seen_as.cloned(),
             said: peer.said().cloned(),
+            inner: peer.inner.cloned(),
             login,
             miss: Mutex::default(),
             shadow: extensions.remove(),
@@ -327,6 +336,14 @@ impl ClientRequest {
     /// origin whose response is shared must not see such fields.
     pub(crate) fn is_particular(&self) -> bool {
         self.headers.keys().any(is_own) || self.has_override()
+    }
+
+    pub(crate) fn cache_options(&self) -> Option<&CacheOptions> {
+        self.inner.as_ref()?.options.as_deref()
+    }
+
+    pub(crate) fn cache_sources(&self) -> Option<&CacheSources> {
+        self.inner.as_ref()?.sources.as_deref()
     }
 
     pub(crate) fn has_credentials(&self) -> bool {

@@ -1,9 +1,11 @@
 //! A request that a function makes for its client. It goes the way of any request of that client, except that no
 //! function runs twice.
 
-use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, Ordering};
+use std::sync::{Arc, OnceLock};
 
+use crate::functions::cache_options::CacheOptions;
+use crate::functions::cache_sources::CacheSources;
 use crate::functions::runtime::MAX_FETCHES;
 
 /// See the module.
@@ -17,6 +19,11 @@ pub(crate) struct Inner {
     pub(crate) said: Option<Arc<str>>,
     /// Of all functions for this client.
     pub(crate) fetches: Arc<Fetches>,
+    pub(crate) options: Option<Arc<CacheOptions>>,
+    /// Why upstream did not respond, in more detail than clients get.
+    pub(crate) failure: OnceLock<String>,
+    /// Set if the function may use the Cache API.
+    pub(crate) sources: Option<Arc<CacheSources>>,
 }
 
 impl Inner {

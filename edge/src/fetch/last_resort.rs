@@ -66,7 +66,15 @@ pub(super) fn take_copy(
         return;
     }
     let view = ResponseView { status: response.status(), headers: response.headers() };
-    let head = evaluate::build_head(site, client.matched, &context.view(), &view, times, true);
+    let head = evaluate::build_head(
+        site,
+        client.matched,
+        &context.view(),
+        &view,
+        times,
+        client.cache_options(),
+        true,
+    );
     if let Some(head) = head.ok().filter(StoredHead::is_last_resort_only) {
         store_when_read(context, key, lead, head, response.body_mut(), times);
     }

@@ -10,6 +10,7 @@ use meridian_control_node::liveness::resume::Remainder;
 
 use crate::error::FetchError;
 use crate::fetch::attempts::{Answered, try_upstreams};
+use crate::fetch::for_function::{record_failure, tag_response};
 use crate::fetch::priority::Priority;
 use crate::fetch::request_head::{Condition, Purpose};
 use crate::http::request_body::RequestBody;
@@ -25,8 +26,11 @@ pub(crate) async fn send_upstream(
     priority: Priority<'_>,
 ) -> Result<Answered, FetchError> {
     let has_body = !matches!(body, RequestBody::Empty);
-    let mut answered = try_upstreams(context, body, purpose, priority).await?;
+    let mut answered = try_upstreams(context, body, purpose, priority)
+        .await
+        .inspect_err(|error| record_failure(context, error))?;
     let (client, response) = (&context.client, &mut answered.response);
+    tag_response(context, purpose, response);
     if let Some(shadow) = &client.shadow {
         shadow.set_fetched(response);
     }

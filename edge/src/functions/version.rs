@@ -40,6 +40,8 @@ pub(crate) struct Version {
     pub(crate) name: CodeName,
     pub(crate) code: Arc<Code>,
     pub(crate) counters: Arc<Counters>,
+    /// Whether it may use the Cache API. Requests for other code need no purge stamp.
+    pub(crate) names_caches: bool,
 }
 
 impl Version {
@@ -51,7 +53,12 @@ impl Version {
         record: &Record,
     ) -> Self {
         let code = text.code(site, file, Some(config));
-        Self { name: text.name.clone(), code, counters: record.counters(&text.name) }
+        Self {
+            name: text.name.clone(),
+            code,
+            names_caches: text.source.contains("caches"),
+            counters: record.counters(&text.name),
+        }
     }
 
     /// Enough of its name for people.

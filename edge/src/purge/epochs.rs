@@ -62,7 +62,7 @@ pub struct Tags(Option<Arc<Hashes>>);
 struct Hashes(Box<[u64]>);
 
 impl Tags {
-    fn hashes(&self) -> &[u64] {
+    pub(crate) fn hashes(&self) -> &[u64] {
         self.0.as_ref().map_or(&[], |hashes| &hashes.0)
     }
 
@@ -389,6 +389,23 @@ impl Epochs {
         let groups = groups.map(|name| self.table.hashes.group(&Group { site, host, name }));
         let tags = tags.map(|tag| self.table.hashes.tag(tag.as_ref()));
         tags.chain(groups).collect::<Vec<_>>().into()
+    }
+
+    /// The hashes of the URL and of each prefix of `place`. As tags, they let its purges apply to another response.
+    pub(crate) fn hash_selectors(&self, place: &Resource<'_>) -> Vec<u64> {
+        let hashes = &self.table.hashes;
+        let (own, any) = (hashes.site(Some(place.site)), hashes.site(None));
+        let mut all = vec![
+            hashes.url(place),
+            hashes.url(&Resource { host: "", ..*place }),
+            hashes.prefix(own, 0, 0),
+        ];
+        let mut rolled = 0;
+        for (length, byte) in (1..).zip(place.path().bytes()) {
+            rolled = hashes.roll(rolled, &[byte]);
+            all.extend([own, any].map(|site| hashes.prefix(site, rolled, length)));
+        }
+        all
     }
 
     /// The effect of all purges on a stored response. Calls `resource` only if there was a purge since

@@ -39,7 +39,6 @@ use crate::respond::control_lag_policy::UNRESTRICTED;
 use crate::respond::from_store::find_again;
 use crate::respond::negotiate::{first_forms, will_have_forms};
 use crate::respond::range_outcome::RangeOutcome;
-use crate::site::evaluate;
 use crate::state::Core;
 use crate::state::request_context::RequestContext;
 use crate::store::Stored;
@@ -145,7 +144,7 @@ impl RangeFetch {
 
     async fn receive_and_store(&self, answered: Answered, times: &Exchange) {
         let Fetch { context, key, lead, .. } = &self.0;
-        let RequestContext { core, site, client, .. } = context;
+        let RequestContext { core, .. } = context;
         let Answered { response, upstream } = answered;
         let fill = Fill::of(&response);
         if let Some(fill) = fill {
@@ -154,8 +153,7 @@ impl RangeFetch {
         let Some(of) = ContentRange::of(response.headers()) else { return self.leave(response) };
         let fields = whole_fields(response.headers(), of.complete_length);
         let view = ResponseView { status: StatusCode::OK, headers: &fields };
-        let head = match evaluate::stored_head(site, client.matched, &context.view(), &view, times)
-        {
+        let head = match context.build_head(&view, times) {
             Ok(_) if fill.is_some_and(|fill| !fill.may_be_stored()) => {
                 return self.leave(response);
             }
@@ -279,7 +277,15 @@ impl RangeFetch {
         let body = old.body().with(of, content, limits)?;
         let stamp = old.mark().stamp().min(new.mark().stamp());
         let (request, matched) = (&client.headers, client.matched);
-        let update = Update { request, response: fields, times, matched, stamp, fill: None };
+        let update = Update {
+            request,
+            response: fields,
+            times,
+            matched,
+            stamp,
+            fill: None,
+            options: client.cache_options(),
+        };
         let fresh = fetch::freshened(core, site, key, old, &update);
         // Keeps the tags and groups of all parts, for later parts and for other edges.
         let surrogate = tags::combined(&fresh.surrogate(), &old.surrogate())?;

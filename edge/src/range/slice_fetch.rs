@@ -18,7 +18,6 @@ use crate::fetch::request_head::{Condition, Purpose, varies_by_edge};
 use crate::fetch::slice_run::{RunBody, RunTask, SliceHead, SlicedBody};
 use crate::fetch::storing::prepare;
 use crate::fetch::task::{Fetch, Received};
-use crate::site::evaluate;
 use crate::state::request_context::RequestContext;
 use crate::upstream::body::UpstreamBody;
 use crate::upstream::shield_response::Fill;
@@ -135,7 +134,6 @@ fn check_failure<'a>(
 
 /// `None` if the response is not cacheable, or lacks slice number `first`. Origins may shorten or ignore a range.
 fn check_part(fetch: &Fetch, received: &mut Received<'_>, first: u64, size: u64) -> Option<Part> {
-    let RequestContext { site, client, .. } = &fetch.context;
     let response = &mut received.answered.response;
     let length = response.body().size_hint().exact();
     let content = match response.status() {
@@ -155,10 +153,8 @@ fn check_part(fetch: &Fetch, received: &mut Received<'_>, first: u64, size: u64)
     if end <= first || varies_by_edge(&headers) {
         return None;
     }
-    let (request, view) =
-        (fetch.context.view(), ResponseView { status: StatusCode::OK, headers: &headers });
-    let mut head =
-        evaluate::stored_head(site, client.matched, &request, &view, &received.times).ok()?;
+    let view = ResponseView { status: StatusCode::OK, headers: &headers };
+    let mut head = fetch.context.build_head(&view, &received.times).ok()?;
     let fill = Fill::of(response);
     if let Some(fill) = fill {
         fetch.lead.flight.fill(fill.stamp());

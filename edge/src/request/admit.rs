@@ -40,6 +40,7 @@ use crate::downstream::body::Body;
 use crate::downstream::client_request::Peer;
 use crate::downstream::tunnel::wanted;
 use crate::fetch::recall::{self, Recalled};
+use crate::functions::cache_sources::{CacheSources, STALE};
 use crate::http::extra_fields::{ExtraFields, FieldChange};
 use crate::http::host;
 use crate::http::signed::is_signed;
@@ -347,11 +348,24 @@ fn at_cache<R: Answered>(
             decision = anew.unwrap_or(decision);
         }
         trial::note_decision(request, &decision);
+        if let Some(sources) = peer.cache_sources() {
+            record_source(sources, key, &decision);
+        }
         let mut admitted =
             Admitted { site, request, withheld, peer, extra, key, decision, recalled, now };
         delta::select_delta(core, &mut admitted);
         answer(admitted)
     })
+}
+
+fn record_source(sources: &CacheSources, key: &str, decision: &Decision<Stored>) {
+    sources.add_key(key);
+    if let Decision::Serve { stored, ttl, .. } = decision {
+        sources.add_tags(stored.mark().tags());
+        if *ttl <= 0 {
+            sources.forbid_puts(STALE);
+        }
+    }
 }
 
 /// Applies the rules to the headers of `request`.
@@ -411,7 +425,11 @@ fn may_use_store(request: &Request<ClientBody>, peer: Peer<'_>) -> bool {
     request.body().is_end_stream()
         && !is_ambiguous(request.uri().path())
         && !peer.is_logged_in(request.headers())
-        && !peer.child.is_some_and(|child| child.passes)
+        && !peer.child.is_some_and(|child| child.bypasses_cache())
+        && !peer
+            .inner
+            .and_then(|inner| inner.options.as_ref())
+            .is_some_and(|options| options.bypasses)
 }
 
 /// Whether a request asks for more than `most` ranges. A request that may be signed stays

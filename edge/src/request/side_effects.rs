@@ -36,7 +36,7 @@ use crate::site::rules::Matched;
 use crate::state::Core;
 use crate::state::request_context::RequestContext;
 use crate::store::Fate;
-use crate::store::key::{CacheKey, add_public_url, add_said, add_seen};
+use crate::store::key::{CacheKey, add_public_url, add_said, add_seen, widen_to_path};
 use crate::upstream::body::UpstreamBody;
 use crate::upstream::shield_response::Fill;
 
@@ -154,6 +154,9 @@ fn invalidate(context: &RequestContext, targets: &[Uri], answer: &HeaderMap) -> 
         if !keys.contains(&key) {
             keys.push(key);
         }
+    }
+    if site.function.is_some() {
+        keys.extend(keys.clone().iter().map(|key| widen_to_path(key.as_str()).as_str().into()));
     }
     let groups = groups(answer, &CACHE_GROUP_INVALIDATION);
     let host = keys.first().map_or("", |key| key.resource().host);
@@ -285,7 +288,15 @@ fn head(context: &RequestContext, times: &Exchange, response: &Response<Upstream
         let stamp = stored.mark().stamp();
         let request = &client.headers;
         let (fill, response, times) = (Fill::of(response), response.headers(), times);
-        let update = fetch::Update { request, response, times, matched, stamp, fill };
+        let update = fetch::Update {
+            request,
+            response,
+            times,
+            matched,
+            stamp,
+            fill,
+            options: client.cache_options(),
+        };
         Fate::Replace(fetch::freshened(core, site, &key, stored, &update))
     });
 }

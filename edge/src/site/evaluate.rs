@@ -19,6 +19,7 @@ use meridian_edge_rules::stored::StoredHead;
 use meridian_edge_rules::time::Now;
 use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
 
+use crate::functions::cache_options::CacheOptions;
 use crate::http::host;
 use crate::http::signed::keeps_codings;
 use crate::http::unkeyed_input::Replaced;
@@ -29,7 +30,7 @@ use crate::site::rules::{Matched, OfResponse, Seen};
 use crate::site::visitor::Visitor;
 use crate::store::Stored;
 use crate::store::header_lines::{Fields as _, HeaderLines, opened};
-use crate::store::key::{Parts, resource, spelled, write_key_with};
+use crate::store::key::{Parts, resource, spelled, widen_to_path, write_key_with};
 use crate::upstream::s3::object_path::fold_path;
 
 /// The rules of `site` that match a request, before the response is known.
@@ -148,6 +149,9 @@ pub(crate) fn list_purge_keys(site: &Site, host: Option<&str>, target: &Uri) -> 
     };
     let mut keys = vec![format_key(target.path(), target.query())];
     keys.extend(has_bucket(site).then(|| format_key(&fold_path(&spelled(target.path())), None)));
+    if site.function.is_some() {
+        keys.extend(keys.clone().iter().map(|key| widen_to_path(key)));
+    }
     keys.dedup();
     keys
 }
@@ -256,7 +260,7 @@ pub(crate) fn stored_head(
     response: &ResponseView<'_>,
     times: &Exchange,
 ) -> Result<StoredHead, NotStorable> {
-    build_head(site, matched, request, response, times, false)
+    build_head(site, matched, request, response, times, None, false)
 }
 
 /// Like [`stored_head`]. For `keeps_unusable`, see [`StoredHead::build`].
@@ -266,17 +270,19 @@ pub(crate) fn build_head(
     request: &RequestView<'_>,
     response: &ResponseView<'_>,
     times: &Exchange,
+    options: Option<&CacheOptions>,
     keeps_unusable: bool,
 ) -> Result<StoredHead, NotStorable> {
     // The request kept the client's own `Accept-Encoding`, but the response does not vary by it.
     if keeps_codings(request.headers) && !is_told_apart(request.headers, response.headers) {
         return Err(NotStorable::Coding);
     }
-    let mut head = if matched.is_empty() {
+    let mut head = if matched.is_empty() && options.is_none() {
         StoredHead::build(request, response, &site.policy, times, keeps_unusable)?
     } else {
         let fields = response.headers;
-        let said = site.rules.of_response(matched, &site.policy, response.status, fields);
+        let mut said = site.rules.of_response(matched, &site.policy, response.status, fields);
+        options.inspect(|options| options.apply(response.status, &mut said.policy.ruled));
         let kept = said.kept(fields);
         let view = ResponseView { status: response.status, headers: &kept };
         let mut head = StoredHead::build(request, &view, &said.policy, times, keeps_unusable)?;
@@ -355,8 +361,9 @@ pub(crate) fn freshened(
     request: &HeaderMap,
     response: &HeaderMap,
     times: &Exchange,
+    options: Option<&CacheOptions>,
 ) -> StoredHead {
-    if matched.is_empty() {
+    if matched.is_empty() && options.is_none() {
         let head = before.freshened(response, &site.policy, times);
         return head.reselected(request, response, &site.policy);
     }
@@ -367,7 +374,8 @@ pub(crate) fn freshened(
             drop(together.try_append(name, value.clone()));
         }
     }
-    let said = site.rules.of_response(matched, &site.policy, before.status, &together);
+    let mut said = site.rules.of_response(matched, &site.policy, before.status, &together);
+    options.inspect(|options| options.apply(before.status, &mut said.policy.ruled));
     let response = &*said.kept(response);
     said.strip(&mut before.headers);
     let head = before.freshened(response, &said.policy, times);

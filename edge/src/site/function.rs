@@ -78,7 +78,7 @@ impl SiteFunction {
         Self {
             config: config.clone(),
             record: shelf.record(site),
-colo: region.as_str().to_ascii_uppercase(),
+            colo: region.as_str().to_ascii_uppercase(),
             site: site.to_owned(),
             shelf: Arc::clone(shelf),
             when: When::new(&config.when, spelled),
@@ -116,7 +116,8 @@ colo: region.as_str().to_ascii_uppercase(),
 
     /// Logs what the edge has not done as the function wrote it, unless that was logged recently.
     pub(crate) fn warn(&self, version: &str, text: &str, now: Now) {
-        let text: String = masked(text.to_owned(), &self.config.secrets).chars().take(MAX_WARNING).collect();
+        let text: String =
+            masked(text.to_owned(), &self.config.secrets).chars().take(MAX_WARNING).collect();
         if self.record.admit_warning(&text, now.mono) {
             self.log(version, &format!("warn: {text}"), now);
         }

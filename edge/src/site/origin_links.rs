@@ -51,6 +51,7 @@ pub(crate) fn lead_back(
             && name != header::CONTENT_LOCATION
             && !fields.contains_key(header::SET_COOKIE);
         let path = path_of(link, is_origin).filter(|path| !is_first || path != asked);
+        let path = path.filter(|_| site.external_url().is_none());
         let back = path.map(|path| format!("{before}{path}{after}"));
         if let Some(Ok(back)) = back.map(HeaderValue::try_from) {
             fields.insert(name, back);

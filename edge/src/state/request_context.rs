@@ -1,9 +1,13 @@
 //! The context of a request that needs an upstream.
 
+use std::borrow::Cow;
 use std::sync::Arc;
 
+use http::header::AUTHORIZATION;
 use http::{Method, Response, Uri};
-use meridian_edge_rules::exchange::RequestView;
+use meridian_edge_rules::exchange::{Exchange, RequestView, ResponseView};
+use meridian_edge_rules::storable::NotStorable;
+use meridian_edge_rules::stored::StoredHead;
 
 use crate::collapse::Role;
 use crate::downstream::body::Body;
@@ -100,6 +104,43 @@ impl RequestContext {
     pub(crate) fn match_get(&self, target: &Uri) -> Matched {
         let headers = self.withheld.restore(&self.client.headers);
         evaluate::matched(&self.site, &Method::GET, target, &headers, &self.client.visitor)
+    }
+
+    /// [`evaluate::stored_head`] with the cache options of a function.
+    pub(crate) fn build_head(
+        &self,
+        response: &ResponseView<'_>,
+        times: &Exchange,
+    ) -> Result<StoredHead, NotStorable> {
+        let Self { site, client, .. } = self;
+        let Some(options) = client.cache_options() else {
+            return evaluate::stored_head(site, client.matched, &self.view(), response, times);
+        };
+        let build = |headers| {
+            let request = RequestView { method: &client.method, headers };
+            evaluate::build_head(
+                site,
+                client.matched,
+                &request,
+                response,
+                times,
+                Some(options),
+                false,
+            )
+        };
+        let mut headers = Cow::Borrowed(&client.headers);
+        if options.has_own_credentials {
+            headers.to_mut().remove(AUTHORIZATION);
+        }
+        let head = match build(&headers) {
+            Ok(head) if head.vary.names().any(|name| *name == AUTHORIZATION) => {
+                build(&client.headers)
+            }
+            head => head,
+        };
+        head.inspect_err(|why| {
+            options.refusal.get_or_init(|| *why);
+        })
     }
 
     pub(crate) fn view(&self) -> RequestView<'_> {

@@ -28,6 +28,9 @@ use crate::purge::selector::{BETWEEN, Resource};
 /// contains it.
 const WITHIN: u8 = b'\n';
 
+/// In what a function adds to a key: that replaces the query ([`widen_to_path`]).
+pub(crate) const REPLACES_QUERY: char = '#';
+
 /// A key. Cheap to clone.
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
 pub(crate) struct CacheKey(Arc<str>);
@@ -169,7 +172,18 @@ pub(crate) fn add_seen(into: &mut String, seen: Option<&SeenAs>) {
 
 /// Adds what a function has said of the request, where purges do not look.
 pub(crate) fn add_said(key: &mut String, said: &str) {
+    if said.contains(REPLACES_QUERY) {
+        *key = widen_to_path(key);
+    }
     add_to_scheme(key, ";function=", said);
+}
+
+/// The key without its host, and with a query that no request has. A purge of any URL with that path includes it.
+pub(crate) fn widen_to_path(key: &str) -> String {
+    let (site, rest) = cut(key);
+    let mut wide = format!("{site} {} ", cut(rest).0);
+    wide.extend(resource(key).places().flat_map(|place| [" ", place.path(), "?#"]));
+    wide
 }
 
 /// Adds a trusted proxy's port and prefix in the same way. Call it before [`add_said`].

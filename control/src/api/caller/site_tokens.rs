@@ -89,7 +89,10 @@ fn find_routing_change(old: &Site, new: &Site) -> Option<&'static str> {
         ("s3", old.s3 == new.s3),
         ("challenge", old.challenge == new.challenge),
         ("origins", has_same_origins),
-("function.fetch_origins", new.fetch_origins().iter().all(|origin| old.fetch_origins().contains(origin))),
+        (
+            "function.fetch_origins",
+            new.fetch_origins().iter().all(|origin| old.fetch_origins().contains(origin)),
+        ),
     ];
     settings.into_iter().find_map(|(name, is_same)| (!is_same).then_some(name))
 }

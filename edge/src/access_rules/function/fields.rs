@@ -9,8 +9,9 @@ use std::net::IpAddr;
 use std::sync::Arc;
 
 use http::header::{self, HeaderMap, HeaderName, HeaderValue};
-use http::{Method, Request};
+use http::{Method, Request, Version};
 use meridian_control_node::trace_context::{TRACEPARENT, TRACESTATE};
+use meridian_edge_function::call::Call;
 use meridian_edge_rules::cdn_loop::CDN_LOOP;
 use sha2::{Digest, Sha256};
 
@@ -136,6 +137,42 @@ impl Fields {
         (fields, said)
     }
 
+    /// Removes what proxies in front of the edge have added, for a fetch from another host.
+    pub(super) fn remove_fixed(&self, sent: &mut HeaderMap) {
+        for name in
+            self.fixed.keys().filter(|name| ![CDN_LOOP, header::CONTENT_LENGTH].contains(name))
+        {
+            sent.remove(name);
+        }
+    }
+
+    /// Reports the headers that the function has set in `call`, and that [`Self::for_fetch`] drops.
+    pub(super) fn report_dropped(&self, call: &Call, answers: bool, warn: &dyn Fn(&str)) {
+        for name in
+            call.options.assigned_headers.iter().filter_map(|name| name.parse::<HeaderName>().ok())
+        {
+            let is_changed =
+                call.headers.get(&name).is_some_and(|value| Some(value) != self.shown.get(&name));
+            if is_changed && is_read_only(&name) && name != header::CONTENT_LENGTH {
+                warn(&format!("fetch(): dropped the header {name}, which only the edge sets"));
+            } else if is_changed && answers && is_own(&name) {
+                warn(&format!(
+                    "fetch(): dropped the header {name}, which needs function.sees_ranges = true"
+                ));
+            }
+        }
+    }
+
+    /// The HTTP version of the client of a front door, which adds the last `Via`.
+    pub(super) fn find_front_version(&self) -> Option<Version> {
+        let line = self.fixed.get_all(header::VIA).iter().next_back()?.to_str().ok()?;
+        Some(match line.rsplit(',').next()?.split_whitespace().next()? {
+            "2" => Version::HTTP_2,
+            "3" => Version::HTTP_3,
+            _ => Version::HTTP_11,
+        })
+    }
+
     /// The fields of the client's own request again.
     pub(super) fn restored(&self) -> HeaderMap {
         let mut fields = self.fixed.clone();
@@ -164,14 +201,17 @@ fn joined(fields: &HeaderMap, name: &HeaderName, between: &[u8]) -> Vec<u8> {
 
 /// A hash of these fields, in hexadecimal digits. Clients choose some of their values, so it has to resist them.
 fn hashed(names: &[&HeaderName], fields: &HeaderMap) -> Arc<str> {
+    let lines =
+        names.iter().flat_map(|name| fields.get_all(*name).iter().map(move |value| (name, value)));
+    hash_parts(lines.flat_map(|(name, value)| [name.as_str().as_bytes(), value.as_bytes()]))
+}
+
+/// The same for any parts of a key.
+pub(super) fn hash_parts(parts: impl IntoIterator<Item = impl AsRef<[u8]>>) -> Arc<str> {
     let mut hash = Sha256::new();
-    for name in names {
-        for value in fields.get_all(*name) {
-            for part in [name.as_str().as_bytes(), value.as_bytes()] {
-                hash.update(part.len().to_le_bytes());
-                hash.update(part);
-            }
-        }
+    for part in parts {
+        hash.update(part.as_ref().len().to_le_bytes());
+        hash.update(part);
     }
     let digits =
         hash.finalize().iter().take(IN_KEY).map(|byte| format!("{byte:02x}")).collect::<String>();

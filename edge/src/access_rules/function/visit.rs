@@ -1,16 +1,21 @@
 //! One request at a function: what it asks for while it runs.
 
+use std::net::SocketAddr;
 use std::sync::Arc;
 
 use http::header::{HOST, HeaderMap, HeaderValue};
-use http::{Method, Request, Response, Uri};
+use http::{Method, Request, Response, StatusCode, Uri};
 use meridian_config::site_function::KeyUrl;
 use meridian_control_node::client_body::ClientBody;
-use meridian_edge_function::call::{CacheCall, Call, Host, Later, Level, Reply};
+use meridian_edge_function::call::{
+    CacheAction, CacheCall, Call, CallBody, Host, Later, Level, Reply,
+};
 use meridian_edge_function::stream::BodyStream;
 use parking_lot::{Mutex, MutexGuard};
 
 use crate::access_rules::function::bodies::{Bodies, OF_CLIENT};
+use crate::access_rules::function::cache_api::{CacheClient, CacheSlot};
+use crate::access_rules::function::fetch_plan::{Caller, FetchPlan};
 use crate::access_rules::function::fields::Fields;
 use crate::access_rules::function::originals::Originals;
 use crate::access_rules::function::subrequest::SubrequestHandler;
@@ -19,17 +24,19 @@ use crate::downstream::body::Body;
 use crate::downstream::client_request::{KeptPeer, Peer};
 use crate::downstream::inner::Inner;
 use crate::downstream::record::Course;
+use crate::functions::cache_entry::describe_refusal;
 use crate::functions::last_fetches::Fetched;
-use crate::functions::record::masked;
 use crate::functions::runtime::MAX_FETCHES;
 use crate::functions::version::Version;
-use crate::http::host::{folded, without_port};
+use crate::http::host::folded;
 use crate::purge::seen_as::SeenAs;
-use crate::site::function::SiteFunction;
 use crate::site::outcome::Outcome;
 use crate::site::{Site, evaluate};
 use crate::state::Core;
 use crate::upstream::peer_edges::remove_internal;
+
+/// Calls of the Cache API for one request.
+const MAX_CACHE_CALLS: u32 = 64;
 
 /// See the module.
 pub(super) struct Visit {
@@ -63,6 +70,7 @@ pub(super) struct Got {
     /// How its last request was answered, and how long that waited for an upstream.
     course: Course,
     originals: Originals,
+    cache_calls: u32,
     fetched: Vec<Fetched>,
 }
 
@@ -71,8 +79,14 @@ impl Visit {
     pub(super) fn say(&self, text: &str) {
         let Some(function) = &self.site.function else { return };
         let version = self.version.as_ref().map_or("", |version| version.short());
-        let text = masked(text.to_owned(), &function.config.secrets);
-        function.record.say(version, text, self.core.now().wall);
+        function.log(version, text, self.core.now());
+    }
+
+    /// Reports what the edge has not done as the function wrote it.
+    pub(super) fn warn(&self, text: &str) {
+        let Some(function) = &self.site.function else { return };
+        let version = self.version.as_ref().map_or("", |version| version.short());
+        function.warn(version, text, self.core.now());
     }
 
     fn got(&self) -> MutexGuard<'_, Got> {
@@ -136,20 +150,15 @@ impl Visit {
         Some(request)
     }
 
-    /// The site that answers to the host of `url`: this one, or another one of this CDN.
-    fn site_of(&self, url: &Uri) -> Result<Arc<Site>, String> {
-        let authority = url.authority().map(|authority| authority.as_str()).unwrap_or_default();
-        let host = without_port(authority).unwrap_or_default();
-        if folded(authority) == folded(&self.authority)
-            || self.core.edge.knows(&self.site, authority)
-        {
-            return Ok(Arc::clone(&self.site));
+    /// The scheme and the parts of a URL that the function names.
+    fn parse_url(&self, text: &str) -> Result<(&'static str, Uri), String> {
+        let (scheme, url) =
+            parsed(text).ok_or_else(|| format!("{text:?} is not an absolute http or https URL"))?;
+        let longest = self.core.edge.settings().accept.target_size.get();
+        if url.path_and_query().is_some_and(|target| target.as_str().len() as u64 > longest) {
+            return Err(format!("the path and query have more than {longest} bytes"));
         }
-        let sites = self.core.edge.sites.load();
-        let claimed = sites.claimed(host).cloned();
-        claimed.ok_or_else(|| {
-            format!("no site of this CDN has the host {host}: fetch() can only reach its sites")
-        })
+        Ok((scheme, url))
     }
 
     /// Where the client sees what is fetched from `target`, if that is another place of the same site.
@@ -194,45 +203,111 @@ impl Visit {
         clearance
     }
 
-    async fn fetched(&self, call: Call) -> Result<Reply, String> {
+    async fn fetched(&self, mut call: Call) -> Result<Reply, String> {
         self.got().has_asked = true;
         if !self.inner.fetches.one_more() {
             return Err(format!("a request may fetch at most {MAX_FETCHES} times"));
         }
-        let (scheme, url) = parsed(&call.url).ok_or_else(|| {
-            format!("{:?}: fetch() needs an absolute http or https URL", call.url)
-        })?;
-        let site = self.site_of(&url)?;
+        let (scheme, url) = self.parse_url(&call.url)?;
         let target = url.path_and_query().map_or("/", |target| target.as_str());
-        let longest = self.core.edge.settings().accept.target_size.get();
-        if u64::try_from(target.len()).is_ok_and(|length| length > longest) {
-            return Err(format!("the path and query have more than {longest} bytes"));
-        }
-        let function = self.site.function.as_ref();
-        let answers = function.is_some_and(|function| answers_conditions(&call.method, function));
-        let (mut fields, said) =
-            self.fields.for_fetch(&call.headers, &call.options.assigned_headers, answers);
+        let FetchPlan { site, is_external, headers: mut fields, said, options } = {
+            let Self { core, site, authority, fields, .. } = self;
+            let warn = &|text: &str| self.warn(text);
+            let caller = Caller { edge: &core.edge, site, authority, fields, warn };
+            caller
+                .plan_fetch(&mut call, &url)
+                .inspect_err(|why| warn(&format!("fetch(): {why}")))?
+        };
         let said = join_hashes(self.inner.said.as_ref(), said);
         let authority = url.authority().map_or("", |authority| authority.as_str());
         let body = self.bodies.take_for_request(call.body, &mut fields)?;
         let request = self.request(call.method, target, authority, body);
         let mut request = request.ok_or("the request is malformed")?;
         request.headers_mut().extend(fields);
-        let clearance = self.clear_subrequest(&request, authority, call.options.skips_access_rules);
-        let seen_as = self.seen_as(&site, request.uri(), scheme);
-        self.got().fetched.push(Fetched {
-            site: site.name.clone(),
-            url: call.url,
-            said: said.clone(),
-            seen_as: seen_as.clone(),
-        });
-        let inner = Arc::new(Inner { scheme, said, ..self.inner.clone() });
+        let (mut clearance, mut seen_as) = (
+            self.clear_subrequest(&request, authority, call.options.skips_access_rules),
+            self.seen_as(&site, request.uri(), scheme),
+        );
+        if is_external {
+            clearance = Clearance::default();
+            seen_as.take_if(|_| !request.method().is_safe()); // a POST there does not change the client's page
+        } else {
+            self.got().fetched.push(Fetched {
+                site: site.name.clone(),
+                url: call.url,
+                said: said.clone(),
+                seen_as: seen_as.clone(),
+            });
+        }
+        let inner = Arc::new(Inner { scheme, said, options, ..self.inner.clone() });
         let answering = {
             let (inner, seen_as) = (Some(&inner), seen_as.as_ref());
-            let peer = Peer { inner, seen_as, ..self.peer.peer() };
+            let mut peer = Peer { inner, seen_as, ..self.peer.peer() };
+            if is_external {
+                peer.trusted = false;
+                peer.address =
+                    peer.visitor.address.map_or(peer.address, |client| SocketAddr::new(client, 0));
+            }
             (self.handler)(&self.core, &site, request, peer, clearance)
         };
-        let (head, body) = answering.await.into_parts();
+        let response = answering.await;
+        self.report_fetch(&inner);
+        Ok(self.receive(response))
+    }
+
+    /// Logs why a fetch failed, or was not cached.
+    fn report_fetch(&self, inner: &Inner) {
+        let options = inner.options.as_ref().filter(|options| options.wants_caching());
+        if let Some(why) = options.and_then(|options| options.refusal.get()) {
+            self.warn(&format!("fetch(): despite cf, the response was not cached: {why}"));
+        }
+        if let Some(failure) = inner.failure.get() {
+            self.warn(&format!("fetch(): {failure}"));
+        }
+    }
+
+    async fn run_cache_call(&self, call: CacheCall) -> Result<Option<Reply>, String> {
+        let Self { core, site, .. } = self;
+        let sources = self
+            .inner
+            .sources
+            .as_deref()
+            .ok_or("code that uses the Cache API must contain the word caches")?;
+        self.got().cache_calls += 1;
+        if self.got().cache_calls > MAX_CACHE_CALLS {
+            return Err(format!("a request may use the Cache API at most {MAX_CACHE_CALLS} times"));
+        }
+        let ((_, url), peer) = (self.parse_url(&call.url)?, self.peer.peer());
+        let named = url.authority().map(|authority| authority.as_str());
+        let host = named.filter(|named| core.edge.knows(site, named)).unwrap_or(&self.authority);
+        let is_own_path = self.target.split('?').next() == Some(url.path());
+        let client = CacheClient {
+            headers: &self.fields.shown,
+            visitor: peer.visitor,
+            guards: self.clearance.guards,
+            seen_as: peer.seen_as.filter(|_| is_own_path).map(|seen_as| &**seen_as),
+        };
+        let slot =
+            CacheSlot { core, site, sources, name: call.name.as_deref(), url: &url, host, client };
+        Ok(match call.action {
+            CacheAction::Match => slot.find(call.headers).map(|response| self.receive(response)),
+            CacheAction::Put(reply) => {
+                if let Err(reason) = slot.put(call.headers, reply).await {
+                    self.warn(&describe_refusal(reason));
+                }
+                None
+            }
+            CacheAction::Delete => slot.delete().then(|| Reply {
+                status: StatusCode::NO_CONTENT,
+                headers: HeaderMap::new(),
+                body: CallBody::Empty,
+            }),
+        })
+    }
+
+    /// Hands a response to the function.
+    fn receive(&self, response: Response<Body>) -> Reply {
+        let (head, body) = response.into_parts();
         let mut headers = head.headers;
         remove_internal(&mut headers);
         {
@@ -241,7 +316,7 @@ impl Visit {
             got.originals.note(&headers);
         }
         let body = self.bodies.keep(body, &headers);
-        Ok(Reply { status: head.status, headers, body })
+        Reply { status: head.status, headers, body }
     }
 }
 
@@ -250,8 +325,8 @@ impl Host for Visit {
         Box::pin(self.fetched(call))
     }
 
-    fn use_cache(&self, _call: CacheCall) -> Later<'_, Result<Option<Reply>, String>> {
-        Box::pin(async { Ok(None) })
+    fn use_cache(&self, call: CacheCall) -> Later<'_, Result<Option<Reply>, String>> {
+        Box::pin(self.run_cache_call(call))
     }
 
     fn open_body(&self, number: u32) -> Result<BodyStream, String> {
@@ -290,9 +365,4 @@ fn parsed(url: &str) -> Option<(&'static str, Uri)> {
     };
     url.host().filter(|host| !host.is_empty())?;
     Some((scheme, url))
-}
-
-/// Whether the edge answers conditions and ranges of such a request itself.
-fn answers_conditions(method: &Method, function: &SiteFunction) -> bool {
-    !function.config.sees_ranges && matches!(*method, Method::GET | Method::HEAD)
 }

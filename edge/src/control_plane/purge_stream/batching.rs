@@ -135,7 +135,7 @@ impl Stream {
         while !frames.is_empty() {
             // If this future is dropped, the work goes on, and must end before the next stream.
             let turn = Arc::clone(&self.applying).lock_owned().await;
-            prepare(&self.edge, &frames).await;
+            prepare(&self.edge, &frames, true).await;
             let (edge, book) = (Arc::clone(&self.edge), Arc::clone(&self.book));
             let applied = sys::blocking(move || {
                 let count = book.apply_frames(&edge, &frames);

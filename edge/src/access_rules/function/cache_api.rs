@@ -1,0 +1,183 @@
+//! `caches.default` and `caches.open()`, in the memory of the edge's cache.
+//!
+//! # Invariants
+//! - A key has the site, and a part that no request has: entries and ordinary responses never replace each other.
+//! - Purges see an entry at the path and query of its URL.
+//! - Clients share an entry only if they have the same identity, have passed the same access rules, and the site's
+//!   rules give them the same cache key for its URL.
+
+use bytes::Bytes;
+use http::header::{ACCEPT_ENCODING, CONTENT_ENCODING, HeaderMap};
+use http::{Method, Response, Uri};
+use meridian_config::control_loss::ControlLoss;
+use meridian_edge_function::call::{CallBody, Reply};
+use meridian_edge_rules::cache_status::CacheStatus;
+use meridian_edge_rules::decide::Lookup;
+use meridian_edge_rules::exchange::{Exchange, RequestView};
+
+use crate::access_rules::function::decoded::decoded;
+use crate::access_rules::function::fields::hash_parts;
+use crate::downstream::body::Body;
+use crate::fetch::storing::{prepare, whole};
+use crate::functions::cache_entry::{build_entry_head, remove_encodings};
+use crate::functions::cache_sources::CacheSources;
+use crate::purge::seen_as::SeenAs;
+use crate::purge::tags::labels;
+use crate::respond;
+use crate::site::rules::Matched;
+use crate::site::visitor::Visitor;
+use crate::site::{Site, evaluate};
+use crate::state::Core;
+use crate::store::body::StoredBody;
+use crate::store::key::{CacheKey, add_said, add_seen};
+
+/// One URL in one cache, for one client.
+pub(super) struct CacheSlot<'a> {
+    pub(super) core: &'a Core,
+    pub(super) site: &'a Site,
+    pub(super) sources: &'a CacheSources,
+    /// `None`: `caches.default`.
+    pub(super) name: Option<&'a str>,
+    pub(super) url: &'a Uri,
+    /// The host by which purges know it.
+    pub(super) host: &'a str,
+    pub(super) client: CacheClient<'a>,
+}
+
+/// What separates the entries of different clients.
+#[derive(Clone, Copy)]
+pub(super) struct CacheClient<'a> {
+    pub(super) headers: &'a HeaderMap,
+    pub(super) visitor: &'a Visitor,
+    /// The access rules that it has passed.
+    pub(super) guards: Matched,
+    /// Its URL before a rewrite to this one.
+    pub(super) seen_as: Option<&'a SeenAs>,
+}
+
+impl CacheSlot<'_> {
+    /// The key for `client`, and the rules that match.
+    fn build_key(&self, client: &CacheClient<'_>) -> (CacheKey, Matched) {
+        let Self { site, url, .. } = *self;
+        let (mut key, scheme) = (String::new(), url.scheme_str().unwrap_or("http"));
+        let matched = evaluate::matched(site, &Method::GET, url, client.headers, client.visitor);
+        evaluate::write_key_at(
+            &mut key,
+            site,
+            scheme,
+            Some(self.host),
+            url,
+            client.headers,
+            matched,
+        );
+        add_seen(&mut key, client.seen_as);
+        // The whole URL, as the site may leave the host or parameters out of its keys.
+        let entry = format!("{:?} {url}", self.name);
+        let guards = site.rules.names(client.guards).map(|(name, _)| name);
+        add_said(
+            &mut key,
+            &format!("cache-{}", hash_parts([entry.as_str()].into_iter().chain(guards))),
+        );
+        (CacheKey::from(key.as_str()), matched)
+    }
+
+    /// `cache.match()`. An entry cannot be revalidated, so only a fresh one is used.
+    pub(super) fn find(&self, request: HeaderMap) -> Option<Response<Body>> {
+        let Self { core, site, .. } = *self;
+        let ((key, matched), now) = (self.build_key(&self.client), core.now());
+        let may_miss_purges =
+            site.lost(matched, now.mono).is_some_and(|loss| loss != ControlLoss::ServeStale);
+        let mut request = remove_encodings(request);
+        let Lookup::Found(stored) = core.edge.store.lookup(key.as_str(), &request, now) else {
+            return None;
+        };
+        let ttl = stored.head().ttl(now);
+        if ttl <= 0 || may_miss_purges || site.rules.bypasses(matched) {
+            return None;
+        }
+        self.sources.add_key(key.as_str());
+        self.sources.add_tags(stored.mark().tags());
+        request.extend(
+            self.client.headers.get(ACCEPT_ENCODING).map(|value| (ACCEPT_ENCODING, value.clone())),
+        );
+        let status = site.cache_status(&core.edge.name, Some(key.as_str()));
+        let status = CacheStatus { hit: true, ttl: Some(ttl), detail: Some("cache-api"), ..status };
+        let view = RequestView { method: &Method::GET, headers: &request };
+        Some(respond::from_stored(
+            core,
+            site,
+            &view,
+            &stored,
+            stored.head().current_age(now),
+            &status,
+        ))
+    }
+
+    /// `cache.put()`.
+    ///
+    /// # Errors
+    /// Why nothing was cached.
+    pub(super) async fn put(
+        &self,
+        request: HeaderMap,
+        mut reply: Reply,
+    ) -> Result<(), &'static str> {
+        let Self { core, site, .. } = *self;
+        let (edge, now, request) = (&core.edge, core.now(), remove_encodings(request));
+        let (key, matched) = self.build_key(&self.client);
+        if site
+            .rules
+            .of_response(matched, &site.policy, reply.status, &reply.headers)
+            .policy
+            .ruled
+            .bypass
+        {
+            return Err("a rule bypasses the cache");
+        }
+        let bytes = if let CallBody::Bytes(bytes) = &reply.body { bytes } else { &Bytes::new() };
+        // The next client may not accept the encoding that the function chose.
+        let bytes = decoded(bytes, &reply.headers, edge.functions.max_body)
+            .map_err(|_why| "its body cannot be decoded within functions.body")?;
+        reply.headers.remove(CONTENT_ENCODING);
+        let mut head = build_entry_head(&request, &reply, &site.policy, now)?;
+        if !evaluate::is_anonymous(site, matched, self.client.headers) {
+            if site.config.store_with_cookies == Some(false) {
+                return Err("the client has cookies, and store_with_cookies is false");
+            } else if !head.lifetime_from.is_explicit() {
+                return Err(
+                    "the client has cookies or credentials, and the response has no max-age",
+                );
+            }
+        }
+        if bytes.len() as u64 > edge.settings().cache.max_body.get() {
+            return Err("its body exceeds cache.max_body");
+        }
+        let surrogate =
+            prepare(site, &mut head, &Exchange { sent: now, received: now, is_age_sure: false });
+        let own = labels(&edge.epochs, &key.resource(), &surrogate, &head.headers);
+        let mark =
+            self.sources.build_mark(&edge.epochs, &edge.store, &key, &own, self.client.headers)?;
+        let body = StoredBody::kept(&[bytes], &edge.memory_files, &edge.memory).await;
+        edge.store.insert(&whole(site, &key, head, &surrogate, body, mark), &request);
+        Ok(())
+    }
+
+    /// `cache.delete()`: removes the client's entry and the public one, which a protected page may have changed.
+    pub(super) fn delete(&self) -> bool {
+        let (store, now) = (&self.core.edge.store, self.core.now());
+        let public = CacheClient {
+            headers: &HeaderMap::new(),
+            visitor: &Visitor::UNKNOWN,
+            guards: Matched::NONE,
+            seen_as: None,
+        };
+        let mut existed = false;
+        for (key, _) in [&self.client, &public].map(|client| self.build_key(client)) {
+            let key = key.as_str();
+            existed |=
+                store.variants(key).iter().any(|stored| store.usable(key, stored, now).is_some());
+            store.invalidate(key);
+        }
+        existed
+    }
+}

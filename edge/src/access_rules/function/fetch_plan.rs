@@ -1,0 +1,130 @@
+//! Where a `fetch()` goes, with which headers, and what it adds to the cache key.
+
+use std::sync::Arc;
+
+use http::header::{AUTHORIZATION, HeaderMap};
+use http::{Method, Uri};
+use meridian_edge_function::call::Call;
+use url::Url;
+
+use crate::access_rules::function::fields::{Fields, hash_parts};
+use crate::functions::cache_options::CacheOptions;
+use crate::functions::external::{is_at_origin, remove_client_headers};
+use crate::http::host::{folded, without_port};
+use crate::http::signed::is_signed;
+use crate::site::Site;
+use crate::state::Edge;
+use crate::store::key::REPLACES_QUERY;
+use crate::upstream::peer_edges::BYPASSES_SHIELD;
+
+/// See the module.
+pub(super) struct FetchPlan {
+    pub(super) site: Arc<Site>,
+    /// Whether that is one of [`Site::external`].
+    pub(super) is_external: bool,
+    pub(super) headers: HeaderMap,
+    pub(super) said: Option<Arc<str>>,
+    pub(super) options: Option<Arc<CacheOptions>>,
+}
+
+/// The request for which a function fetches.
+pub(super) struct Caller<'a> {
+    pub(super) edge: &'a Edge,
+    pub(super) site: &'a Arc<Site>,
+    pub(super) authority: &'a str,
+    pub(super) fields: &'a Fields,
+    pub(super) warn: &'a dyn Fn(&str),
+}
+
+impl Caller<'_> {
+    fn find_external(&self, url: &Uri) -> Result<Option<&Arc<Site>>, String> {
+        let is_listed =
+            |site: &&Arc<Site>| site.external_url().is_some_and(|origin| is_at_origin(url, origin));
+        let Some(site) = self.site.external.iter().find(is_listed) else { return Ok(None) };
+        // Otherwise `Host` could send a client's own request there. Scripts normalize other spellings of it.
+        let own =
+            Url::parse(&format!("{}://{}", url.scheme_str().unwrap_or_default(), self.authority));
+        let own = own.ok().and_then(|own| own.as_str().parse::<Uri>().ok());
+        if own.zip(site.external_url()).is_none_or(|(own, origin)| is_at_origin(&own, origin)) {
+            return Err("the client's Host names one of function.fetch_origins".to_owned());
+        }
+        Ok(Some(site))
+    }
+
+    /// The site that has this host: the function's own, or another one of this CDN.
+    fn find_site(&self, scheme: &str, authority: &str) -> Result<Arc<Site>, String> {
+        if folded(authority) == folded(self.authority) || self.edge.knows(self.site, authority) {
+            return Ok(Arc::clone(self.site));
+        }
+        let host = without_port(authority).unwrap_or_default();
+        self.edge.sites.load().claimed(host).cloned().ok_or_else(|| {
+            format!(
+                "no site of this CDN has the host {host}: to fetch from it, add \
+                 \"{scheme}://{authority}\" to function.fetch_origins"
+            )
+        })
+    }
+
+    /// # Errors
+    /// If the host is not allowed, or an option is invalid.
+    pub(super) fn plan_fetch(&self, call: &mut Call, url: &Uri) -> Result<FetchPlan, String> {
+        let Self { fields, warn, .. } = *self;
+        let authority = url.authority().map_or("", |authority| authority.as_str());
+        let (site, is_external) = match self.find_external(url)? {
+            Some(site) => (Arc::clone(site), true),
+            None => (self.find_site(url.scheme_str().unwrap_or_default(), authority)?, false),
+        };
+        let mut options = CacheOptions::parse(call, warn)?;
+        if options.take_if(|_| site.name != self.site.name).is_some() {
+            warn("fetch(): cache options are ignored for another site of this CDN");
+        }
+        if is_external {
+            remove_client_headers(call, &fields.shown, warn);
+        }
+        // Whether the edge applies conditions and ranges to the function's response.
+        let answers = !is_external
+            && matches!(call.method, Method::GET | Method::HEAD)
+            && self.site.function.as_ref().is_some_and(|function| !function.config.sees_ranges);
+        fields.report_dropped(call, answers, warn);
+        let (mut headers, mut said) =
+            fields.for_fetch(&call.headers, &call.options.assigned_headers, answers);
+        if is_external {
+            fields.remove_fixed(&mut headers);
+        }
+        if let Some(options) = options.as_mut().filter(|options| options.wants_caching()) {
+            // Scripts join several lines into one.
+            options.has_own_credentials = headers.get(AUTHORIZATION).is_some_and(|own| {
+                fields
+                    .shown
+                    .get(AUTHORIZATION)
+                    .is_none_or(|sent| !own.as_bytes().starts_with(sent.as_bytes()))
+            });
+            if options.has_own_credentials && options.key.is_none() && is_signed(&headers) {
+                warn("fetch(): the signature is in the cache key: set cf.cacheKey to get hits");
+            }
+        }
+        if is_external || options.is_some() {
+            said = Some(format_key_part(url, said.as_deref(), options.as_ref(), is_external));
+        }
+        Ok(FetchPlan { site, is_external, headers, said, options: options.map(Arc::new) })
+    }
+}
+
+/// `headers` is the hash of those that the function has set.
+fn format_key_part(
+    url: &Uri,
+    headers: Option<&str>,
+    options: Option<&CacheOptions>,
+    is_external: bool,
+) -> Arc<str> {
+    let has_key = options.is_some_and(|options| options.key.is_some());
+    let mut part = format!("{BYPASSES_SHIELD}{}", if is_external { "external-" } else { "" });
+    part += &hash_parts([
+        url.authority().map_or("", |authority| authority.as_str()),
+        url.query().filter(|_| is_external && !has_key).unwrap_or_default(),
+        headers.filter(|_| !has_key).unwrap_or_default(),
+        &options.map(CacheOptions::describe).unwrap_or_default(),
+    ]);
+    part.extend((has_key || is_external).then_some(REPLACES_QUERY));
+    part.into()
+}

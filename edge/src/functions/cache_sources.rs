@@ -1,0 +1,88 @@
+//! What a function has read for one request. Anything that it puts into a cache may be made from that.
+//!
+//! # Invariants
+//! - An entry has the stamp of the request's start, so a purge during the request applies to it.
+//! - A purge of a source, by tag, URL or prefix, also purges the entry.
+
+use std::collections::BTreeSet;
+
+use http::HeaderMap;
+use parking_lot::Mutex;
+
+use crate::purge::epochs::{Epochs, Mark, PurgeState, Stamp, Tags};
+use crate::store::Store;
+use crate::store::key::{CacheKey, resource};
+
+/// The max hashes of one entry, which a hit checks after each purge.
+const MAX_LABELS: usize = 4_096;
+/// A stale source must not become a fresh entry.
+pub(crate) const STALE: &str = "the function has fetched a stale response";
+const TOO_MANY: &str = "the function has read responses with too many tags or too long paths";
+
+/// See the module.
+#[derive(Debug)]
+pub(crate) struct CacheSources {
+    stamp: Stamp,
+    state: Mutex<State>,
+}
+
+#[derive(Debug, Default, Clone)]
+struct State {
+    keys: BTreeSet<String>,
+    labels: BTreeSet<u64>,
+    refusal: Option<&'static str>,
+}
+
+impl CacheSources {
+    pub(crate) fn new(stamp: Stamp) -> Self {
+        Self { stamp, state: Mutex::default() }
+    }
+
+    pub(crate) fn add_key(&self, key: &str) {
+        self.state.lock().keys.insert(key.to_owned());
+    }
+
+    pub(crate) fn add_tags(&self, tags: &Tags) {
+        self.state.lock().labels.extend(tags.hashes());
+    }
+
+    /// Nothing may be put from now on.
+    pub(crate) fn forbid_puts(&self, reason: &'static str) {
+        self.state.lock().refusal = Some(reason);
+    }
+
+    /// The purge state of a new entry with its `own` tags. `client` has the headers of the client's request.
+    ///
+    /// # Errors
+    /// Why the entry must not be cached.
+    pub(crate) fn build_mark(
+        &self,
+        epochs: &Epochs,
+        store: &Store,
+        key: &CacheKey,
+        own: &Tags,
+        client: &HeaderMap,
+    ) -> Result<Mark, &'static str> {
+        let State { keys, mut labels, refusal } = self.state.lock().clone();
+        refusal.map_or(Ok(()), Err)?;
+        labels.extend(own.hashes());
+        for source in &keys {
+            for stored in store.variants(source) {
+                if store.purge_state(source, &stored) == PurgeState::Outdated
+                    && stored.head().vary.matches(client)
+                {
+                    return Err(STALE); // it has replaced an error
+                }
+                labels.extend(stored.mark().tags().hashes());
+            }
+            let places = resource(source).places().filter(|place| *place != key.resource());
+            labels.extend(
+                places.flat_map(|place| epochs.hash_selectors(&place)).take(2 * MAX_LABELS),
+            );
+            if labels.len() > MAX_LABELS {
+                return Err(TOO_MANY);
+            }
+        }
+        Ok(Mark::new(self.stamp.epoch(), Vec::from_iter(labels).into()))
+    }
+}

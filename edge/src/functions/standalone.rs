@@ -1,0 +1,70 @@
+//! The edge's decisions about a function's calls, for `meridian function test`, which has no edge.
+
+use std::collections::BTreeMap;
+use std::time::UNIX_EPOCH;
+
+use bytes::Bytes;
+use meridian_control_node::sys;
+use meridian_edge_function::call::{CacheAction, CacheCall, Call, CallBody, Reply};
+use meridian_edge_rules::policy::Policy;
+use meridian_edge_rules::stored::StoredHead;
+use meridian_edge_rules::time::Now;
+
+use crate::functions::cache_entry::{build_entry_head, describe_refusal, remove_encodings};
+use crate::functions::cache_options::CacheOptions;
+pub use crate::functions::external::{is_at_origin, remove_client_headers};
+pub use crate::functions::request_cf::format_request_cf;
+
+/// Reports the options of a `fetch()` that are not supported to `warn`.
+///
+/// # Errors
+/// If one is invalid.
+pub fn check_options(call: &Call, warn: &dyn Fn(&str)) -> Result<(), String> {
+    CacheOptions::parse(call, warn).map(drop)
+}
+
+/// The name of a cache, and a URL.
+type Key = (Option<String>, String);
+
+/// The Cache API for one request.
+#[derive(Debug, Default)]
+pub struct LocalCache(BTreeMap<Key, Vec<(StoredHead, Bytes)>>);
+
+impl LocalCache {
+    /// Runs one operation.
+    pub fn run(&mut self, call: CacheCall, warn: &dyn Fn(&str)) -> Option<Reply> {
+        let now = Now { mono: sys::now(), wall: UNIX_EPOCH + sys::wall() };
+        let (variants, request) =
+            (self.0.entry((call.name, call.url)).or_default(), remove_encodings(call.headers));
+        match call.action {
+            CacheAction::Match => {
+                let (head, body) =
+                    variants.iter().rfind(|(head, _)| head.vary.matches(&request))?;
+                (head.ttl(now) > 0).then(|| build_reply(head, body))
+            }
+            CacheAction::Put(reply) => {
+                let body = if let CallBody::Bytes(body) = &reply.body {
+                    body.clone()
+                } else {
+                    Bytes::new()
+                };
+                match build_entry_head(&request, &reply, &Policy::cdn(), now) {
+                    Ok(head) => variants.push((head, body)),
+                    Err(reason) => warn(&describe_refusal(reason)),
+                }
+                None
+            }
+            CacheAction::Delete => {
+                std::mem::take(variants).pop().map(|(head, body)| build_reply(&head, &body))
+            }
+        }
+    }
+}
+
+fn build_reply(head: &StoredHead, body: &Bytes) -> Reply {
+    Reply {
+        status: head.status,
+        headers: head.headers.clone(),
+        body: CallBody::Bytes(body.clone()),
+    }
+}
