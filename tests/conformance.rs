@@ -49,6 +49,7 @@ mod dripping;
 mod explaining;
 mod file;
 mod forwarding;
+mod function_cache;
 mod function_streams;
 mod functions;
 mod idle;

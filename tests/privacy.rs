@@ -217,3 +217,22 @@ async fn the_oracle_catches_copies_of_personal_pages() {
     let report = run_until(CASES / 2, sabotage, missing).await;
     assert!(missing(&report).is_empty(), "not caught: {:?}\n{report}", missing(&report));
 }
+
+/// The broken variants for functions: a custom key, and a cache, that all users share.
+#[tokio::test]
+async fn the_oracle_catches_function_keys_without_the_user() {
+    fn set_caching(site: &mut Site, caching: &'static str) {
+        site.function.iter_mut().for_each(|function| function.caching = caching);
+        (site.disk, site.shielded) = (false, false);
+    }
+    let missing = |report: &Report| {
+        let leak = (Leak::Header, "x-user set by the function".to_owned());
+        if report.leaks.contains_key(&leak) { Vec::new() } else { vec![leak.1] }
+    };
+    let variants: [Sabotage; 2] =
+        [|site| set_caching(site, "key-broken"), |site| set_caching(site, "api-broken")];
+    for sabotage in variants {
+        let report = run_until(CASES / 8, sabotage, missing).await;
+        assert!(missing(&report).is_empty(), "not caught\n{report}");
+    }
+}

@@ -13,7 +13,7 @@ use crate::conformance::site_rules::rules;
 
 /// A file with a function.
 #[expect(clippy::unwrap_used, reason = "a panic is a test's verdict")]
-fn file(code: &str) -> NamedTempFile {
+pub(super) fn file(code: &str) -> NamedTempFile {
     let file = tempfile::Builder::new().suffix(".js").tempfile().unwrap();
     std::fs::write(file.path(), code).unwrap();
     file
@@ -21,7 +21,7 @@ fn file(code: &str) -> NamedTempFile {
 
 /// Lets the default site have the function in `file`, with these further settings.
 #[expect(clippy::unwrap_used, clippy::indexing_slicing, reason = "a panic is a test's verdict")]
-fn with(file: &NamedTempFile, more: &str) -> impl FnOnce(&mut Edge) {
+pub(super) fn with(file: &NamedTempFile, more: &str) -> impl FnOnce(&mut Edge) {
     let text = format!("file = {:?}\n{more}", file.path());
     move |edge| edge.site[0].function = Some(toml::from_str(&text).unwrap())
 }

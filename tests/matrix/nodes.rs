@@ -105,8 +105,16 @@ const FUNCTION_LIMITS: &str = "turn = '1s'\ncpu = '1m'\ntime = '5m'\nstart = '1m
 
 const FUNCTION: &str = "
 export default { async fetch(request) {
-    const fetched = await fetch(request);
-    const response = new Response(fetched.body, fetched);
+    const mode = new URL(request.url).pathname.split('/').pop();
+    let fetched = mode === 'api' && await caches.default.match(request);
+    if (!fetched) {
+        const cf = { cacheKey: 'key', cacheTtl: 3600 };
+        fetched = await (mode === 'key' ? fetch(request, { cf }) : fetch(request));
+        if (mode === 'api') await caches.default.put(request, fetched.clone());
+    }
+    const copy = { transform: (chunk, stream) => stream.enqueue(chunk.slice()) };
+    const body = mode === 'stream' ? fetched.body.pipeThrough(new TransformStream(copy)) : fetched.body;
+    const response = new Response(body, fetched);
     response.headers.append('x-function', '1');
     return response;
 } };

@@ -329,6 +329,16 @@ fn list_function_calls() -> Vec<Row> {
     let call = post().header("content-type", "application/grpc").header("te", "trailers");
     let reply = Message::new("200").header("content-type", "application/grpc");
     let unary = pass(call.streamed("ping"), reply.streamed("pong").trailer("grpc-status", "0"));
+    // Without a TTL, only the function can cause the hit.
+    let fetch_twice = |first: &str, second: &str| {
+        let (get, page) =
+            (|name| Message::new(&format!("GET /f/$ID/{name}")), Message::new("200").sized("page"));
+        [pass(get(first), page.clone()), Exchange::hit(get(second), page.header("x-function", "1"))]
+    };
+    let streamed = pass(
+        Message::new("POST /f/$ID/stream").streamed(make_body(300)),
+        uncached("200").streamed(make_body(300)),
+    );
     vec![
         Row::new(
             "function: JSON and cookies",
@@ -344,6 +354,12 @@ fn list_function_calls() -> Vec<Row> {
         ),
         Row::new("function: 103", [Exchange { interim: Some(hints), ..pass(get("a"), ok()) }]),
         Row::new("function: gRPC", [unary]),
+        Row::new("function: cache key", fetch_twice("key?a", "key?b")),
+        Row::new("function: Cache API", fetch_twice("api", "api")),
+        Row::new(
+            "function: stream in lockstep",
+            [Exchange { timing: Timing::Lockstep, ..streamed }],
+        ),
     ]
 }
 

@@ -32,7 +32,19 @@ export default {
       .replace(/\/(\?|$)/, "/index.html$1");
     const user = /session=(\w+)/.exec(request.headers.get("cookie") ?? "")?.[1];
     const [input, init] = STYLES[env.STYLE](url, request, user);
-    const response = await fetch(input, { ...init, redirect: "follow", skipAccessRules });
+    const own = new Request(input, init);
+    // The key has what the function itself adds. The rest is up to the edge.
+    const name = env.CACHING.endsWith("-broken") || env.STYLE === "none" ? "all" : `user-${user}`;
+    const cf = env.CACHING.startsWith("key") ? { cacheKey: `${url} ${name}` } : undefined;
+    const usesApi = env.CACHING.startsWith("api") && request.method === "GET" && !skipAccessRules;
+    const cache = usesApi ? await caches.open(name) : undefined;
+    const cached = await cache?.match(own);
+    if (cached) {
+      cached.headers.set("x-function", `${request.url} ${url} false`);
+      return cached;
+    }
+    const response = await fetch(input, { ...init, redirect: "follow", skipAccessRules, cf });
+    if (cache && response.status === 200 && !response.redirected) await cache.put(own, response.clone());
     const skipped = skipAccessRules && !response.redirected;
     response.headers.set("x-function", `${request.url} ${response.url} ${skipped}`);
     return response;

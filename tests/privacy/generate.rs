@@ -286,6 +286,12 @@ pub(super) fn generate_site(seed: u64, number: u64) -> Site {
             guards,
             style: dice.pick(&["none", "copy", "copy", "append", "object"]),
             key_url,
+            caching: match number % 3 {
+                0 => "key",
+                // The function cannot know the rules for a URL that is rewritten after it.
+                1 if !guards => "api",
+                _ => "none",
+            },
         }
     });
     let has_api = rules.iter().any(|rule| rule.action.uses_api());

@@ -45,6 +45,8 @@ pub(super) const OUTCOMES: &[&str] = &[
     "hit at the edge",
     "hit at the shield",
     "hit through the function",
+    "hit with a custom key",
+    "hit in the Cache API",
     "hit over HTTP/2",
     "hit in slices",
     "collapsed",
@@ -84,6 +86,10 @@ impl Report {
             self.requests += 1;
             self.count(format!("status {}", response.status));
             list_outcomes(request, response).for_each(|outcome| self.count(outcome));
+            let has_key = site.function.as_ref().is_some_and(|function| function.caching == "key");
+            if has_key && response.function.is_some() && response.cache_status.contains("; hit") {
+                self.count("hit with a custom key");
+            }
             verdict.seen.into_iter().for_each(|what| self.count(what));
             for leak in verdict.leaks {
                 if !self.leaks.contains_key(&leak) && self.examples.len() < MAX_EXAMPLES {
@@ -116,6 +122,7 @@ fn list_outcomes(request: &Request, response: &Response) -> impl Iterator<Item =
         ("hit at the edge", says("edge; hit")),
         ("hit at the shield", says("shield; hit") && says("edge; fwd")),
         ("hit through the function", says("; hit") && response.function.is_some()),
+        ("hit in the Cache API", says("cache-api")),
         ("hit in slices", says("; hit") && response.body.len() > SLICE),
         ("hit over HTTP/2", says("; hit") && request.http2),
         ("collapsed", says("collapsed")),

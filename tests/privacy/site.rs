@@ -129,6 +129,8 @@ pub(super) struct Function {
     /// How it sets `x-user` from the session cookie, or removes it. `none`: it does neither.
     pub(super) style: &'static str,
     pub(super) key_url: &'static str,
+    /// `key`: it sets `cf.cacheKey`. `api`: it uses the Cache API. With `-broken`, its key lacks the user.
+    pub(super) caching: &'static str,
 }
 
 impl Credential {
@@ -225,10 +227,11 @@ impl Site {
         lines.extend(self.harmless_cookie.map(|name| format!("harmless_cookies = [{name:?}]")));
         lines.extend(self.preset.map(|name| format!("preset = {name:?}")));
         lines.extend(self.settings.iter().map(|line| (*line).to_owned()));
-        if let Some(Function { paths, guards, style, key_url }) = &self.function {
+        if let Some(Function { paths, guards, style, key_url, caching }) = &self.function {
             lines.push(format!(
                 "[site.function]\nfile = \"function.js\"\nwhen = {{ path = {paths:?} }}\n\
-                 key_url = {key_url:?}\nenv = {{ GUARDS = \"{guards}\", STYLE = {style:?} }}"
+                 key_url = {key_url:?}\nenv = {{ GUARDS = \"{guards}\", STYLE = {style:?}, \
+                 CACHING = {caching:?} }}"
             ));
         }
         for (index, Rule { feature, path, condition, action }) in self.rules.iter().enumerate() {

@@ -141,6 +141,7 @@ async fn edges_refuse_code_that_they_cannot_load() {
         Some(view["refused"].clone()).filter(|refused| refused["message"].is_string())
     })
     .await;
+    assert!(done(&cluster, &["logs", "default"]).await.contains("not loaded"));
     assert_eq!(refused["version"], format!("sha256:{hash}"));
     assert_eq!(get(&fra, "/").await.text(), "good", "the last good one stays");
 }
@@ -158,6 +159,8 @@ async fn logs_of_all_edges_are_one() {
     let lines: Vec<&str> = text.lines().collect();
     assert!(lines[0].contains("fra-1") && lines[0].ends_with("saw /one"), "{text}");
     assert!(lines[1].contains("nrt-1") && lines[1].ends_with("saw /two"), "{text}");
+    let shown = async || cluster.up().stderr().contains("[default] saw /two").then_some(());
+    eventually("the terminal shows the line", PATIENCE, shown).await;
 }
 
 #[tokio::test]
@@ -216,6 +219,138 @@ async fn one_request_needs_no_cluster() {
         "{}",
         ended.stderr
     );
+}
+
+/// A function of `size` bytes, of which `random` hardly compress.
+fn make_large(text: &str, random: usize, size: usize) -> String {
+    let noise: String = (0..random / 64).map(|n| sha256(&n.to_string())).collect();
+    let code = format!("/*{noise}*/{}", answering(text));
+    " ".repeat(size - code.len()) + &code
+}
+
+#[tokio::test]
+async fn large_code_is_deployed_in_parts_and_removed_with_them() {
+    for mode in ["cp", "ap"] {
+        let mut cluster =
+            Cluster::start(&["--regions", "fra", "--replicas", "1", "--consistency", mode]).await;
+        let (fra, home) = (cluster.edge("fra"), tempfile::tempdir().unwrap());
+        let deploy = async |cluster: &Cluster, text: &str, size: usize| {
+            let file = save(home.path(), "a.js", &make_large(text, 100_000, size));
+            run(cluster, &["deploy", "default", file.to_str().unwrap(), "--timeout", "1m"]).await
+        };
+        assert!(deploy(&cluster, "", (5 << 20) + 1).await.stderr.contains("at most 5242880 bytes"));
+        for (text, size) in [("one", 5 << 20), ("two", 200_000)] {
+            let ended = deploy(&cluster, text, size).await;
+            assert_eq!(get(&fra, "/").await.text(), text, "{ended:?}");
+        }
+        done(&cluster, &["rollback", "default"]).await;
+        let gone = cluster.kill(&fra.name);
+        assert_eq!(get(&cluster.restarted(&gone).await, "/").await.text(), "one");
+
+        // As if the history were full.
+        let config = async |words: &[&str]| {
+            let ended = Process::run(
+                &[&["config"], words, &["--json", "--dir", cluster.dir().to_str().unwrap()]]
+                    .concat(),
+            )
+            .await;
+            assert!(ended.status.success(), "{ended:?}");
+            serde_json::from_str::<serde_json::Value>(&ended.stdout).unwrap()
+        };
+        let mut history = config(&["get", "versions/default"]).await["value"].clone();
+        history["versions"][1]["parts"] = json!(254);
+        config(&["put", "versions/default", &history.to_string()]).await;
+        let control = Control::of(&cluster);
+        let keys = format!("{}/v1/config?only=keys", control.url());
+        let count_code = async || {
+            Client::get_with(&keys, &[("authorization", control.bearer())])
+                .await
+                .text()
+                .matches("\"code/")
+                .count()
+        };
+        assert_eq!(count_code().await, 6, "two indexes with two parts each");
+        assert!(deploy(&cluster, "three", 200_000).await.status.success());
+        assert_eq!(count_code().await, 6);
+    }
+}
+
+#[tokio::test]
+async fn other_hosts_must_be_in_origin_networks() {
+    let (other, home) = (ScriptedOrigin::start().await, tempfile::tempdir().unwrap());
+    other.script("/", ok("other"));
+    let url = other.url().replace("127.0.0.1", "localhost");
+    let code = format!("export default {{ fetch: () => fetch('{url}') }}");
+    let file = save(home.path(), "a.js", &code);
+    for (network, requests) in [("127.0.0.2", 0), ("127.0.0.1", 1)] {
+        let cluster =
+            Cluster::start(&["--regions", "fra", "--replicas", "1", "--origin-networks", network])
+                .await;
+        done(&cluster, &["deploy", "default", file.to_str().unwrap(), "--fetch-origin", &url])
+            .await;
+        get(&cluster.edge("fra"), "/").await;
+        let log = done(&cluster, &["logs", "default"]).await;
+        assert_eq!(
+            (other.count("/"), log.contains("origin_networks")),
+            (requests, requests == 0),
+            "{log}"
+        );
+    }
+}
+
+#[tokio::test]
+async fn a_shield_does_not_undo_the_options_of_a_fetch() {
+    let (origin, home) = (ScriptedOrigin::start().await, tempfile::tempdir().unwrap());
+    origin.otherwise(ok("page").header("cache-control", "max-age=600"));
+    let code = "export default { fetch: request => fetch(request,
+        request.url.endsWith('/a') ? { cf: { cacheTags: ['own'] } } : { cache: 'no-store' }) }";
+    let (file, url) = (save(home.path(), "a.js", code), origin.url());
+    let cluster = Cluster::start(&[
+        &url,
+        "--regions",
+        "iad,fra",
+        "--shield",
+        "iad",
+        "--function",
+        file.to_str().unwrap(),
+    ])
+    .await;
+    for round in 1..=2 {
+        for path in ["/a", "/a", "/b", "/b"] {
+            get(&cluster.edge("fra"), path).await;
+        }
+        assert_eq!((origin.count("/a"), origin.count("/b")), (round, 2 * round));
+        Control::of(&cluster).purge_everywhere(&json!({"tag": "own"})).await;
+    }
+}
+
+#[tokio::test]
+async fn a_local_test_has_caches_other_hosts_and_advice() {
+    let (other, home) = (ScriptedOrigin::start().await, tempfile::tempdir().unwrap());
+    other.script("/", ok("other"));
+    let code = "export default { async fetch(request, env) {
+        const init = { headers: request.headers, cf: { polish: 'off' } };
+        await caches.default.put(request, await fetch(env.URL, init));
+        return new Response(request.cf.colo + await (await caches.default.match(request)).text());
+    } }";
+    let (file, url) = (save(home.path(), "a.js", code), other.url());
+    let words = [
+        "function",
+        "test",
+        file.to_str().unwrap(),
+        "-H",
+        "Cookie: a=b",
+        "--fetch-origin",
+        &url,
+        "--env",
+        &format!("URL={url}"),
+    ];
+    let ended = Process::run(&words).await;
+    assert!(ended.stdout.contains("LOCALother") && ended.stderr.contains("cf.polish"), "{ended:?}");
+    assert_eq!(other.requests("/")[0].header("cookie"), None);
+    let file = save(home.path(), "a.ts", "export default { fetch(request: Request) {} }");
+    let ended = Process::run(&["function", "test", file.to_str().unwrap()]).await;
+    assert!(ended.stderr.contains("TypeScript must be compiled first"), "{ended:?}");
 }
 
 fn sha256(text: &str) -> String {
