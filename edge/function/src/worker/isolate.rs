@@ -205,10 +205,12 @@ fn load_module<'js>(ctx: &Ctx<'js>, start: Entry, load: Load) -> rquickjs::Resul
 
 /// What was thrown, with its place in `file`.
 fn thrown(error: &CaughtError<'_>, file: &str) -> Thrown {
-    // Without memory for an error, the engine throws null.
+    // Without memory for an error, the engine throws null or leaves out the message.
     let is_memory = match error {
         CaughtError::Value(value) => value.is_null(),
-        CaughtError::Exception(exception) => exception.message().as_deref() == Some(OUT_OF_MEMORY),
+        CaughtError::Exception(exception) => {
+ let name = exception.as_object().get::<_, String>("name");
+ name.is_ok_and(|name| name == "InternalError") && ["", OUT_OF_MEMORY].contains(&&*exception.message().unwrap_or_default()) }
         CaughtError::Error(error) => matches!(error, Error::Allocation),
     };
     if is_memory {
