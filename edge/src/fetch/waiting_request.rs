@@ -310,6 +310,9 @@ impl Waiter<'_> {
     pub(crate) fn may_share(&self, flight: &Flight, tags: &Tags) -> bool {
         let epochs = &self.context.core.edge.epochs;
         let place = self.key.resource();
+        if let Some(sources) = self.context.client.cache_sources() {
+            sources.add_tags(tags);
+        }
         // A response through a shield may be older than a fetch of this edge. It may still be
         // served if only a soft purge has made it stale.
         epochs.may_share(self.demand, flight.stamp(), &place, tags)

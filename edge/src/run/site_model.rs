@@ -112,6 +112,7 @@ fn build_offline_site(config: &SiteConfig) -> Site {
         access_rules,
         security_headers: Box::default(),
         function: None,
+        external: Box::default(),
         control: None,
         shows_cache_status: false,
         shows_key: false,

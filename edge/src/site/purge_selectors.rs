@@ -293,6 +293,7 @@ mod tests {
             access_rules: Box::default(),
             security_headers: Box::default(),
             function: None,
+            external: Box::default(),
             control: None,
             shows_cache_status: true,
             shows_key: false,

@@ -60,6 +60,9 @@ pub(crate) const TIME: HeaderName = HeaderName::from_static("meridian-time");
 /// What the key has to say of the fields that a function has set or changed at the child.
 const SAID: HeaderName = HeaderName::from_static("meridian-said");
 
+/// In that text: the function has set cache options, which only the child knows.
+pub(crate) const BYPASSES_SHIELD: char = '!';
+
 /// What the child knows of its client, for rules.
 pub(crate) const VISITOR: HeaderName = HeaderName::from_static("meridian-visitor");
 
@@ -226,12 +229,20 @@ impl Nodes {
         fields.extend(need.map(|need| (NEED, need)));
         let seen_as = seen_as.and_then(|seen| HeaderValue::from_str(seen.as_str()).ok());
         fields.extend(seen_as.map(|seen| (SEEN_AS, seen)));
-        let said = said.and_then(|said| HeaderValue::from_str(said).ok());
+        // An older shield caches the response anyway, but never sees its key again.
+        let unique = said
+            .filter(|said| said.contains(BYPASSES_SHIELD))
+            .map(|_| format!("{BYPASSES_SHIELD}{:x}", rand::random::<u128>()));
+        let said = unique.as_deref().or(said).and_then(|said| HeaderValue::from_str(said).ok());
         fields.extend(said.map(|said| (SAID, said)));
     }
 }
 
 impl Child {
+    pub(crate) fn bypasses_cache(&self) -> bool {
+        self.passes || self.said.as_ref().is_some_and(|said| said.contains(BYPASSES_SHIELD))
+    }
+
     /// The same, bypassing the store.
     pub(crate) fn passing(self) -> Self {
         Self { passes: true, ..self }

@@ -195,6 +195,7 @@ async fn a_site_token_changes_rules_but_not_routing() {
             ("default", json!(true)),
             ("origins", json!([other])),
             ("backup_origins", json!(["origin-1"])),
+            ("function", json!({"code": "0".repeat(64), "fetch_origins": [origin.url()]})),
             ("rule", json!([{"origin": other}])),
             ("rule", json!([{"forward_auth": {"url": "http://auth.invalid/"}}])),
         ] {

@@ -37,8 +37,12 @@ pub(super) async fn response(
     took: Duration,
 ) -> Result<Response<Body>, Failure> {
     let Reply { status, mut headers, body } = reply;
+    let count = headers.len();
     remove_hop_by_hop(&mut headers);
     remove_internal(&mut headers);
+    if headers.len() < count {
+        visit.warn("dropped response headers that only the edge sets: hop-by-hop or Meridian-*");
+    }
     let is_created = matches!(body, CallBody::Bytes(_) | CallBody::Stream(_));
     let body = take_body(visit, body, &mut headers).await?;
     if is_created {
