@@ -7,7 +7,7 @@
 //!   mode · `exchange` calls between replicas in `ap` mode
 //! - `site_secrets` what is sealed in requests and answers · `checks` what values have to be
 //! - `caller::site_tokens` tokens that are limited to sites · `registers::sites` history and rollback
-//! - `config::site_recorder` adds changes to the history
+//! - `config::site_recorder` adds changes to the history · `registers::rollouts` staged rollouts
 //! - `caller` certificates and read tokens · `levels` the consistency of answers · `conditions` `Idempotency-Key`, `If-Match` · `forward`
 //!   requests that the leader must answer · `input` bodies and parameters with their limits · `span` traces
 //!
@@ -29,7 +29,7 @@ mod levels;
 mod price;
 mod purges;
 mod regions;
-mod registers;
+pub(crate) mod registers;
 pub(crate) mod replica_listener;
 mod route;
 pub(crate) mod routes;
@@ -93,6 +93,7 @@ impl Answers for Api {
                 "purges" => purges::wait_of(&context, &request),
                 "site_rollback" => purges::wait_of(&context, &request).saturating_add(history),
                 "config" if path.starts_with("/v1/config/site/") => history,
+                "site_rollout" | "rollout_promote" | "rollout_abort" => history.saturating_mul(2),
                 _ => Duration::ZERO,
             };
             let limit = limit.saturating_add(wait);

@@ -1,5 +1,6 @@
 //! The shared state of a replica's API resources.
 
+use std::collections::BTreeMap;
 use std::sync::{Arc, OnceLock};
 use std::time::Instant;
 
@@ -32,6 +33,7 @@ use crate::replication::data_classes::Stores;
 use crate::replication::quorum_status::AgreementView;
 use crate::replication::raft::engine::Replication;
 use crate::replication::store::ControlStore;
+use crate::rollout_plan::StageWatch;
 
 /// The state of a running replica.
 #[derive(Debug)]
@@ -64,6 +66,8 @@ pub(crate) struct Context {
     pub(crate) limits: Mutex<LimitBoard>,
     /// Orders the changes of a site and its history. Sites share these by the hash of their name.
     pub(crate) site_locks: [tokio::sync::Mutex<()>; 32],
+    /// The current stage of each running rollout by site, while this replica is the leader.
+    pub(crate) stages: Mutex<BTreeMap<String, StageWatch>>,
     pub(crate) started: Instant,
 }
 

@@ -11,6 +11,7 @@
 //! - [`sealing`] seals the secrets of sites that were stored in clear text
 //! - [`site_history`] the revisions of sites
 //! - [`context`] the shared state of API resources
+//! - [`rollout_plan`] decides whether a staged rollout continues
 //! - [`joins`] invitations, and certificates for nodes
 //! - [`edges`] the state of edges, and their change streams
 //! - [`replication`] orders, replicates and stores changes
@@ -43,6 +44,7 @@ pub mod replica;
 mod replication;
 #[cfg(feature = "simulation")]
 pub mod replication;
+mod rollout_plan;
 mod sealing;
 mod seeding;
 mod site_history;

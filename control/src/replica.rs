@@ -36,6 +36,7 @@ use tokio::task::JoinSet;
 use tokio_util::sync::CancellationToken;
 
 use crate::api::Api;
+use crate::api::registers::rollouts::driver;
 use crate::api::replica_listener::ForReplicas;
 use crate::api::routes::resources;
 use crate::certificates;
@@ -205,6 +206,7 @@ pub async fn bind(config: Control) -> Result<Bound, RunError> {
         seeds: Mutex::default(),
         limits: Mutex::new(LimitBoard::new(sys::random_u64())),
         site_locks: Default::default(),
+        stages: Mutex::default(),
         started: sys::now(),
     });
     Ok(Bound { context, listener, address, among, engines })
@@ -336,6 +338,7 @@ impl Bound {
         });
         tasks.spawn(bid_farewell(Arc::clone(&context.hub), stop.clone()));
         tasks.spawn(membership::run(Arc::clone(&context), stop.clone()));
+        tasks.spawn(driver::run(Arc::clone(&context), stop.clone()));
         tasks.spawn(watch(Arc::clone(&context), stop.clone()));
         tasks.spawn(observe(Arc::clone(&context), stop.clone()));
         if let Some(seals) = &context.seals {

@@ -16,6 +16,7 @@ use std::collections::BTreeMap;
 
 use meridian_config::control::consistency::Class;
 use meridian_control_tls::seal::Seals;
+use meridian_control_wire::rollout::ROLLOUT_PREFIX;
 use meridian_control_wire::site_history::HISTORY_PREFIX;
 use serde_json::json;
 use tokio::sync::MutexGuard;
@@ -95,7 +96,7 @@ impl<'c> History<'c> {
     }
 }
 
-/// Deletes the oldest histories of removed sites beyond [`MAX_REMOVED`].
+/// Deletes the oldest histories of removed sites beyond [`MAX_REMOVED`], with their last rollouts.
 pub(crate) async fn prune_removed(context: &Context) -> Result<(), Denied> {
     let (store, mut removed) = (context.store(Class::Config), Vec::new());
     for (key, history) in context.list_config(HISTORY_PREFIX) {
@@ -108,6 +109,11 @@ pub(crate) async fn prune_removed(context: &Context) -> Result<(), Denied> {
     removed.truncate(removed.len().saturating_sub(MAX_REMOVED).min(2));
     for (seq, key) in removed {
         let (condition, by) = (Condition::Revisions(vec![seq]), context.config.name.to_string());
+        let rollout = key.replacen(HISTORY_PREFIX, ROLLOUT_PREFIX, 1);
+        if store.register(&rollout).await?.is_some() {
+            let (condition, by) = (Condition::Any, by.clone());
+            store.change(Change { key: rollout, value: None, condition, by }).await?;
+        }
         store.change(Change { key, value: None, condition, by }).await?;
     }
     Ok(())

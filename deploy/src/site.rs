@@ -2,6 +2,7 @@
 
 mod confirm;
 mod history;
+mod rollout;
 pub(crate) mod test;
 mod trial;
 
@@ -45,6 +46,9 @@ pub(crate) fn site(args: &SiteArgs) -> Result<(), CommandError> {
             SiteCommand::History(args) => history::print_history(args).await,
             SiteCommand::Diff(args) => history::print_diff(args).await,
             SiteCommand::Rollback(args) => history::roll_back(args).await,
+            SiteCommand::Status(args) => rollout::print_status(args).await,
+            SiteCommand::Promote(args) => rollout::promote_rollout(args).await,
+            SiteCommand::Abort(args) => rollout::abort_rollout(args).await,
             SiteCommand::Test(args) => test::run_tests(args).await,
             SiteCommand::Try(args) => {
                 trial::try_site(args, read_site(&args.name, &args.file)?).await
@@ -77,6 +81,9 @@ async fn put_site(args: &SitePutArgs) -> Result<(), CommandError> {
         let rule =
             "edges do not have this file: remove the key, and use `meridian function deploy`";
         return Err(CommandError::Usage(format!("{}: function.file: {rule}", args.file.display())));
+    }
+    if !args.stages.is_empty() {
+        return rollout::start_rollout(args, without_defaults(&site)).await;
     }
     write_site(&Target::find(&args.write.target)?, &site, &args.write, args.purge).await
 }

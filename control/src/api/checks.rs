@@ -1,5 +1,7 @@
 //! What the values of registers have to be.
 
+use meridian_config::control::consistency::Class;
+use meridian_config::edge::Site;
 use meridian_config::edge::site_value::site_from_json;
 use meridian_config::renamed::to_stored_site;
 use meridian_config::units::{CODE, CodeName};
@@ -9,6 +11,7 @@ use meridian_control_wire::problem::{Broken, ErrorCode};
 use serde_json::Value;
 use sha2::{Digest, Sha256};
 
+use crate::api::levels::denied;
 use crate::context::Context;
 
 /// The code of a function has the name of its content, so that it never changes.
@@ -48,6 +51,20 @@ pub(super) fn check_site(context: &Context, key: &str, site: &Value) -> Result<V
         check_value(context, key, &stored)?; // some old names are longer
     }
     Ok(stored)
+}
+
+/// Edges would reject a site whose code is gone, and keep the bad version.
+pub(super) async fn check_code_exists(context: &Context, site: &Site) -> Result<(), Refusal> {
+    let Some(function) = &site.function else { return Ok(()) };
+    let keys: Vec<_> = function.codes().map(|code| code.register()).collect();
+    for key in keys {
+        if context.store(Class::Config).register(&key).await.map_err(denied)?.is_none() {
+            let detail =
+                format!("this revision needs {key}, which was removed: deploy that function again");
+            return Err(Refusal::new(ErrorCode::InvalidValue, detail));
+        }
+    }
+    Ok(())
 }
 
 pub(super) fn refuse_site(key: &str, found: Violations) -> Refusal {

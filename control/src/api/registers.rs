@@ -3,6 +3,7 @@
 //!
 //! Only `cp` mode has registers to hide: `[acme]` needs it. Both seal the secrets of sites.
 
+pub(crate) mod rollouts;
 pub(super) mod sites;
 
 use http::StatusCode;
@@ -12,6 +13,7 @@ use meridian_control_front::refusal::Refusal;
 use meridian_control_node::response::{Answer, json};
 use meridian_control_wire::problem::ErrorCode;
 use meridian_control_wire::register::{Register, Registers};
+use meridian_control_wire::rollout::ROLLOUT_PREFIX;
 use meridian_control_wire::site_history::HISTORY_PREFIX;
 use serde_json::json;
 
@@ -30,7 +32,7 @@ use crate::site_history::revisions::Revisions;
 /// A page ends with the register that reaches this size in bytes.
 const PAGE: usize = 4 << 20;
 
-/// `GET /v1/config?after=KEY`: all registers except those of seeds, secrets and disks of edges. `only=keys`
+/// `GET /v1/config?after=KEY`: all registers except those of seeds, rollouts, secrets and disks of edges. `only=keys`
 /// leaves out the values.
 pub(super) async fn list(call: Call<'_>) -> Result<Answer, Refusal> {
     let Call { context, request, .. } = call;
@@ -84,7 +86,7 @@ pub(super) async fn list(call: Call<'_>) -> Result<Answer, Refusal> {
 
 /// The registers after the key `after`, until the page is full.
 fn page<T>(all: Vec<(String, T)>, after: &str, shown: impl Fn(&str, &T) -> Register) -> Registers {
-    let is_own = |key: &str| [PREFIX, DISKS].iter().any(|own| key.starts_with(own));
+    let is_own = |key: &str| [PREFIX, DISKS, ROLLOUT_PREFIX].iter().any(|own| key.starts_with(own));
     let is_shown = |key: &str| key > after && !is_own(key);
     let mut rest = all.into_iter().filter(|(key, _)| is_shown(key));
     let (mut page, mut size) = (Registers::default(), 0);
@@ -105,6 +107,7 @@ fn page<T>(all: Vec<(String, T)>, after: &str, shown: impl Fn(&str, &T) -> Regis
 
 /// `GET /v1/config/{key}`.
 pub(super) async fn read(call: Call<'_>) -> Result<Answer, Refusal> {
+    rollouts::refuse_key(call.name)?;
     if let Some(site) = call.name.strip_prefix(HISTORY_PREFIX) {
         let detail = format!("a history may contain secrets: use /v1/sites/{site}/history");
         return Err(Refusal::new(ErrorCode::Forbidden, detail));
@@ -117,6 +120,7 @@ pub(super) async fn read(call: Call<'_>) -> Result<Answer, Refusal> {
 
 /// `PUT /v1/config/{key}`.
 pub(super) async fn put(call: Call<'_>) -> Result<Answer, Refusal> {
+    rollouts::refuse_key(call.name)?;
     if let Some(site) = call.name.strip_prefix(HISTORY_PREFIX) {
         return sites::import_history(call, site).await;
     }

@@ -27,7 +27,7 @@ use serde_json::Value;
 
 use crate::api::admin::{joins, nodes};
 use crate::api::exchange::Exchange;
-use crate::api::registers::sites;
+use crate::api::registers::{rollouts, sites};
 use crate::api::route::{AnsweredBy, Data, Levels, Route};
 use crate::api::{
     admin, conflicts, edges, exchange, price, purges, regions, registers, seeds, status, steer, tls,
@@ -269,6 +269,10 @@ pub(super) static ROUTES: &[Route] = &[
     sites::HISTORY,
     sites::DIFF,
     sites::ROLLBACK,
+    rollouts::STATUS,
+    rollouts::START,
+    rollouts::PROMOTE,
+    rollouts::ABORT,
     Route {
         endpoint: Endpoint::get("/v1/conflicts", "Lists conflicting concurrent writes")
             .parameters(&[CONSISTENCY])

@@ -22,6 +22,7 @@ use meridian_control_node::tokens::Fingerprint;
 use meridian_control_wire::node_problem::NodeProblem;
 use meridian_control_wire::observation::{Observation, Observations, Observers};
 use meridian_control_wire::replica_status::EdgeCount;
+use meridian_control_wire::rollout::RolloutReport;
 use meridian_control_wire::{
     DiskHistory, EdgeState, EdgeView, Intent, Ping, RegionView, Registration,
 };
@@ -57,6 +58,8 @@ pub(crate) struct Member {
     ping: Ping,
     /// From its last heartbeat here. Pings have none.
     problems: Vec<NodeProblem>,
+    /// The same. `None`: its version ignores rollouts.
+    rollouts: Option<Vec<RolloutReport>>,
     /// Sequence number of its last ping here.
     pinged: Option<u64>,
     /// Sequence number of its last heartbeat here.
@@ -101,6 +104,7 @@ impl Member {
             verdict: Some(EdgeState::Healthy),
             ping: Ping::default(),
             problems: Vec::new(),
+            rollouts: Some(Vec::new()),
             pinged: None,
             beaten: None,
             silence: Silence { since: now, before: Duration::ZERO },
@@ -149,6 +153,17 @@ impl Member {
     pub(crate) fn silent_for(&self, now: Instant) -> Duration {
         now.saturating_duration_since(self.silence.since).saturating_add(self.silence.before)
     }
+}
+
+/// An edge as the rollout of one site sees it.
+#[derive(Debug, Clone)]
+pub(crate) struct RolloutEdge {
+    pub(crate) name: NodeName,
+    pub(crate) region: Region,
+    /// Its version ignores rollouts.
+    pub(crate) is_old: bool,
+    pub(crate) is_silent: bool,
+    pub(crate) report: Option<RolloutReport>,
 }
 
 /// Why a heartbeat is ignored.
@@ -264,6 +279,7 @@ impl Register {
         let problems = ping.problems.take();
         if sign == Sign::Beat {
             member.problems = accept_problems(problems.as_deref());
+            member.rollouts = ping.rollouts.take();
         }
         member.is_catching_up &= ping.catching_up; // a late message cannot bring it back
         member.ping = ping;
@@ -291,6 +307,18 @@ impl Register {
         let all = self.reports.list_problems(self.rules.lapse, now).chain(edges);
         let all = all.filter(|(_, problems)| !problems.is_empty());
         all.map(|(name, problems)| (name.clone(), problems.clone())).collect()
+    }
+
+    /// All edges, with what they last reported about the rollout of `site`.
+    pub(crate) fn list_rollout_edges(&self, site: &str, now: Instant) -> Vec<RolloutEdge> {
+        let edges = self.members.iter().map(|(name, member)| RolloutEdge {
+            name: name.clone(),
+            region: member.registration.region.clone(),
+            is_old: member.rollouts.is_none(),
+            is_silent: member.silent_for(now) > self.rules.lapse,
+            report: member.rollouts.iter().flatten().find(|one| one.site == site).cloned(),
+        });
+        edges.collect()
     }
 
     /// The edges that count as healthy although their heartbeats do not reach this replica.

@@ -28,6 +28,8 @@ pub enum Broken {
     HastyClock = 6,
     /// A replica that was put back from an older copy votes without asking the others.
     VoteAtOnce = 7,
+    /// A rollout ignores the errors that edges report.
+    BlindRollouts = 8,
 }
 
 static NOW: AtomicU8 = AtomicU8::new(0);

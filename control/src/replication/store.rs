@@ -18,6 +18,7 @@ use meridian_control_tls::site_tls::is_for_edges;
 use meridian_control_wire::cursor::Cursor;
 use meridian_control_wire::frame::{Mode, SnapItem};
 use meridian_control_wire::operation::Operation;
+use meridian_control_wire::rollout::ROLLOUT_PREFIX;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 use tokio::sync::watch;
@@ -285,8 +286,9 @@ pub(crate) fn seq_of(id: &str) -> Option<u64> {
     u64::from_str_radix(id.split_once('-')?.0, 16).ok()
 }
 
-/// Whether the register `key` is sent to edges: sites, the code of their functions, and what edges need for
+/// Whether the register `key` is sent to edges: sites, their rollouts, the code of their functions, and what edges need for
 /// their TLS.
 pub(crate) fn is_site(key: &str) -> bool {
-    key.starts_with("site/") || key.starts_with(CODE) || is_for_edges(key)
+    ["site/", ROLLOUT_PREFIX, CODE].iter().any(|prefix| key.starts_with(prefix))
+        || is_for_edges(key)
 }

@@ -19,6 +19,7 @@ use http::{HeaderMap, HeaderName};
 use meridian_config::site_secrets::has_sealed;
 use meridian_config::units::{CODE, NodeName};
 use meridian_control_tls::site_tls::is_for_edges;
+use meridian_control_wire::rollout::ROLLOUT_PREFIX;
 use meridian_control_wire::selector::Selector;
 use parking_lot::Mutex;
 use serde_json::Value;
@@ -28,7 +29,8 @@ use serde_json::Value;
 /// - 2: tags with characters other than visible ASCII; registers that edges need for their TLS
 /// - 3: the code of functions, which edges get; sites with sealed secrets
 /// - 4: purges of tags that are limited to one site
-pub(crate) const VERSION: u64 = 4;
+/// - 5: staged rollouts, which edges get
+pub(crate) const VERSION: u64 = 5;
 
 /// The version of replicas that state none.
 pub(crate) const FIRST: u64 = 1;
@@ -61,6 +63,7 @@ pub(crate) fn of_purge(selectors: &[Selector], site: Option<&str>) -> u64 {
 /// not pass on what edges need besides sites, and nothing would repeat it after its upgrade.
 pub(crate) fn of_register(key: &str) -> u64 {
     match key {
+        _ if key.starts_with(ROLLOUT_PREFIX) => 5,
         _ if key.starts_with(CODE) => 3,
         _ if is_for_edges(key) => 2,
         _ => FIRST,

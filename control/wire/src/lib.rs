@@ -8,7 +8,7 @@
 //! - [`observation`]: the state of an edge as seen by single replicas
 //! - [`front_tls`]: certificates of sites for front doors
 //! - [`limits`]: clients that ask often, as edges of a region tell each other
-//! - [`register`], [`site_history`], [`seed`], [`steering`], [`pacelc`], [`members`], [`replica_status`]: other
+//! - [`register`], [`site_history`], [`rollout`], [`seed`], [`steering`], [`pacelc`], [`members`], [`replica_status`]: other
 //!   resources of the control API
 //! - [`edge_status`], [`explain`], [`function`], [`edge_admin`]: the admin listener of an edge
 //! - [`traffic`]: why requests miss, top lists and the tail. [`trial`]: a proposed site in live traffic
@@ -56,6 +56,7 @@ pub mod purge;
 pub mod register;
 pub mod reload;
 pub mod replica_status;
+pub mod rollout;
 pub mod secret;
 pub mod seed;
 pub mod selector;
@@ -254,6 +255,9 @@ pub struct Ping {
     /// A summary of its problems. Absent from pings, and from earlier versions.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub problems: Option<Vec<NodeProblem>>,
+    /// The running rollouts. Absent from pings, and from versions that ignore rollouts.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub rollouts: Option<Vec<rollout::RolloutReport>>,
 }
 
 /// Whether routes of an edge are `fail_closed`.

@@ -7,8 +7,9 @@ use clap::{Args, Subcommand};
 use meridian_config::host_pattern::HostPattern;
 use meridian_config::origin_url::{OriginRef, OriginUrl};
 use meridian_config::preset::Preset;
-use meridian_config::units::{HumanDuration, SiteName};
+use meridian_config::units::{HumanDuration, Region, SiteName};
 
+use crate::cli::load::percentage;
 use crate::cli::target::{SingleEdgeArgs, TargetArgs};
 
 /// `meridian site`.
@@ -43,6 +44,12 @@ pub(crate) enum SiteCommand {
     Diff(SiteDiffArgs),
     /// Restore an earlier revision of a site, and purge the site
     Rollback(SiteRollbackArgs),
+    /// Show the running or last staged rollout of a site
+    Status(SiteNameArgs),
+    /// Pass the current stage of a rollout without its checks
+    Promote(SitePromoteArgs),
+    /// End a rollout; its regions return to the old site and purge it
+    Abort(SiteNameArgs),
     /// Test how a site file caches an application; needs no running CDN
     Test(SiteTestArgs),
     /// Predict the effect of a site file on live traffic, without applying it
@@ -162,6 +169,12 @@ pub(crate) struct SiteAddArgs {
 
 /// `meridian site put`.
 #[derive(Debug, Args)]
+#[command(after_help = "\
+With --stages, the exit status is 1 if the rollout is rolled back or aborted. Ctrl-C does not stop it.
+
+Examples:
+  meridian site put shop shop.toml
+  meridian site put shop shop.toml --stages nrt,fra,rest --hold 5m")]
 pub(crate) struct SitePutArgs {
     /// The name of the site
     pub(crate) name: SiteName,
@@ -170,8 +183,35 @@ pub(crate) struct SitePutArgs {
     /// Also purge the site, so that cached responses follow the new rules
     #[arg(long)]
     pub(crate) purge: bool,
+    /// Roll it out to these regions in order, then to the rest; roll back if errors or origin requests rise
+    #[arg(long, value_name = "REGIONS", value_delimiter = ',', conflicts_with = "purge")]
+    pub(crate) stages: Vec<Region>,
+    /// The min duration of each stage [default: 2m]
+    #[arg(long, value_name = "DURATION", requires = "stages", conflicts_with = "purge")]
+    pub(crate) hold: Option<HumanDuration>,
+    /// By how much the share of 4xx, 5xx or origin requests may rise [default: 2%]
+    #[arg(long, value_name = "SHARE", requires = "stages", conflicts_with = "purge", value_parser = percentage)]
+    pub(crate) tolerate: Option<f64>,
+    /// The min requests of each stage [default: 200]
+    #[arg(long, value_name = "N", requires = "stages", conflicts_with = "purge")]
+    pub(crate) min_requests: Option<NonZeroU64>,
+    /// Return once the rollout has started
+    #[arg(long, requires = "stages", conflicts_with = "purge")]
+    pub(crate) detach: bool,
     #[command(flatten)]
     pub(crate) write: SiteWriteArgs,
+}
+
+/// `meridian site promote`.
+#[derive(Debug, Args)]
+pub(crate) struct SitePromoteArgs {
+    /// The name of the site
+    pub(crate) name: SiteName,
+    /// Skip all remaining stages
+    #[arg(long)]
+    pub(crate) all: bool,
+    #[command(flatten)]
+    pub(crate) target: TargetArgs,
 }
 
 /// What commands that write a site have in common.
@@ -184,7 +224,7 @@ pub(crate) struct SiteWriteArgs {
     pub(crate) target: TargetArgs,
 }
 
-/// `meridian site get|remove|history`.
+/// `meridian site get|remove|history|status|abort`.
 #[derive(Debug, Args)]
 pub(crate) struct SiteNameArgs {
     /// The name of the site

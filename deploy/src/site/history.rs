@@ -21,9 +21,9 @@ use crate::target::Target;
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(15);
 
 /// An older replica says only that it has no such endpoint.
-fn explain_error(error: ClientError) -> CommandError {
+pub(super) fn explain_error(error: ClientError) -> CommandError {
     if error.is_missing() && error.to_string().contains("no endpoint") {
-        notice("this replica or the leader is too old for site histories: upgrade it");
+        notice("this replica or the leader is too old for this command: upgrade it");
     }
     error.into()
 }

@@ -49,15 +49,30 @@ impl<'c> Recorder<'c> {
     ) -> Result<Option<Self>, Refusal> {
         let Some(site) = key.strip_prefix(SITE) else { return Ok(None) };
         let mut recorder = Self::open(context, site).await?;
-        if recorder.is_unsaved {
-            recorder.save().await; // a crash after the write must not lose the value to return to
-        }
+        recorder.save_current().await;
         Ok(Some(recorder))
     }
 
-    /// Records that the token `by` wrote `value` or removed the site, and returns the newest revision.
+    /// Call it before a write: a crash after that must not lose the value to return to.
+    pub(in crate::api) async fn save_current(&mut self) {
+        if self.is_unsaved {
+            self.save().await;
+        }
+    }
+
+    /// Like [`Self::record`], and unlocks the site.
     pub(in crate::api) async fn finish(
         mut self,
+        value: Option<&Value>,
+        by: &str,
+        restores: Option<u64>,
+    ) -> u64 {
+        self.record(value, by, restores).await
+    }
+
+    /// Records that the token `by` wrote `value` or removed the site, and returns the newest revision.
+    pub(in crate::api) async fn record(
+        &mut self,
         value: Option<&Value>,
         by: &str,
         restores: Option<u64>,

@@ -24,19 +24,22 @@ use meridian_control_wire::endpoint::{Access, Endpoint, Parameter};
 use meridian_control_wire::problem::ErrorCode;
 use meridian_control_wire::purge::PurgeOrder;
 use meridian_control_wire::register::{NewValue, SingleValue};
+use meridian_control_wire::rollout::RolloutState;
 use meridian_control_wire::selector::Selector;
 use meridian_control_wire::site_history::{
     RollbackOrder, RollbackReceipt, SiteDiff, SiteHistory, SiteRevision,
 };
 use meridian_control_wire::site_purge::pick_host;
-use serde_json::json;
+use serde_json::{Value, json};
 
 use crate::api::caller::site_tokens::check_write;
+use crate::api::checks::check_code_exists;
 use crate::api::config::change_register;
 use crate::api::config::site_recorder::Recorder;
 use crate::api::input::{body_of, only, parameter};
 use crate::api::levels::denied;
 use crate::api::purges::{self, PurgeOptions};
+use crate::api::registers::rollouts::driver::Driver;
 use crate::api::route::{AnsweredBy, Call, Data, Levels, Route};
 use crate::api::site_secrets::{Secrets, parse_site, shown};
 use crate::context::Context;
@@ -47,7 +50,7 @@ use crate::site_history::History;
 use crate::site_history::diff::format_diff;
 use crate::site_history::revisions::{Record, Revisions};
 
-const CONFIG: &[Access] = &[Access::Token(Scope::Config)];
+pub(super) const CONFIG: &[Access] = &[Access::Token(Scope::Config)];
 
 pub(in crate::api) const HISTORY: Route = Route {
     endpoint: Endpoint::get("/v1/sites/{name}/history", "Lists the revisions of a site")
@@ -90,7 +93,7 @@ pub(in crate::api) const ROLLBACK: Route = Route {
     handler: |call| Box::pin(roll_back(call)),
 };
 
-fn authorize(call: &Call<'_>) -> Result<Grant, Refusal> {
+pub(super) fn authorize(call: &Call<'_>) -> Result<Grant, Refusal> {
     let grant = call.context.tokens.grant(call.request.headers(), Scope::Config)?;
     grant.check_site(Some(call.name))?;
     Ok(grant)
@@ -118,7 +121,9 @@ async fn list_revisions(call: Call<'_>) -> Result<Answer, Refusal> {
     authorize(&call)?;
     let Call { context, name, .. } = call;
     let (all, key) = (read_revisions(context, name).await?, format!("{SITE}{name}"));
-    let previous = all.find_previous();
+    // A running rollout is the last change, although it has no revision yet.
+    let is_staged = Driver::read_running(context, name).await?.is_some();
+    let previous = if is_staged { Some(all.newest) } else { all.find_previous() };
     let revisions = all.records.into_iter().rev().map(|record| {
         let value =
             record.parse_value().map(|value| shown(context, &key, value, Secrets::Redacted));
@@ -143,23 +148,34 @@ async fn compare_revisions(call: Call<'_>) -> Result<Answer, Refusal> {
     only(query, &["from", "to"])?;
     let to = parse_revision(query, "to")?.unwrap_or(all.newest);
     let from = parse_revision(query, "from")?.unwrap_or(to.saturating_sub(1));
-    let mut secrets = HashMap::new();
-    let mut print = |number| match number {
-        0 => Ok(String::new()),
-        _ => format_record(context, name, find_record(&all, number)?, &mut secrets),
+    let read = |number| match number {
+        0 => Ok(None),
+        _ => find_record(&all, number).map(Record::parse_value),
     };
-    let diff = format_diff(&print(from)?, &print(to)?);
+    let diff = diff_sites(context, name, read(from)?, read(to)?)?;
     Ok(json(StatusCode::OK, &SiteDiff { from, to, diff }))
 }
 
-/// A revision as a site file. Secrets get their number in `secrets`, which shows only whether they have changed.
-fn format_record(
+/// The hunks between two stored values of the site `name`.
+pub(super) fn diff_sites(
     context: &Context,
     name: &str,
-    record: &Record,
+    old: Option<Value>,
+    new: Option<Value>,
+) -> Result<String, Refusal> {
+    let mut secrets = HashMap::new();
+    let mut print = |value| format_revision(context, name, value, &mut secrets);
+    Ok(format_diff(&print(old)?, &print(new)?))
+}
+
+/// A revision as a site file. Secrets get their number in `secrets`, which shows only whether they have changed.
+fn format_revision(
+    context: &Context,
+    name: &str,
+    value: Option<Value>,
     secrets: &mut HashMap<String, usize>,
 ) -> Result<String, Refusal> {
-    let Some(value) = record.parse_value() else { return Ok(String::new()) };
+    let Some(value) = value else { return Ok(String::new()) };
     let mut site = parse_site(context, name, &value).map_or(value, |site| without_defaults(&site));
     let Ok(()) = replace_secrets::<Infallible>(&mut site, &mut |place, text| {
         let next = secrets.len() + 1;
@@ -203,7 +219,10 @@ async fn restore_revision(
     order: &RollbackOrder,
 ) -> Result<(Site, u64), Refusal> {
     let (key, store, to) = (format!("{SITE}{name}"), context.store(Class::Config), order.to);
-    let recorder = Recorder::open(context, name).await?;
+    let mut recorder = Recorder::open(context, name).await?;
+    if let Some(mut rollout) = Driver::read_running(context, name).await? {
+        rollout.settle(&mut recorder).await?;
+    }
     let current = store.register(&key).await.map_err(denied)?;
     let siblings = context.exchanged(Class::Config).and_then(|store| store.log.register(&key));
     if siblings.is_some_and(|register| register.is_in_conflict()) {
@@ -223,6 +242,11 @@ async fn restore_revision(
     )?;
     let site = parse_site(context, name, &value)?;
     if recorder.is_same(present, Some(&value)) {
+        if let Some(mut rollout) = Driver::read_running(context, name).await? {
+            rollout
+                .end(RolloutState::Aborted, format!("{} rolled the site back", grant.name))
+                .await?;
+        }
         return Ok((site, newest));
     } else if order.from.is_some_and(|from| from != newest) {
         let detail = format!("the site was changed meanwhile, and has revision {newest}");
@@ -237,20 +261,6 @@ async fn restore_revision(
     change_register(context, change, clear).await?;
     tracing::info!(token = grant.name, site = name, to, "site rolled back");
     Ok((site, recorder.finish(Some(&value), &grant.name, Some(to)).await))
-}
-
-/// Edges would reject a site whose code is gone, and keep the bad version.
-async fn check_code_exists(context: &Context, site: &Site) -> Result<(), Refusal> {
-    let Some(function) = &site.function else { return Ok(()) };
-    let keys: Vec<_> = function.codes().map(|code| code.register()).collect();
-    for key in keys {
-        if context.store(Class::Config).register(&key).await.map_err(denied)?.is_none() {
-            let detail =
-                format!("this revision needs {key}, which was removed: deploy that function again");
-            return Err(Refusal::new(ErrorCode::InvalidValue, detail));
-        }
-    }
-    Ok(())
 }
 
 /// `PUT /v1/config/site_history/{site}`: the history from a backup. It never replaces an existing one.

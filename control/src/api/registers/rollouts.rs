@@ -1,0 +1,320 @@
+//! `/v1/sites/{name}/rollout`: starts, shows, promotes and aborts a staged rollout. [`driver`] does the rest.
+
+pub(crate) mod driver;
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::num::NonZeroU64;
+
+use http::StatusCode;
+use meridian_config::control::consistency::Class;
+use meridian_config::control::etcd::CpEngine;
+use meridian_config::edge::Site;
+use meridian_config::tls::CertificateSource;
+use meridian_config::units::{HumanDuration, Region};
+use meridian_control_front::refusal::Refusal;
+use meridian_control_node::response::{Answer, json};
+use meridian_control_node::sys;
+use meridian_control_wire::endpoint::Endpoint;
+use meridian_control_wire::node_problem::NodeProblem;
+use meridian_control_wire::problem::ErrorCode;
+use meridian_control_wire::rollout::{
+    AbortOrder, MAX_ROLLOUTS, PromoteOrder, REST, ROLLOUT_PREFIX, Rollout, RolloutCounts,
+    RolloutOrder, RolloutRegion, RolloutState, RolloutStatus, StoredRollout,
+};
+
+use crate::api::caller::site_tokens::check_write;
+use crate::api::checks::check_code_exists;
+use crate::api::config::site_recorder::Recorder;
+use crate::api::input::body_of;
+use crate::api::levels::denied;
+use crate::api::registers::rollouts::driver::{Driver, list_running};
+use crate::api::registers::sites::{CONFIG, authorize, diff_sites};
+use crate::api::route::{AnsweredBy, Call, Data, Levels, Route};
+use crate::api::site_secrets::{Storable, parse_site};
+use crate::context::Context;
+use crate::rollout_plan::{Decision, find_report};
+use crate::sealing::SITE;
+
+pub(in crate::api) const STATUS: Route = Route {
+    endpoint: Endpoint::get(
+        "/v1/sites/{name}/rollout",
+        "Shows the running or last rollout of a site",
+    )
+    .access(CONFIG)
+    .returns::<RolloutStatus>(),
+    resource: "site_rollout",
+    data: Data::Config,
+    answered_by: AnsweredBy::Leader,
+    levels: Levels::None,
+    handler: |call| Box::pin(show_rollout(call)),
+};
+
+pub(in crate::api) const START: Route = Route {
+    endpoint: Endpoint::change(
+        "POST",
+        "/v1/sites/{name}/rollout",
+        CONFIG,
+        "Changes a site region by region",
+    )
+    .takes::<RolloutOrder>()
+    .returns::<RolloutStatus>(),
+    handler: |call| Box::pin(start_rollout(call)),
+    ..STATUS
+};
+
+pub(in crate::api) const PROMOTE: Route = Route {
+    endpoint: Endpoint::change(
+        "POST",
+        "/v1/sites/{name}/rollout/promote",
+        CONFIG,
+        "Passes the current stage without its checks",
+    )
+    .takes::<PromoteOrder>()
+    .returns::<RolloutStatus>(),
+    resource: "rollout_promote",
+    handler: |call| Box::pin(promote_rollout(call)),
+    ..STATUS
+};
+
+pub(in crate::api) const ABORT: Route = Route {
+    endpoint: Endpoint::change(
+        "POST",
+        "/v1/sites/{name}/rollout/abort",
+        CONFIG,
+        "Ends a rollout, and purges the site in its regions",
+    )
+    .takes::<AbortOrder>()
+    .returns::<RolloutStatus>(),
+    resource: "rollout_abort",
+    handler: |call| Box::pin(abort_rollout(call)),
+    ..STATUS
+};
+
+/// The register of a rollout has secrets, and edges apply it.
+pub(super) fn refuse_key(key: &str) -> Result<(), Refusal> {
+    let Some(site) = key.strip_prefix(ROLLOUT_PREFIX) else { return Ok(()) };
+    Err(Refusal::new(
+        ErrorCode::Forbidden,
+        format!("{key} is reserved: use /v1/sites/{site}/rollout"),
+    ))
+}
+
+async fn start_rollout(call: Call<'_>) -> Result<Answer, Refusal> {
+    let grant = authorize(&call)?;
+    let Call { context, name, request, .. } = call;
+    check_engine(context)?;
+    let (order, key) = (body_of::<RolloutOrder>(context, request).await?, format!("{SITE}{name}"));
+    let mut recorder = Recorder::open(context, name).await?;
+    let rollout = plan_rollout(context, &order, &grant.name)?;
+    let Storable { value, .. } = Storable::new(context, &key, order.value).await?;
+    check_write(context, &grant, &key, &value).await?;
+    let mut last = Driver::read(context, name).await?;
+    if let Some(last) = &mut last {
+        last.settle(&mut recorder).await?;
+    }
+    let newest = recorder.history.revisions.newest;
+    if last.as_ref().is_some_and(Driver::is_running) {
+        let detail = format!(
+            "site {name} has a running rollout: wait for it, or use `meridian site abort {name}`"
+        );
+        return Err(Refusal::new(ErrorCode::RevConflict, detail));
+    } else if order.from.is_some_and(|from| from != newest) {
+        let detail = format!("the site was changed meanwhile, and has revision {newest}");
+        return Err(Refusal::new(ErrorCode::RevConflict, detail));
+    } else if list_running(context).len() >= MAX_ROLLOUTS {
+        let detail = format!("at most {MAX_ROLLOUTS} rollouts can run at once");
+        return Err(Refusal::new(ErrorCode::BadRequest, detail));
+    }
+    let current = context.store(Class::Config).register(&key).await.map_err(denied)?;
+    let old = current.as_ref().and_then(|site| site.value.as_ref());
+    let (old, new) = (
+        old.map(|old| parse_site(context, name, old)).transpose()?,
+        parse_site(context, name, &value)?,
+    );
+    check_stageable(old.as_ref(), &new)?;
+    check_code_exists(context, &new).await?;
+    let base = current.map(|site| site.seq);
+    let stored = StoredRollout {
+        rollout,
+        value: Some(value),
+        base,
+        uses_shields: false,
+        is_finishing: false,
+    };
+    let mut driver = Driver { context, site: name, stored, seq: last.and_then(|last| last.seq) };
+    if old == Some(new) {
+        driver.end(RolloutState::Done, "the site is unchanged".to_owned()).await?;
+    } else {
+        driver.save().await?;
+    }
+    format_status(driver).await
+}
+
+fn check_engine(context: &Context) -> Result<(), Refusal> {
+    if context.exchanged(Class::Config).is_some() {
+        return Err(Refusal::new(
+            ErrorCode::NotOffered,
+            "staged rollouts need consistency.config = \"cp\"",
+        ));
+    } else if context.config.cp.engine != CpEngine::Etcd {
+        return Ok(()); // Raft checks versions itself
+    }
+    // An old replica would not pass the end of a rollout on to its edges.
+    let (reported, old) =
+        (context.ledger.register().list_reported(sys::now()), NodeProblem::of_old_version());
+    let found = reported
+        .iter()
+        .find(|(node, problems)| context.config.replicas.contains(node) && problems.contains(&old));
+    let Some((replica, _)) = found else { return Ok(()) };
+    Err(Refusal::new(
+        ErrorCode::NotOffered,
+        format!("{replica} is too old for staged rollouts: upgrade all replicas"),
+    ))
+}
+
+/// Checks the settings of `order`, and applies their defaults.
+fn plan_rollout(context: &Context, order: &RolloutOrder, by: &str) -> Result<Rollout, Refusal> {
+    let refuse = |detail: String| Err(Refusal::new(ErrorCode::BadRequest, detail));
+    let tolerate = order.tolerate.unwrap_or(0.02);
+    if !(0.0..=1.0).contains(&tolerate) {
+        return refuse(format!("tolerate = {tolerate}: must be from 0 to 1"));
+    } else if order.stages.is_empty() {
+        return refuse(format!("stages: must name a region, or {REST}"));
+    }
+    let members = context.ledger.register().members();
+    let mut left: BTreeSet<Region> = members.into_iter().map(|(_, region)| region).collect();
+    let known = Vec::from_iter(left.iter().map(Region::as_str)).join(", ");
+    let mut stages = order.stages.clone();
+    stages.pop_if(|last| last.as_str() == REST);
+    if let Some(stage) = stages.iter().find(|stage| !left.remove(*stage)) {
+        return refuse(format!(
+            "stages: {stage} is repeated or has no edge; use {known}, and {REST} at the end"
+        ));
+    }
+    stages.extend(REST.parse::<Region>().ok().filter(|_| !left.is_empty() || known.is_empty()));
+    Ok(Rollout {
+        id: context.store(Class::Config).state().last.saturating_add(1),
+        state: RolloutState::Running,
+        by: by.to_owned(),
+        started_at: humantime::format_rfc3339_millis(std::time::UNIX_EPOCH + sys::wall())
+            .to_string(),
+        stages,
+        stage: 0,
+        hold: order.hold.unwrap_or(HumanDuration::secs(120)),
+        tolerate,
+        min_requests: order.min_requests.map_or(200, NonZeroU64::get),
+        reason: String::new(),
+    })
+}
+
+/// Certificates, front doors and purges by host know only one version of a site.
+fn check_stageable(old: Option<&Site>, new: &Site) -> Result<(), Refusal> {
+    let settings = [
+        (
+            "hosts",
+            old.is_none_or(|old| {
+                BTreeSet::from_iter(&old.hosts) == BTreeSet::from_iter(&new.hosts)
+            }),
+        ),
+        ("default", old.is_none_or(|old| old.default == new.default)),
+        (
+            "certificate",
+            old.map_or(new.certificate != CertificateSource::Acme, |old| {
+                old.certificate == new.certificate
+            }),
+        ),
+        ("challenge", old.is_none_or(|old| old.challenge == new.challenge)),
+    ];
+    let Some((key, _)) = settings.into_iter().find(|(_, is_same)| !is_same) else { return Ok(()) };
+    let detail = format!("{key} cannot differ between regions: change it without stages first");
+    Err(Refusal::new(ErrorCode::InvalidValue, detail))
+}
+
+/// Locks `site`, and reads its rollout, which must be `id` if that is given.
+async fn open_rollout<'c>(
+    context: &'c Context,
+    site: &'c str,
+    id: Option<u64>,
+) -> Result<(Driver<'c>, Recorder<'c>), Refusal> {
+    let mut recorder = Recorder::open(context, site).await?;
+    let missing = || Refusal::new(ErrorCode::NotFound, format!("site {site} has no rollout"));
+    let mut driver = Driver::read(context, site).await?.ok_or_else(missing)?;
+    if id.is_some_and(|id| id != driver.stored.rollout.id) {
+        return Err(Refusal::new(
+            ErrorCode::RevConflict,
+            format!("site {site} has another rollout by now"),
+        ));
+    }
+    driver.settle(&mut recorder).await?;
+    Ok((driver, recorder))
+}
+
+async fn show_rollout(call: Call<'_>) -> Result<Answer, Refusal> {
+    authorize(&call)?;
+    let (driver, _recorder) = open_rollout(call.context, call.name, None).await?;
+    format_status(driver).await
+}
+
+async fn promote_rollout(call: Call<'_>) -> Result<Answer, Refusal> {
+    let grant = authorize(&call)?;
+    let Call { context, name, request, .. } = call;
+    let order: PromoteOrder = body_of(context, request).await?;
+    let (mut driver, mut recorder) = open_rollout(context, name, order.id).await?;
+    let Rollout { stage, reason, .. } = &driver.stored.rollout;
+    let Some(value) = &driver.stored.value else {
+        return Err(Refusal::new(
+            ErrorCode::RevConflict,
+            format!("the rollout has ended: {reason}"),
+        ));
+    };
+    if order.stage.is_some_and(|wanted| wanted != *stage) {
+        return Err(Refusal::new(ErrorCode::RevConflict, "the rollout is in another stage by now"));
+    }
+    check_write(context, &grant, &format!("{SITE}{name}"), value).await?;
+    driver.advance(&mut recorder, order.all).await?;
+    tracing::info!(token = grant.name, site = name, "rollout promoted");
+    format_status(driver).await
+}
+
+async fn abort_rollout(call: Call<'_>) -> Result<Answer, Refusal> {
+    let grant = authorize(&call)?;
+    let Call { context, name, request, .. } = call;
+    let order: AbortOrder = body_of(context, request).await?;
+    let (mut driver, _recorder) = open_rollout(context, name, order.id).await?;
+    if driver.is_running() {
+        driver.end(RolloutState::Aborted, format!("requested by {}", grant.name)).await?;
+    } else if driver.stored.rollout.state == RolloutState::Done {
+        let detail = format!("the rollout is done: use `meridian site rollback {name}`");
+        return Err(Refusal::new(ErrorCode::RevConflict, detail));
+    }
+    format_status(driver).await
+}
+
+async fn format_status(driver: Driver<'_>) -> Result<Answer, Refusal> {
+    let Driver { context, site, .. } = driver;
+    let (mut rollout, mut diff, mut regions) =
+        (driver.stored.rollout.clone(), String::new(), BTreeMap::new());
+    if driver.is_running() {
+        let old = driver.read_site().await?.and_then(|old| old.value.clone());
+        diff = diff_sites(context, site, old, driver.stored.value.clone())?;
+        rollout.reason = match driver.decide() {
+            Decision::Wait(why) | Decision::RollBack(why) => why,
+            Decision::Advance => "the stage has passed".to_owned(),
+        };
+        for edge in context.ledger.register().list_rollout_edges(site, sys::now()) {
+            let row = regions
+                .entry((rollout.find_stage(&edge.region), edge.region.clone()))
+                .or_insert(RolloutRegion {
+                    region: edge.region.clone(),
+                    staged: rollout.has_reached(&edge.region),
+                    before: RolloutCounts::default(),
+                    now: RolloutCounts::default(),
+                });
+            if let Some(report) = find_report(&rollout, &edge) {
+                (row.before, row.now) = (row.before.plus(report.before), row.now.plus(report.now));
+            }
+        }
+    }
+    let regions = regions.into_values().collect();
+    Ok(json(StatusCode::OK, &RolloutStatus { site: site.to_owned(), rollout, diff, regions }))
+}

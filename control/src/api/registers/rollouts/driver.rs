@@ -1,0 +1,228 @@
+//! Moves staged rollouts on. Their state is in `site_rollout/<name>`, so a new leader continues them.
+//!
+//! # Invariants
+//! - Each write is conditional, and happens under the lock of the site.
+//! - `site/<name>` is written last, and only if it has not changed since the start. Any other write ends the rollout.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use meridian_config::control::consistency::Class;
+use meridian_control_front::refusal::Refusal;
+use meridian_control_node::sys;
+use meridian_control_tls::sealed_sites::reseal;
+use meridian_control_wire::rollout::{ROLLOUT_PREFIX, RolloutState, StoredRollout};
+use serde::Deserialize;
+use serde_json::{Value, json};
+use tokio_util::sync::CancellationToken;
+
+use crate::api::checks::check_code_exists;
+use crate::api::config::site_recorder::Recorder;
+use crate::api::levels::denied;
+use crate::api::site_secrets::parse_site;
+use crate::context::Context;
+use crate::replication::command::{Change, Condition, Revision};
+use crate::rollout_plan::Decision;
+use crate::sealing::SITE;
+
+const INTERVAL: Duration = Duration::from_millis(200);
+
+/// The running or last rollout of a site.
+pub(in crate::api) struct Driver<'c> {
+    pub(super) context: &'c Context,
+    pub(super) site: &'c str,
+    pub(super) stored: StoredRollout,
+    /// The log position of `stored`.
+    pub(super) seq: Option<u64>,
+}
+
+/// Drives all rollouts while this replica is the leader, until `stop`.
+pub(crate) async fn run(context: Arc<Context>, stop: CancellationToken) {
+    let forever = async {
+        loop {
+            tokio::time::sleep(INTERVAL).await;
+            let sites = context
+                .store(Class::Config)
+                .leads()
+                .map(|_| list_running(&context))
+                .unwrap_or_default();
+            context.stages.lock().retain(|site, _| sites.contains(site));
+            for site in sites {
+                if let Err(refusal) = drive_site(&context, &site).await {
+                    tracing::warn!(
+                        site,
+                        error = refusal.problem.detail,
+                        "cannot continue a rollout; retrying"
+                    );
+                    tokio::time::sleep(INTERVAL * 5).await;
+                }
+            }
+        }
+    };
+    stop.run_until_cancelled(forever).await;
+}
+
+/// The names of the sites with a running rollout.
+pub(super) fn list_running(context: &Context) -> Vec<String> {
+    let all = context.store(Class::Config).registers(ROLLOUT_PREFIX).into_iter();
+    let running = all.filter(|(_, one)| {
+        one.value.as_ref().and_then(|stored| stored.get("value")).is_some_and(Value::is_object)
+    });
+    running.filter_map(|(key, _)| Some(key.strip_prefix(ROLLOUT_PREFIX)?.to_owned())).collect()
+}
+
+async fn drive_site(context: &Context, site: &str) -> Result<(), Refusal> {
+    let Some(mut driver) = Driver::read_running(context, site).await? else { return Ok(()) };
+    let decision = driver.decide();
+    if matches!(decision, Decision::Wait(_))
+        && !driver.stored.is_finishing
+        && driver.find_interruption().await?.is_none()
+    {
+        return Ok(());
+    }
+    let mut recorder = Recorder::open(context, site).await?;
+    if Driver::read(context, site).await?.is_none_or(|now| now.seq != driver.seq) {
+        return Ok(()); // an operator was faster
+    }
+    driver.settle(&mut recorder).await?;
+    match decision {
+        Decision::Advance if driver.is_running() => driver.advance(&mut recorder, false).await,
+        Decision::RollBack(why) if driver.is_running() => {
+            driver.end(RolloutState::RolledBack, why).await
+        }
+        _ => Ok(()),
+    }
+}
+
+fn require_position(seq: Option<u64>) -> Condition {
+    seq.map_or(Condition::Absent, |seq| Condition::Revisions(vec![seq]))
+}
+
+impl<'c> Driver<'c> {
+    pub(super) async fn read(context: &'c Context, site: &'c str) -> Result<Option<Self>, Refusal> {
+        let found = context.store(Class::Config).register(&format!("{ROLLOUT_PREFIX}{site}")).await;
+        Ok(found.map_err(denied)?.and_then(|found| {
+            let stored = StoredRollout::deserialize(found.value.as_ref()?).ok()?;
+            Some(Self { context, site, stored, seq: Some(found.seq) })
+        }))
+    }
+
+    pub(in crate::api) async fn read_running(
+        context: &'c Context,
+        site: &'c str,
+    ) -> Result<Option<Self>, Refusal> {
+        Ok(Self::read(context, site).await?.filter(Self::is_running))
+    }
+
+    pub(super) fn is_running(&self) -> bool {
+        self.stored.rollout.state == RolloutState::Running
+    }
+
+    pub(super) fn decide(&self) -> Decision {
+        let (context, now) = (self.context, sys::now());
+        let edges = context.ledger.register().list_rollout_edges(self.site, now);
+        context.stages.lock().entry(self.site.to_owned()).or_default().decide(
+            &self.stored.rollout,
+            &edges,
+            now,
+        )
+    }
+
+    pub(super) async fn read_site(&self) -> Result<Option<Arc<Revision>>, Refusal> {
+        self.context
+            .store(Class::Config)
+            .register(&format!("{SITE}{}", self.site))
+            .await
+            .map_err(denied)
+    }
+
+    /// Why the rollout cannot continue, whatever edges report.
+    async fn find_interruption(&self) -> Result<Option<&'static str>, Refusal> {
+        let secrets = self.context.seals.as_ref().zip(self.stored.value.as_ref());
+        if secrets
+            .is_some_and(|(seals, value)| !matches!(reseal(seals, self.site, value), Ok(None)))
+        {
+            return Ok(Some("the encryption key has changed"));
+        }
+        let is_changed = self.read_site().await?.map(|site| site.seq) != self.stored.base;
+        Ok(is_changed.then_some("another change of the site replaced it"))
+    }
+
+    /// Ends a rollout whose site has changed, and finishes one that has passed its last stage.
+    pub(in crate::api) async fn settle(
+        &mut self,
+        recorder: &mut Recorder<'_>,
+    ) -> Result<(), Refusal> {
+        let Some(value) = self.stored.value.clone() else { return Ok(()) };
+        let (context, current) = (self.context, self.read_site().await?);
+        if !recorder.is_same(current.as_ref().and_then(|site| site.value.as_ref()), Some(&value)) {
+            if let Some(why) = self.find_interruption().await? {
+                return self.end(RolloutState::Aborted, why.to_owned()).await;
+            } else if !self.stored.is_finishing {
+                return Ok(());
+            }
+            recorder.save_current().await;
+            let (key, by) = (format!("{SITE}{}", self.site), &self.stored.rollout.by);
+            let condition = require_position(self.stored.base);
+            let change = Change { key, value: Some(value.clone()), condition, by: by.clone() };
+            context.store(Class::Config).change(change).await.map_err(denied)?;
+            recorder.record(Some(&value), by, None).await;
+        }
+        self.stored.rollout.stage = self.stored.rollout.last_stage();
+        let revision = recorder.history.revisions.newest;
+        self.end(RolloutState::Done, format!("the site has revision {revision}")).await
+    }
+
+    /// Begins the next stage. Finishes the rollout after the last one, or with `skips_all`.
+    pub(super) async fn advance(
+        &mut self,
+        recorder: &mut Recorder<'_>,
+        skips_all: bool,
+    ) -> Result<(), Refusal> {
+        let Some(value) = &self.stored.value else { return Ok(()) };
+        match check_code_exists(self.context, &parse_site(self.context, self.site, value)?).await {
+            Err(gone) if gone.code().status() < 500 => {
+                return self.end(RolloutState::Aborted, gone.problem.detail).await;
+            }
+            checked => checked?,
+        }
+        if skips_all || self.stored.rollout.stage == self.stored.rollout.last_stage() {
+            // Stored first, so that no abort succeeds while the outcome of the site's write is unknown.
+            self.stored.is_finishing = true;
+        } else {
+            self.stored.rollout.stage += 1;
+        }
+        self.save().await?;
+        self.settle(recorder).await
+    }
+
+    pub(in crate::api) async fn end(
+        &mut self,
+        state: RolloutState,
+        reason: String,
+    ) -> Result<(), Refusal> {
+        (self.stored.rollout.state, self.stored.rollout.reason, self.stored.value) =
+            (state, reason, None);
+        self.save().await
+    }
+
+    pub(super) async fn save(&mut self) -> Result<(), Refusal> {
+        let (context, site, rollout) = (self.context, self.site, &self.stored.rollout);
+        let edges = context.ledger.register().list_rollout_edges(site, sys::now());
+        self.stored.uses_shields =
+            rollout.stage == rollout.last_stage() && !edges.iter().any(|edge| edge.is_old);
+        let change = Change {
+            key: format!("{ROLLOUT_PREFIX}{site}"),
+            value: Some(json!(self.stored)),
+            condition: require_position(self.seq),
+            by: rollout.by.clone(),
+        };
+        self.seq = Some(context.store(Class::Config).change(change).await.map_err(denied)?.seq);
+        let (stage, reason) = (rollout.stage, &rollout.reason);
+        match rollout.state {
+            RolloutState::RolledBack => tracing::warn!(site, stage, reason, "rollout rolled back"),
+            state => tracing::info!(site, stage, ?state, reason, "rollout changed"),
+        }
+        Ok(())
+    }
+}

@@ -1,0 +1,274 @@
+//! Decides from the reports of edges whether a staged rollout waits, advances or rolls back. Pure state.
+//!
+//! Each stage is compared with its own traffic before the rollout, and with a control group: the regions that still have
+//! the old site or, in the last stage, those that have passed. Only the leader has this state, so a new leader holds the
+//! current stage again.
+//!
+//! # Invariants
+//! - A rise that the control group shares neither fails nor passes a stage.
+//! - A stage does not pass while an edge with the new site is silent.
+
+#[cfg(test)]
+mod tests;
+
+use std::collections::BTreeMap;
+use std::time::{Duration, Instant};
+
+use meridian_config::units::NodeName;
+use meridian_control_wire::rollout::{Rollout, RolloutCounts as Counts, RolloutReport};
+
+use crate::edges::registry::RolloutEdge;
+
+/// How long a rise must last. Other regions may report the same outage a few heartbeats later.
+const CONFIRMATION: Duration = Duration::from_secs(2);
+/// How long an outage explains a rise. Circuit breakers close at different times.
+const OUTAGE_GRACE: Duration = Duration::from_secs(60);
+/// Fewer requests are no basis for a comparison.
+const MIN_SAMPLE: u64 = 20;
+/// A rise within this many standard errors may be chance.
+const NOISE: f64 = 3.0;
+/// The part of a rise that the control group must share. A warmer cache hides more of an outage.
+const SHARED_PART: f64 = 0.1;
+
+/// What to do with a rollout, and why.
+#[derive(Debug, PartialEq, Eq)]
+pub(crate) enum Decision {
+    Wait(String),
+    Advance,
+    RollBack(String),
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+enum Signal {
+    ServerErrors,
+    ClientErrors,
+    Forwarded,
+}
+
+impl Signal {
+    fn name(self) -> &'static str {
+        match self {
+            Self::ServerErrors => "5xx responses",
+            Self::ClientErrors => "4xx responses",
+            Self::Forwarded => "origin requests",
+        }
+    }
+
+    fn compute_share(self, counts: Counts) -> f64 {
+        let part = match self {
+            Self::ServerErrors => counts.server_errors,
+            Self::ClientErrors => counts.client_errors,
+            Self::Forwarded => counts.forwarded,
+        };
+        part.min(counts.requests) as f64 / counts.requests.max(1) as f64
+    }
+
+    /// The rise of the share, and how much of it chance explains. Without requests, `before` has a share of 0.
+    fn compute_rise(self, Sample { before, now }: Sample) -> (f64, f64) {
+        let pooled = self.compute_share(before.plus(now));
+        let sizes = [before.requests, now.requests].into_iter().filter(|size| *size > 0);
+        let variance = pooled * (1.0 - pooled) * sizes.map(|size| 1.0 / size as f64).sum::<f64>();
+        (self.compute_share(now) - self.compute_share(before), NOISE * variance.sqrt())
+    }
+}
+
+/// The traffic of some edges.
+#[derive(Debug, Clone, Copy, Default)]
+struct Sample {
+    before: Counts,
+    now: Counts,
+}
+
+/// A share that has risen by more than the rollout tolerates.
+struct Rise {
+    signal: Signal,
+    is_shared: bool,
+    text: String,
+}
+
+/// The counts of each edge at the start of a period.
+type Offsets = BTreeMap<NodeName, Counts>;
+
+/// The edges that have reported on the current stage.
+struct Reports<'r> {
+    rollout: &'r Rollout,
+    all: Vec<(&'r RolloutEdge, &'r RolloutReport)>,
+}
+
+/// The report of `edge` if it is about the current stage.
+pub(crate) fn find_report<'e>(
+    rollout: &Rollout,
+    edge: &'e RolloutEdge,
+) -> Option<&'e RolloutReport> {
+    edge.report.as_ref().filter(|one| (one.id, one.stage) == (rollout.id, rollout.stage))
+}
+
+impl Reports<'_> {
+    fn take_offsets(&self) -> Offsets {
+        self.all.iter().map(|(edge, report)| (edge.name.clone(), report.now)).collect()
+    }
+
+    fn sum_stages(&self, offsets: &Offsets, includes: impl Fn(usize) -> bool) -> Sample {
+        let some =
+            self.all.iter().filter(|(edge, _)| includes(self.rollout.find_stage(&edge.region)));
+        some.fold(Sample::default(), |sum, (edge, report)| Sample {
+            before: sum.before.plus(report.before),
+            now: sum
+                .now
+                .plus(report.now.since(offsets.get(&edge.name).copied().unwrap_or_default())),
+        })
+    }
+
+    fn count_requests(&self, offsets: &Offsets, stage: usize) -> u64 {
+        self.sum_stages(offsets, |other| other == stage).now.requests
+    }
+
+    fn find_rise(&self, offsets: &Offsets, stage: usize, signal: Signal) -> Option<Rise> {
+        #[cfg(feature = "simulation")]
+        if crate::replication::fault_injection::is(
+            crate::replication::fault_injection::Broken::BlindRollouts,
+        ) {
+            return None;
+        }
+        let rollout = self.rollout;
+        let is_last = rollout.stage == rollout.last_stage();
+        let control =
+            self.sum_stages(offsets, |other| other > rollout.stage || is_last && other != stage);
+        let Sample { before, now } = self.sum_stages(offsets, |other| other == stage);
+        let before = [before, control.before, control.now]
+            .into_iter()
+            .find(|counts| counts.requests >= MIN_SAMPLE);
+        // Without a comparison, errors are unexpected, but misses are not.
+        let before = before.or((signal != Signal::Forwarded).then(Counts::default))?;
+        let (rise, noise) = signal.compute_rise(Sample { before, now });
+        if rise <= rollout.tolerate + noise {
+            return None;
+        }
+        let known = if control.before.requests >= MIN_SAMPLE { control.before } else { before };
+        let (elsewhere, noise) = signal.compute_rise(Sample { before: known, ..control });
+        let [from, to] = [before, now].map(|counts| signal.compute_share(counts) * 100.0);
+        let text = format!(
+            "{} in {} rose from {from:.1}% to {to:.1}%",
+            signal.name(),
+            rollout.stages.get(stage)?
+        );
+        Some(Rise { signal, is_shared: elsewhere > noise.max(rise * SHARED_PART), text })
+    }
+}
+
+/// What the leader remembers about the current stage of a rollout.
+#[derive(Debug, Default)]
+pub(crate) struct StageWatch {
+    /// The id of the rollout, and the stage.
+    of: Option<(u64, usize)>,
+    /// When the hold began: once all edges of the stage had the site, or after an outage.
+    began: Option<Instant>,
+    start: Offsets,
+    halfway: Option<Offsets>,
+    failing_since: Option<Instant>,
+    /// When the control group last shared a rise.
+    outages: BTreeMap<Signal, Instant>,
+}
+
+impl StageWatch {
+    pub(crate) fn decide(
+        &mut self,
+        rollout: &Rollout,
+        edges: &[RolloutEdge],
+        now: Instant,
+    ) -> Decision {
+        if self.of != Some((rollout.id, rollout.stage)) {
+            *self = Self { of: Some((rollout.id, rollout.stage)), ..Self::default() };
+        }
+        let all = edges.iter().filter_map(|edge| Some((edge, find_report(rollout, edge)?)));
+        let reports = Reports { rollout, all: all.collect() };
+        for (edge, report) in &reports.all {
+            if let Some(why) = &report.rejection {
+                return Decision::RollBack(format!("{} rejects the site: {why}", edge.name));
+            }
+        }
+        let staged =
+            || edges.iter().filter(|edge| rollout.has_reached(&edge.region) && !edge.is_old);
+        let silent = staged().find(|edge| edge.is_silent || find_report(rollout, edge).is_none());
+        self.began = self.began.or(silent.is_none().then_some(now));
+        let held = now.saturating_duration_since(self.began.unwrap_or(now));
+        if self.halfway.is_none() && held >= rollout.hold.get() / 2 {
+            self.halfway = Some(reports.take_offsets());
+        }
+        let left = rollout.hold.get().saturating_sub(held);
+        if let Some(decision) = self.judge_traffic(&reports, left.is_zero(), now) {
+            return decision;
+        }
+        let (requests, min) =
+            (reports.count_requests(&self.start, rollout.stage), rollout.min_requests);
+        let has_edges = staged().any(|edge| rollout.find_stage(&edge.region) == rollout.stage);
+        let has_outage = self.outages.keys().any(|signal| self.is_in_outage(*signal, now));
+        let note = if has_outage { "; restarted after a rise in other regions too" } else { "" };
+        Decision::Wait(match silent {
+            Some(edge) => format!("waiting for a report from {}", edge.name),
+            None if !has_edges && rollout.stage > 0 => return Decision::Advance,
+            None if !has_edges => "no edge of this stage supports rollouts".to_owned(),
+            None if requests < min => format!("waiting for requests: {requests} of {min}{note}"),
+            None if left.is_zero() => return Decision::Advance,
+            None => format!("holding for another {}s{note}", left.as_secs().saturating_add(1)),
+        })
+    }
+
+    fn is_in_outage(&self, signal: Signal, now: Instant) -> bool {
+        self.outages
+            .get(&signal)
+            .is_some_and(|at| now.saturating_duration_since(*at) < OUTAGE_GRACE)
+    }
+
+    fn list_rises(&self, reports: &Reports<'_>, is_held: bool) -> Vec<Rise> {
+        let (Rollout { stage: current, min_requests: min, .. }, mut rises) =
+            (reports.rollout, Vec::new());
+        for stage in
+            (0..=*current).filter(|stage| reports.count_requests(&self.start, *stage) >= *min)
+        {
+            for signal in [Signal::ServerErrors, Signal::ClientErrors] {
+                rises.extend(reports.find_rise(&self.start, stage, signal));
+            }
+            // New cache keys empty the cache, which has half of the hold to fill again.
+            if is_held && stage == *current {
+                let late = self
+                    .halfway
+                    .as_ref()
+                    .filter(|late| reports.count_requests(late, stage) > min / 2);
+                rises.extend(reports.find_rise(
+                    late.unwrap_or(&self.start),
+                    stage,
+                    Signal::Forwarded,
+                ));
+            }
+        }
+        rises
+    }
+
+    /// `None`: no share has risen.
+    fn judge_traffic(
+        &mut self,
+        reports: &Reports<'_>,
+        is_held: bool,
+        now: Instant,
+    ) -> Option<Decision> {
+        let rises = self.list_rises(reports, is_held);
+        for rise in rises.iter().filter(|rise| rise.is_shared) {
+            // Errors of an origin are misses, too.
+            self.outages.extend([(rise.signal, now), (Signal::Forwarded, now)]);
+        }
+        if let Some(Rise { text, .. }) =
+            rises.iter().find(|rise| !self.is_in_outage(rise.signal, now))
+        {
+            let since = *self.failing_since.get_or_insert(now);
+            let is_confirmed = now.saturating_duration_since(since) >= CONFIRMATION;
+            return Some(if is_confirmed { Decision::RollBack } else { Decision::Wait }(
+                text.clone(),
+            ));
+        }
+        self.failing_since = None;
+        let text = &rises.first()?.text;
+        (self.began, self.start, self.halfway) = (None, reports.take_offsets(), None);
+        Some(Decision::Wait(format!("{text}, with a rise in other regions too")))
+    }
+}
