@@ -4,7 +4,7 @@
 //! - [`purge_stream`] receives purges and site changes, in order · [`site_updates`] applies site
 //!   changes · [`site_building`] makes what requests use · [`stored_sites`] keeps them on disk
 //! - [`function_updates`] takes over the code of functions · [`stored_code`] keeps it on disk
-//! - [`sealed_values`] opens the secrets of sites
+//! - [`sealed_values`] opens the secrets of sites · [`rollout_reports`] traffic during staged rollouts
 //! - [`resume`] goes on after a restart · [`purge_relay`] sends the purges of plugins
 //! - [`limit_exchange`] limits that the edges of a region count together
 //! - [`seed_orders`] fetches URLs before clients request them
@@ -19,6 +19,7 @@ pub(crate) mod registration;
 pub(crate) mod replica_connection;
 mod replica_rotation;
 pub(crate) mod resume;
+mod rollout_reports;
 mod sealed_values;
 pub(crate) mod seed_orders;
 pub(crate) mod site_building;

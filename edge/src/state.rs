@@ -275,8 +275,18 @@ impl Edge {
     pub(crate) fn take_sites(&self, sites: Sites) {
         self.access.mask(sites.all().iter().map(|site| &*site.config));
         self.cover_origins(&sites);
+        for old in self.sites.load().all() {
+            if sites.named(&old.name).is_none_or(|new| !Arc::ptr_eq(old, new)) {
+                self.retire_site(old);
+            }
+        }
         self.sites.store(Arc::new(sites));
         self.purges.changed.notify_one();
+    }
+
+    /// Makes every later purge cover what requests of this version of a site will cache.
+    pub(crate) fn retire_site(&self, site: &Site) {
+        site.retired.get_or_init(|| Arc::new(self.epochs.hold(self.epochs.current())));
     }
 
     /// Lets clients wait as long as the origins of `sites` may take.

@@ -53,7 +53,7 @@ fn responses(
     )?;
     let rows = sites.all().iter().flat_map(|site| {
         STATUSES.into_iter().enumerate().map(move |(at, class)| {
-            let count = |core: &Arc<SiteCounters>| core.responses.statuses.get(at).map_or(0, read);
+            let count = |core: &Arc<SiteCounters>| core.responses.read_class(at);
             (
                 Labels::new(&site.name).with_kind("status", class),
                 site.counters.iter().map(count).sum::<u64>(),

@@ -74,6 +74,8 @@ pub(crate) struct Flight {
     began: Instant,
     /// Taken before the request leaves, and held while the result may be used.
     stamp: Stamp,
+    /// An earlier stamp that replaces it.
+    backdated: OnceLock<Arc<Stamp>>,
     result: Mutex<Option<FetchResult>>,
     landed: Notify,
     /// The answer for the leader alone.
@@ -98,6 +100,7 @@ impl Flight {
             number,
             began,
             stamp,
+            backdated: OnceLock::new(),
             result: Mutex::new(None),
             landed: Notify::new(),
             private: Mutex::new(None),
@@ -121,7 +124,14 @@ impl Flight {
 
     /// Number of purges applied before the request left.
     pub(crate) fn stamp(&self) -> u64 {
-        self.stamp.epoch()
+        self.backdated.get().map_or(self.stamp.epoch(), |earlier| earlier.epoch())
+    }
+
+    /// Treats the fetch as if it had begun when its site was `retired`. Call it before landing.
+    pub(crate) fn backdate(&self, retired: Option<&Arc<Stamp>>) {
+        if let Some(retired) = retired.filter(|retired| retired.epoch() < self.stamp.epoch()) {
+            self.backdated.get_or_init(|| Arc::clone(retired));
+        }
     }
 
     /// Limits the purges that the answer takes into account to `stamp`. Call it before landing.

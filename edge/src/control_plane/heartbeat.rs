@@ -25,6 +25,7 @@ use crate::control_plane::limit_exchange::{LimitExchange, Told};
 use crate::control_plane::replica_connection::{
     CallError, Identity, Replica, ReplicaConnection, lossy,
 };
+use crate::control_plane::site_updates::SiteBook;
 use crate::site::counters::SiteCounters;
 use crate::state::Edge;
 use crate::upstream::resilience::breaker::Phase;
@@ -35,6 +36,7 @@ const CATCH_UP_POLL: Duration = Duration::from_millis(5);
 #[derive(Clone)]
 pub(crate) struct Heartbeats {
     pub(crate) edge: Arc<Edge>,
+    pub(crate) book: Arc<SiteBook>,
     pub(crate) replicas: Arc<[Replica]>,
     /// The number of the last heartbeat. Replicas ignore lower ones, so it outlasts a change of `replicas`.
     pub(crate) sequence: Arc<AtomicU64>,
@@ -152,7 +154,9 @@ impl Heartbeats {
             None => ReplicaConnection::open(replica).await?,
         };
         let problems = Some(self.edge.counters.problems.summary.lock().clone());
-        let ping = Ping { sequence, problems, ..load(&self.edge) };
+        let rollouts =
+            Some(self.book.reports.lock().collect(&self.edge.sites.load(), self.edge.clock.mono()));
+        let ping = Ping { sequence, problems, rollouts, ..load(&self.edge) };
         let ping =
             serde_json::to_vec(&ping).map_err(|error| CallError::Unreadable(error.to_string()))?;
         let path = format!("/v1/edge/{}/beat", identity.id);

@@ -129,6 +129,7 @@ impl Registrar {
         let mut changes = self.replicas.addresses.subscribe();
         let mut heartbeats = Heartbeats {
             edge: Arc::clone(&self.edge),
+            book: Arc::clone(&self.stream.book),
             replicas: self.replicas.load(),
             sequence: Arc::default(),
             identity: self.identity.subscribe(),

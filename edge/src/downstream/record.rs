@@ -29,6 +29,8 @@ pub(crate) struct Record {
     is_counted: bool,
     /// They have counted it already, except for its bytes.
     is_done: bool,
+    /// The response goes to an edge whose shield this one is.
+    pub(crate) is_for_edge: bool,
     pub(crate) outcome: Option<Outcome>,
     /// Why it went upstream.
     cause: Option<Cause>,
@@ -69,6 +71,7 @@ impl Record {
             site,
             is_counted: false,
             is_done: false,
+            is_for_edge: false,
             outcome,
             cause: None,
             status: 0,
@@ -90,6 +93,7 @@ impl Record {
             site,
             is_counted,
             is_done: false,
+            is_for_edge: false,
             outcome: Some(outcome),
             cause: None,
             status: 0,
@@ -156,8 +160,7 @@ impl Record {
         let Some(site) = self.site.as_ref().filter(|_| self.is_counted && !self.is_done) else {
             return;
         };
-        let is_hit = self.outcome.is_some_and(Outcome::is_hit);
-        site.responses.count(self.status, is_hit, took);
+        site.responses.count(self.status, self.outcome, self.is_for_edge, took);
     }
 }
 

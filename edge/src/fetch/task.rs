@@ -43,7 +43,17 @@ pub(crate) struct Received<'t> {
 impl Fetch {
     /// Asks upstream, with the validators of the stored response if there is one. If a 304 confirms
     /// a different response, asks again without validators. `None`: the fetch has failed.
-    pub(crate) async fn send_request<'t>(
+    pub(crate) fn send_request<'t>(
+        &'t self,
+        purpose: impl Fn(Option<&'t Stored>) -> Purpose<'t> + Send + Sync,
+    ) -> impl Future<Output = Option<Received<'t>>> {
+        self.lead.flight.backdate(self.context.site.retired.get());
+        self.send_without_backdating(purpose)
+    }
+
+    /// For further slices, which clients reach only through the head of their file. If they arrived purged, a long
+    /// download would fetch each run many times.
+    pub(crate) async fn send_without_backdating<'t>(
         &'t self,
         purpose: impl Fn(Option<&'t Stored>) -> Purpose<'t> + Send + Sync,
     ) -> Option<Received<'t>> {

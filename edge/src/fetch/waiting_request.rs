@@ -315,7 +315,7 @@ impl Waiter<'_> {
         }
         // A response through a shield may be older than a fetch of this edge. It may still be
         // served if only a soft purge has made it stale.
-        epochs.may_share(self.demand, flight.stamp(), &place, tags)
+        (self.leads || epochs.may_share(self.demand, flight.stamp(), &place, tags))
             && (!flight.is_older() || flight.filled() >= epochs.newest(&place, tags).hard)
     }
 

@@ -66,11 +66,12 @@ pub(super) async fn forward_to(
 ) -> Response<Body> {
     let RequestContext { core, site, client, .. } = context;
     let by_rule = why == Fwd::Bypass && site.rules.bypasses(client.matched);
-    let is_behind = client.child.as_ref().is_some_and(|child| child.passes);
+    let passing = client.child.as_ref().filter(|child| child.passes);
     let closed = Closed::of(core, site, client, why);
     let covered = stale.filter(|waiter| is_covered(core, site, waiter.forward));
     let lag = covered.and_then(|waiter| waiter.lag_policy.detail());
-    let behind = is_behind.then_some("purges-behind");
+    let behind =
+        passing.map(|child| if child.has_other_site { "rollout" } else { "purges-behind" });
     let detail = by_rule.then_some("rule").or(behind).or(closed.detail()).or(lag);
     let status = site.cache_status(&core.edge.name, None);
     let mut status = CacheStatus { fwd: Some(why), detail, ..status };

@@ -96,6 +96,8 @@ fn build_offline_site(config: &SiteConfig) -> Site {
         policy: site::policy(config),
         https: config.https,
         hsts: None,
+        stage: None,
+        retired: std::sync::OnceLock::new(),
         client_roots: None,
         preserve_host: config.preserves_host(),
         default_host: None,

@@ -116,6 +116,7 @@ impl PageRequest {
         let puller = Puller { core, site, target, pin: None, anew: false };
         let (context, sent) = (puller.build_context(client), core.now());
         let lead = core.edge.collapse.lead_alone(key, sent.mono);
+        lead.flight.backdate(site.retired.get());
         // Not in the background: after a purge of everything, the origin has no free slot for that.
         let priority = Priority::of_client(client, true);
         let answered = send_upstream(&context, RequestBody::Empty, Purpose::Store, priority).await;

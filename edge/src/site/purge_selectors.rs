@@ -275,6 +275,8 @@ mod tests {
             policy: policy(&config),
             https: config.https,
             hsts: None,
+            stage: None,
+            retired: std::sync::OnceLock::new(),
             client_roots: None,
             preserve_host: config.preserve_host,
             default_host: None,

@@ -6,6 +6,10 @@
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
+use meridian_control_wire::rollout::RolloutCounts;
+
+use crate::site::outcome::Outcome;
+
 /// Upper limits of the classes of durations. Hits end in the first two, misses in the others: each is what
 /// separates a good day from a bad one.
 pub(crate) const LIMITS: [Duration; 7] = [
@@ -25,7 +29,11 @@ pub(crate) const STATUSES: [&str; 5] = ["1xx", "2xx", "3xx", "4xx", "5xx"];
 #[derive(Debug, Default)]
 pub(crate) struct ResponseCounters {
     /// In the order of [`STATUSES`].
-    pub(crate) statuses: [AtomicU64; STATUSES.len()],
+    statuses: [AtomicU64; STATUSES.len()],
+    /// The same for other edges. Rollouts leave them out, since those may have another version of the site.
+    edge_statuses: [AtomicU64; STATUSES.len()],
+    /// Those of `statuses` that went upstream.
+    forwarded: AtomicU64,
     /// Bytes of bodies.
     pub(crate) sent: AtomicU64,
     pub(crate) hits: Durations,
@@ -43,13 +51,38 @@ pub(crate) struct Durations {
 
 impl ResponseCounters {
     /// Counts a response.
-    pub(crate) fn count(&self, status: u16, is_hit: bool, took: Duration) {
+    pub(crate) fn count(
+        &self,
+        status: u16,
+        outcome: Option<Outcome>,
+        is_for_edge: bool,
+        took: Duration,
+    ) {
+        let statuses = if is_for_edge { &self.edge_statuses } else { &self.statuses };
         let class = usize::from(status / 100).checked_sub(1);
-        if let Some(count) = class.and_then(|class| self.statuses.get(class)) {
+        if let Some(count) = class.and_then(|class| statuses.get(class)) {
             count.fetch_add(1, Ordering::Relaxed);
         }
-        let durations = if is_hit { &self.hits } else { &self.misses };
-        durations.count(took);
+        if outcome.is_some_and(Outcome::is_hit) {
+            return self.hits.count(took);
+        }
+        self.misses.count(took);
+        if matches!(outcome, Some(Outcome::Forwarded(_))) && !is_for_edge {
+            self.forwarded.fetch_add(1, Ordering::Relaxed);
+        }
+    }
+
+    /// All responses with the class of statuses at this index of [`STATUSES`].
+    pub(crate) fn read_class(&self, index: usize) -> u64 {
+        let both = self.statuses.get(index).into_iter().chain(self.edge_statuses.get(index));
+        both.map(|count| count.load(Ordering::Relaxed)).sum()
+    }
+
+    pub(crate) fn read_for_rollout(&self) -> RolloutCounts {
+        let forwarded = self.forwarded.load(Ordering::Relaxed);
+        let all = self.statuses.each_ref().map(|count| count.load(Ordering::Relaxed));
+        let [.., client_errors, server_errors] = all;
+        RolloutCounts { requests: all.iter().sum(), client_errors, server_errors, forwarded }
     }
 }
 
@@ -76,7 +109,7 @@ mod tests {
     use std::sync::atomic::Ordering;
     use std::time::Duration;
 
-    use super::ResponseCounters;
+    use super::{Outcome, ResponseCounters};
 
     #[test]
     fn responses_are_counted_by_class() {
@@ -89,7 +122,7 @@ mod tests {
             (502, false, Duration::from_secs(11)),
         ];
         for (status, is_hit, took) in rows {
-            counters.count(status, is_hit, took);
+            counters.count(status, is_hit.then_some(Outcome::Hit), false, took);
         }
         let statuses = counters.statuses.each_ref().map(|count| count.load(Ordering::Relaxed));
         assert_eq!(statuses, [1, 2, 1, 0, 1]);

@@ -40,6 +40,8 @@ const SECRET: HeaderName = HeaderName::from_static("meridian-secret");
 const NODE: HeaderName = HeaderName::from_static("meridian-node");
 /// The site of the request.
 pub(crate) const SITE: HeaderName = HeaderName::from_static("meridian-site");
+/// The id of the rollout whose version of that site the child uses.
+pub(crate) const ROLLOUT: HeaderName = HeaderName::from_static("meridian-rollout");
 /// The last purge that the child knows.
 const NEED: HeaderName = HeaderName::from_static("meridian-need-cursor");
 /// Where the client sees the response, if a rule has rewritten the path.
@@ -132,14 +134,16 @@ pub(crate) struct FrontClient {
 }
 
 /// Another edge that sends a request.
-#[derive(Debug)]
+#[derive(Debug, Clone)]
 pub(crate) struct Child {
     /// The name of the site of the request.
     pub(crate) site: String,
     /// The last purge that this edge must know.
     pub(crate) need: Option<Cursor>,
-    /// This edge does not know it, so the request bypasses the store.
+    /// This edge does not know it, or has another version of the site, so the request bypasses the store.
     pub(crate) passes: bool,
+    /// This edge has another version of the site.
+    pub(crate) has_other_site: bool,
     /// Where its client sees the response, if that is another place.
     pub(crate) seen_as: Option<Arc<SeenAs>>,
     /// The child's time limit for the response, if given.
@@ -187,6 +191,7 @@ impl Nodes {
             seen_as: text(SEEN_AS).and_then(SeenAs::read),
             time: text(TIME).and_then(|text| text.parse().ok()).map_or(Duration::MAX, left),
             need,
+            has_other_site: false,
             said: text(SAID).map(Arc::from),
             need_field,
             shield: self.name.clone(),
@@ -246,6 +251,12 @@ impl Child {
     /// The same, bypassing the store.
     pub(crate) fn passing(self) -> Self {
         Self { passes: true, ..self }
+    }
+
+    /// The same for a request with `headers` if its version of the site is not that of the rollout `own`.
+    pub(crate) fn check_rollout(&self, headers: &HeaderMap, own: Option<u64>) -> Option<Self> {
+        let theirs = headers.get(ROLLOUT).and_then(|id| id.to_str().ok()?.parse().ok());
+        (theirs != own).then(|| Self { has_other_site: true, ..self.clone().passing() })
     }
 
     /// Marks a response for another edge.
