@@ -135,7 +135,9 @@ impl Reports<'_> {
         let control =
             self.sum_stages(offsets, |other| other > rollout.stage || is_last && other != stage);
         let Sample { before, now } = self.sum_stages(offsets, |other| other == stage);
-        let before = [before, control.before, control.now]
+        // Current 5xx responses elsewhere may be an outage, and so are no norm.
+        let current = if signal == Signal::ServerErrors { Counts::default() } else { control.now };
+        let before = [before, control.before, current]
             .into_iter()
             .find(|counts| counts.requests >= MIN_SAMPLE);
         // Without a comparison, errors are unexpected, but misses are not.

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use meridian_control_node::sys;
 use meridian_control_wire::rollout::{Rollout, RolloutCounts, RolloutReport};
-use proptest::prelude::RngCore;
+use proptest::prelude::Rng;
 use proptest::test_runner::{RngAlgorithm, TestRng};
 use serde_json::json;
 

@@ -45,9 +45,7 @@ use crate::store::key::counted;
 use crate::upstream::Upstream;
 use crate::upstream::body::UpstreamBody;
 use crate::upstream::exchange::{Failed, Lease, exchange};
-use crate::upstream::peer_edges::{
-    Counters, REHEARSAL, ROLLOUT, VISITOR, is_signed, remove_internal,
-};
+use crate::upstream::peer_edges::{Counters, REHEARSAL, VISITOR, is_signed, remove_internal};
 use crate::upstream::repeat::is_repeatable;
 use crate::upstream::request::{OriginRequest, set};
 use crate::upstream::resilience::bulkhead::{Full, Rank};
@@ -546,7 +544,7 @@ impl Attempts<'_> {
             Some(nodes) => {
                 let (seen_as, said) = (client.seen_as.as_deref(), client.said.as_deref());
                 nodes.introduce(&mut request.fields, &site.name, need, seen_as, said);
-                request.fields.extend(site.stage.as_ref().map(|stage| (ROLLOUT, stage.id.into())));
+                request.fields.extend(site.stage.as_ref().map(|stage| stage.to_header()));
                 let visitor = client.visitor.format().and_then(|text| text.try_into().ok());
                 request.fields.extend(visitor.map(|visitor| (VISITOR, visitor)));
                 if !self.core.is_counted() {

@@ -16,7 +16,7 @@ use serde_json::Value;
 
 use crate::control_plane::site_updates::draft::Draft;
 use crate::control_plane::site_updates::{REJECTED, Refusal, report_refusal};
-use crate::site::Stage;
+use crate::site::stage::Stage;
 
 impl Draft<'_> {
     /// Applies the register with the rollout of the site `name`. Repeating it changes nothing.
