@@ -2,7 +2,7 @@
 //!
 //! - [`content`] what answers again, with the control plane and without
 //! - [`purges`] each selector, while the edge runs, is away, and is back
-//! - [`rollback`] what a bad revision of a site has cached
+//! - [`rollback`] what a bad revision of a site has cached · [`rollouts`] the same in stages
 //! - [`alone`] edges that do not know of all purges, behind a shield, and with a folder from a copy
 //!
 //! While an edge is away, `up` is stopped: it would start the edge again within a second.
@@ -11,6 +11,7 @@ mod alone;
 mod content;
 mod purges;
 mod rollback;
+mod rollouts;
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};

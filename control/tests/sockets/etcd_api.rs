@@ -22,6 +22,12 @@ async fn three() -> Option<(Cluster, EtcdServer)> {
 }
 
 #[tokio::test]
+async fn the_next_observer_continues_a_rollout() {
+    let Some((cluster, _server)) = three().await else { return };
+    crate::rollouts::roll_out_across_leaders(cluster).await;
+}
+
+#[tokio::test]
 async fn every_replica_accepts_changes_in_one_order() {
     let Some((cluster, _server)) = three().await else { return };
     let mut ids = Vec::new();

@@ -39,6 +39,7 @@ mod purges;
 mod regions;
 mod registers;
 mod renewing;
+mod rollouts;
 mod secrets;
 mod site;
 mod site_history;

@@ -13,14 +13,14 @@ use crate::cluster::Cluster;
 use crate::kit::{Answer, CONFIGURER, FakeEdge, Replica, ask, eventually, is_ordered_elsewhere};
 use crate::listening::Listening;
 
-const OLD: &str = "0123456789abcdef0123456789abcdef";
-const NEW: &str = "fedcba9876543210fedcba9876543210";
+pub(crate) const OLD: &str = "0123456789abcdef0123456789abcdef";
+pub(crate) const NEW: &str = "fedcba9876543210fedcba9876543210";
 /// What must not be found.
 const SECRET: &str = "c2VjcmV0LW9mLXNob3A";
 const SITE: &str = "/v1/config/site/shop";
 
 /// Gives a replica a seal file.
-fn seal(config: &mut Control, lines: &str) {
+pub(crate) fn seal(config: &mut Control, lines: &str) {
     let file = config.data.with_file_name("seal");
     fs::write(&file, lines).unwrap();
     fs::set_permissions(&file, Permissions::from_mode(0o600)).unwrap();
@@ -43,7 +43,7 @@ async fn put(replica: &Replica, target: &str, value: &Value, tag: &str) -> Answe
 }
 
 /// Whether a file below `folder` contains `text`.
-fn is_on_disk(folder: &Path, text: &str) -> bool {
+pub(crate) fn is_on_disk(folder: &Path, text: &str) -> bool {
     fs::read_dir(folder).unwrap().any(|entry| {
         let path = entry.unwrap().path();
         if path.is_dir() {

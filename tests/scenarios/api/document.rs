@@ -26,6 +26,8 @@ const CONTROL: &str = "\
     PUT /v1/regions/{region}/intent, POST /v1/reload, GET /v1/seeds, POST /v1/seeds, DELETE /v1/seeds/{id}, \
     GET /v1/seeds/{id}, GET /v1/status, GET /v1/steer, GET /v1/tls, \
     GET /v1/sites/{name}/history, GET /v1/sites/{name}/diff, POST /v1/sites/{name}/rollback, \
+    GET /v1/sites/{name}/rollout, POST /v1/sites/{name}/rollout, \
+    POST /v1/sites/{name}/rollout/promote, POST /v1/sites/{name}/rollout/abort, \
     GET /v1/tls/hosts";
 
 /// Every endpoint of an edge's admin listener.
@@ -159,6 +161,9 @@ async fn control_replicas_match_their_document() {
     replica.check(Method::PUT, "/v1/config/{key}", "/v1/config/site/a", site).await;
     let order = Some(json!({"to": 1}));
     replica.check(Method::POST, "/v1/sites/{name}/rollback", "/v1/sites/a/rollback", order).await;
+    let site = json!({"hosts": ["a.example"], "origins": ["origin-1"], "stale_max": "1d"});
+    let order = Some(json!({"value": site, "stages": ["rest"]}));
+    replica.check(Method::POST, "/v1/sites/{name}/rollout", "/v1/sites/a/rollout", order).await;
     let intent = "/v1/regions/{region}/intent";
     for state in ["drained", "active"] {
         let order = Some(json!({ "state": state }));
@@ -175,6 +180,7 @@ async fn control_replicas_match_their_document() {
         ("/v1/seeds/{id}", &format!("/v1/seeds/{seed}")),
         ("/v1/sites/{name}/history", "/v1/sites/a/history"),
         ("/v1/sites/{name}/diff", "/v1/sites/a/diff"),
+        ("/v1/sites/{name}/rollout", "/v1/sites/a/rollout"),
         ("/v1/steer", "/v1/steer?from=fra"),
     ];
     replica.check_reads(&values).await;

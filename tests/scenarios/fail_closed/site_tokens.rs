@@ -184,6 +184,15 @@ async fn a_site_token_changes_rules_but_not_routing() {
         }
         run(&cluster, &["purge", "--host", BLOG_HOST, "--idempotency-key", "deploy-1"]).await;
 
+        let file = file.to_str().unwrap();
+        let start = ["site", "put", "shop", file, "--stages", "fra", "--detach"];
+        let [status, abort, promote] =
+            ["status", "abort", "promote"].map(|verb| ["site", verb, "shop"]);
+        for words in [&start[..], &status, &abort, &start, &promote] {
+            let ended = run_as_shop(&cluster, words).await;
+            assert_eq!(ended.status.success(), mode == "cp", "{words:?}: {ended:?}");
+        }
+
         let stored =
             send(control.url(), SHOP, "GET /v1/config/site/shop", &Value::Null).await.json();
         let put = async |site: &Value| {

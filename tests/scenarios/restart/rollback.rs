@@ -1,7 +1,8 @@
 //! A rollback removes what the bad revision has cached, in memory and on disk; backups have the history.
 
-use meridian_tests::origin::ok;
+use meridian_tests::origin::{Gate, ok};
 use meridian_tests::process::Process;
+use meridian_tests::wait::{PATIENCE, eventually};
 
 use crate::fail_closed::run;
 use crate::restart::{World, get, loaded};
@@ -37,6 +38,38 @@ async fn a_rollback_purges_memory_and_disk() {
         let edge = world.cluster.restarted(&killed).await;
         loaded(&edge).await;
         assert_eq!(get(&edge, "/account").await.text(), want, "{mode}, from disk");
+    }
+}
+
+#[tokio::test]
+async fn a_fetch_that_starts_after_the_purge_does_not_cache_by_the_bad_rule() {
+    let world = World::direct().await;
+    let (edge, file) = (world.cluster.edge("fra"), world.cluster.home().join("site.toml"));
+    // The last row is the broken variant.
+    for (path, flags, want) in [("/a", &[][..], "Bob"), ("/b", &["--keep-cached"], "Ann")] {
+        let (gate, auth) = (Gate::closed(), format!("/auth{path}"));
+        world.origin.script(&auth, ok("").behind(&gate));
+        let rule = format!(
+            "[[rule]]\nforward_auth = {{ url = '{}{auth}', timeout = '1m' }}",
+            world.origin.url()
+        );
+        for ttl in ["", "default_ttl = '1h'"] {
+            std::fs::write(&file, format!("origin = 'origin-1'\n{ttl}\n{rule}")).unwrap();
+            run(&world.cluster, &["site", "put", "default", file.to_str().unwrap()]).await;
+        }
+        world.origin.script(path, ok("Ann"));
+        let (first, ()) = tokio::join!(get(&edge, path), async {
+            eventually("the request is admitted", PATIENCE, async || {
+                world.origin.requests(&auth).pop()
+            })
+            .await;
+            run(&world.cluster, &[&["site", "rollback", "default"], flags].concat()).await;
+            assert_eq!(world.origin.count(path), 0);
+            gate.open();
+        });
+        assert_eq!((first.text(), world.origin.count(path)), ("Ann", 1));
+        world.origin.script(path, ok("Bob"));
+        assert_eq!(get(&edge, path).await.text(), want);
     }
 }
 

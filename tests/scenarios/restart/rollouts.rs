@@ -1,0 +1,222 @@
+//! Staged rollouts with real edges: under load, behind a shield, and across restarts.
+
+use std::collections::BTreeSet;
+use std::pin::pin;
+
+use http::Method;
+use meridian_tests::cluster::Node;
+use meridian_tests::origin::{Seen, ok, status};
+use meridian_tests::process::{Ended, Process};
+use meridian_tests::wait::{PATIENCE, eventually};
+use serde_json::{Value, json};
+
+use crate::fail_closed::run;
+use crate::restart::{World, get, is_hit, loaded};
+
+const REGIONS: [&str; 3] = ["nrt", "fra", "iad"];
+const DENY: &str = "respond = { status = 403 }";
+
+async fn start_regions(more: &[&str]) -> (World, [Node; 3]) {
+    let world = World::start(
+        &[&["--regions", "nrt,fra,iad", "--replicas", "1", "--direct"], more].concat(),
+    )
+    .await;
+    world.origin.otherwise(ok("page").header("cache-control", "max-age=600"));
+    let edges = REGIONS.map(|region| world.cluster.edge(region));
+    (world, edges)
+}
+
+/// Runs `site put` for a default site with one rule. Its responses name `version`.
+async fn put_site(world: &World, version: &str, rule: &str, flags: &str) -> Ended {
+    let file = world.cluster.home().join("site.toml");
+    let named = format!(
+        "[[rule]]\nwhen = {{ path = ['/version'] }}\nrespond = {{ status = 200, body = '{version}' }}"
+    );
+    let rule = if rule.is_empty() { String::new() } else { format!("[[rule]]\n{rule}") };
+    std::fs::write(&file, format!("origin = 'origin-1'\n{rule}\n{named}")).unwrap();
+    let words = [
+        "site",
+        "put",
+        "default",
+        file.to_str().unwrap(),
+        "--dir",
+        world.cluster.dir().to_str().unwrap(),
+    ];
+    Process::run(&Vec::from_iter(words.into_iter().chain(flags.split_whitespace()))).await
+}
+
+async fn await_version(edge: &Node, version: &str) {
+    let has_it = async || (get(edge, "/version").await.text() == version).then_some(());
+    eventually(format!("{} has {version}", edge.name), PATIENCE, has_it).await;
+}
+
+/// Starts a rollout, and waits until the edge of its first stage has it.
+async fn stage_site(world: &World, version: &str, rule: &str, stages: &str) {
+    let ended =
+        put_site(world, version, rule, &format!("--detach --hold 1h --stages {stages}")).await;
+    assert!(ended.status.success(), "{ended:?}");
+    await_version(&world.cluster.edge(&stages[..3]), version).await;
+}
+
+async fn await_status(world: &World, text: &str) -> Value {
+    eventually(text, PATIENCE, async || {
+        let reply =
+            world.control.send(Method::GET, "/v1/sites/default/rollout", &[], "").await.ok()?;
+        reply.text().contains(text).then(|| reply.json())
+    })
+    .await
+}
+
+/// Requests `path` from all edges during `work`. Also returns the edges that have answered 403.
+async fn run_under_load<T>(
+    edges: &[Node],
+    path: &str,
+    work: impl Future<Output = T>,
+) -> (T, Vec<String>) {
+    let (mut work, mut denying) = (pin!(work), BTreeSet::new());
+    loop {
+        for edge in edges {
+            tokio::select! {
+                done = &mut work => return (done, Vec::from_iter(denying)),
+                reply = get(edge, path) => denying.extend((reply.status == 403).then(|| edge.name.clone())),
+            }
+        }
+    }
+}
+
+#[tokio::test]
+async fn a_rule_that_denies_everything_stays_in_the_first_region_and_rolls_back() {
+    let (world, edges) = start_regions(&[]).await;
+    put_site(&world, "old", "", "").await;
+    world.keep(&edges[1], &["/kept"]).await;
+    let flags = "--stages nrt,fra,rest --hold 0s";
+    let (ended, denying) = run_under_load(&edges, "/", put_site(&world, "bad", DENY, flags)).await;
+    assert!(ended.stdout.contains("rolled back in stage 1 of 3 (nrt): 4xx responses"), "{ended:?}");
+    assert_eq!((ended.status.code(), denying), (Some(1), vec!["nrt-1".to_owned()]));
+    await_version(&edges[0], "old").await;
+    assert!(is_hit(&get(&edges[1], "/kept").await), "other regions keep their cache");
+
+    // The broken variant.
+    let flags = format!("{flags} --tolerate 100% --min-requests 20");
+    let (ended, denying) = run_under_load(&edges, "/", put_site(&world, "bad", DENY, &flags)).await;
+    assert!(ended.stdout.contains("is done: the site has revision 2"), "{ended:?}");
+    assert_eq!((ended.status.code(), denying.len()), (Some(0), 3));
+}
+
+#[tokio::test]
+async fn an_origin_outage_rolls_nothing_back() {
+    let (world, edges) = start_regions(&[]).await;
+    world.origin.script("/down", status(500).header("cache-control", "no-store"));
+    put_site(&world, "new", "", "--stages nrt,fra --hold 0s --min-requests 50 --detach").await;
+    run_under_load(&edges[..1], "/", await_status(&world, r#""stage":1"#)).await;
+    world.keep(&edges[1], &["/"]).await;
+    world.keep(&edges[2], &["/"]).await;
+    let (rollout, _) =
+        run_under_load(&edges, "/down", await_status(&world, "in other regions too")).await;
+    assert_eq!((&rollout["state"], &rollout["stage"]), (&json!("running"), &json!(1)));
+    run_under_load(&edges, "/", await_status(&world, r#""state":"done""#)).await;
+    assert_eq!(world.origin.count("/"), 3, "a good rollout purges nothing");
+}
+
+#[tokio::test]
+async fn a_shield_never_mixes_two_versions() {
+    let (world, [nrt, fra, iad]) = start_regions(&["--shield", "iad"]).await;
+    for path in ["/a", "/b", "/c"] {
+        world.origin.script_fn(path, |seen: &Seen| {
+            ok(seen.header("x-version").unwrap_or("old").to_owned())
+                .header("cache-control", "max-age=600")
+        });
+    }
+    let rule = "request_set = ['X-Version: new']";
+    put_site(&world, "old", "", "").await;
+    for (stage, staged, path) in [("nrt", &nrt, "/a"), ("iad", &iad, "/b")] {
+        stage_site(&world, "new", rule, stage).await;
+        assert_eq!(get(staged, path).await.text(), "new");
+        assert_eq!(get(&fra, path).await.text(), "old", "{stage}");
+        run(&world.cluster, &["site", "abort", "default"]).await;
+        await_version(staged, "old").await;
+        assert_eq!(get(staged, path).await.text(), "old");
+    }
+    stage_site(&world, "new", rule, "iad").await;
+    run(&world.cluster, &["site", "promote", "default"]).await;
+    for edge in [&nrt, &fra] {
+        await_version(edge, "new").await;
+        assert_eq!(get(edge, "/c").await.text(), "new");
+    }
+    assert_eq!(world.origin.count("/c"), 1, "the last stage uses the shield");
+}
+
+#[tokio::test]
+async fn a_stage_survives_a_restart_and_an_edge_that_missed_its_end_purges_its_disk() {
+    let mut world = World::direct().await;
+    world.be_patient("fra-1");
+    // The last row is the broken variant.
+    for (end, want) in [("abort", "Bob"), ("promote", "Ann")] {
+        let path = format!("/{end}");
+        stage_site(&world, "new", "ttl = '1h'", "fra").await;
+        world.origin.script(&path, ok("Ann"));
+        world.keep(&world.cluster.edge("fra"), &[&path]).await;
+        world.origin.script(&path, ok("Bob"));
+        for (verb, want) in [("status", "Ann"), (end, want)] {
+            let away = world.kill("fra-1").await;
+            run(&world.cluster, &["site", verb, "default"]).await;
+            let killed = away.killed.clone();
+            drop(away);
+            let edge = world.cluster.restarted(&killed).await;
+            loaded(&edge).await;
+            assert_eq!(get(&edge, &path).await.text(), want, "{end} {verb}");
+        }
+    }
+}
+
+#[tokio::test]
+async fn other_changes_end_a_rollout() {
+    let (world, [nrt, ..]) = start_regions(&["--consistency", "purges=ap"]).await;
+    put_site(&world, "oldest", "", "").await;
+    put_site(&world, "old", "", "").await;
+    for (put, want) in [(false, "old"), (true, "old"), (true, "urgent")] {
+        stage_site(&world, "new", "", "nrt").await;
+        if put {
+            put_site(&world, want, "", "").await;
+        } else {
+            run(&world.cluster, &["site", "rollback", "default"]).await;
+        }
+        assert_eq!(get(&nrt, "/version").await.text(), want);
+        await_status(&world, "aborted").await;
+    }
+    stage_site(&world, "new", "", "nrt").await;
+    run(&world.cluster, &["site", "remove", "default"]).await;
+    await_version(&nrt, "page").await;
+}
+
+#[tokio::test]
+async fn functions_and_secrets_are_staged_and_broken_code_rolls_back() {
+    let (world, [nrt, fra, _]) = start_regions(&[]).await;
+    let [good, broken] = [
+        (
+            "0a84990db345996df6018badc49aa46074c76273f3db947e163c820bf7807326",
+            "export default { fetch: (_, env) => new Response(env.KEY) }",
+        ),
+        ("17426e77d79da62533489390f87ff8246bfe8d6626d852dc08f7d08f9ade8938", "export {{"),
+    ]
+    .map(|(hash, code)| {
+        (
+            hash,
+            code,
+            format!(
+                "ttl = '1m'\n[function]\ncode = 'sha256:{hash}'\nsecrets = {{ KEY = 'swordfish' }}"
+            ),
+        )
+    });
+    for (hash, code, rule) in [&good, &broken] {
+        assert!(put_site(&world, "new", rule, "--stages nrt").await.stderr.contains("needs code/"));
+        run(&world.cluster, &["config", "put", &format!("code/{hash}"), &json!(code).to_string()])
+            .await;
+    }
+    let ended = put_site(&world, "new", &broken.2, "--stages nrt").await;
+    assert!(ended.stdout.contains("nrt-1 rejects the site: its function"), "{ended:?}");
+    stage_site(&world, "new", &good.2, "nrt").await;
+    assert_eq!((get(&nrt, "/").await.text(), get(&fra, "/").await.text()), ("swordfish", "page"));
+    let shown = run(&world.cluster, &["site", "status", "default"]).await;
+    assert!(shown.contains("(secret 1)") && !shown.contains("swordfish"), "{shown}");
+}
