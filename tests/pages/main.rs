@@ -140,6 +140,7 @@ mod tests {
         console_commands_run: "deploy/manual/guides/console.md",
         demos_commands_run: "deploy/manual/guides/demos.md",
         rules_commands_run: "deploy/manual/guides/rules.md",
+        rollout_commands_run: "deploy/manual/guides/rollouts.md",
         site_history_commands_run: "deploy/manual/guides/site-history.md",
         caching_commands_run: "deploy/manual/guides/caching.md",
         origins_commands_run: "deploy/manual/guides/origins.md",
