@@ -29,7 +29,7 @@ pub(crate) const STATUSES: [&str; 5] = ["1xx", "2xx", "3xx", "4xx", "5xx"];
 #[derive(Debug, Default)]
 pub(crate) struct ResponseCounters {
     /// In the order of [`STATUSES`].
-    statuses: [AtomicU64; STATUSES.len()],
+    pub(crate) statuses: [AtomicU64; STATUSES.len()],
     /// The same for other edges. Rollouts leave them out, since those may have another version of the site.
     edge_statuses: [AtomicU64; STATUSES.len()],
     /// Those of `statuses` that went upstream.
