@@ -68,7 +68,9 @@ impl Ask {
         let mut driver = tokio::task::JoinSet::new();
         driver.spawn(async move { drop(connection.await) });
         let mut request = Request::builder().method(self.method).uri(self.target);
-        request = request.header("host", self.to);
+        if self.fields.iter().all(|(name, _)| *name != "host") {
+            request = request.header("host", self.to);
+        }
         for (name, value) in self.fields {
             request = request.header(name, value);
         }

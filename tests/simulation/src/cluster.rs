@@ -81,7 +81,7 @@ pub(crate) enum Broken {
 }
 
 /// All faults by name.
-const BROKEN: [(&str, Broken); 12] = [
+const BROKEN: [(&str, Broken); 13] = [
     ("local-reads", Broken::LocalReads),
     ("lying-disks", Broken::LyingDisks),
     ("bookmark-first", Broken::Replicas(fault_injection::Broken::BookmarkFirst)),
@@ -91,6 +91,7 @@ const BROKEN: [(&str, Broken); 12] = [
     ("never-reopened", Broken::Replicas(fault_injection::Broken::NeverReopened)),
     ("hasty-clock", Broken::Replicas(fault_injection::Broken::HastyClock)),
     ("vote-at-once", Broken::Replicas(fault_injection::Broken::VoteAtOnce)),
+    ("blind-rollouts", Broken::Replicas(fault_injection::Broken::BlindRollouts)),
     ("no-probes", Broken::NoProbes),
     ("no-staleness", Broken::NoStaleness),
     ("last-write-wins", Broken::LastWriteWins),
@@ -115,6 +116,7 @@ impl Broken {
                 "bookmark-first",
                 "keys-beside",
                 "vote-in-memory",
+                "blind-rollouts",
             ],
         }
     }

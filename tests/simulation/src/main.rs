@@ -16,7 +16,7 @@
 //! - `cluster`: the hosts. `client`: requests. `script`: actions of clients. `siblings`: their use
 //!   of registers with conflicting values; `oracle`: the expected values. `nemesis`: the faults;
 //!   `relapse`: older copies of disks; `stalls`: frozen hosts and dropped packets.
-//!   `recorder`: observations. `verdict`: checks
+//!   `rollouts`: staged site changes. `recorder`: observations. `verdict`: checks
 //! - `play`: one run. `sweep`: many seeds, each in its own process
 //!
 //! # Invariants
@@ -33,6 +33,7 @@ mod oracle;
 mod play;
 mod recorder;
 mod relapse;
+mod rollouts;
 mod script;
 mod siblings;
 mod stalls;

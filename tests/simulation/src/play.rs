@@ -13,6 +13,7 @@ use crate::cluster::{
 };
 use crate::nemesis::{LATENCY, Nemesis};
 use crate::recorder::Recorder;
+use crate::rollouts::{self, has_rollouts};
 use crate::script;
 use crate::stalls::Stalls;
 use crate::verdict::{self, Report};
@@ -39,7 +40,10 @@ pub(crate) fn play(seed: u64, broken: Option<&str>, classes: Consistency) -> Rep
         .build();
     hosts(&mut sim, &folder.0, &recorder, seed, broken, classes);
     script::begin(&mut sim, &recorder, seed, broken, classes);
-    verdict::begin(&mut sim, &recorder, broken, classes);
+    if has_rollouts(seed, classes) {
+        rollouts::begin(&mut sim, &recorder, seed);
+    }
+    verdict::begin(&mut sim, &recorder, seed, broken, classes);
     match broken {
         Broken::LyingDisks => controls().iter().for_each(|name| lie(&folder.0.join(name))),
         Broken::Replicas(what) => break_on_purpose(what),

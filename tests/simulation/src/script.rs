@@ -54,7 +54,7 @@ pub(crate) fn begin(
     }
 }
 
-fn is_over() -> bool {
+pub(crate) fn is_over() -> bool {
     turmoil::sim_elapsed().unwrap_or_default() >= TROUBLE
 }
 

@@ -19,6 +19,7 @@ use turmoil::Sim;
 
 use crate::cluster::{Broken, EDGES, TROUBLE, controls};
 use crate::recorder::Recorder;
+use crate::rollouts::{self, has_rollouts};
 use crate::script::{MIN_PURGES, WRITERS, page, to};
 use crate::siblings::values;
 
@@ -74,6 +75,7 @@ pub(crate) fn of(recorder: &Recorder) -> Vec<String> {
 pub(crate) fn begin(
     sim: &mut Sim<'_>,
     recorder: &Rc<Recorder>,
+    seed: u64,
     broken: Broken,
     classes: Consistency,
 ) {
@@ -83,6 +85,9 @@ pub(crate) fn begin(
         if tokio::time::timeout(RECOVERY, recovered(&recorder)).await.is_err() {
             recorder.fault(format!("not one again within {RECOVERY:?}"));
             return Ok(());
+        }
+        if has_rollouts(seed, classes) {
+            rollouts::check_end(&recorder).await;
         }
         let forgetful = recorder.forgetful.get();
         let available = classes.purges == Engine::Ap;
