@@ -155,5 +155,5 @@ fn format_details(status: &RolloutStatus) -> String {
         let names = [one.region.to_string(), site.to_owned(), one.now.requests.to_string()];
         table.row(names.into_iter().chain(shares.flat_map(<[String; 2]>::from)));
     }
-    format!("{head}\n\n{table}\n\n{}", status.diff.trim_end())
+    format!("{head}\n\n{table}\n{}", status.diff.trim_end())
 }

@@ -60,7 +60,12 @@ impl Draft<'_> {
         match self.stages.get(name) {
             None => self.set_site(key, name, site),
             Some(stage) if stage.base == site => Ok(()), // a snapshot repeats it
-            Some(_) => self.leave_stage(key, name, site),
+            Some(_) => {
+                self.leave_stage(key, name, site)?;
+                // Traffic of another version must not pass the stage.
+                self.book.reports.lock().end(name, None);
+                Ok(())
+            }
         }
     }
 
