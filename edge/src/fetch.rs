@@ -289,7 +289,8 @@ pub(crate) fn freshened(
     let first = first_forms(site, key, &mut head, stored.body());
     let forms = first.map(|first| stored.forms().map_or(first, Forms::renewed));
     let labels = labels(&core.edge.epochs, &key.resource(), &surrogate, &head.headers);
-    let mark = Mark::new(stamp.max(stored.mark().stamp()), labels);
+    let max_stamp = site.retired.get().map_or(u64::MAX, |retired| retired.epoch());
+    let mark = Mark::new(stamp.max(stored.mark().stamp()).min(max_stamp), labels);
     let anew = Stored::new(key, &head, &surrogate, stored.body().clone(), mark).with_forms(forms);
     anew.renewing(stored, times.received)
 }

@@ -15,11 +15,12 @@ pub(crate) mod routes;
 pub(crate) mod rules;
 pub(crate) mod settings;
 pub(crate) mod signatures;
+pub(crate) mod stage;
 pub(crate) mod traffic;
 pub(crate) mod visitor;
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 use std::time::{Duration, Instant};
 
 use foldhash::fast::FixedState;
@@ -42,6 +43,7 @@ use meridian_edge_rules::policy::{Negative, Policy};
 
 use crate::http::extra_fields::{Change, FieldChange};
 use crate::purge::control_lag::{ControlLag, Limit, Plan};
+use crate::purge::epochs::Stamp;
 use crate::site::counters::SiteCounters;
 use crate::site::forward_auth::SiteAuth;
 use crate::site::function::SiteFunction;
@@ -49,6 +51,7 @@ use crate::site::languages::SiteLanguages;
 use crate::site::resilience::Resilience;
 use crate::site::routes::{Route, spell_paths};
 use crate::site::rules::{Matched, SiteRules};
+use crate::site::stage::Stage;
 use crate::site::traffic::of_site::SiteTraffic;
 use crate::store::encoder::Plan as Coding;
 use crate::store::key::spelled;
@@ -109,6 +112,11 @@ pub(crate) struct Site {
     /// One per core. A record of a request keeps those of its core.
     pub(crate) counters: Arc<[Arc<SiteCounters>]>,
     pub(crate) traffic: Arc<SiteTraffic>,
+    /// Set while this version is part of a staged rollout.
+    pub(crate) stage: Option<Stage<Arc<Self>>>,
+    /// Set when another version replaces this one. Running requests still cache by its rules, so what they fetch
+    /// gets this stamp at most: the purge of a rollback then covers it.
+    pub(crate) retired: OnceLock<Arc<Stamp>>,
 }
 
 /// What a site does while purges may be missing.

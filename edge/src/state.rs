@@ -287,6 +287,7 @@ impl Edge {
     /// Makes every later purge cover what requests of this version of a site will cache.
     pub(crate) fn retire_site(&self, site: &Site) {
         site.retired.get_or_init(|| Arc::new(self.epochs.hold(self.epochs.current())));
+        site.external.iter().for_each(|external| self.retire_site(external));
     }
 
     /// Lets clients wait as long as the origins of `sites` may take.

@@ -128,10 +128,10 @@ impl Begins<'_> {
             options: FetchOptions::default(),
         };
         let sources = peer.inner.and_then(|inner| inner.sources.clone()).or_else(|| {
-            version
-                .as_ref()?
-                .names_caches
-                .then(|| Arc::new(CacheSources::new(core.edge.epochs.stamp())))
+            let stamp = version.as_ref()?.names_caches.then(|| core.edge.epochs.stamp())?;
+            let retired = site.retired.get().filter(|retired| retired.epoch() < stamp.epoch());
+            let stamp = retired.map_or(stamp, |retired| core.edge.epochs.hold(retired.epoch()));
+            Some(Arc::new(CacheSources::new(stamp)))
         });
         // Headers that the function of another site has set stay in the key.
         let inner = Inner {

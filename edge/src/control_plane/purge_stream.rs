@@ -64,7 +64,7 @@ const MAX_HEARTBEAT: Duration = Duration::from_secs(60);
 /// The stream and its progress.
 pub(crate) struct Stream {
     edge: Arc<Edge>,
-    book: Arc<SiteBook>,
+    pub(super) book: Arc<SiteBook>,
     progress: Mutex<Progress>,
     /// Held while a batch changes the sites.
     applying: Arc<AsyncMutex<()>>,

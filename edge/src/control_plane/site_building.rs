@@ -1,7 +1,7 @@
 //! Builds the sites of a configuration in the form that requests use.
 
-use std::collections::HashMap;
-use std::sync::Arc;
+use std::collections::{BTreeMap, HashMap};
+use std::sync::{Arc, OnceLock};
 
 use http::HeaderName;
 use meridian_config::edge::site_value::stored_site_from_json;
@@ -23,6 +23,7 @@ use crate::site::languages::SiteLanguages;
 use crate::site::resilience::Resilience;
 use crate::site::routes::build_routes;
 use crate::site::rules::SiteRules;
+use crate::site::stage::Stage;
 use crate::site::traffic::of_site::SiteTraffic;
 use crate::site::{self, RangeRules, Site, SiteControl, Sites};
 use crate::state::Edge;
@@ -32,6 +33,9 @@ use crate::sys::clock::SharedClock;
 use crate::tls::{read_client_roots, since_1970};
 use crate::upstream::Upstream;
 use crate::upstream::networks::AllowedNetworks;
+
+/// The sites that have the version of a rollout, by name. One without a base returns to the site in the file.
+pub(super) type Stages = BTreeMap<String, Stage<SiteConfig>>;
 
 /// What sites are built from.
 pub(super) struct Builder<'b> {
@@ -44,6 +48,7 @@ pub(super) struct Builder<'b> {
     /// The sites so far, whose counters and origins go on.
     pub(super) before: Option<&'b Sites>,
     pub(super) shelf: &'b Arc<Shelf>,
+    pub(super) stages: &'b Stages,
 }
 
 impl Builder<'_> {
@@ -59,15 +64,22 @@ impl Builder<'_> {
             if let Some(same) = same.filter(|_| is_unchanged) {
                 return Ok(Arc::clone(same));
             }
-            let is_of_file = of_file.get(&site.name) == Some(&site);
-            let origins = self.build_origins(site, is_of_file, same, &upstreams)?;
-            let built = self.build_site(site, origins, same)?;
+            let of_file = of_file.get(&site.name).copied();
+            let build = |site: &SiteConfig| {
+                let origins = self.build_origins(site, of_file == Some(site), same, &upstreams)?;
+                self.build_site(site, origins, same)
+            };
+            let mut built = build(site)?;
             let external = site
                 .fetch_origins()
                 .iter()
-                .map(|origin| self.build_external(&built, origin, is_of_file, same));
-            let external = external.collect::<Result<_, _>>()?;
-            Ok(Arc::new(Site { external, ..built }))
+                .map(|origin| self.build_external(&built, origin, of_file == Some(site), same));
+            built.external = external.collect::<Result<_, _>>()?;
+            if let Some(Stage { id, uses_shields, base }) = self.stages.get(site.name.as_str()) {
+                let base = base.as_ref().or(of_file).map(build).transpose()?.map(Arc::new);
+                built.stage = Some(Stage { id: *id, uses_shields: *uses_shields, base });
+            }
+            Ok(Arc::new(built))
         });
         Ok(Sites::new(ready.collect::<Result<_, RunError>>()?))
     }
@@ -206,6 +218,8 @@ impl Builder<'_> {
             origins,
             resilience: Resilience::of(site),
             counters,
+            stage: None,
+            retired: OnceLock::new(),
             traffic: same.map_or_else(
                 || Arc::new(SiteTraffic::new(since_1970(self.clock.now().wall).as_secs())),
                 |known| Arc::clone(&known.traffic),
@@ -229,7 +243,9 @@ pub(crate) fn build_proposed_site(
     load::check_with_stored_sites(&file, name).map_err(|found| found.to_string())?;
     let (settings, shelf) = (edge.settings(), &edge.functions.shelf);
     let (file, upstreams, clock) = (&file, &*settings.upstreams, &edge.clock);
-    let builder = Builder { file, upstreams, cores: 1, clock, control: None, before: None, shelf };
+    let stages = &Stages::new();
+    let builder =
+        Builder { file, upstreams, cores: 1, clock, control: None, before: None, shelf, stages };
     let sites = builder.build_sites([(&site, false)].into_iter()).map_err(|it| it.to_string())?;
     sites.named(name).cloned().ok_or_else(|| format!("the site must be named {name}"))
 }

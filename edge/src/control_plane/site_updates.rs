@@ -17,6 +17,7 @@
 mod buckets;
 mod draft;
 mod reload;
+mod rollouts;
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::io;
@@ -43,8 +44,9 @@ use tracing::{info, warn};
 use xxhash_rust::xxh3::xxh3_64;
 
 use crate::control_plane::function_updates::{self, Unready};
+use crate::control_plane::rollout_reports::RolloutReports;
 use crate::control_plane::sealed_values::SealedValues;
-use crate::control_plane::site_building::Builder;
+use crate::control_plane::site_building::{Builder, Stages};
 use crate::control_plane::site_updates::buckets::{
     describe_own_buckets, hash_buckets, list_moved_sites,
 };
@@ -80,6 +82,9 @@ pub(crate) struct SiteBook {
     named: Mutex<BTreeMap<String, SiteConfig>>,
     /// Where the latter are stored.
     kept: Option<Mutex<StoredSites>>,
+    /// Changes only while `named` is locked, which has the staged versions.
+    stages: ArcSwap<Stages>,
+    pub(super) reports: Mutex<RolloutReports>,
     /// Age of the purge state; `None`: there is no control plane.
     lag: Option<Arc<ControlLag>>,
     /// What the control plane knows of the routes, and what the next ping declares.
@@ -139,6 +144,8 @@ impl SiteBook {
             stripped: Mutex::new(strip_sites(file)),
             cores,
             named: Mutex::default(),
+            stages: ArcSwap::default(),
+            reports: Mutex::default(),
             kept: kept.clone().map(|path| Mutex::new(StoredSites::new(path))),
             lag: file.control.as_ref().map(|_| Arc::clone(lag)),
             declared: Mutex::default(),
@@ -221,7 +228,8 @@ impl SiteBook {
     ) -> Result<Sites, RunError> {
         let all = config.site.iter().map(|site| (site, false));
         let (file, control, shelf) = (&*self.file.load_full(), self.control(held), &self.shelf);
-        Builder { file, upstreams, cores: self.cores, clock, control, before, shelf }
+        let stages = &*self.stages.load_full();
+        Builder { file, upstreams, cores: self.cores, clock, control, before, shelf, stages }
             .build_sites(all)
     }
 
@@ -244,13 +252,18 @@ impl SiteBook {
             // One of them does not fit the configuration any more: the others still count.
             self.apply_changes(edge, told.iter().map(|(key, value)| (key.as_str(), Some(value))));
         }
+        self.resume_rollouts(edge, told);
     }
 
     /// The site in a value of the control plane.
     fn told(&self, edge: &Edge, name: &str, value: &Value) -> Result<SiteConfig, Refusal> {
         let key = format!("{KEY}{name}");
         let opened = self.sealed.open(edge.secrets.seals(), &key, name, value)?;
-        let site = stored_site_from_json(name, &opened)?;
+        self.parse_site(name, &opened)
+    }
+
+    fn parse_site(&self, name: &str, decrypted: &Value) -> Result<SiteConfig, Refusal> {
+        let site = stored_site_from_json(name, decrypted)?;
         let allowed = AllowedNetworks::of(&self.file.load());
         site.list_urls().try_for_each(|url| allowed.check_url(url)).map_err(Refusal::Network)?;
         Ok(site)
@@ -279,7 +292,10 @@ impl SiteBook {
     pub(crate) fn keep_only(&self, edge: &Edge, keys: &BTreeSet<String>) {
         self.sealed.keep_only(keys);
         edge.counters.problems.retain(REJECTED, |name| keys.contains(&format!("{KEY}{name}")));
-        let is_kept = |name: &String| keys.contains(&format!("{KEY}{name}"));
+        self.end_other_rollouts(edge, keys);
+        let stages = self.stages.load_full();
+        let is_kept =
+            |name: &String| keys.contains(&format!("{KEY}{name}")) || stages.contains_key(name);
         let only = |named: &mut BTreeMap<String, SiteConfig>| {
             named.retain(|name, _| is_kept(name));
             Ok(())
@@ -410,7 +426,7 @@ impl SiteBook {
         seals: Option<&Seals>,
     ) {
         let Some(mut kept) = self.kept.as_ref().map(Mutex::lock) else { return };
-        if let Err(error) = kept.save(named, changed, seals) {
+        if let Err(error) = kept.save(&self.undo_stages(named), changed, seals) {
             warn!(path = %kept.path.display(), %error, "cannot store the sites");
         }
     }

@@ -49,7 +49,9 @@ pub(super) fn order_upstreams<'a>(
     // A request from another edge only goes to origins; tunnels and logins do not use shields.
     let is_direct =
         !excluded.is_empty() || client.login.is_some() || matches!(purpose, Purpose::Upgrade(_));
-    if shields.is_empty() || !site.shielded || client.child.is_some() || is_direct {
+    // A shield outside the rollout would apply the old rules, origins and cache keys.
+    let is_ahead = site.stage.as_ref().is_some_and(|stage| !stage.uses_shields);
+    if shields.is_empty() || !site.shielded || is_ahead || client.child.is_some() || is_direct {
         return origins;
     }
     let mut order = shields.in_order(&site.name, &client.target, core.mono());

@@ -87,13 +87,14 @@ pub(super) async fn fetch_run(fetch: Fetch, task: RunTask) {
     let mut excluded = Vec::new();
     loop {
         let purpose = Purpose::Part(&range, Condition::Same(validators, &excluded));
-        let mut received = match check_failure(&fetch, fetch.send_request(|_| purpose).await) {
-            Ok(received) => received,
-            Err(error) if excluded.is_empty() => {
-                return run.close(error.map(SliceError::Failed).as_ref());
-            }
-            Err(_) => break,
-        };
+        let mut received =
+            match check_failure(&fetch, fetch.send_without_backdating(|_| purpose).await) {
+                Ok(received) => received,
+                Err(error) if excluded.is_empty() => {
+                    return run.close(error.map(SliceError::Failed).as_ref());
+                }
+                Err(_) => break,
+            };
         if let Some(Part { mut head, content, end, may_store }) =
             check_part(&fetch, &mut received, slices.start, size)
             && may_combine(validators, &head.validators)

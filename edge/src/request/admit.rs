@@ -86,9 +86,12 @@ pub(crate) fn admit<R: Answered>(
         peer.connection.is_from_node.store(true, Ordering::Relaxed);
         return from_peer_edge(core, nodes, mem::take(request), peer, child).into();
     }
+    let sites = edge.sites.load();
+    let site = sites.route(|| host::host(request.uri(), request.headers()));
     route(
         core,
         request,
+        site,
         Peer { trusted: peer.trusted || settings.trusts(peer.address.ip()), ..peer },
         answer,
     )
@@ -108,18 +111,14 @@ fn proof(edge: &Edge, request: &Request<ClientBody>) -> Option<Response<Body>> {
     Some(response)
 }
 
-/// Finds the site of a request.
+/// Passes a request to its site, if it has one.
 fn route<R: Answered>(
     core: &Arc<Core>,
     request: &mut Request<ClientBody>,
+    site: Option<&Arc<Site>>,
     peer: Peer<'_>,
     answer: impl FnOnce(Admitted<'_>) -> R,
 ) -> R {
-    let sites = core.edge.sites.load();
-    let site = match peer.child {
-        Some(child) => sites.named(&child.site),
-        None => sites.route(|| host::host(request.uri(), request.headers())),
-    };
     let Some(site) = site else { return misdirected(core, request.method()).into() };
     if let Some(refusal) = https::refusal(&core.edge, site, request, peer) {
         return Answer::ready(core.counted(site, Outcome::Refused, refusal)).into();
@@ -500,9 +499,17 @@ fn for_child(
     peer: Peer<'_>,
     child: &Arc<Child>,
 ) -> Answer {
+    let sites = core.edge.sites.load();
+    let site = sites.named(&child.site);
+    // An edge outside a rollout gets neither the rules of that rollout, nor what they have cached.
+    let stage = site.and_then(|site| site.stage.as_ref());
+    let outsider =
+        child.check_rollout(request.headers(), stage.map(|stage| stage.id)).map(Arc::new);
+    let site = stage.filter(|_| outsider.is_some()).and_then(|stage| stage.base.as_ref()).or(site);
+    let child = outsider.as_ref().unwrap_or(child);
     let seen_as = child.seen_as.as_ref();
     let peer = Peer { trusted: true, child: Some(child), is_plain: false, seen_as, ..peer };
-    match route(core, &mut request, peer, |admitted| serve::answer(core, admitted)) {
+    match route(core, &mut request, site, peer, |admitted| serve::answer(core, admitted)) {
         Answer::Ready(response) => Answer::Ready(response.map(|response| signed(child, response))),
         Answer::Later(later) => {
             let child = Arc::clone(child);
@@ -513,6 +520,9 @@ fn for_child(
 
 fn signed(child: &Child, mut response: Response<Body>) -> Response<Body> {
     child.sign(response.headers_mut());
+    if let Some(record) = &mut response.body_mut().record {
+        record.is_for_edge = true;
+    }
     response
 }
 

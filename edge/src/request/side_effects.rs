@@ -79,6 +79,7 @@ pub(crate) fn apply(
     let epoch = invalidate(context, &targets, answered.response.headers());
     let Posted { key, head, .. } = posted.filter(|_| epoch == seen + 1)?;
     let lead = core.edge.collapse.lead_alone(&key, core.mono());
+    lead.flight.backdate(site.retired.get());
     (lead.flight.stamp() == epoch).then_some(())?;
     let fetch = Fetch { context: context.clone(), key, forward: missing(None), lead };
     Some(Cacheable { fetch, head, times })

@@ -48,6 +48,8 @@ pub(in crate::api) fn check_route(
             grant.check_site(name.strip_prefix(SITE))
         }
         ("GET", "/v1/sites/{name}/history" | "/v1/sites/{name}/diff")
+        | ("GET" | "POST", "/v1/sites/{name}/rollout")
+        | ("POST", "/v1/sites/{name}/rollout/promote" | "/v1/sites/{name}/rollout/abort")
         | ("POST", "/v1/sites/{name}/rollback") => grant.check_site(Some(name)),
         _ => grant.check_site(None),
     }

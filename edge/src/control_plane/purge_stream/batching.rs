@@ -16,6 +16,7 @@ use meridian_config::units::CODE;
 use meridian_control_node::sys;
 use meridian_control_wire::frame::{Bye, Frame};
 use meridian_control_wire::operation::Operation;
+use meridian_control_wire::rollout::ROLLOUT_PREFIX;
 use meridian_control_wire::selector::Selector;
 use meridian_control_wire::site_purge::find_host;
 use tracing::error;
@@ -36,7 +37,8 @@ const MAX_WAIT: Duration = Duration::from_millis(100);
 const PAUSE_PER_SITE: Duration = Duration::from_micros(5);
 
 fn changes_sites(frame: &Frame) -> bool {
-    matches!(frame, Frame::Config { key, .. } if key.starts_with("site/") || key.starts_with(CODE))
+    let Frame::Config { key, .. } = frame else { return false };
+    ["site/", ROLLOUT_PREFIX, CODE].iter().any(|prefix| key.starts_with(prefix))
 }
 
 impl Stream {
@@ -136,6 +138,7 @@ impl Stream {
             // If this future is dropped, the work goes on, and must end before the next stream.
             let turn = Arc::clone(&self.applying).lock_owned().await;
             prepare(&self.edge, &frames, true).await;
+            prepare(&self.edge, &self.book.list_staged_sites(&frames), false).await;
             let (edge, book) = (Arc::clone(&self.edge), Arc::clone(&self.book));
             let applied = sys::blocking(move || {
                 let count = book.apply_frames(&edge, &frames);

@@ -9,8 +9,11 @@
 //! - A draft never changes the site of a host after a purge of that host. The purges among its
 //!   frames therefore select the same keys after the swap as at their position in the stream.
 
+mod stages;
+
 use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet};
 use std::ops::ControlFlow;
+use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 use meridian_config::edge::{Edge as EdgeConfig, Site as SiteConfig, Upstream};
@@ -18,12 +21,13 @@ use meridian_config::load;
 use meridian_config::tls::CertificateSource;
 use meridian_config::units::{CODE, CodeName};
 use meridian_control_wire::frame::Frame;
+use meridian_control_wire::rollout::ROLLOUT_PREFIX;
 use meridian_control_wire::site_purge::find_host;
 use serde_json::Value;
 use tracing::info;
 
 use crate::control_plane::function_updates::{self, Unready};
-use crate::control_plane::site_building::Builder;
+use crate::control_plane::site_building::{Builder, Stages};
 use crate::control_plane::site_updates::{
     KEY, REJECTED, Refusal, SiteBook, count_origins, fail_closed, outdated, report_refusal,
     rewritten, rules_of_keys,
@@ -44,6 +48,7 @@ pub(super) struct Draft<'d> {
     live: &'d Sites,
     /// The sites of the control plane, with the accepted changes.
     named: &'d mut BTreeMap<String, SiteConfig>,
+    stages: Stages,
     /// What `named` had before, for each changed site.
     replaced: BTreeMap<String, Option<SiteConfig>>,
     /// The changed site that last claimed a host.
@@ -97,6 +102,7 @@ impl SiteBook {
             origins: file.origin.iter().map(|origin| (origin.name.as_str(), origin)).collect(),
             live: &live,
             named: &mut named,
+            stages: Stages::clone(&self.stages.load()),
             replaced: BTreeMap::new(),
             claims: HashMap::new(),
             purged_hosts: HashSet::new(),
@@ -137,6 +143,12 @@ impl Draft<'_> {
         if let Some(name) = key.strip_prefix(KEY) {
             return self.add_site(key, name, value);
         }
+        if let Some(name) = key.strip_prefix(ROLLOUT_PREFIX) {
+            if !self.purged_hosts.is_empty() {
+                return ControlFlow::Break(());
+            }
+            self.add_rollout(key, name, value);
+        }
         let Some(Ok(code)) = key.strip_prefix(CODE).map(str::parse::<CodeName>) else {
             return ControlFlow::Continue(());
         };
@@ -174,7 +186,7 @@ impl Draft<'_> {
         if value.is_none() {
             self.book.sealed.forget(key);
         }
-        let result = site.and_then(|site| self.set_site(key, name, site));
+        let result = site.and_then(|site| self.set_base(key, name, site));
         let refusal = result
             .as_ref()
             .err()
@@ -261,9 +273,11 @@ impl Draft<'_> {
                 report_refusal(self.edge, "site/*", &refusal);
                 for name in self.replaced.keys() {
                     self.edge.counters.problems.set(REJECTED, name, Some(refusal.to_string()));
+                    self.book.reports.lock().reject(name, &refusal.to_string());
                 }
                 return self.roll_back();
             }
+            self.book.stages.store(Arc::new(std::mem::take(&mut self.stages)));
             self.record_changes();
         }
         for code in &self.removed_code {
@@ -292,6 +306,7 @@ impl Draft<'_> {
                 control,
                 before,
                 shelf,
+                stages: &self.stages,
             }
             .build_sites(all)
         })?;
