@@ -2,7 +2,7 @@
 //!
 //! - [`load`]: reads a file as a checked role; [`violation`]: errors
 //! - [`mod@file`]: the text of a file; [`include`](mod@include): the files that it includes; [`sources`]: which file
-//!   a part comes from
+//!   a part comes from; [`diff`]: compares two files
 //! - [`together`]: rules for the files of several nodes
 //! - [`reload`]: what a changed file changes in a running node
 //! - [`old_names`]: the old names of keys; [`renamed`]: converts between old and new
@@ -30,6 +30,7 @@
 //! Absent on purpose: sockets, tasks, and files other than configuration. Whether a port is free, a folder exists or a
 //! token file is valid is checked by the code that uses it, before it binds any listener.
 
+pub mod diff;
 pub mod file;
 pub mod include;
 pub mod load;

@@ -9,6 +9,7 @@ use serde_json::{Map, Value, json};
 use crate::decode::decode;
 use crate::document::Document;
 use crate::edge::Site;
+use crate::environment::expanded;
 use crate::old_names::SITE;
 use crate::renamed::use_new_names;
 use crate::site_rule::SiteRule;
@@ -35,6 +36,47 @@ pub fn site_from_json(name: &str, value: &Value) -> Result<Site, Violations> {
 pub fn stored_site_from_json(name: &str, value: &Value) -> Result<Site, Violations> {
     require_unsealed(name, value)?;
     read(name, value, Source::Stored)
+}
+
+/// Reads a site file that came over the network as the site `name`, and returns it with its warnings. Unlike
+/// [`crate::load::parse_site`], it opens no file, and it treats all environment variables as unset.
+///
+/// # Errors
+/// Everything that is wrong, in the order of the lines.
+pub fn parse_remote_site(
+    name: &SiteName,
+    text: &str,
+) -> Result<(Site, Vec<Violation>), Vec<Violation>> {
+    let (file, at) = (name.as_str(), KeyPath::root(name.as_str()));
+    let explain = |one: Violation| Violation {
+        rule: format!("{}; there are no environment variables here, and $${{ writes ${{", one.rule),
+        ..one
+    };
+    let text = expanded(file, text, |_| None)
+        .map_err(|found| Vec::from_iter(found.into_iter().take(MAX_VIOLATIONS).map(explain)))?;
+    let mut document = Document::parse_file(file, &text)?.rooted_at(SITE);
+    let [has_name, has_preset] = ["name", "preset"].map(|key| document.root().contains_key(key));
+    document.add_site_defaults(false);
+    let mut found = Vec::new();
+    let site = judged(file, &document, &mut found);
+    if let Some(site) = site.as_ref().filter(|site| has_name && site.name != *name) {
+        found.push(at.key("name").breaks(&site.name, format!("must be {name}, or be omitted")));
+    }
+    let locate = |found: Vec<Violation>| {
+        let found = found.into_iter().take(MAX_VIOLATIONS);
+        let mut found: Vec<_> = found.map(|one| document.locate(one)).collect();
+        found.sort_by_key(|one| one.line);
+        found
+    };
+    match site {
+        Some(site) if found.is_empty() => {
+            // The rules of a preset shift the indexes, so lines would be wrong.
+            let warnings = if has_preset { site.warnings(&at) } else { locate(site.warnings(&at)) };
+            Ok((Site { name: name.clone(), ..site }, warnings))
+        }
+        None if found.is_empty() => Err(unreadable(&at).into_iter().collect()),
+        _ => Err(locate(found)),
+    }
 }
 
 /// Whether `value` is the stored site `name`, as far as that can be told while its secrets are sealed.

@@ -1,0 +1,96 @@
+//! A unified diff of two site files. Pure.
+
+/// Unchanged lines around a change.
+const CONTEXT: usize = 3;
+/// Max product of the line counts. Beyond it, the changed part is shown as replaced.
+const MAX_CELLS: usize = 1 << 20;
+
+/// A line with its mark: a space, `-` or `+`.
+type Edit<'t> = (char, &'t str);
+
+/// The hunks that turn `old` into `new`; empty if they are equal.
+pub fn format_diff(old: &str, new: &str) -> String {
+    let edits = list_edits(&Vec::from_iter(old.lines()), &Vec::from_iter(new.lines()));
+    let marked = edits.iter().enumerate().map(|(at, edit)| {
+        let mut near = (at.saturating_sub(CONTEXT)..=at + CONTEXT).filter_map(|at| edits.get(at));
+        (near.any(|(mark, _)| *mark != ' '), *edit)
+    });
+    let (mut text, mut old_line, mut new_line) = (String::new(), 0, 0);
+    for run in Vec::from_iter(marked).chunk_by(|a, b| a.0 == b.0) {
+        let count = |other: char| run.iter().filter(|(_, (mark, _))| *mark != other).count();
+        let (old_count, new_count) = (count('+'), count('-'));
+        if matches!(run, [(true, _), ..]) {
+            let (from, to) = (old_line + old_count.min(1), new_line + new_count.min(1));
+            text.extend([format!("@@ -{from},{old_count} +{to},{new_count} @@\n")]);
+            text.extend(run.iter().map(|(_, (mark, line))| format!("{mark}{line}\n")));
+        }
+        (old_line, new_line) = (old_line + old_count, new_line + new_count);
+    }
+    text
+}
+
+fn list_edits<'t>(old: &[&'t str], new: &[&'t str]) -> Vec<Edit<'t>> {
+    let same = old.iter().zip(new).take_while(|(a, b)| a == b).count();
+    let ((head, old), (_, new)) = (old.split_at(same), new.split_at(same));
+    let same = old.iter().rev().zip(new.iter().rev()).take_while(|(a, b)| a == b).count();
+    let ((old, tail), (new, _)) = (old.split_at(old.len() - same), new.split_at(new.len() - same));
+    let table = count_common_lines(old, new);
+    let common =
+        |i: usize, j: usize| table.get(old.len() - i).and_then(|row| row.get(new.len() - j));
+    let mut edits: Vec<Edit<'t>> = head.iter().map(|line| (' ', *line)).collect();
+    let (mut i, mut j) = (0, 0);
+    loop {
+        let (mark, line) = match (old.get(i), new.get(j)) {
+            (Some(a), Some(b)) if a == b => (' ', a),
+            (Some(a), b) if b.is_none() || common(i + 1, j) >= common(i, j + 1) => ('-', a),
+            (_, Some(b)) => ('+', b),
+            (_, None) => break,
+        };
+        edits.push((mark, line));
+        (i, j) = (i + usize::from(mark != '+'), j + usize::from(mark != '-'));
+    }
+    edits.extend(tail.iter().map(|line| (' ', *line)));
+    edits
+}
+
+/// At `[i][j]`, the length of the longest common subsequence of the last `i` and `j` lines.
+fn count_common_lines(old: &[&str], new: &[&str]) -> Vec<Vec<u32>> {
+    if old.len().saturating_mul(new.len()) > MAX_CELLS {
+        return Vec::new();
+    }
+    let (mut table, mut above) = (Vec::new(), vec![0_u32; new.len() + 1]);
+    for a in old.iter().rev() {
+        let (mut row, mut left) = (vec![0], 0_u32);
+        for (b, (diagonal, up)) in new.iter().rev().zip(above.iter().zip(above.iter().skip(1))) {
+            left = if a == b { diagonal + 1 } else { left.max(*up) };
+            row.push(left);
+        }
+        table.push(std::mem::replace(&mut above, row));
+    }
+    table.push(above);
+    table
+}
+
+#[cfg(test)]
+mod tests {
+    use super::format_diff;
+
+    #[test]
+    fn prints_the_hunks_of_diff_u() {
+        let split = |text: &str| text.chars().flat_map(|c| [c, '\n']).collect::<String>();
+        for (old, new, want) in [
+            ("abc", "abc", ""),
+            ("", "ab", "@@ -0,0 +1,2 @@|+a|+b|"),
+            ("abcd", "xabd", "@@ -1,4 +1,4 @@|+x| a| b|-c| d|"),
+            (
+                "abcdefghi",
+                "Abcdefgh",
+                "@@ -1,4 +1,4 @@|-a|+A| b| c| d|@@ -6,4 +6,3 @@| f| g| h|-i|",
+            ),
+        ] {
+            assert_eq!(format_diff(&split(old), &split(new)).replace('\n', "|"), want);
+        }
+        let large = format_diff(&"a\n".repeat(2_000), &"b\n".repeat(2_000));
+        assert_eq!(large.lines().count(), 4_001);
+    }
+}
