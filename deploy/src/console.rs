@@ -9,6 +9,7 @@ use meridian_config::shared::Log;
 use meridian_console::cluster::{Cluster as Shown, Describe, Node, Role};
 use meridian_console::loads::LoadCommand;
 use meridian_console::{Settings, bind};
+use meridian_control::joins::directory::NodeDirectory;
 use meridian_control_node::tokens::secret_in;
 use tokio_util::sync::CancellationToken;
 
@@ -21,7 +22,9 @@ use crate::output::{notice, write_text};
 use crate::reachable::reachable;
 use crate::run::{Signals, follow_stdin, refuse_taken, runtime};
 use crate::running;
-use crate::target::{READ_TOKEN_VARIABLE, TOKEN_VARIABLE};
+use crate::target::{
+    ADMIN_TOKEN_VARIABLE, READ_TOKEN_VARIABLE, TOKEN_VARIABLE, Target, find_replica,
+};
 use crate::telemetry;
 
 /// Random bytes in a key: too many to be guessed, and few enough for a link.
@@ -121,6 +124,11 @@ pub(crate) fn running_cluster(dir: &Path, controls: &[String]) -> Result<Describ
         let cluster = replicas(controls)?;
         return Ok(Arc::new(move || Some(cluster.clone())));
     }
+    if let Some(dir) = find_replica(dir) {
+        let dir = dir.to_owned();
+        describe_replica(&dir)?;
+        return Ok(Arc::new(move || describe_replica(&dir).ok()));
+    }
     let dir = running::folder(dir)?;
     Cluster::read(&dir)?;
     Ok(Arc::new(move || shown(&dir)))
@@ -154,7 +162,20 @@ fn replicas(urls: &[String]) -> Result<Shown, CommandError> {
     }
     let read_token = env::var(READ_TOKEN_VARIABLE).ok();
     let token = env::var(TOKEN_VARIABLE).ok().or_else(|| read_token.clone());
-    Ok(Shown { nodes, edge_token: token.clone(), token, read_token, ..Shown::default() })
+    let edge_token = env::var(ADMIN_TOKEN_VARIABLE).ok();
+    Ok(Shown { nodes, edge_token, token, read_token, ..Shown::default() })
+}
+
+/// The cluster of the replica that `meridian init` or `meridian join` has set up in `dir`.
+fn describe_replica(dir: &Path) -> Result<Shown, CommandError> {
+    let target = Target::of_replica(dir)?;
+    let others = NodeDirectory::new(dir).read_replicas();
+    let others = others.map_err(|error| CommandError::Failed(error.to_string()))?;
+    let others = others.values().map(|address| format!("https://{address}"));
+    let mut urls = vec![target.control_url.clone()];
+    urls.extend(others.filter(|url| *url != target.control_url));
+    let (edge_token, read_token) = (target.edge_token(), target.read_token());
+    Ok(Shown { edge_token, read_token, token: target.token, ..replicas(&urls)? })
 }
 
 /// The cluster of the `up` in `dir`, if it is ready.

@@ -28,6 +28,9 @@ pub(crate) const TOKEN_VARIABLE: &str = "MERIDIAN_TOKEN";
 /// The environment variable with a token of scope `read`. Unlike the other one, it is safe to show to edges.
 pub(crate) const READ_TOKEN_VARIABLE: &str = "MERIDIAN_READ_TOKEN";
 
+/// The environment variable with the token for the admin listeners of edges, for `--control`.
+pub(crate) const ADMIN_TOKEN_VARIABLE: &str = "MERIDIAN_ADMIN_TOKEN";
+
 #[derive(Debug)]
 pub(crate) struct Target {
     /// Its description, if it runs in a local folder.
@@ -82,7 +85,7 @@ impl Target {
     }
 
     /// The cluster of the replica in `dir`, which is tried first.
-    fn of_replica(dir: &Path) -> Result<Self, CommandError> {
+    pub(crate) fn of_replica(dir: &Path) -> Result<Self, CommandError> {
         let (directory, dir) = (NodeDirectory::new(dir), dir.to_owned());
         let failed = |error: &dyn std::error::Error| CommandError::Failed(error.to_string());
         let trusted = Trusted::read(&directory.secret("ca.pem")).map_err(|error| failed(&error))?;
@@ -120,9 +123,20 @@ impl Target {
         if let Some(replica) = &self.replica {
             return secret_in(&replica.secret("admin-token")).ok();
         }
-        let cluster = self.cluster.as_ref();
-        let own = cluster.map(|cluster| cluster.token_file.with_file_name("admin-token"));
-        own.and_then(|file| secret_in(&file).ok()).or_else(|| self.token.clone())
+        let own = match &self.cluster {
+            Some(cluster) => secret_in(&cluster.token_file.with_file_name("admin-token")).ok(),
+            None => env::var(ADMIN_TOKEN_VARIABLE).ok(),
+        };
+        own.or_else(|| self.token.clone())
+    }
+
+    /// Like [`Self::edge_token`], for checks that a command can do without. With `--control`, edges name their own
+    /// addresses, so this is never the operator's token.
+    pub(crate) fn find_admin_token(&self) -> Option<String> {
+        if self.cluster.is_some() || self.replica.is_some() {
+            return self.edge_token();
+        }
+        env::var(ADMIN_TOKEN_VARIABLE).ok().or_else(|| self.read_token())
     }
 
     /// The token for edges with `require_read_token`. Without a description of the cluster, edges name their own
@@ -183,7 +197,7 @@ impl Target {
 }
 
 /// `dir` if it is the directory of a replica. Without `--dir` and a local CDN, the default one of `meridian init`.
-fn find_replica(dir: &Path) -> Option<&Path> {
+pub(crate) fn find_replica(dir: &Path) -> Option<&Path> {
     let is_default = dir == Path::new(DEFAULT_DIR) && !dir.join(cluster::FILE).exists();
     let mut candidates =
         [dir].into_iter().chain(is_default.then_some(Path::new("meridian-control")));

@@ -208,7 +208,7 @@ scopes = ["publish", "operate"]
 file = "/run/secrets/token"
 {{ end }}
 
-{{/* With --control instead, the console would send the operator's token to edges. It learns them from the replicas. */}}
+{{/* The console learns the edges from the replicas. */}}
 {{- define "meridian.console.config" -}}
 {{- $controls := list }}
 {{- range list "control-1" "control-2" "control-3" }}

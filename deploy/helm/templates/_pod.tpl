@@ -35,6 +35,7 @@ spec:
       args: [console, --dir=/etc/meridian, "--listen=0.0.0.0:8080", --key-file=/run/secrets/console-key]
       env: # for `kubectl exec`
         - {name: MERIDIAN_TOKEN, valueFrom: {secretKeyRef: {name: {{ quote $all.secret }}, key: token}}}
+        - {name: MERIDIAN_ADMIN_TOKEN, valueFrom: {secretKeyRef: {name: {{ quote $all.secret }}, key: admin-token}}}
         - {name: MERIDIAN_READ_TOKEN, valueFrom: {secretKeyRef: {name: {{ quote $all.secret }}, key: read-token}}}
       ports: [{name: http, containerPort: 8080}]
       readinessProbe: {httpGet: {path: /, port: http}}

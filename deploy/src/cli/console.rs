@@ -13,7 +13,8 @@ use crate::cli::target::DEFAULT_DIR;
 #[derive(Debug, Args)]
 #[command(after_help = "\
 `meridian up` starts its own console. Use this command for a cluster in containers or on several
-hosts: pass its control replicas, and set MERIDIAN_TOKEN to an API token.
+hosts. It finds the directory of `meridian init`. Otherwise pass the control replicas, and set
+MERIDIAN_TOKEN to an API token and MERIDIAN_ADMIN_TOKEN to a token of the edges.
 
 Examples:
   meridian console --control http://10.0.0.7:8090 --listen 127.0.0.1:8100")]
@@ -22,7 +23,8 @@ pub(crate) struct ConsoleArgs {
     /// in the printed link
     #[arg(long, value_name = "ADDRESS", default_value = "127.0.0.1:0")]
     pub(crate) listen: SocketAddr,
-    /// Directory of the local CDN [default: .meridian, or the only one running]
+    /// Directory of the local CDN or of a replica [default: .meridian, meridian-control, or the
+    /// only CDN running]
     #[arg(long, env = "MERIDIAN_DIR", default_value = DEFAULT_DIR, hide_default_value = true)]
     pub(crate) dir: PathBuf,
     /// URL of a control replica; repeat for each replica

@@ -33,7 +33,8 @@ pub(crate) async fn in_force(
     let Some(name) = key.strip_prefix(KEY) else { return Ok(None) };
     let path = format!("/v1/sites/{}{query}", query_value(name));
     for edge in target.edges().await? {
-        match Client::of_edge(&edge.admin, target.edge_token())?.within(ASK).get(&path).await {
+        let client = Client::of_edge(&edge.admin, None)?.when_challenged(target.edge_token());
+        match client.within(ASK).get(&path).await {
             Ok(site) => return Ok(Some((edge.name.to_string(), site))),
             Err(error) if error.is_missing() => {}
             Err(error) => notice(&format!("{}: {}", edge.name, chain(&error))),

@@ -3,6 +3,7 @@
 use std::convert::Infallible;
 use std::time::{Duration, Instant};
 
+use http::StatusCode;
 use meridian_config::site_secrets::replace_secrets;
 use meridian_config::units::SiteName;
 use meridian_control_wire::edge_status::EdgeStatus;
@@ -10,10 +11,11 @@ use serde_json::Value;
 use tokio::time::sleep;
 
 use crate::client::Client;
+use crate::client::error::ClientError;
 use crate::config::site::list_visible_edges;
 use crate::error::{CommandError, chain};
 use crate::output::notice;
-use crate::target::Target;
+use crate::target::{ADMIN_TOKEN_VARIABLE, Target};
 
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
@@ -47,6 +49,19 @@ async fn find_rejection(client: &Client, site: &SiteName) -> Result<Option<Strin
         .map(|one| one.message))
 }
 
+fn skip_edge(name: &str, error: &CommandError) {
+    let why = match error {
+        CommandError::Client(ClientError::Refused {
+            status: StatusCode::UNAUTHORIZED | StatusCode::FORBIDDEN,
+            ..
+        }) => format!(
+            "it requires a token with the scope operate; with --control, set {ADMIN_TOKEN_VARIABLE}"
+        ),
+        error => chain(error),
+    };
+    notice(&format!("not waiting for {name}: {why}"));
+}
+
 /// Edges show secrets encrypted or as placeholders.
 fn remove_secrets(mut site: Value) -> Value {
     let Ok(()) = replace_secrets::<Infallible>(&mut site, &mut |_, _| Ok(Some(String::new())));
@@ -59,10 +74,10 @@ impl<'c> Confirmation<'c> {
         let mut edges = Vec::new();
         for edge in list_visible_edges(target).await? {
             let (name, client) =
-                (edge.name.to_string(), Client::of_edge(&edge.admin, target.edge_token())?);
+                (edge.name.to_string(), Client::of_edge(&edge.admin, target.find_admin_token())?);
             match find_rejection(&client, site).await {
                 Ok(old_rejection) => edges.push(Edge { name, client, old_rejection }),
-                Err(error) => notice(&format!("not waiting for {name}: {}", chain(&error))),
+                Err(error) => skip_edge(&name, &error),
             }
         }
         Ok(Self { site, edges })
@@ -85,7 +100,7 @@ impl<'c> Confirmation<'c> {
                 match client.get(&format!("/v1/sites/{site}")).await.map(remove_secrets) {
                     Ok(shown) if shown == wanted => break done.push(name),
                     Err(error) if !error.is_missing() => {
-                        break notice(&format!("not waiting for {name}: {}", chain(&error)));
+                        break skip_edge(&name, &error.into());
                     }
                     Ok(_) | Err(_) => {}
                 }
