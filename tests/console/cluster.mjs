@@ -19,7 +19,7 @@ export async function enter ({ chromium, link }, page = 'map') {
 async function pages (place) {
   const { claim, base } = place
   const screen = await enter(place)
-  const expected = { map: 'Tokyo', traffic: 'Live requests', edges: 'iad-1', origins: 'closed', outage: 'requests', purges: 'Nothing was purged yet', control: 'leads', load: 'measured', lab: 'Start' }
+  const expected = { map: 'Tokyo', sites: 'edge files', traffic: 'Live requests', edges: 'iad-1', origins: 'closed', outage: 'requests', purges: 'Nothing was purged yet', control: 'leads', load: 'measured', lab: 'Start' }
   for (const page of PAGES) {
     await screen.go(page)
     claim(`${page} shows the cluster`, await screen.becomes(`document.querySelector('main').innerText.includes('${expected[page]}')`), await screen.text())

@@ -274,6 +274,7 @@ export class Fake {
       this.loads.unshift({ id: String(++this.#number), running: true, sent: 0, of: body.requests, rate: body.rate, timeline: [], report: null })
       return [201, this.loads[0]]
     }
+    if (url.pathname === '/v1/sites') return [200, { sites: { shop: { source: 'control', settings: { hosts: [`${'long'.repeat(15)}.example`] } } } }]
     if (url.pathname === '/v1/outage') return [200, OUTAGE]
     if (url.pathname.startsWith('/v1/traffic')) return this.traffic.answer(url)
     if (url.pathname === '/v1/lab') return [200, null] // none was begun

@@ -13,6 +13,8 @@ import { CLUSTER, conflicts } from './cluster.mjs'
 import { AVAILABLE, LAB } from './lab.mjs'
 import { OUTAGE_STATES, checkRealOutage } from './outage.mjs'
 import { objects, pictures } from './pictures.mjs'
+import { checkInitFolder, checkTokens } from './remote.mjs'
+import { SITES } from './sites.mjs'
 import { STATES } from './states.mjs'
 import { TRAFFIC_STATES, checkRealTraffic } from './traffic.mjs'
 
@@ -66,7 +68,7 @@ await bounded(LIMIT, async () => {
     if (wanted.length === 0) return
     const stage = new Stage(options.meridian)
     const up = await (started = started.then(() => start(stage, ...size)))
-    for (const [name, check] of wanted) await carryOut(name, (claim, chromium) => check({ chromium, claim, ...up }))
+    for (const [name, check] of wanted) await carryOut(name, (claim, chromium) => check({ chromium, claim, meridian: options.meridian, ...up }))
     await stage.end()
   }
   if (options.pictures) {
@@ -80,6 +82,7 @@ await bounded(LIMIT, async () => {
     states(),
     cluster([...LAB, ...CLUSTER], '--control-settings', fileURLToPath(new URL('control.toml', import.meta.url))),
     cluster([['two values', conflicts], ...AVAILABLE], '--consistency', 'ap')
+      .then(() => cluster([...SITES, ['remote: tokens', checkTokens], ['remote: init', checkInitFolder]], '--replicas', '1'))
   ])
   if (ran === 0) throw new Failed('nothing to check')
   if (broken > 0) console.log(`FAILED: ${broken} claims are false\n${summary.join('\n')}`)

@@ -3,7 +3,7 @@
 import { Fake, KEY } from './fake.mjs'
 import { Screen } from './screen.mjs'
 
-export const PAGES = ['map', 'traffic', 'edges', 'origins', 'outage', 'purges', 'control', 'load', 'lab']
+export const PAGES = ['map', 'sites', 'traffic', 'edges', 'origins', 'outage', 'purges', 'control', 'load', 'lab']
 const WIDTHS = [320, 390, 768, 901, 1100, 1440, 1920, 2560]
 const HERE = "document.documentElement.dataset.state === 'live'"
 

@@ -7,8 +7,11 @@ use std::path::Path;
 use meridian_tests::process::Process;
 use serde_json::Value;
 
-/// All files together, in bytes.
+/// The files that every visit loads, in bytes.
 const MAX_SIZE: usize = 175_000;
+
+/// The files `sites*`, which load with their page. `tests/console/sites.mjs` checks that.
+const MAX_SITES_SIZE: usize = 32_000;
 
 /// What browsers read as markup or code: text from a cluster must not get there.
 const MARKUP: [&str; 8] = [
@@ -95,8 +98,11 @@ fn is_known(path: &str, known: &[String]) -> bool {
 #[test]
 fn the_pages_of_the_console_are_small_and_self_contained() {
     let files = files();
-    let size: usize = files.iter().map(|(_, text)| text.len()).sum();
-    assert!(size <= MAX_SIZE, "{size} bytes, more than {MAX_SIZE}");
+    for (is_on_demand, max) in [(false, MAX_SIZE), (true, MAX_SITES_SIZE)] {
+        let part = files.iter().filter(|(name, _)| name.starts_with("sites") == is_on_demand);
+        let size: usize = part.map(|(_, text)| text.len()).sum();
+        assert!(size <= max, "{size} bytes, more than {max}");
+    }
     for (name, text) in &files {
         assert_eq!(foreign(text), [""; 0], "{name} names another host");
         let markup: Vec<_> = MARKUP.iter().filter(|word| text.contains(**word)).collect();

@@ -6,20 +6,24 @@ use std::time::Duration;
 use bytes::Bytes;
 use http::header::{ACCEPT, AUTHORIZATION, CONTENT_TYPE};
 use http::request::Builder;
-use http::{HeaderValue, Request, Response};
+use http::{HeaderValue, Request, Response, StatusCode};
 use meridian_control_node::tokens::bearer_of;
+use meridian_control_wire::edge_status::EdgeStatus;
 use meridian_control_wire::outage::{OutageQuery, OutageVerdicts};
 use meridian_control_wire::traffic::EdgeTraffic;
 use serde::de::DeserializeOwned;
 use serde_json::Value;
+use tokio::task::JoinSet;
 
-use crate::calls::Calls;
+use crate::calls::{Calls, State};
 use crate::cluster::Role;
 use crate::nodes::Nodes;
 use crate::outage::{Edge, EdgeApi};
 
 /// The largest response of one edge, in bytes.
 const MAX_RESPONSE: usize = 8 << 20;
+
+const NO_LISTENER: &str = "it has no admin listener";
 
 /// The admin listener of one edge.
 #[derive(Clone)]
@@ -47,20 +51,61 @@ pub(crate) fn list_edges(nodes: &Nodes, timeout: Duration) -> Vec<Edge<EdgeAdmin
     edges.collect()
 }
 
+/// The response or the error of each edge, sorted by name.
+pub(crate) type Responses<T> = Vec<(String, Result<T, String>)>;
+
+/// Runs `call` for all edges at once.
+pub(crate) async fn call_edges<T, F>(
+    nodes: &Nodes,
+    timeout: Duration,
+    call: impl Fn(&str, EdgeAdmin) -> F,
+) -> Responses<T>
+where
+    T: Send + 'static,
+    F: Future<Output = Result<T, String>> + Send + 'static,
+{
+    let mut tasks = JoinSet::new();
+    for Edge { name, api, .. } in list_edges(nodes, timeout) {
+        let response = call(&name, api);
+        tasks.spawn(async move { (name, response.await) });
+    }
+    let mut responses = tasks.join_all().await;
+    responses.sort_by(|(one, _), (other, _)| one.cmp(other));
+    responses
+}
+
 impl EdgeAdmin {
     pub(crate) async fn get<T: DeserializeOwned>(&self, target: &str) -> Result<T, String> {
-        parse_response(&self.send_request(Request::get(target), Bytes::new()).await?)
+        self.call(Request::get(target), Bytes::new()).await
     }
 
-    async fn send_request(&self, head: Builder, body: Bytes) -> Result<Response<Bytes>, String> {
-        let url = self.url.as_ref().ok_or("it has no admin listener")?;
-        let mut head = head.header(ACCEPT, "application/json");
+    /// Needs at most the read token.
+    pub(crate) async fn get_status(&self) -> Result<EdgeStatus, String> {
+        let url = self.url.as_ref().ok_or(NO_LISTENER)?;
+        let status = self.calls.get(Role::Edge, url, "/v1/status", State::Own, self.timeout).await;
+        status.map_err(|failure| failure.to_string())
+    }
+
+    pub(crate) async fn call<T: DeserializeOwned>(
+        &self,
+        head: Builder,
+        body: Bytes,
+    ) -> Result<T, String> {
+        let url = self.url.as_ref().ok_or(NO_LISTENER)?;
+        let mut head =
+            head.header(ACCEPT, "application/json").header(CONTENT_TYPE, "application/json");
         if let Some(token) = &self.token {
             head = head.header(AUTHORIZATION, token);
         }
         let request = head.body(body).map_err(|error| error.to_string())?;
         let response = self.calls.send(Role::Edge, url, request, MAX_RESPONSE, self.timeout).await;
-        response.map_err(|failure| failure.to_string())
+        let response = response.map_err(|failure| failure.to_string())?;
+        if response.status() == StatusCode::UNAUTHORIZED && self.token.is_none() {
+            return Err(
+                "it requires a token: start the console with MERIDIAN_ADMIN_TOKEN".to_owned()
+            );
+        }
+        parse_response(&response)
     }
 }
 
@@ -70,9 +115,8 @@ impl EdgeApi for EdgeAdmin {
     }
 
     async fn post_query(&self, query: &OutageQuery) -> Result<OutageVerdicts, String> {
-        let head = Request::post("/v1/outage").header(CONTENT_TYPE, "application/json");
         let body = serde_json::to_vec(query).map_err(|error| error.to_string())?;
-        parse_response(&self.send_request(head, body.into()).await?)
+        self.call(Request::post("/v1/outage"), body.into()).await
     }
 }
 

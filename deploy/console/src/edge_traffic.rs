@@ -13,9 +13,8 @@ use percent_encoding::{NON_ALPHANUMERIC, percent_decode_str, utf8_percent_encode
 use schemars::JsonSchema;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
-use tokio::task::JoinSet;
 
-use crate::edge_admin::list_edges;
+use crate::edge_admin::{EdgeAdmin, Responses, call_edges, list_edges};
 use crate::nodes::Nodes;
 use crate::outage::report::build_report;
 use crate::outage::{self, Options, QUERY_TIMEOUT};
@@ -28,9 +27,6 @@ const TIMEOUT: Duration = Duration::from_secs(2);
 const MAX_LINES: usize = 500;
 
 const FILTERS: [&str; 6] = ["site", "outcome", "cause", "status", "path", "client"];
-
-/// The response or the error of each edge, by name.
-type Responses<T> = Vec<(String, Result<T, String>)>;
 
 /// The requests that all edges have answered since the last poll.
 #[derive(Debug, Default, Serialize, JsonSchema)]
@@ -97,7 +93,10 @@ pub(crate) async fn fetch_outage(nodes: &Nodes, query: &str) -> Result<outage::R
 }
 
 /// Unknown names are refused, as a misspelt filter would silently match everything.
-fn parse_query<'n>(query: &str, names: &[&'n str]) -> Result<BTreeMap<&'n str, String>, Problem> {
+pub(crate) fn parse_query<'n>(
+    query: &str,
+    names: &[&'n str],
+) -> Result<BTreeMap<&'n str, String>, Problem> {
     let mut parameters = BTreeMap::new();
     for pair in query.split('&').filter(|pair| !pair.is_empty()) {
         let (name, value) = pair.split_once('=').unwrap_or((pair, ""));
@@ -138,14 +137,11 @@ async fn ask_edges<T>(nodes: &Nodes, target_for: impl Fn(&str) -> String) -> Res
 where
     T: DeserializeOwned + Send + 'static,
 {
-    let mut tasks = JoinSet::new();
-    for edge in list_edges(nodes, TIMEOUT) {
-        let target = target_for(&edge.name);
-        tasks.spawn(async move { (edge.name, edge.api.get(&target).await) });
-    }
-    let mut responses: Responses<T> = tasks.join_all().await;
-    responses.sort_by(|(one, _), (other, _)| one.cmp(other));
-    responses
+    let get = |name: &str, edge: EdgeAdmin| {
+        let target = target_for(name);
+        async move { edge.get(&target).await }
+    };
+    call_edges(nodes, TIMEOUT, get).await
 }
 
 fn find_only_site(responses: &Responses<EdgeTraffic>) -> Option<String> {

@@ -9,7 +9,7 @@
 //!   requests on to nodes · `edges` what they say together · `cuts` the links between regions · [`loads`] load
 //!   tests · `lab` experiments · `calls` connections to nodes
 //! - `edge_traffic` fetches the traffic reports and the tails of all edges, through `edge_admin` · [`outage`] what
-//!   survives an origin outage
+//!   survives an origin outage · `sites` the editor of sites
 //!
 //! # Invariants
 //! - Every change needs the key of this start. Without it only a browser on this machine may read.
@@ -42,6 +42,7 @@ mod lab;
 mod nodes;
 mod routes;
 mod service;
+mod sites;
 mod state;
 
 use std::collections::BTreeMap;

@@ -44,9 +44,15 @@ const ROWS: &[(Role, &str, &[&str])] = &[
             "/v1/conflicts",
             "/v1/pacelc",
             "/v1/steer",
+            "/v1/sites/*/history",
+            "/v1/sites/*/diff",
         ],
     ),
-    (Role::Control, "POST", &["/v1/purges", "/v1/conflicts/**"]),
+    (
+        Role::Control,
+        "POST",
+        &["/v1/purges", "/v1/conflicts/**", "/v1/sites/*/rollback", "/v1/sites/*/rollout/*"],
+    ),
     (Role::Control, "PUT", &["/v1/regions/*/intent", "/v1/config/**"]),
     (
         Role::Edge,
@@ -71,8 +77,8 @@ const ASKED: [HeaderName; 5] = [
 const ANSWERED: [HeaderName; 4] =
     [CONTENT_TYPE, ETAG, RETRY_AFTER, HeaderName::from_static("meridian-consistency")];
 
-/// The largest answer that is handed on.
-const LARGEST: usize = 4 << 20;
+/// The largest answer that is handed on. A page of registers may exceed 4 MiB.
+const LARGEST: usize = 8 << 20;
 
 /// Time limit for an answer: a purge may wait for edges.
 const PATIENCE: Duration = Duration::from_secs(15);
@@ -178,8 +184,16 @@ impl Nodes {
             return answer.map_err(|failure| unanswered(&node.name, &failure));
         }
         let cluster = self.cluster();
-        let token = token_for(&cluster, node.role, request.method()).and_then(bearer_of);
-        if let Some(token) = token {
+        let mut token = token_for(&cluster, node.role, request.method());
+        if node.role == Role::Edge && token.is_none() {
+            // Released setups switch breakers with one token for all nodes. A 401 has changed nothing.
+            let response = self.send_bare(node, request.clone(), patience).await?;
+            if response.status() != StatusCode::UNAUTHORIZED {
+                return Ok(response);
+            }
+            token = cluster.token.as_deref();
+        }
+        if let Some(token) = token.and_then(bearer_of) {
             request.headers_mut().insert(AUTHORIZATION, token);
         }
         self.send_bare(node, request, patience).await

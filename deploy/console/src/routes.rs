@@ -12,6 +12,9 @@ use crate::lab::record::LabView;
 use crate::lab::{LabOrder, StepOrder};
 use crate::loads::{LoadList, LoadOrder, LoadView};
 use crate::outage;
+use crate::sites::at_edges::Trial;
+use crate::sites::stored::SiteList;
+use crate::sites::{RolloutStart, SiteCheck, SiteEdit, SiteSaved, SiteState, SiteText, TrialStart};
 use crate::traffic::Report;
 
 /// An endpoint, and what it does.
@@ -41,8 +44,23 @@ pub(crate) enum Does {
     ShowTraffic,
     PollTail,
     ShowOutage,
+    Site(SiteAction),
     HandOn,
     Describe,
+}
+
+/// What a request below `/v1/sites` is for.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum SiteAction {
+    List,
+    Read,
+    Save,
+    Check,
+    ShowState,
+    RollOut,
+    PollTrial,
+    StartTrial,
+    StopTrial,
 }
 
 impl AsRef<Endpoint> for Route {
@@ -57,6 +75,7 @@ pub(crate) fn document() -> Value {
 }
 
 const KEY: &[Access] = &[Access::Key];
+const TRIAL_ID: &[Parameter] = &[Parameter::query("id", "The id that started the trial")];
 
 const fn get(path: &'static str, summary: &'static str) -> Endpoint {
     Endpoint::get(path, summary)
@@ -202,6 +221,59 @@ pub(crate) static ROUTES: &[Route] = &[
         ])
         .returns::<outage::Report>(),
         does: Does::ShowOutage,
+    },
+    Route {
+        endpoint: get("/v1/sites", "Lists the sites").access(KEY).returns::<SiteList>(),
+        does: Does::Site(SiteAction::List),
+    },
+    Route {
+        endpoint: get("/v1/sites/{name}", "Shows a site as a site file")
+            .access(KEY)
+            .returns::<SiteText>(),
+        does: Does::Site(SiteAction::Read),
+    },
+    Route {
+        endpoint: change("PUT", "/v1/sites/{name}", "Saves a site file")
+            .takes::<SiteEdit>()
+            .returns::<SiteSaved>(),
+        does: Does::Site(SiteAction::Save),
+    },
+    Route {
+        endpoint: change("POST", "/v1/sites/{name}/check", "Validates a site file, with a diff")
+            .takes::<SiteEdit>()
+            .returns::<SiteCheck>(),
+        does: Does::Site(SiteAction::Check),
+    },
+    Route {
+        endpoint: get("/v1/sites/{name}/state", "Shows which edges use a site, and its rollout")
+            .access(KEY)
+            .returns::<SiteState>(),
+        does: Does::Site(SiteAction::ShowState),
+    },
+    Route {
+        endpoint: change("POST", "/v1/sites/{name}/rollout", "Rolls a site file out in stages")
+            .takes::<RolloutStart>()
+            .returns::<SiteSaved>(),
+        does: Does::Site(SiteAction::RollOut),
+    },
+    Route {
+        endpoint: get("/v1/sites/{name}/trial", "Shows a trial")
+            .access(KEY)
+            .parameters(TRIAL_ID)
+            .returns::<Trial>(),
+        does: Does::Site(SiteAction::PollTrial),
+    },
+    Route {
+        endpoint: change("PUT", "/v1/sites/{name}/trial", "Tries a site file on live traffic")
+            .takes::<TrialStart>()
+            .returns::<Trial>(),
+        does: Does::Site(SiteAction::StartTrial),
+    },
+    Route {
+        endpoint: change("DELETE", "/v1/sites/{name}/trial", "Stops a trial")
+            .parameters(TRIAL_ID)
+            .returns::<Trial>(),
+        does: Does::Site(SiteAction::StopTrial),
     },
     Route {
         endpoint: get(

@@ -29,9 +29,11 @@ use crate::access::Caller;
 use crate::answers::Told;
 use crate::ask::ask;
 use crate::feed::Viewer;
-use crate::routes::{Does, ROUTES, Route};
+use crate::routes::{Does, ROUTES, Route, SiteAction};
+use crate::sites::at_edges::poll_trial;
+use crate::sites::stored::list_sites;
 use crate::state::Console;
-use crate::{cuts, edge_traffic, edges, routes};
+use crate::{cuts, edge_traffic, edges, routes, sites};
 
 /// What the page may do: load its own files, and ask the console.
 const POLICY: HeaderValue = HeaderValue::from_static(
@@ -142,8 +144,37 @@ impl Console {
                 caller.must_change()?;
                 json(done, &edge_traffic::poll_tail(&self.nodes, query).await?)
             }
+            Does::Site(action) => {
+                caller.must_change()?;
+                self.answer_site(action, name, query, &body).await?
+            }
             Does::HandOn => self.nodes.hand_on(name, head, body, caller).await?,
             Does::Describe => json(done, &routes::document()),
+        })
+    }
+
+    async fn answer_site(
+        &self,
+        action: SiteAction,
+        name: &str,
+        query: &str,
+        body: &[u8],
+    ) -> Result<Answer, Problem> {
+        let (ok, nodes, name) = (StatusCode::OK, &*self.nodes, sites::parse_name(name));
+        Ok(match action {
+            SiteAction::List => json(ok, &list_sites(nodes).await?),
+            SiteAction::Read => json(ok, &sites::read_text(nodes, name?).await?),
+            SiteAction::Save => json(ok, &sites::save_edit(nodes, name?, order(body)?).await?),
+            SiteAction::Check => json(ok, &sites::check_edit(nodes, name?, order(body)?).await?),
+            SiteAction::ShowState => json(ok, &sites::read_state(nodes, name?).await?),
+            SiteAction::RollOut => {
+                json(ok, &sites::start_rollout(nodes, name?, order(body)?).await?)
+            }
+            SiteAction::StartTrial => {
+                json(ok, &sites::start_trial(nodes, name?, order(body)?).await?)
+            }
+            SiteAction::PollTrial => json(ok, &poll_trial(nodes, name?, query, false).await?),
+            SiteAction::StopTrial => json(ok, &poll_trial(nodes, name?, query, true).await?),
         })
     }
 

@@ -13,10 +13,18 @@ import { action, refresh } from "./parts.js";
 import { purgesPage } from "./purges.js";
 import { trafficPage } from "./traffic.js";
 
+/// A page whose files load when it is first opened.
+const onDemand = (file) => (page, route) => {
+  page.replaceChildren();
+  import(file).then(({ drawPage }) => route.signal.aborted || drawPage(page, route),
+    () => route.signal.aborted || page.append("✕ Cannot load this page: reload the tab."));
+};
+
 /// By what the address says behind `#`. A page is a function of its element, and of `{ path, signal }`:
 /// the rest of the address, and what aborts when the page is left.
 const PAGES = {
   map: ["Map", mapPage],
+  sites: ["Sites", onDemand("./sites.js")],
   traffic: ["Traffic", trafficPage],
   edges: ["Edges", edgesPage],
   origins: ["Origins", originsPage],

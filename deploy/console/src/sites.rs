@@ -1,0 +1,221 @@
+//! `/v1/sites/...`: lists, checks, tries and saves sites as text. The page reaches history and rollouts by `nodes`.
+//!
+//! - `stored` reads and writes registers · `at_edges` queries edges · `draft` converts between a site and its text,
+//!   with `secrets`, `comments` and `layout`
+//!
+//! # Invariants
+//! - An edit names the version that it started from, and is written only if that is still the current one.
+//! - No response has a stored secret, and no text makes the console read a file or an environment variable.
+
+pub(crate) mod at_edges;
+mod comments;
+mod draft;
+mod layout;
+mod secrets;
+pub(crate) mod stored;
+#[cfg(test)]
+mod tests;
+
+use std::collections::BTreeMap;
+
+use http::Request;
+use meridian_config::host_pattern::HostPattern;
+use meridian_config::units::SiteName;
+use meridian_control_node::problem::{Code, Problem};
+use meridian_control_node::sys;
+use meridian_control_wire::site_purge::pick_host;
+use meridian_control_wire::trial::TrialOrder;
+use schemars::JsonSchema;
+use serde::{Deserialize, Serialize};
+use serde_json::{Value, json};
+
+use crate::nodes::Nodes;
+use crate::sites::at_edges::{EdgeUse, Trial};
+use crate::sites::draft::{Draft, Finding, Original};
+use crate::sites::stored::{Source, Stored, call_control};
+
+/// A site as a site file.
+#[derive(Serialize, JsonSchema)]
+pub(crate) struct SiteText {
+    source: Source,
+    /// Send it back with an edit.
+    version: String,
+    /// With markers in place of secrets.
+    text: String,
+}
+
+/// An edited site file.
+#[derive(Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields)]
+pub(crate) struct SiteEdit {
+    /// The version that was edited. If the site has another one now, the status is 409.
+    version: String,
+    /// The whole file.
+    text: String,
+}
+
+/// Starts a trial at all edges.
+#[derive(Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields)]
+pub(crate) struct TrialStart {
+    edit: SiteEdit,
+    /// Chosen by the caller.
+    id: String,
+    /// How long to run.
+    seconds: u64,
+}
+
+/// Starts a staged rollout.
+#[derive(Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields)]
+pub(crate) struct RolloutStart {
+    edit: SiteEdit,
+    /// The regions in order. The others follow last.
+    stages: Vec<String>,
+    /// The min duration of a stage, such as `2m`.
+    hold: String,
+}
+
+/// The result of a check.
+#[derive(Default, Serialize, JsonSchema)]
+pub(crate) struct SiteCheck {
+    /// They prevent a save.
+    errors: Vec<Finding>,
+    /// They do not.
+    warnings: Vec<Finding>,
+    /// The hunks of a unified diff; empty with errors.
+    diff: String,
+}
+
+/// The site is written, or its rollout has started.
+#[derive(Serialize, JsonSchema)]
+pub(crate) struct SiteSaved {
+    /// The version for a further edit. The end of a rollout changes it.
+    version: String,
+    /// Why its comments were not saved.
+    comments_error: Option<String>,
+}
+
+/// Where a site is in use.
+#[derive(Serialize, JsonSchema)]
+pub(crate) struct SiteState {
+    /// The current version.
+    version: String,
+    /// By name.
+    edges: BTreeMap<String, EdgeUse>,
+    /// The running or last rollout, as in the control API.
+    rollout: Option<Value>,
+    /// A purge of this host purges the site.
+    purge_host: String,
+}
+
+/// The name becomes part of paths at nodes.
+pub(crate) fn parse_name(name: &str) -> Result<SiteName, Problem> {
+    name.parse()
+        .map_err(|rule| Problem::new(Code::BadRequest, format!("the name of a site {rule}")))
+}
+
+/// Parsing compiles regular expressions, so it runs outside the console's only thread.
+async fn with_original<T: Send + 'static>(
+    stored: &Stored,
+    work: impl FnOnce(Original) -> T + Send + 'static,
+) -> Result<T, Problem> {
+    let Stored { name, site, comments, .. } = stored.clone();
+    let comments = comments.find_comments(&site);
+    let result = sys::blocking(move || Original::new(&name, site, &comments).map(work)).await;
+    result
+        .map_err(|error| error.to_string())
+        .flatten()
+        .map_err(|why| Problem::new(Code::Internal, why))
+}
+
+pub(crate) async fn read_text(nodes: &Nodes, name: SiteName) -> Result<SiteText, Problem> {
+    let stored = Stored::read(nodes, name).await?;
+    let text = with_original(&stored, |original| original.text).await?;
+    Ok(SiteText { source: stored.source, version: stored.compute_version(), text })
+}
+
+pub(crate) async fn read_state(nodes: &Nodes, name: SiteName) -> Result<SiteState, Problem> {
+    let rollout =
+        call_control(nodes, Request::get(format!("/v1/sites/{name}/rollout")), None).await?;
+    let stored = Stored::read(nodes, name).await?;
+    let site = with_original(&stored, |original| original.masked).await?;
+    let hosts = site.get("hosts").and_then(|hosts| Vec::<HostPattern>::deserialize(hosts).ok());
+    Ok(SiteState {
+        version: stored.compute_version(),
+        edges: at_edges::compare_site(nodes, &stored.name, site).await,
+        rollout: rollout.map(|reply| reply.body),
+        purge_host: pick_host(&hosts.unwrap_or_default()),
+    })
+}
+
+pub(crate) async fn check_edit(
+    nodes: &Nodes,
+    name: SiteName,
+    edit: SiteEdit,
+) -> Result<SiteCheck, Problem> {
+    let stored = Stored::read(nodes, name).await?.require_version(&edit.version)?;
+    Ok(match with_original(&stored, move |original| original.parse_edit(&edit.text)).await? {
+        Ok(Draft { warnings, diff, .. }) => SiteCheck { warnings, diff, errors: Vec::new() },
+        Err(errors) => SiteCheck { errors, ..SiteCheck::default() },
+    })
+}
+
+async fn accept_edit(
+    nodes: &Nodes,
+    name: SiteName,
+    edit: SiteEdit,
+) -> Result<(Stored, Draft), Problem> {
+    let stored = Stored::read(nodes, name).await?.require_version(&edit.version)?;
+    let draft = with_original(&stored, move |original| original.parse_edit(&edit.text)).await?;
+    let draft = draft.map_err(|errors| {
+        let messages: Vec<_> = errors.into_iter().map(|error| error.message).collect();
+        Problem::new(Code::BadRequest, messages.join("\n"))
+    })?;
+    Ok((stored, draft))
+}
+
+pub(crate) async fn save_edit(
+    nodes: &Nodes,
+    name: SiteName,
+    edit: SiteEdit,
+) -> Result<SiteSaved, Problem> {
+    let (mut stored, draft) = accept_edit(nodes, name, edit).await?;
+    stored.write_site(nodes, &draft.value).await?;
+    Ok(save_comments(nodes, stored, &draft).await)
+}
+
+pub(crate) async fn start_rollout(
+    nodes: &Nodes,
+    name: SiteName,
+    start: RolloutStart,
+) -> Result<SiteSaved, Problem> {
+    // Read before the version is checked, so that `from` covers every later change.
+    let history =
+        call_control(nodes, Request::get(format!("/v1/sites/{name}/history")), None).await?;
+    let from = history.and_then(|reply| reply.body.pointer("/revisions/0/revision")?.as_u64());
+    let head = Request::post(format!("/v1/sites/{name}/rollout"));
+    let (stored, draft) = accept_edit(nodes, name, start.edit).await?;
+    let order = json!({"value": draft.value, "stages": start.stages, "hold": start.hold, "from": from.unwrap_or(0)});
+    call_control(nodes, head, Some(order)).await?;
+    Ok(save_comments(nodes, stored, &draft).await)
+}
+
+async fn save_comments(nodes: &Nodes, mut stored: Stored, draft: &Draft) -> SiteSaved {
+    let result = stored.write_comments(nodes, draft).await;
+    SiteSaved {
+        version: stored.compute_version(),
+        comments_error: result.err().map(|problem| problem.detail),
+    }
+}
+
+/// Trials check no credentials, so the stored secrets stay dummies.
+pub(crate) async fn start_trial(
+    nodes: &Nodes,
+    name: SiteName,
+    start: TrialStart,
+) -> Result<Trial, Problem> {
+    let (stored, draft) = accept_edit(nodes, name, start.edit).await?;
+    let order = TrialOrder { id: start.id, site: draft.masked, seconds: start.seconds };
+    Ok(at_edges::start_trial(nodes, &stored.name, json!(order)).await)
+}

@@ -1,0 +1,154 @@
+//! What edges know of a site: whether their files have it, whether they use it, and its trial.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use http::Request;
+use meridian_config::units::SiteName;
+use meridian_control_node::problem::{Code, Problem};
+use meridian_control_wire::trial::TrialReport;
+use schemars::JsonSchema;
+use serde::Serialize;
+use serde_json::Value;
+
+use crate::edge_admin::{EdgeAdmin, Responses, call_edges};
+use crate::edge_traffic::parse_query;
+use crate::nodes::Nodes;
+use crate::sites::secrets::remove_secrets;
+use crate::traffic::Unreachable;
+
+const TIMEOUT: Duration = Duration::from_secs(2);
+
+/// Sites in files that are listed with their hosts. Each takes a request.
+const MAX_DETAILS: usize = 20;
+
+/// Whether an edge uses the current version of a site.
+#[derive(Serialize, JsonSchema)]
+#[serde(tag = "state", content = "detail", rename_all = "snake_case")]
+pub(super) enum EdgeUse {
+    /// It does, as far as that is visible without the secrets.
+    Current,
+    /// It has another version, or none.
+    Different,
+    /// It has rejected the site, and keeps its last good version.
+    Rejected(String),
+    /// It did not answer.
+    Unknown(String),
+}
+
+/// A trial at all edges.
+#[derive(Default, Serialize, JsonSchema)]
+pub(crate) struct Trial {
+    /// By edge.
+    reports: BTreeMap<String, TrialReport>,
+    /// The edges that do not run it.
+    unreachable: Vec<Unreachable>,
+}
+
+/// The `wanted` sites of all edges; `null` if only the name is known.
+pub(super) async fn list_sites(
+    nodes: &Nodes,
+    wanted: impl Fn(&str) -> bool,
+) -> BTreeMap<String, Value> {
+    let mut sites = BTreeMap::new();
+    for (name, edge) in locate_sites(nodes).await.into_iter().filter(|(name, _)| wanted(name)) {
+        let has_details = sites.len() < MAX_DETAILS && sites.values().all(Value::is_object);
+        let site =
+            if has_details { edge.get(&format!("/v1/sites/{name}")).await.ok() } else { None };
+        sites.insert(name, site.unwrap_or_default());
+    }
+    sites
+}
+
+/// The site in the file of an edge, with the secrets that a move to the control plane needs.
+pub(super) async fn find_site(nodes: &Nodes, name: &SiteName) -> Result<Option<Value>, Problem> {
+    let Some(edge) = locate_sites(nodes).await.remove(name.as_str()) else { return Ok(None) };
+    edge.get(&format!("/v1/sites/{name}?secrets=stored")).await.map_err(|why| {
+        Problem::new(Code::Unreachable, format!("cannot read site {name} from an edge: {why}"))
+    })
+}
+
+/// For each site, the first edge that has it.
+async fn locate_sites(nodes: &Nodes) -> BTreeMap<String, EdgeAdmin> {
+    let responses =
+        call_edges(
+            nodes,
+            TIMEOUT,
+            |_, edge| async move { Ok((edge.get_status().await?.sites, edge)) },
+        );
+    let mut found = BTreeMap::new();
+    for (sites, edge) in responses.await.into_iter().rev().filter_map(|(_, result)| result.ok()) {
+        found.extend(sites.into_iter().map(|site| (site.name, edge.clone())));
+    }
+    found
+}
+
+pub(super) async fn compare_site(
+    nodes: &Nodes,
+    name: &SiteName,
+    site: Value,
+) -> BTreeMap<String, EdgeUse> {
+    let wanted = Arc::new(remove_secrets(site));
+    let responses = call_edges(nodes, TIMEOUT, |_, edge| {
+        let (name, wanted) = (name.to_string(), Arc::clone(&wanted));
+        async move {
+            let status = edge.get_status().await?;
+            let mut problems = status.problems.into_iter().flatten();
+            if let Some(problem) =
+                problems.find(|one| one.code == "site_rejected" && one.subject == name)
+            {
+                return Ok(EdgeUse::Rejected(problem.message));
+            }
+            let is_current = status.sites.iter().any(|site| site.name == name)
+                && remove_secrets(edge.get(&format!("/v1/sites/{name}")).await?) == *wanted;
+            Ok(if is_current { EdgeUse::Current } else { EdgeUse::Different })
+        }
+    });
+    responses
+        .await
+        .into_iter()
+        .map(|(edge, result)| (edge, result.unwrap_or_else(EdgeUse::Unknown)))
+        .collect()
+}
+
+pub(super) async fn start_trial(nodes: &Nodes, name: &SiteName, order: Value) -> Trial {
+    let responses = call_edges(nodes, TIMEOUT, |_, edge| {
+        let (head, body) = (Request::put(format!("/v1/trials/{name}")), order.to_string());
+        async move { edge.call(head, body.into()).await }
+    });
+    collect_reports(responses.await)
+}
+
+/// Reads the trial with the `id` in `query`, and then `stops` it. Another caller's trial is left alone.
+pub(crate) async fn poll_trial(
+    nodes: &Nodes,
+    name: SiteName,
+    query: &str,
+    stops: bool,
+) -> Result<Trial, Problem> {
+    let id = parse_query(query, &["id"])?.remove("id").unwrap_or_default();
+    let responses = call_edges(nodes, TIMEOUT, |_, edge| {
+        let (path, id) = (format!("/v1/trials/{name}"), id.clone());
+        async move {
+            match edge.get::<TrialReport>(&path).await? {
+                report if report.id != id => Err("it runs another trial of this site".to_owned()),
+                _ if stops => edge.call(Request::delete(path), Bytes::new()).await,
+                report => Ok(report),
+            }
+        }
+    });
+    Ok(collect_reports(responses.await))
+}
+
+fn collect_reports(responses: Responses<TrialReport>) -> Trial {
+    let mut trial = Trial::default();
+    for (edge, result) in responses {
+        match result {
+            Ok(report) => trial.reports.extend([(edge, report)]),
+            Err(error) => trial.unreachable.push(Unreachable { edge, error }),
+        }
+    }
+    trial
+}

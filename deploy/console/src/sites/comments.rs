@@ -1,0 +1,147 @@
+//! The comments of a site file, by the key that they belong to.
+//!
+//! A stored site has no comments. Stored apart and without values, they also fit a site that a command has changed.
+
+use std::collections::BTreeMap;
+use std::ops::Range;
+
+use serde::{Deserialize, Serialize};
+use serde_json::{Value, json};
+use toml::Spanned;
+use toml::de::{DeTable, DeValue};
+
+use crate::sites::secrets::{compute_id, remove_secrets};
+
+/// Earlier versions are dropped beyond this many bytes: half the default of `journal.register_size`.
+const MAX_ARCHIVE_SIZE: usize = 32 << 10;
+const MAX_VERSIONS: usize = 20;
+
+/// The arrays of tables, whose entries are identified by name.
+pub(super) const SECTIONS: [&str; 2] = ["upstream", "rule"];
+
+/// The comments of one key or array element, each without its `#`.
+#[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
+#[serde(default, deny_unknown_fields)]
+pub(super) struct Comments {
+    /// The lines before it. For the root: those at the end of the file.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub(super) above: Vec<String>,
+    /// At the end of its line.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(super) after: Option<String>,
+    /// By key, name or index.
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    pub(super) inner: BTreeMap<String, Comments>,
+}
+
+/// The comments of the last versions of a site, so that a rollback or a failed rollout restores them.
+#[derive(Clone, Default, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub(super) struct Archive {
+    /// The newest first, each with a hash of its settings.
+    versions: Vec<(String, Comments)>,
+}
+
+fn hash_settings(site: &Value) -> String {
+    compute_id(remove_secrets(site.clone()).to_string())
+}
+
+impl Archive {
+    /// Those saved with `site`, or else the newest.
+    pub(super) fn find_comments(&self, site: &Value) -> Comments {
+        let hash = hash_settings(site);
+        let found = self.versions.iter().find(|(of, _)| *of == hash).or(self.versions.first());
+        found.map(|(_, comments)| comments.clone()).unwrap_or_default()
+    }
+
+    pub(super) fn add_version(&mut self, site: &Value, comments: Comments) {
+        let hash = hash_settings(site);
+        self.versions.retain(|(of, _)| *of != hash);
+        self.versions.insert(0, (hash, comments));
+        self.versions.truncate(MAX_VERSIONS);
+        while self.versions.len() > 1 && json!(self).to_string().len() > MAX_ARCHIVE_SIZE {
+            self.versions.pop();
+        }
+    }
+}
+
+/// The name that a rule without one gets.
+pub(super) fn generate_name(index: usize) -> String {
+    format!("rule-{}", index + 1)
+}
+
+impl Comments {
+    pub(super) fn parse(text: &str) -> Self {
+        let (mut positions, mut root, mut start) = (Positions::default(), Self::default(), 0);
+        positions.add_table(DeTable::parse_recoverable(text).0.get_ref(), &[]);
+        for line in text.split_inclusive('\n') {
+            let mut signs = line.match_indices('#').map(|(at, _)| at);
+            if let Some(at) = signs.find(|at| !positions.is_quoted(start + at)) {
+                let (code, comment) = line.split_at(at);
+                let comment = comment.get(1..).unwrap_or_default().trim_end().to_owned();
+                let (paths, is_alone) = (&positions.paths, code.trim().is_empty());
+                let next =
+                    paths.range(start..).next().filter(|(of, _)| is_alone || **of < start + at);
+                let owner = next.or_else(|| paths.range(..start).next_back().filter(|_| !is_alone));
+                let path = owner.into_iter().flat_map(|(_, path)| path);
+                let node =
+                    path.fold(&mut root, |node, step| node.inner.entry(step.clone()).or_default());
+                node.above.extend(if is_alone {
+                    Some(comment)
+                } else {
+                    node.after.replace(comment)
+                });
+            }
+            start += line.len();
+        }
+        root
+    }
+
+    /// All of them, at any depth.
+    pub(super) fn list_all(&self) -> Vec<&String> {
+        let inner = self.inner.values().flat_map(Self::list_all);
+        self.above.iter().chain(&self.after).chain(inner).collect()
+    }
+}
+
+/// The parts of a text, by the offset of their start.
+#[derive(Default)]
+struct Positions {
+    paths: BTreeMap<usize, Vec<String>>,
+    /// The ends of keys and strings, in which `#` is text.
+    ends: BTreeMap<usize, usize>,
+}
+
+impl Positions {
+    fn is_quoted(&self, offset: usize) -> bool {
+        self.ends.range(..=offset).next_back().is_some_and(|(_, end)| offset < *end)
+    }
+
+    fn add_table(&mut self, table: &DeTable<'_>, parent: &[String]) {
+        for (key, value) in table {
+            let Range { start, end } = key.span();
+            self.ends.insert(start, end);
+            self.add_value(value, start, [parent, &[key.get_ref().to_string()]].concat());
+        }
+    }
+
+    fn add_value(&mut self, value: &Spanned<DeValue<'_>>, start: usize, path: Vec<String>) {
+        let is_section = matches!(&*path, [key] if SECTIONS.contains(&key.as_str()));
+        match value.get_ref() {
+            DeValue::Table(table) => self.add_table(table, &path),
+            DeValue::Array(elements) => {
+                for (index, element) in elements.iter().enumerate() {
+                    let name =
+                        element.get_ref().get("name").and_then(|name| name.get_ref().as_str());
+                    let name = name.map_or_else(|| generate_name(index), str::to_owned);
+                    let step = if is_section { name } else { index.to_string() };
+                    self.add_value(element, element.span().start, [&*path, &[step]].concat());
+                }
+            }
+            _ => self.ends.extend([(value.span().start, value.span().end)]),
+        }
+        if !is_section {
+            self.paths.insert(start, path);
+        }
+    }
+}

@@ -1,0 +1,120 @@
+//! Converts a stored site to the text in the editor, and an edited text back. Pure.
+
+use meridian_config::diff::format_diff;
+use meridian_config::edge::site_value::{
+    format_site_file, parse_remote_site, stored_site_from_json, without_defaults,
+};
+use meridian_config::units::SiteName;
+use meridian_config::violation::Violation;
+use schemars::JsonSchema;
+use serde::Serialize;
+use serde_json::{Value, json};
+
+use crate::sites::comments::Comments;
+use crate::sites::layout::format_file;
+use crate::sites::secrets::Secrets;
+
+/// An error or a warning in a site file.
+#[derive(Debug, Serialize, JsonSchema)]
+pub(super) struct Finding {
+    /// From 1; `null` if it concerns the whole file.
+    pub(super) line: Option<usize>,
+    /// The key, its value and the rule.
+    pub(super) message: String,
+}
+
+/// The site that an edit starts from.
+pub(super) struct Original {
+    name: SiteName,
+    /// With dummies for secrets; `null` for a new site.
+    pub(super) masked: Value,
+    secrets: Secrets,
+    pub(super) text: String,
+}
+
+/// A valid edit.
+pub(super) struct Draft {
+    /// What a save writes.
+    pub(super) value: Value,
+    /// The same with dummies for the stored secrets.
+    pub(super) masked: Value,
+    pub(super) comments: Comments,
+    pub(super) warnings: Vec<Finding>,
+    pub(super) diff: String,
+}
+
+impl Original {
+    pub(super) fn new(
+        name: &SiteName,
+        mut site: Value,
+        comments: &Comments,
+    ) -> Result<Self, String> {
+        let secrets = Secrets::extract(&mut site);
+        // `config put` stores a site as it is written. One that this release rejects is shown with its errors.
+        let masked = stored_site_from_json(name.as_str(), &site)
+            .map_or(site, |site| without_defaults(&site));
+        let text = if masked.is_null() {
+            String::new()
+        } else {
+            format_text(&masked, comments, &secrets)?
+        };
+        Ok(Self { name: name.clone(), masked, secrets, text })
+    }
+
+    pub(super) fn parse_edit(&self, text: &str) -> Result<Draft, Vec<Finding>> {
+        let (text, secrets) = (text.trim_start_matches('\u{feff}'), &self.secrets);
+        let describe =
+            |found: Vec<Violation>| Vec::from_iter(found.into_iter().map(|one| self.describe(one)));
+        let (site, warnings) =
+            parse_remote_site(&self.name, &secrets.insert_dummies(text.to_owned()))
+                .map_err(describe)?;
+        let (masked, comments) = (without_defaults(&site), Comments::parse(text));
+        let value = secrets.restore(&self.require_users(masked.clone())).map_err(|marker| {
+            let lines = (1..).zip(text.lines()).filter(|(_, line)| line.contains(&marker));
+            let message =
+                format!("{marker} is not a stored secret of this key: type the secret itself");
+            vec![Finding { line: lines.last().map(|(number, _)| number), message }]
+        })?;
+        let formatted = format_text(&masked, &comments, secrets)
+            .map_err(|message| vec![Finding { line: None, message }])?;
+        let diff = format_diff(&self.text, &formatted);
+        Ok(Draft { value, masked, comments, warnings: describe(warnings), diff })
+    }
+
+    /// A hidden `htpasswd` may be empty. With `users = {}` that is the stored form of `basic_auth = {}`, so removing
+    /// the last user would admit every client. Without the key `users`, the control plane rejects such a rule.
+    fn require_users(&self, mut site: Value) -> Value {
+        let lacks_users = |rule: &Value| rule.pointer("/passwords/users") == Some(&json!({}));
+        let before =
+            self.masked.get("rule").and_then(Value::as_array).map_or(&[][..], Vec::as_slice);
+        for rule in site.get_mut("rule").and_then(Value::as_array_mut).into_iter().flatten() {
+            let is_same =
+                |old: &Value| ["when", "passwords"].iter().all(|key| old.get(key) == rule.get(key));
+            let is_hidden = rule.pointer("/passwords/htpasswd") != Some(&json!(""));
+            if lacks_users(rule)
+                && is_hidden
+                && !before.iter().any(is_same)
+                && let Some(Value::Object(auth)) = rule.get_mut("passwords")
+            {
+                auth.remove("users");
+            }
+        }
+        site
+    }
+
+    fn describe(&self, mut violation: Violation) -> Finding {
+        let line = violation.line.take();
+        violation.file.clear();
+        let message = violation.to_string();
+        Finding {
+            line,
+            message: self.secrets.insert_markers(message.trim_start_matches(": ").to_owned()),
+        }
+    }
+}
+
+fn format_text(site: &Value, comments: &Comments, secrets: &Secrets) -> Result<String, String> {
+    let text = format_site_file(site).map_err(|error| error.to_string())?;
+    let table = text.parse::<toml::Table>().map_err(|error| error.message().to_owned())?;
+    Ok(secrets.insert_markers(format_file(table, comments)))
+}

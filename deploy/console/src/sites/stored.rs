@@ -1,0 +1,217 @@
+//! Reads and writes the registers of a site: `site/NAME`, and `site_comments/NAME`, which only the console uses.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use http::header::{CONTENT_TYPE, ETAG, IF_MATCH, IF_NONE_MATCH};
+use http::request::Builder;
+use http::{HeaderValue, Request, StatusCode};
+use meridian_config::site_secrets::hidden;
+use meridian_config::units::SiteName;
+use meridian_control_node::problem::{Code, Problem};
+use meridian_control_wire::problem::Broken;
+use meridian_control_wire::register::{Register, Registers};
+use schemars::JsonSchema;
+use serde::{Deserialize, Serialize};
+use serde_json::{Value, json};
+
+use crate::nodes::Nodes;
+use crate::sites::at_edges;
+use crate::sites::comments::{Archive, Comments};
+use crate::sites::draft::Draft;
+use crate::sites::secrets::compute_id;
+
+const SITE: &str = "site/";
+const COMMENTS: &str = "site_comments/";
+const TIMEOUT: Duration = Duration::from_secs(10);
+
+/// Where a site is defined.
+#[derive(Clone, Copy, Serialize, JsonSchema)]
+#[serde(rename_all = "snake_case")]
+pub(super) enum Source {
+    /// In the control plane.
+    Control,
+    /// In the control plane, with several values.
+    Conflict,
+    /// In the files of edges.
+    File,
+    /// Nowhere yet.
+    New,
+}
+
+/// A site, and what a conditional write of it needs.
+#[derive(Clone)]
+pub(super) struct Stored {
+    pub(super) name: SiteName,
+    pub(super) source: Source,
+    /// From an edge's file, it may have secrets in clear text.
+    pub(super) site: Value,
+    pub(super) comments: Archive,
+    site_etag: Option<HeaderValue>,
+    comments_etag: Option<HeaderValue>,
+}
+
+#[derive(Default)]
+pub(super) struct Reply {
+    pub(super) body: Value,
+    etag: Option<HeaderValue>,
+}
+
+/// All sites.
+#[derive(Serialize, JsonSchema)]
+pub(crate) struct SiteList {
+    /// By name.
+    sites: BTreeMap<String, ListedSite>,
+}
+
+/// One site of the list.
+#[derive(Serialize, JsonSchema)]
+struct ListedSite {
+    source: Source,
+    /// `hosts`, `default`, `origin` and `origins`, as far as they are known.
+    settings: BTreeMap<String, Value>,
+}
+
+impl Stored {
+    pub(super) async fn read(nodes: &Nodes, name: SiteName) -> Result<Self, Problem> {
+        let read = |prefix: &str| {
+            call_control(nodes, Request::get(format!("/v1/config/{prefix}{name}")), None)
+        };
+        let (site, comments) = tokio::try_join!(read(SITE), read(COMMENTS))?;
+        let (source, site, site_etag) = match site {
+            Some(Reply { body, etag }) => {
+                let detail =
+                    format!("site {name} has conflicting values: choose one on the Control page");
+                (
+                    Source::Control,
+                    body.get("value").cloned().ok_or(Problem::new(Code::Conflict, detail))?,
+                    etag,
+                )
+            }
+            None => match at_edges::find_site(nodes, &name).await? {
+                Some(site) => (Source::File, site, None),
+                None => (Source::New, Value::Null, None),
+            },
+        };
+        let Reply { body, etag } = comments.unwrap_or_default();
+        let comments = body.get("value").or(body.pointer("/siblings/0/value"));
+        let comments = comments.and_then(|value| Archive::deserialize(value).ok());
+        // Without the ETag, a register with other data is never overwritten.
+        let comments_etag = etag.filter(|_| comments.is_some());
+        Ok(Self {
+            name,
+            source,
+            site,
+            comments: comments.unwrap_or_default(),
+            site_etag,
+            comments_etag,
+        })
+    }
+
+    pub(super) fn compute_version(&self) -> String {
+        let content = self.site_etag.is_none().then(|| hidden(&self.site).to_string());
+        compute_id((&self.site_etag, &self.comments_etag, content))
+    }
+
+    pub(super) fn require_version(self, version: &str) -> Result<Self, Problem> {
+        if self.compute_version() == version {
+            return Ok(self);
+        }
+        Err(Problem::new(
+            Code::Conflict,
+            format!("site {} has changed since it was opened", self.name),
+        ))
+    }
+
+    pub(super) async fn write_site(&mut self, nodes: &Nodes, site: &Value) -> Result<(), Problem> {
+        write_register(nodes, &format!("{SITE}{}", self.name), site, &mut self.site_etag).await
+    }
+
+    pub(super) async fn write_comments(
+        &mut self,
+        nodes: &Nodes,
+        draft: &Draft,
+    ) -> Result<(), Problem> {
+        if self.comments_etag.is_none() && draft.comments == Comments::default() {
+            return Ok(());
+        }
+        let (key, archive) = (format!("{COMMENTS}{}", self.name), &mut self.comments);
+        archive.add_version(&self.site, archive.find_comments(&self.site));
+        archive.add_version(&draft.value, draft.comments.clone());
+        write_register(nodes, &key, &json!(archive), &mut self.comments_etag).await
+    }
+}
+
+/// Writes on the condition of `etag`, and updates it.
+async fn write_register(
+    nodes: &Nodes,
+    key: &str,
+    value: &Value,
+    etag: &mut Option<HeaderValue>,
+) -> Result<(), Problem> {
+    let head = Request::put(format!("/v1/config/{key}"));
+    let head = match &*etag {
+        Some(etag) => head.header(IF_MATCH, etag),
+        None => head.header(IF_NONE_MATCH, "*"),
+    };
+    let reply = call_control(nodes, head, Some(json!({ "value": value }))).await?;
+    *etag = reply.and_then(|reply| reply.etag);
+    Ok(())
+}
+
+/// Sends a request to the leader. `None`: a read has found nothing.
+pub(super) async fn call_control(
+    nodes: &Nodes,
+    head: Builder,
+    body: Option<Value>,
+) -> Result<Option<Reply>, Problem> {
+    let node = nodes
+        .named("control")
+        .ok_or_else(|| Problem::new(Code::NotReady, "the cluster is not known yet"))?;
+    let (is_read, body) = (body.is_none(), body.map(|body| body.to_string()).unwrap_or_default());
+    let request = head.header(CONTENT_TYPE, "application/json").body(body.into());
+    let request = request.map_err(|error| Problem::new(Code::Internal, error.to_string()))?;
+    let response = nodes.send(&node, request, TIMEOUT).await?;
+    let body: Value = serde_json::from_slice(response.body()).unwrap_or_default();
+    let code = match response.status() {
+        status if status.is_success() => {
+            return Ok(Some(Reply { body, etag: response.headers().get(ETAG).cloned() }));
+        }
+        StatusCode::NOT_FOUND if is_read => return Ok(None),
+        StatusCode::CONFLICT | StatusCode::PRECONDITION_FAILED => Code::Conflict,
+        StatusCode::UNAUTHORIZED | StatusCode::FORBIDDEN => Code::Forbidden,
+        status if status.is_client_error() => Code::BadRequest,
+        _ => Code::Unreachable,
+    };
+    let detail = body.get("detail").and_then(Value::as_str);
+    let mut detail = detail.map_or_else(|| response.status().to_string(), str::to_owned);
+    let violations = body.get("violations").and_then(|all| Vec::<Broken>::deserialize(all).ok());
+    detail.extend(violations.iter().flatten().map(|one| format!("\n{}: {}", one.key, one.rule)));
+    Err(Problem::new(code, detail))
+}
+
+pub(crate) async fn list_sites(nodes: &Nodes) -> Result<SiteList, Problem> {
+    let summarize = |source, site: &Value| {
+        let keys = ["hosts", "default", "origin", "origins"].into_iter();
+        let settings = keys.filter_map(|key| Some((key.to_owned(), site.get(key)?.clone())));
+        ListedSite { source, settings: settings.collect() }
+    };
+    let (mut sites, mut after) = (BTreeMap::new(), Some(SITE.to_owned()));
+    while let Some(key) = after.take().filter(|key| key.starts_with(SITE)) {
+        let reply =
+            call_control(nodes, Request::get(format!("/v1/config?after={key}")), None).await?;
+        let page = Registers::deserialize(reply.unwrap_or_default().body);
+        let page = page.map_err(|error| Problem::new(Code::Unreachable, error.to_string()))?;
+        for register in page.registers {
+            let (key, site) = match register {
+                Register::Single(one) => (one.key, summarize(Source::Control, &one.value)),
+                Register::Conflict(all) => (all.key, summarize(Source::Conflict, &Value::Null)),
+            };
+            sites.extend(key.strip_prefix(SITE).map(|name| (name.to_owned(), site)));
+        }
+        after = page.next;
+    }
+    let others = at_edges::list_sites(nodes, |name| !sites.contains_key(name)).await;
+    sites.extend(others.into_iter().map(|(name, site)| (name, summarize(Source::File, &site))));
+    Ok(SiteList { sites })
+}

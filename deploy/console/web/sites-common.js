@@ -1,0 +1,38 @@
+// What the parts of the Sites page share.
+
+import { h } from "./draw.js";
+import { send } from "./live.js";
+import { action } from "./parts.js";
+
+/**
+ * @typedef {{ version: string, text: string }} Edit
+ * @typedef {object} Site One open site.
+ * @property {string} name
+ * @property {AbortSignal} signal Aborts when it is closed or loaded again.
+ * @property {() => Edit} getEdit
+ * @property {() => string} findObstacle Why the edit cannot be used now.
+ */
+
+/** @type {(method: string, path: string, body?: unknown) => Promise<any>} */
+export const call = (method, path, body) => send(method, path, body);
+
+/** @type {(text: string, options: { told: Element, click: () => unknown, command: string, bars?: () => string, class?: string }) => HTMLButtonElement} */
+export const createAction = action;
+
+/** @returns {HTMLElement} */
+export const createStatus = () => h("p", { class: "status", role: "status" });
+
+/** @type {(status: Element, error: Error) => void} */
+export const showError = (status, error) => status.replaceChildren(h("span", { class: "fail" }, `✕ ${error.message}`));
+
+/** @type {(text: string, input: Element) => HTMLElement} */
+export const labelInput = (text, input) => h("label", { class: "field" }, text, input);
+
+/** @type {(columns: string[], rows: unknown[][]) => HTMLElement} */
+export const drawTable = (columns, rows) => h("table", {},
+  h("thead", {}, h("tr", {}, columns.map((name) => h("th", { scope: "col" }, name)))),
+  h("tbody", {}, rows.map(([name, ...cells]) => h("tr", {}, h("th", { scope: "row" }, name), cells.map((cell) => h("td", {}, cell))))));
+
+/** @param {string} diff */
+export const drawDiff = (diff) => h("pre", { class: "diff", tabindex: 0 },
+  diff.trimEnd().split("\n").map((line) => h({ "+": "ins", "-": "del", "@": "small" }[line[0]] ?? "span", {}, line)));

@@ -1,0 +1,214 @@
+// The Sites page before a real cluster. MERIDIAN_PICTURES names a folder for screenshots of its states.
+
+import http from 'node:http'
+import path from 'node:path'
+
+import { run } from '../clients/cdn.mjs'
+import { enter } from './cluster.mjs'
+import { MARKUP } from './fake-traffic.mjs'
+import { troubles } from './states.mjs'
+
+const SECRET = 'only-for-the-origin'
+const REFUSE_ALL = '\n# Closed for repairs\n[[rule]]\nrespond = { status = 403 }\n'
+
+export async function listen (handler) {
+  const server = http.createServer(handler)
+  await new Promise(resolve => server.listen(0, '127.0.0.1', resolve))
+  return { url: `http://127.0.0.1:${server.address().port}`, close: () => server.close().closeAllConnections() }
+}
+
+// What a user does on the page. A step that fails ends the check.
+export function createUser (screen, claim) {
+  const expect = async (name, expression) => {
+    if (!await screen.becomes(expression)) throw new Error(`${name}:\n${await screen.text()}`)
+  }
+  const type = async (selector, text) => {
+    await expect(selector, `{ const one = document.querySelector('${selector}'); one.focus(); one.select(); !one.readOnly }`)
+    await screen.tab.send('Input.insertText', { text })
+  }
+  const read = async () => {
+    await expect('the editor', "Boolean(document.querySelector('textarea'))")
+    return screen.see("document.querySelector('textarea').value")
+  }
+  const sees = async (name, text, selector = 'main') => {
+    await expect(name, `document.querySelector('${selector}').innerText.includes(${JSON.stringify(text)})`)
+    claim(name, true)
+  }
+  const press = async text => {
+    if (!await screen.press(text)) throw new Error(`cannot press ${text}:\n${await screen.text()}`)
+  }
+  const checkLayout = async name => {
+    for (const width of [320, 390, 1440]) {
+      await screen.resize(width, 900)
+      await expect(`${name} fits ${width} px`, 'document.documentElement.scrollWidth <= innerWidth')
+      const folder = process.env.MERIDIAN_PICTURES
+      if (folder) await screen.picture(path.join(folder, `sites-${name}-${width}.png`), { captureBeyondViewport: true })
+    }
+  }
+  return { type, read, sees, press, checkLayout, edit: async change => type('textarea', change(await read())) }
+}
+
+// Runs `check` for the site `name`, with an origin that answers with the URL and the key that it gets.
+const withSite = (name, check) => async place => {
+  const { link, base, cluster, folder, meridian, claim } = place
+  const origin = await listen(({ url, headers }, response) => response.setHeader('cache-control', 'max-age=600').end(`${url} ${headers['x-key']}`))
+  const visit = (region, target) => new Promise((resolve, reject) => {
+    http.get(cluster.edges.find(edge => edge.region === region).url + target, { headers: { host: `${name}.example` } },
+      async response => resolve(`${response.statusCode} ${(await response.toArray()).join('')}`)).on('error', reject)
+  })
+  const call = (method, body, rest = '') => fetch(`${base}/v1/sites/${name}${rest}`,
+    { method, body: JSON.stringify(body), headers: { authorization: `Bearer ${new URL(link).hash.slice(1)}` } })
+  const command = async (...words) => {
+    const { works, said } = await run([meridian, ...words, '--dir', folder])
+    if (!works) throw new Error(said)
+    return said
+  }
+  try {
+    const screen = await enter(place)
+    const open = async () => {
+      await command('site', 'add', name, `${name}.example`, '--origin', origin.url)
+      await screen.go(`sites/${name}`)
+    }
+    await check({ ...place, ...createUser(screen, claim), screen, origin, visit, call, command, open })
+  } finally {
+    origin.close()
+  }
+}
+
+async function checkEditing ({ screen, claim, origin, visit, command, type, edit, read, sees, press, checkLayout }) {
+  claim('other pages do not load its files', !screen.tab.log.requests.some(({ url }) => url.includes('/sites')))
+  await screen.go('sites')
+  for (const [name, text] of Object.entries({ name: 'shop', hosts: 'shop.example, www.shop.example', origin: origin.url })) await type(`[name=${name}]`, text)
+  await checkLayout('list')
+  await press('Continue')
+  await edit(text => `${text}\n# ${MARKUP}\n[[rule]]\nrequest_set = ["X-Key: ${SECRET}"] # from the vault\nttl = "soon"\n`)
+  await sees('an error has its line', 'Line 8', '.findings')
+  claim('and prevents a save', await screen.see("document.querySelector('.next').ariaDisabled === 'true'"))
+  await checkLayout('error')
+  await edit(text => text.replace('soon', '1h'))
+  await sees('the diff shows markup as text', MARKUP, '.diff')
+  await press('Save to all edges')
+  await sees('the edges use a new site', 'In use at 3 of 3 edges')
+  const saved = await read()
+  claim('comments return, and the secret does not', /X-Key: \(secret \w+\)"\] # from the vault/.test(saved) && saved.includes(MARKUP), saved)
+  claim('nor is it among the comments', !(await command('config', 'get', 'site_comments/shop')).includes(SECRET))
+
+  await edit(text => text.replace('\n\n', '\nquery = { drop = ["page"] }\n\n[[rule]]\nrequest_set = ["X-Other: 1"]\n\n'))
+  await press('Start the trial')
+  await sees('a trial runs', 'Running at 3 edges')
+  for (const page of [1, 2]) await visit('fra', `/list?page=${page}`)
+  await sees('and finds a wrong cache key', 'Do not apply this file')
+  await press('Stop the trial')
+  await sees('and stops', 'Ended at 3 edges')
+  await checkLayout('trial')
+  await press('Purge on save')
+  await press('Save to all edges')
+  await sees('a save can purge', 'Saved. Purged at 3 of 3 edges')
+  claim('the origin still gets the secret', await visit('nrt', '/a') === `200 /a ${SECRET}`)
+
+  await edit(text => text.replace(/X-Key: [^"]+/, 'X-Key: wrong').replace(/query = .*\n/, '$&stale_max = "1d"\n'))
+  await press('Save to all edges')
+  await sees('the history grows', 'Revision 3')
+  await sees('and the edges follow', 'In use at 3 of 3 edges')
+  claim('a secret can be replaced', await visit('nrt', '/b') === '200 /b wrong')
+  await press('Revision 2')
+  await sees('a rollback shows its diff first', '-stale_max', '.history')
+  await checkLayout('history')
+  await press('Roll back to revision 2')
+  await sees('it purges', 'Rolled back to revision 2. Purged at 3 of 3 edges')
+  claim('and restores the secret', await visit('nrt', '/b') === `200 /b ${SECRET}`)
+  await press('Revision 1')
+  await press('Roll back to revision 1')
+  await sees('a rollback can go further', 'Rolled back to revision 1')
+  claim('and restores the comments of that revision', await read() === saved, await read())
+  const complaints = await troubles(screen)
+  claim('the browser complains about nothing', complaints.length === 0, complaints.join('\n'))
+}
+
+async function checkConflicts ({ screen, claim, base, open, call, command, edit, read, sees, press, checkLayout }) {
+  await open()
+  const old = await (await call('GET')).json()
+  await edit(text => `${text}default_ttl = "7m"\n`)
+  await screen.go('map')
+  await screen.go('sites/blog')
+  await sees('an edit survives a visit to another page', '+default_ttl', '.diff')
+  await command('config', 'set', 'site/blog', 'stale_max=3h')
+  await sees('a concurrent change is reported', 'Load the current version')
+  await checkLayout('conflict')
+  claim('and cannot be overwritten', (await call('PUT', { version: old.version, text: old.text })).status === 409)
+  await press('Load the current version')
+  await sees('the edit stays visible', '+default_ttl = "7m"', '.status .diff')
+  claim('above the other change', (await read()).includes('stale_max = "3h"'), await read())
+
+  await edit(text => text.replace(/"http:.*"/, '"no-such-origin"'))
+  await press('Save to all edges')
+  await sees('an edge that rejects a site is named', 'Rejected by fra-1')
+
+  const { version } = await (await call('GET')).json()
+  const racers = await Promise.all([1, 2, 3, 4].map(number => call('PUT', { version, text: `${old.text}default_ttl = "${number}m"` })))
+  const statuses = racers.map(({ status }) => status).sort().join()
+  claim('one of four simultaneous saves succeeds', statuses === '200,409,409,409', statuses)
+  await sees('an unedited page follows', 'Revision 4')
+  claim('reading needs the key', (await fetch(`${base}/v1/sites/blog`)).status === 401)
+}
+
+async function checkFileSite ({ screen, claim, visit, edit, sees, press }) {
+  await screen.go('sites/default')
+  await sees('a site in files says so', 'in the files of the edges')
+  await edit(text => `${text}\n[[rule]]\nredirects_file = "redirects.txt"\n`)
+  await sees('it cannot name a file', 'names a file', '.findings')
+  await edit(text => text.replace(/redirects_file.*/, 'respond = { status = 200, body = "${HOME}" }'))
+  await sees('or a variable', 'no environment variables', '.findings')
+  await edit(text => text.replace('{HOME}', '$${HOME}'))
+  await press('Save to all edges')
+  await sees('it moves to the control plane', 'Revision 1')
+  await sees('and to the edges', 'In use at 3 of 3 edges')
+  claim('which send the text as it is', await visit('iad', '/') === '200 ${HOME}')
+}
+
+async function checkRollouts ({ screen, claim, open, visit, type, edit, read, sees, press, checkLayout }) {
+  const start = async stages => {
+    await type('[name=stages]', stages)
+    await press('Roll out')
+  }
+  await open()
+  await edit(text => text + REFUSE_ALL)
+  await start('nowhere')
+  await sees('an unknown region is refused', 'nowhere')
+  await start('nrt, fra')
+  await sees('a rollout starts', '● nrt')
+  await press('Abort')
+  await sees('and can be aborted', 'Last rollout: aborted')
+  claim('which keeps the edit', (await read()).includes(REFUSE_ALL), await read())
+
+  await start('nrt, fra')
+  await sees('it starts again', '● nrt')
+  const refusing = new Set()
+  let isOver = false
+  const load = Promise.all(['nrt', 'fra', 'iad'].map(async region => {
+    while (!isOver) if ((await visit(region, '/')).startsWith('403')) refusing.add(region)
+  }))
+  await sees('errors roll it back', 'Last rollout: rolled back').finally(() => { isOver = true })
+  await load
+  claim('after only the first region saw them', [...refusing].join() === 'nrt', [...refusing].join())
+  await checkLayout('rolled-back')
+
+  await edit(text => text.replace('403', '200, body = "new"'))
+  await start('nrt, fra')
+  for (const stage of ['nrt', 'fra', 'rest']) {
+    await sees(`the stage ${stage} runs`, `● ${stage}`)
+    if (stage === 'fra') await checkLayout('rollout')
+    await press('Promote')
+  }
+  await sees('the end adds a revision', 'Revision 2')
+  await sees('which all edges use', 'In use at 3 of 3 edges')
+  await sees('and leaves no edit', 'No changes.')
+  claim('with its comment', (await read()).includes('# Closed for repairs') && await visit('iad', '/') === '200 new', await screen.text())
+}
+
+export const SITES = [
+  ['sites: editing', withSite('shop', checkEditing)],
+  ['sites: conflicts', withSite('blog', checkConflicts)],
+  ['sites: from a file', withSite('default', checkFileSite)],
+  ['sites: rollouts', withSite('news', checkRollouts)]
+]
