@@ -152,7 +152,7 @@ async function checkConflicts ({ screen, claim, base, open, call, command, edit,
   claim('reading needs the key', (await fetch(`${base}/v1/sites/blog`)).status === 401)
 }
 
-async function checkFileSite ({ screen, claim, visit, edit, sees, press }) {
+async function checkFileSite ({ screen, claim, visit, type, edit, sees, press }) {
   await screen.go('sites/default')
   await sees('a site in files says so', 'in the files of the edges')
   await edit(text => `${text}\n[[rule]]\nredirects_file = "redirects.txt"\n`)
@@ -160,6 +160,10 @@ async function checkFileSite ({ screen, claim, visit, edit, sees, press }) {
   await edit(text => text.replace(/redirects_file.*/, 'respond = { status = 200, body = "${HOME}" }'))
   await sees('or a variable', 'no environment variables', '.findings')
   await edit(text => text.replace('{HOME}', '$${HOME}'))
+  await type('[name=stages]', 'fra')
+  await press('Roll out')
+  await sees('it can be rolled out', '● fra')
+  await press('Abort')
   await press('Save to all edges')
   await sees('it moves to the control plane', 'Revision 1')
   await sees('and to the edges', 'In use at 3 of 3 edges')

@@ -64,8 +64,8 @@ export function createEditor(name, stored, signal) {
       if (drafts.has(name)) drafts.set(name, { ...getEdit(), diff: result.diff });
       return show(result);
     }
-    show({ errors: [{ line: null, message: `Cannot check the file: ${result.message}` }], warnings: [], diff: "" });
-    if (!(result.status < 500)) timer = window.setTimeout(check, RETRY_DELAY);
+    obstacle = changes.textContent = `Cannot check the file: ${result.message}.`;
+    timer = window.setTimeout(check, RETRY_DELAY);
   };
   const scheduleCheck = () => {
     obstacle = "The file is being checked.";

@@ -180,6 +180,7 @@ pub(super) async fn call_control(
         StatusCode::NOT_FOUND if is_read => return Ok(None),
         StatusCode::CONFLICT | StatusCode::PRECONDITION_FAILED => Code::Conflict,
         StatusCode::UNAUTHORIZED | StatusCode::FORBIDDEN => Code::Forbidden,
+        StatusCode::NOT_IMPLEMENTED => Code::NotOffered,
         status if status.is_client_error() => Code::BadRequest,
         _ => Code::Unreachable,
     };

@@ -1,3 +1,5 @@
+//! Edits of a site from its text to its stored value: secrets, comments, files and variables.
+
 use std::path::Path;
 
 use meridian_config::edge::site_value::{site_from_json, without_defaults};
