@@ -189,9 +189,12 @@ async function checkRollouts ({ screen, claim, open, visit, type, edit, read, se
   await sees('it starts again', '● nrt')
   const refusing = new Set()
   let isOver = false
-  const load = Promise.all(['nrt', 'fra', 'iad'].map(async region => {
-    while (!isOver) if ((await visit(region, '/')).startsWith('403')) refusing.add(region)
+  const sendRequests = max => Promise.all(['nrt', 'fra', 'iad'].map(async region => {
+    for (let sent = 0; sent < max && !isOver; sent++) if ((await visit(region, '/')).startsWith('403')) refusing.add(region)
   }))
+  // A stage needs 200 requests, which take long on a busy machine.
+  await Promise.all([60, 60, 60, 60].map(sendRequests))
+  const load = sendRequests(Infinity)
   await sees('errors roll it back', 'Last rollout: rolled back').finally(() => { isOver = true })
   await load
   claim('after only the first region saw them', [...refusing].join() === 'nrt', [...refusing].join())
