@@ -4,12 +4,11 @@
 //! edges never get it. It is a second write, so a crash or an older leader may leave a change out. The site's current
 //! value then becomes a revision without author and time.
 //!
-//! - [`revisions`] the content of the register · [`diff`] compares two revisions
+//! - [`revisions`] the content of the register
 //!
 //! # Invariants
 //! - With an encryption key, a history is written with encrypted secrets only.
 
-pub(crate) mod diff;
 pub(crate) mod revisions;
 
 use std::collections::BTreeMap;

@@ -46,7 +46,9 @@ const CONSOLE: &str = "\
     DELETE /v1/lab/{id}, POST /v1/lab/{id}/steps, GET /v1/live, GET /v1/loads, POST /v1/loads, \
     GET /v1/loads/{id}, DELETE /v1/loads/{id}, GET /v1/nodes/{path}, POST /v1/nodes/{path}, \
     PUT /v1/nodes/{path}, GET /v1/openapi.json, GET /v1/origins, GET /v1/outage, GET /v1/stores, \
-    GET /v1/traffic, GET /v1/traffic/tail";
+    GET /v1/sites, GET /v1/sites/{name}, PUT /v1/sites/{name}, POST /v1/sites/{name}/check, \
+    POST /v1/sites/{name}/rollout, GET /v1/sites/{name}/state, GET /v1/sites/{name}/trial, \
+    PUT /v1/sites/{name}/trial, DELETE /v1/sites/{name}/trial, GET /v1/traffic, GET /v1/traffic/tail";
 
 /// A node and its document.
 struct Node {
@@ -260,6 +262,9 @@ async fn consoles_match_their_document() {
     console.check(Method::POST, "/v1/lab/{id}/steps", &steps, Some(step)).await;
     let values = [
         ("/v1/nodes/{path}", "/v1/nodes/control/v1/status"),
+        ("/v1/sites/{name}", "/v1/sites/default"),
+        ("/v1/sites/{name}/state", "/v1/sites/default/state"),
+        ("/v1/sites/{name}/trial", "/v1/sites/default/trial?id=1"),
         ("/v1/lab/{id}", &format!("/v1/lab/{lab}")),
         ("/v1/loads/{id}", &format!("/v1/loads/{load}")),
     ];

@@ -10,6 +10,7 @@ use std::convert::Infallible;
 
 use http::StatusCode;
 use meridian_config::control::consistency::Class;
+use meridian_config::diff::format_diff;
 use meridian_config::edge::Site;
 use meridian_config::edge::site_value::{format_site_file, without_defaults};
 use meridian_config::shared::Scope;
@@ -47,7 +48,6 @@ use crate::replication::command::{Change, Condition, PurgeRequest, Refused};
 use crate::replication::store::Denied;
 use crate::sealing::SITE;
 use crate::site_history::History;
-use crate::site_history::diff::format_diff;
 use crate::site_history::revisions::{Record, Revisions};
 
 pub(super) const CONFIG: &[Access] = &[Access::Token(Scope::Config)];
