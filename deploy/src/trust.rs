@@ -77,6 +77,10 @@ fn reaches_browsers(places: &Places) -> Result<bool, CommandError> {
     if places.program(CERTUTIL).is_some() {
         return Ok(true);
     }
+    if places.find_keychain().is_some() {
+        write_text("Firefox has its own trust store. For it, first run `brew install nss`.\n")?;
+        return Ok(false);
+    }
     write_text(
         "Chromium, Chrome and Firefox have their own trust stores. For these, first install \
          certutil: it is in\nlibnss3-tools (Debian, Ubuntu), nss-tools (Fedora) or nss (Arch).\n",

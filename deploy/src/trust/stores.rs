@@ -1,7 +1,8 @@
 //! The stores in which programs of this machine look up authorities.
 //!
 //! The system's is a folder, and a command that takes over what is in it. Chromium, Chrome and Firefox have databases
-//! of their own, which `certutil` changes.
+//! of their own, which `certutil` changes. macOS has a keychain for all but Firefox. Stores are found by their files,
+//! so the same code runs on every system.
 //!
 //! # Invariants
 //! - Only entries with the name of an authority are changed, and each has a name of its own.
@@ -35,12 +36,16 @@ const SYSTEMS: [(&str, &str, &[&str]); 3] = [
 const CHROMIUM: [&str; 2] = [".pki/nssdb", "snap/chromium/current/.pki/nssdb"];
 
 /// Folders with the profiles of Firefox.
-const FIREFOX: [&str; 4] = [
+const FIREFOX: [&str; 5] = [
+    "Library/Application Support/Firefox/Profiles",
     ".mozilla/firefox",
     ".config/mozilla/firefox",
     "snap/firefox/common/.mozilla/firefox",
     ".var/app/org.mozilla.firefox/.mozilla/firefox",
 ];
+
+/// The keychain of a macOS account, in its home folder.
+const KEYCHAIN: &str = "Library/Keychains/login.keychain-db";
 
 /// The file that makes a folder a database.
 const DATABASE: &str = "cert9.db";
@@ -76,12 +81,15 @@ pub(super) struct Store {
 enum Kind {
     System { ending: &'static str, update: PathBuf, arguments: &'static [&'static str] },
     Database { certutil: PathBuf },
+    Keychain { security: PathBuf },
 }
 
 impl Places {
     /// All stores of this account and its system.
     pub(super) fn stores(&self) -> Vec<Store> {
-        let mut stores: Vec<Store> = self.system().into_iter().collect();
+        let keychain = self.find_keychain();
+        let has_keychain = keychain.is_some();
+        let mut stores = Vec::from_iter(keychain.or_else(|| self.system()));
         let Some(certutil) = self.program(CERTUTIL) else { return stores };
         let database = |folder, readers| {
             let kind = Kind::Database { certutil: certutil.clone() };
@@ -89,10 +97,18 @@ impl Places {
         };
         let [own, others @ ..] = CHROMIUM.map(|folder| self.home.join(folder));
         let others = others.into_iter().filter(|folder| folder.join(DATABASE).exists());
-        stores.extend([own].into_iter().chain(others).map(|at| database(at, "Chromium, Chrome")));
+        let chromium = [own].into_iter().chain(others).filter(|_| !has_keychain);
+        stores.extend(chromium.map(|at| database(at, "Chromium, Chrome")));
         let profiles = FIREFOX.iter().flat_map(|parent| profiles(&self.home.join(parent)));
         stores.extend(profiles.map(|folder| database(folder, "Firefox")));
         stores
+    }
+
+    /// The account's keychain, on macOS.
+    pub(super) fn find_keychain(&self) -> Option<Store> {
+        let folder = self.home.join(KEYCHAIN);
+        let security = self.program("security").filter(|_| folder.exists())?;
+        Some(Store { folder, readers: "Safari, Chrome", kind: Kind::Keychain { security } })
     }
 
     fn system(&self) -> Option<Store> {
@@ -131,6 +147,10 @@ impl Store {
     pub(super) fn has(&self, authority: &LocalAuthority) -> bool {
         match &self.kind {
             Kind::System { ending, .. } => self.entry(authority, ending).exists(),
+            Kind::Keychain { security } => {
+                let find = ["find-certificate", "-c", &authority.name];
+                run(security, &self.append_keychain(&find)).is_ok()
+            }
             Kind::Database { certutil } => {
                 let name = ["-L", "-n", &authority.name].map(OsStr::new);
                 self.folder.join(DATABASE).exists() && run(certutil, &self.at(&name)).is_ok()
@@ -164,6 +184,7 @@ impl Store {
                 }
                 taken
             }
+            Kind::Keychain { security } => self.change_keychain(security, change, authority),
             Kind::Database { certutil } => {
                 let name = OsStr::new(&authority.name);
                 let file = authority.file.as_os_str();
@@ -177,6 +198,27 @@ impl Store {
                 }
             }
         }
+    }
+
+    /// macOS asks for the account's password in a dialog.
+    fn change_keychain(
+        &self,
+        security: &Path,
+        change: Change,
+        authority: &LocalAuthority,
+    ) -> Result<(), String> {
+        let delete = self.append_keychain(&["delete-certificate", "-t", "-c", &authority.name]);
+        if change == Change::Remove {
+            return run(security, &delete);
+        }
+        let mut add = self.append_keychain(&["add-trusted-cert", "-p", "ssl", "-k"]);
+        add.push(authority.file.clone().into());
+        // A cancelled dialog leaves an untrusted certificate, which the next run would take as done.
+        run(security, &add).inspect_err(|_| drop(run(security, &delete)))
+    }
+
+    fn append_keychain(&self, arguments: &[&str]) -> Vec<OsString> {
+        arguments.iter().map(OsString::from).chain([self.folder.clone().into()]).collect()
     }
 
     /// The command by which root makes the change, if this account may not.
@@ -242,7 +284,7 @@ mod tests {
     use std::fs;
     use std::path::{Path, PathBuf};
 
-    use super::{Change, Kind, Places, Store, quoted};
+    use super::{Change, KEYCHAIN, Kind, Places, Store, quoted, run};
     use crate::local_authority::LocalAuthority;
 
     #[test]
@@ -274,6 +316,37 @@ mod tests {
             ".mozilla/firefox/b.default",
         ];
         assert_eq!(found.collect::<Vec<_>>(), want.map(at));
+    }
+
+    #[test]
+    fn uses_the_keychain_on_macos() {
+        let home = tempfile::tempdir().unwrap();
+        let at = |path: &str| home.path().join(path);
+        let firefox = "Library/Application Support/Firefox/Profiles/a.default";
+        let mock = r#"#!/bin/sh
+            case $1 in
+                find-certificate) test -e "$4.added" ;;
+                add-trusted-cert) touch "$5.added" && test "$6" != cancelled.pem ;;
+                delete-certificate) rm "$5.added" ;;
+            esac"#;
+        for file in ["mock", "sbin/certutil", KEYCHAIN, &format!("{firefox}/cert9.db")].map(at) {
+            fs::create_dir_all(file.parent().unwrap()).unwrap();
+            fs::write(file, mock).unwrap();
+        }
+        // Copied by another process: a file that this one has written may still be busy.
+        run(Path::new("install"), &[at("mock").into(), at("sbin/security").into()]).unwrap();
+        let stores = Places { root: at(""), home: at("") }.stores();
+        let found = Vec::from_iter(stores.iter().map(|store| store.folder.clone()));
+        assert_eq!(found, [KEYCHAIN, firefox].map(at));
+        for (change, file, works, has) in [
+            (Change::Add, "cancelled.pem", false, false),
+            (Change::Add, "ca.pem", true, true),
+            (Change::Remove, "ca.pem", true, false),
+        ] {
+            let authority = LocalAuthority { name: "Meridian 3f9a".to_owned(), file: file.into() };
+            assert_eq!(stores[0].change(change, &authority).is_ok(), works);
+            assert_eq!(stores[0].has(&authority), has, "{change:?} {file}");
+        }
     }
 
     #[test]
@@ -309,10 +382,10 @@ mod tests {
             Store { folder: dir.path().to_owned(), readers: "", kind }
         };
         for (change, before) in [(Change::Add, false), (Change::Remove, true)] {
-            store("/bin/false").change(change, &authority).unwrap_err();
-            assert_eq!(store("/bin/false").has(&authority), before, "{change:?}");
-            store("/bin/true").change(change, &authority).unwrap();
-            assert_eq!(store("/bin/true").has(&authority), !before, "{change:?}");
+            store("false").change(change, &authority).unwrap_err();
+            assert_eq!(store("false").has(&authority), before, "{change:?}");
+            store("true").change(change, &authority).unwrap();
+            assert_eq!(store("true").has(&authority), !before, "{change:?}");
         }
     }
 
