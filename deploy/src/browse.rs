@@ -15,6 +15,7 @@ use std::process::{Command, Stdio};
 use std::time::{Duration, UNIX_EPOCH};
 
 use humantime::format_rfc3339_seconds;
+use meridian_control_node::sys::platform;
 use meridian_control_node::tokens::secret_in;
 use quick_xml::escape::escape;
 use tempfile::NamedTempFile;
@@ -28,9 +29,6 @@ use crate::output::{Format, notice, write_text};
 use crate::run::runtime;
 use crate::running;
 use crate::traffic::text::{escape_text, write_escaped};
-
-/// The program that opens addresses on Linux desktops.
-const OPENER: &str = "xdg-open";
 
 const NO_BROWSER: &str = "no browser could be started here: open the address in yours";
 
@@ -87,7 +85,7 @@ fn open_rehearsal(page: &str, args: &OpenArgs) -> Result<(), CommandError> {
 
 fn starts_browser(target: &OsStr) -> bool {
     let quiet = Stdio::null;
-    let mut opener = Command::new(OPENER);
+    let mut opener = Command::new(platform::URL_OPENER);
     let opened = opener.arg(target).stdin(quiet()).stdout(quiet()).stderr(quiet()).status();
     opened.is_ok_and(|status| status.success())
 }

@@ -157,21 +157,22 @@ pub fn bind(config: &EdgeConfig) -> Result<Bound, RunError> {
     let reloads = Reloads::new(config.clone(), None);
     let config = &mut config.clone(); // gets the ports of the listeners
     let strays = Strays::between(cores);
-    let sockets = |_| {
-        let clear_text = listen_at(&mut config.listen)?;
-        let tls = config.tls.as_mut().map(|tls| listen_at(&mut tls.listen)).transpose()?;
+    let mut fronts: Vec<Sockets> = Vec::new();
+    for _ in 0..cores {
+        let clear_text = listen_at(&mut config.listen, fronts.first().map(|one| &one.clear_text))?;
+        let first = fronts.first().and_then(|one| one.tls.as_ref());
+        let tls = config.tls.as_mut().map(|tls| listen_at(&mut tls.listen, first)).transpose()?;
         let datagrams = config.tls.as_ref().filter(|tls| tls.http3);
         let datagrams = datagrams.map(|tls| datagrams_at(tls.listen)).transpose()?;
-        Ok(Sockets { clear_text, tls, datagrams, strays: Arc::clone(&strays) })
-    };
-    let fronts = (0..cores).map(sockets).collect::<Result<_, RunError>>()?;
+        fronts.push(Sockets { clear_text, tls, datagrams, strays: Arc::clone(&strays) });
+    }
     let lag = Arc::new(ControlLag::new(clock.mono()));
     let book = Arc::new(SiteBook::open(config, cores, &lag));
     let edge = build(config, &book, cores, clock, lag)?;
     resume(&edge, &book);
     edge.look_at_certificates();
     edge.take_certificates(); // HTTPS starts without the control plane
-    let admin = listen_at(&mut config.admin)?;
+    let admin = listen_at(&mut config.admin, None)?;
     let tls = config.tls.as_ref().map(|tls| tls.listen);
     let addresses = Addresses { listen: config.listen, tls, admin: config.admin };
     let own = config.admin_url.as_deref().into_iter().chain([config.name.as_str()]);
@@ -202,8 +203,11 @@ pub fn bind(config: &EdgeConfig) -> Result<Bound, RunError> {
     })
 }
 
-/// A listener at `address`, which gets its actual port: those of the other cores share it.
-fn listen_at(address: &mut SocketAddr) -> Result<Reserved, RunError> {
+/// A listener at `address`, which gets its actual port. `first` is that of the first core.
+fn listen_at(address: &mut SocketAddr, first: Option<&Reserved>) -> Result<Reserved, RunError> {
+    if let Some(first) = first {
+        return first.share().map_err(|source| RunError::Listen { address: *address, source });
+    }
     let socket = listen(*address)?;
     let at = socket.address().map_err(|source| RunError::Listen { address: *address, source })?;
     *address = at;

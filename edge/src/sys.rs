@@ -2,13 +2,12 @@
 //!
 //! - [`clock`] · [`net`] sockets and threads, real or simulated · [`latch`] wakes one task
 //! - [`memory_file`] bodies that the kernel sends without copying · [`process_metrics`]
-//! - [`memory_use`] memory limits and use · [`open_files`] shares of the open file limit
+//! - [`open_files`] shares of the open file limit
 //! - [`silent`] sockets that wait without a task
 
 pub mod clock;
 pub(crate) mod latch;
 pub(crate) mod memory_file;
-pub(crate) mod memory_use;
 pub(crate) mod net;
 #[cfg(feature = "simulation")]
 pub(crate) mod never_silent;

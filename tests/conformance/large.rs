@@ -12,6 +12,7 @@ use meridian_config::units::{ByteSize, HumanDuration};
 use meridian_tests::client::{Client, get};
 use meridian_tests::edge::EdgeProcess;
 use meridian_tests::origin::{ScriptedOrigin, ok};
+use meridian_tests::process::IS_PORTABLE;
 use meridian_tests::raw_client::{Next, RawClient};
 use meridian_tests::wait::{PATIENCE, eventually, timer};
 use rustix::process::Signal;
@@ -74,7 +75,11 @@ async fn all_clients_get_the_same_bytes() {
         }
         assert_eq!(origin.count(path), 1);
     }
-    assert_eq!(edge.metric(FILES).await, 5.0, "all but the smallest");
+    assert_eq!(
+        edge.metric(FILES).await,
+        if IS_PORTABLE { 0.0 } else { 5.0 },
+        "all but the smallest"
+    );
 }
 
 #[tokio::test]
@@ -117,7 +122,7 @@ async fn copies_bodies_beyond_the_file_limit() {
             ask(&mut client, path, "").await;
             assert!(read(&mut client).await == body(seed % 2, LARGE), "{path}");
         }
-        assert_eq!(edge.metric(FILES).await, f64::from(places));
+        assert_eq!(edge.metric(FILES).await, if IS_PORTABLE { 0.0 } else { f64::from(places) });
     }
 }
 

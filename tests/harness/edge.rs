@@ -15,7 +15,7 @@ use tempfile::TempDir;
 use crate::binary::meridian;
 use crate::client::{Client, Reply, metric};
 use crate::origin::ScriptedOrigin;
-use crate::process::Process;
+use crate::process::{IS_PORTABLE, Process};
 use crate::tls;
 use crate::tls_relay::{Ending, TestAuthority, TlsRelay, with_http2};
 use crate::wait::{PATIENCE, eventually, timer};
@@ -261,5 +261,6 @@ fn configuration(listen: SocketAddr, admin: SocketAddr, origin: &str) -> Edge {
         .push(Site { serve_stale_after: Some(outlast_stall()), ..toml::from_str(site).unwrap() });
     // A test that waits for the end of its edge does not drive its HTTP/2 connections meanwhile.
     edge.accept.drain_timeout = timer(1_000);
+    edge.functions.allow_unsandboxed = IS_PORTABLE;
     edge
 }

@@ -12,6 +12,9 @@ pub use rustix::process::Signal;
 use crate::binary::meridian;
 use crate::wait::{PATIENCE, eventually, soon};
 
+/// Whether the program runs without what only Linux has: memory files, a sandbox, `/proc`.
+pub const IS_PORTABLE: bool = cfg!(any(feature = "portable", not(target_os = "linux")));
+
 /// Time limit for a command that works: a replayed day of requests takes long on a busy machine.
 const RUN_PATIENCE: Duration = Duration::from_secs(90);
 
@@ -59,8 +62,12 @@ impl Process {
         variables: &[(&str, &str)],
     ) -> Self {
         let (stdout, stderr) = (logs.join("stdout"), logs.join("stderr"));
+        // On macOS, a node cannot tell the reservation of its port from another listener.
+        let is_node = arguments.get(1).is_some_and(|option| option.as_ref() == "--config");
+        let shares = is_node && arguments.len() == 3 && cfg!(not(target_os = "linux"));
         let child = Command::new(program)
             .args(arguments)
+            .args(shares.then_some("--take-over"))
             .env_remove("MERIDIAN_DIR")
             .env_remove("MERIDIAN_TOKEN")
             .env_remove("RUST_LOG")
@@ -216,7 +223,8 @@ pub fn measure_memory(pid: u32) -> u64 {
 /// Lets this process, and those that it starts, open as many files as the system allows.
 pub fn raise_open_files() {
     let limit = getrlimit(Resource::Nofile);
-    setrlimit(Resource::Nofile, Rlimit { current: limit.maximum, maximum: limit.maximum }).unwrap();
+    let current = limit.maximum.or(Some(10_240)); // macOS reports no limit, and allows at least this
+    setrlimit(Resource::Nofile, Rlimit { current, ..limit }).unwrap();
 }
 
 /// The running child processes of `parent`.
@@ -233,9 +241,27 @@ pub fn list_descendants(parent: u32) -> Vec<u32> {
 
 /// Each running process with its parent.
 fn list_running() -> impl Iterator<Item = (u32, u32)> {
-    let entries = std::fs::read_dir("/proc").unwrap();
-    let pids = entries.filter_map(|entry| entry.ok()?.file_name().to_str()?.parse().ok());
-    pids.filter_map(|pid| stat(pid).filter(|stat| !stat.ended).map(|stat| (pid, stat.parent)))
+    let all = if IS_PORTABLE {
+        run_ps(&["-A"])
+    } else {
+        let entries = std::fs::read_dir("/proc").unwrap();
+        let pids = entries.filter_map(|entry| entry.ok()?.file_name().to_str()?.parse().ok());
+        pids.filter_map(|pid| Some((pid, stat(pid)?))).collect()
+    };
+    all.into_iter().filter(|(_, stat)| !stat.ended).map(|(pid, stat)| (pid, stat.parent))
+}
+
+fn run_ps(selection: &[&str]) -> Vec<(u32, Stat)> {
+    let columns = ["-opid=", "-oppid=", "-ostate=", "-oucomm="];
+    let output = Command::new("ps").args(columns).args(selection).output().unwrap();
+    let parse = |line: &str| {
+        let mut fields = line.split_whitespace();
+        let (pid, parent) = (fields.next()?.parse().ok()?, fields.next()?.parse().ok()?);
+        let (state, name) = (fields.next()?, fields.next()?.to_owned());
+        let (ended, stopped) = (state.starts_with(['Z', 'X']), state.starts_with('T'));
+        Some((pid, Stat { name, ended, stopped, parent }))
+    };
+    String::from_utf8_lossy(&output.stdout).lines().filter_map(parse).collect()
 }
 
 /// Fields of `/proc/PID/stat`: proc_pid_stat(5).
@@ -247,6 +273,9 @@ struct Stat {
 }
 
 fn stat(pid: u32) -> Option<Stat> {
+    if IS_PORTABLE {
+        return run_ps(&["-p", &pid.to_string()]).pop().map(|(_, stat)| stat);
+    }
     let text = std::fs::read_to_string(format!("/proc/{pid}/stat")).ok()?;
     // `pid (name) state ppid ...`; the name may contain anything, and ends at the last parenthesis.
     let (head, rest) = text.rsplit_once(')')?;

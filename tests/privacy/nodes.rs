@@ -27,7 +27,7 @@ cache = { max_body = "64KiB" }
 accept = { trusted_proxies = ["127.0.0.1"], drain_timeout = "1s" }
 geoip = { header = "x-country" }
 password_checks = { attempts = 1000000 }
-functions = { turn = "1s", cpu = "10s", start = "20s", share = 1.0 }
+functions = { turn = "1s", cpu = "10s", start = "20s", share = 1.0, allow_unsandboxed = true }
 "#;
 
 /// The sites share their origins: failures for one site must not close an origin for the others.

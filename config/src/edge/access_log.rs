@@ -1,11 +1,14 @@
 //! `[access_log]`: one line for each request, for people and for tools that read such logs.
 
+mod platform;
+
 use std::fmt;
 use std::path::{Path, PathBuf};
 use std::str::FromStr;
 
 use serde::{Deserialize, Deserializer, Serialize, Serializer, de};
 
+use crate::edge::access_log::platform::SYSLOG;
 use crate::limits::{path, within};
 use crate::role::resolve;
 use crate::units::{ByteSize, Ratio};
@@ -14,9 +17,6 @@ use crate::violation::{KeyPath, Violation};
 /// Combined Log Format, as Apache httpd and nginx write it.
 const COMBINED: &str = "{client} - - [{time}] \"{method} {path} {protocol}\" {status} {bytes} \
                         \"{referer}\" \"{user_agent}\"";
-
-/// Where programs listen for messages for the system's log.
-const SYSLOG: &str = "/dev/log";
 
 /// The access log: one line per request, for people and for tools such as GoAccess. Without this
 /// table there is none.

@@ -14,17 +14,15 @@
 //!   it, in a container, the network of its sockets.
 
 use std::collections::BTreeMap;
-use std::io::{self, IoSlice};
-use std::mem::MaybeUninit;
-use std::os::fd::{AsFd, OwnedFd};
+use std::io;
+use std::os::fd::OwnedFd;
 use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
 use meridian_control_node::sys;
+use meridian_control_node::sys::socket_passing::send_sockets;
 use parking_lot::Mutex;
-use rustix::cmsg_space;
-use rustix::net::{SendAncillaryBuffer, SendAncillaryMessage, SendFlags, sendmsg};
 use tokio::io::{AsyncBufReadExt, AsyncReadExt, AsyncWriteExt, BufReader, Interest};
 use tokio::net::{UnixListener, UnixStream};
 use tokio::sync::Semaphore;
@@ -134,14 +132,7 @@ fn wanted(held: &Held, wish: &str) -> io::Result<OwnedFd> {
 }
 
 async fn give(stream: &UnixStream, socket: &OwnedFd) -> io::Result<()> {
-    let sockets = [socket.as_fd()];
-    let send = || {
-        let mut space = [MaybeUninit::uninit(); cmsg_space!(ScmRights(1))];
-        let mut rights = SendAncillaryBuffer::new(&mut space);
-        rights.push(SendAncillaryMessage::ScmRights(&sockets));
-        Ok(sendmsg(stream, &[IoSlice::new(b"+")], &mut rights, SendFlags::NOSIGNAL)?)
-    };
-    stream.async_io(Interest::WRITABLE, send).await.map(drop)
+    stream.async_io(Interest::WRITABLE, || send_sockets(stream, b'+', &[socket])).await
 }
 
 #[cfg(test)]

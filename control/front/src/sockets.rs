@@ -2,17 +2,15 @@
 //!
 //! `holder.rs` describes the protocol between the two and its purpose.
 
-use std::io::{self, IoSliceMut};
-use std::mem::MaybeUninit;
+use std::io;
 use std::net::{SocketAddr, UdpSocket};
 use std::os::fd::OwnedFd;
 use std::path::Path;
 use std::time::Duration;
 
 use meridian_control_node::sys::datagrams::Datagrams;
+use meridian_control_node::sys::socket_passing::receive_sockets;
 use meridian_control_node::sys::{self, TcpListener, handover};
-use rustix::cmsg_space;
-use rustix::net::{RecvAncillaryBuffer, RecvAncillaryMessage, RecvFlags, recvmsg};
 use tokio::io::{AsyncReadExt, AsyncWriteExt, Interest};
 use tokio::net::UnixStream;
 
@@ -108,16 +106,9 @@ async fn take(holder: &mut UnixStream, kind: &str, address: SocketAddr) -> io::R
 
 /// The socket of one answer, or an error.
 fn received(holder: &UnixStream) -> io::Result<OwnedFd> {
-    let mut space = [MaybeUninit::uninit(); cmsg_space!(ScmRights(1))];
-    let mut rights = RecvAncillaryBuffer::new(&mut space);
     let mut words = [0; 256];
-    let mut read = [IoSliceMut::new(&mut words)];
-    let length = recvmsg(holder, &mut read, &mut rights, RecvFlags::CMSG_CLOEXEC)?.bytes;
-    let socket = rights.drain().find_map(|message| match message {
-        RecvAncillaryMessage::ScmRights(mut sockets) => sockets.next(),
-        _ => None,
-    });
-    socket.ok_or_else(|| {
+    let (length, mut sockets) = receive_sockets(holder, &mut words)?;
+    sockets.pop().ok_or_else(|| {
         let words = String::from_utf8_lossy(words.get(..length).unwrap_or_default());
         io::Error::other(format!("the holder refused: {words}"))
     })

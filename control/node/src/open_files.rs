@@ -2,13 +2,15 @@
 
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 
+use crate::sys::platform::read_max_open_files;
+
 /// The kernel's usual ceiling (`fs.nr_open`). Some container runtimes report a thousand times as much.
 const MAX: u64 = 1 << 20;
 
 /// Raises the soft limit to the hard limit. If the system refuses, the current limit stays.
 pub fn raise_limit() {
     let Rlimit { current, maximum } = getrlimit(Resource::Nofile);
-    let wanted = maximum.map_or(MAX, |maximum| maximum.min(MAX));
+    let wanted = maximum.into_iter().chain(read_max_open_files()).fold(MAX, u64::min);
     if current.is_some_and(|current| current < wanted) {
         setrlimit(Resource::Nofile, Rlimit { current: Some(wanted), maximum }).ok();
     }

@@ -9,8 +9,10 @@ pub mod datagrams;
 mod dial;
 pub mod dns_error;
 pub mod handover;
+pub mod platform;
 #[cfg(not(feature = "simulation"))]
 mod resolver;
+pub mod socket_passing;
 
 use std::io;
 use std::net::SocketAddr;
@@ -120,6 +122,15 @@ impl Reserved {
         handover::listener(address).unwrap_or_else(|| listener(address)).map(Self)
     }
 
+    /// A listener for another core, which gets a part of the connections.
+    pub fn share(&self) -> io::Result<Self> {
+        let address = self.address()?;
+        if platform::BALANCES_LISTENERS {
+            return Self::at(address);
+        }
+        handover::listener(address).unwrap_or_else(|| self.0.try_clone()).map(Self)
+    }
+
     /// The address with its actual port.
     pub fn address(&self) -> io::Result<SocketAddr> {
         self.0.local_addr()
@@ -137,6 +148,11 @@ impl Reserved {
     /// Stores `address`.
     pub fn at(address: SocketAddr) -> io::Result<Self> {
         Ok(Self(address))
+    }
+
+    /// The same address, for another core.
+    pub fn share(&self) -> io::Result<Self> {
+        Ok(Self(self.0))
     }
 
     /// The address.
@@ -158,7 +174,6 @@ pub fn listener(address: SocketAddr) -> io::Result<std::net::TcpListener> {
 
     let socket = Socket::new(Domain::for_address(address), Type::STREAM, Some(Protocol::TCP))?;
     socket.set_reuse_address(true)?;
-    #[cfg(unix)]
     socket.set_reuse_port(true)?;
     socket.set_nonblocking(true)?;
     socket.bind(&address.into())?;
@@ -245,7 +260,6 @@ pub fn shared_datagram_socket(address: SocketAddr) -> io::Result<std::net::UdpSo
         return inherited;
     }
     let socket = Socket::new(Domain::for_address(address), Type::DGRAM, Some(Protocol::UDP))?;
-    #[cfg(unix)]
     socket.set_reuse_port(true)?;
     socket.set_nonblocking(true)?;
     socket.bind(&address.into())?;
@@ -355,13 +369,13 @@ pub fn keep_alive(_: &TcpStream, _: Duration) -> io::Result<()> {
 }
 
 /// Limits the unsent bytes in the kernel, so that an urgent response does not wait behind megabytes of others.
-#[cfg(all(not(feature = "simulation"), target_os = "linux"))]
+#[cfg(not(feature = "simulation"))]
 pub fn limit_unsent(stream: &TcpStream, bytes: u32) -> io::Result<()> {
-    socket2::SockRef::from(stream).set_tcp_notsent_lowat(bytes)
+    platform::limit_unsent(stream, bytes)
 }
 
-/// Only Linux offers that limit.
-#[cfg(not(all(not(feature = "simulation"), target_os = "linux")))]
+/// The simulated network has no such buffer.
+#[cfg(feature = "simulation")]
 pub fn limit_unsent(_: &TcpStream, _: u32) -> io::Result<()> {
     Ok(())
 }
@@ -374,7 +388,7 @@ pub fn lock_receive_buffer(stream: &TcpStream) -> io::Result<()> {
     const MAX: usize = 256 << 10; // below what `net.core.rmem_max` allows by default
     let socket = socket2::SockRef::from(stream);
     let size = socket.recv_buffer_size()?;
-    if size > MAX { Ok(()) } else { socket.set_recv_buffer_size(size / 2) } // Linux doubles it
+    if size > MAX { Ok(()) } else { socket.set_recv_buffer_size(size / platform::BUFFER_FACTOR) }
 }
 
 /// The simulated network has no such buffer.

@@ -8,8 +8,7 @@
 //! - [`catalogue`] the available objects: trace files for origins, and lists from running origins
 //! - `place` assigns regions and edges; `schedule` sets the times;
 //!   `workload` creates the stream of requests; `feed` distributes it to connections
-//! - `client` a connection; [`cache_status`] interprets answers; `tally` counts them; [`timeline`] the course of a run;
-//!   `alarm` waits precisely
+//! - `client` a connection; [`cache_status`] interprets answers; `tally` counts them; [`timeline`] the course of a run
 //! - `drive` runs all connections; `counts` reads the origin's counters, `watch` follows them;
 //!   [`run`](mod@run) a complete run; `summary` computes its report
 //! - [`report`] the figures; [`table`] prints them; [`compare`](mod@compare) compares two reports
@@ -31,7 +30,6 @@
 //! - Memory grows only with the number of distinct objects: 8 bytes for each at each edge, 24 more
 //!   if it is fetched, and 16 more if its size is unknown.
 
-mod alarm;
 pub mod arrivals;
 pub mod cache_status;
 pub mod catalogue;

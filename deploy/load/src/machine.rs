@@ -2,11 +2,10 @@
 
 use std::env::consts::{ARCH, OS};
 use std::fmt;
-use std::fs::{DirEntry, read_dir, read_to_string};
 use std::num::NonZeroUsize;
 use std::thread::available_parallelism;
-use std::time::Duration;
 
+use meridian_control_node::sys::platform;
 use serde::{Deserialize, Serialize};
 
 /// A machine and the version of this program.
@@ -27,33 +26,15 @@ pub struct Machine {
 impl Machine {
     /// This machine.
     pub fn here() -> Self {
-        let file = |name: &str| read_to_string(name).unwrap_or_default();
-        let field = |text: &str, name: &str| {
-            let line = text.lines().find(|line| line.starts_with(name))?;
-            Some(line.split_once(':')?.1.trim().to_owned())
-        };
-        let memory = field(&file("/proc/meminfo"), "MemTotal");
-        let kib = memory.and_then(|text| text.split(' ').next()?.parse::<u64>().ok());
-        let release = file("/proc/sys/kernel/osrelease");
+        let release = platform::read_kernel_release().unwrap_or_default();
         Self {
-            processor: field(&file("/proc/cpuinfo"), "model name").unwrap_or_else(|| ARCH.into()),
+            processor: platform::read_cpu_model().unwrap_or_else(|| ARCH.into()),
             processors: available_parallelism().map_or(1, NonZeroUsize::get),
-            memory: kib.map(|kib| kib * 1_024),
-            system: format!("{OS} {}", release.trim()).trim().to_owned(),
+            memory: platform::read_machine_memory(),
+            system: format!("{OS} {release}").trim().to_owned(),
             meridian: env!("CARGO_PKG_VERSION").to_owned(),
         }
     }
-}
-
-/// Total time in which threads of this process waited for a processor; zero if the system does not
-/// report it.
-pub(crate) fn waited() -> Duration {
-    let threads = read_dir("/proc/self/task").into_iter().flatten().flatten();
-    let waited = |thread: DirEntry| {
-        let text = read_to_string(thread.path().join("schedstat")).ok()?;
-        text.split(' ').nth(1)?.parse::<u64>().ok() // nanoseconds
-    };
-    Duration::from_nanos(threads.filter_map(waited).sum())
 }
 
 impl fmt::Display for Machine {

@@ -5,6 +5,7 @@ use std::pin::Pin;
 use std::sync::Arc;
 use std::time::Duration;
 
+use meridian_control_node::sys::platform::read_cpu_wait;
 use meridian_origin_trace::reader::LeftOut;
 use rustix::time::{ClockId, clock_gettime};
 use tokio::runtime::Handle;
@@ -18,7 +19,6 @@ use crate::drive::{Crew, Tallies, drive};
 use crate::error::LoadError;
 use crate::estimate::estimates;
 use crate::feed::Feed;
-use crate::machine;
 use crate::options::{Options, Workload};
 use crate::predict::{Simulated, simulate};
 use crate::progress::Progress;
@@ -73,12 +73,12 @@ async fn whole(
     let tallies = Tallies::new(&options.regions);
     let purges = counts::purges(&options).await;
     let causes = counts::read_miss_causes(&options).await;
-    let (started, worked, waited) = (Instant::now(), processor_time(), machine::waited());
+    let (started, worked, waited) = (Instant::now(), processor_time(), read_cpu_wait());
     let driving = drive(crew, &feed, &tallies, (progress, planned - warm_up), &stop);
     let (driven, growth) = Growth::during(driving, &counter, &before).await;
     let (_, timeline) = driven?;
     let (duration, worked) = (started.elapsed(), processor_time().saturating_sub(worked));
-    let waited = machine::waited().saturating_sub(waited);
+    let waited = read_cpu_wait().saturating_sub(waited);
     if let Some(error) = feed.failure() {
         return Err(error);
     }

@@ -23,6 +23,8 @@ use meridian_control_node::tokens::{Tokens, secret_in};
 use meridian_control_tls::node_role::NodeRole;
 use meridian_control_tls::seal::Seals;
 
+use crate::run::edge::check_sandbox;
+
 /// Checks everything that the node with this configuration reads before it listens.
 pub(super) fn check_start(file: &str, role: &AnyRole) -> Result<(), Violations> {
     let mut check = StartCheck { root: KeyPath::root(file), found: Vec::new() };
@@ -59,6 +61,7 @@ impl StartCheck<'_> {
         if let Some(acme) = &edge.acme {
             self.report("acme", meridian_control::EdgeOrders::check_files(acme));
         }
+        self.report("functions", check_sandbox(edge));
         let secret = edge.shield.as_ref().map(|shield| &shield.secret_file);
         self.read("shield.secret_file", secret, secret_in);
         if let Some(Destination::File(file)) = edge.access_log.as_ref().map(|log| &log.to) {

@@ -40,5 +40,8 @@ fn the_api_reference_is_up_to_date() {
 
 #[tokio::test]
 async fn the_metric_reference_is_up_to_date() {
+    if meridian_control_node::sys::platform::read_resident_memory().is_none() {
+        return; // the page describes Linux, which has one more metric
+    }
     check_page("metrics.md", &metrics::generate_page().await);
 }

@@ -3,10 +3,10 @@
 //! # Invariants
 //! - Only children of the running `up` get a signal: an id in an old `cluster.json` may belong to any process.
 
-use std::fs;
 use std::path::Path;
 
 use meridian_config::units::NodeName;
+use meridian_control_node::sys::platform;
 use meridian_links::names::{Node, select_nodes};
 use rustix::process::{Pid, Signal, kill_process};
 
@@ -57,12 +57,9 @@ fn list_processes(dir: &Path, cluster: &Cluster) -> Vec<Process> {
     let edges = cluster.edges.iter().map(|one| ("edge", &one.name, &one.region, one.pid));
     let processes = origins.chain(controls).chain(edges).filter_map(|(role, name, region, pid)| {
         let pid = Pid::from_raw(pid?.try_into().ok()?)?;
-        let stat = fs::read_to_string(format!("/proc/{}/stat", pid.as_raw_nonzero())).ok()?;
-        // The name of the program, in parentheses, may contain spaces.
-        let mut fields = stat.rsplit_once(") ")?.1.split(' ');
-        let (state, parent) = (fields.next()?, Pid::from_raw(fields.next()?.parse().ok()?)?);
+        let state = platform::read_process_state(pid)?;
         let node = Node { name: name.clone(), role, region: Some(region.clone()) };
-        (parent == up).then_some(Process { node, pid, is_frozen: state == "T" })
+        (state.parent == up).then_some(Process { node, pid, is_frozen: state.is_stopped })
     });
     processes.collect()
 }

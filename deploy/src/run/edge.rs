@@ -8,6 +8,7 @@ use meridian_config::tls::CertificateSource;
 use meridian_config::violation::{KeyPath, Violation};
 use meridian_control::EdgeOrders;
 use meridian_control_node::reload::Reloads;
+use meridian_edge_function::sys::{HAS_SANDBOX, NO_SANDBOX};
 use tokio_util::sync::CancellationToken;
 
 use crate::run::joined::keep_joined;
@@ -26,6 +27,7 @@ pub(crate) async fn run_edge(
     reloads: Arc<Reloads<Edge>>,
     stop: CancellationToken,
 ) -> Result<(), EdgeError> {
+    check_sandbox(&reloads.running()).map_err(|why| EdgeError(why.into()))?;
     let Edge { acme, identity, .. } = reloads.running();
     let orders = acme.as_ref().map(EdgeOrders::open).transpose().map_err(wrap_error)?;
     let bound = meridian_edge::bind(&reloads.running()).map_err(wrap_error)?.reloaded_by(reloads);
@@ -40,6 +42,16 @@ pub(crate) async fn run_edge(
         Ok(())
     };
     tokio::try_join!(bound.serve(stop), ordering).map(drop).map_err(wrap_error)
+}
+
+/// Refuses a configuration whose functions could not run. Those that arrive later fail to load.
+pub(crate) fn check_sandbox(edge: &Edge) -> Result<(), &'static str> {
+    let is_unused = edge.site.iter().all(|site| site.function.is_none());
+    if HAS_SANDBOX || edge.functions.allow_unsandboxed || is_unused {
+        Ok(())
+    } else {
+        Err(NO_SANDBOX)
+    }
 }
 
 /// Where `[acme]` or `certificate = "acme"` has no effect. Warnings, because such files have always loaded.

@@ -12,8 +12,7 @@ use std::convert::Infallible;
 use std::env;
 use std::ffi::OsString;
 use std::future::pending;
-use std::io::{self, IoSlice, IoSliceMut};
-use std::mem::MaybeUninit;
+use std::io;
 use std::os::fd::{AsFd, OwnedFd};
 use std::os::unix::net::UnixStream as StdStream;
 use std::os::unix::process::parent_id;
@@ -24,12 +23,8 @@ use meridian_config::control::Control;
 use meridian_config::role::Role;
 use meridian_control_node::problem::{Code, Problem};
 use meridian_control_node::sys::handover::{self, Step};
+use meridian_control_node::sys::socket_passing::{MAX_PASSED, receive_sockets, send_sockets};
 use meridian_control_node::upgrade::{self, Order};
-use rustix::cmsg_space;
-use rustix::net::{
-    RecvAncillaryBuffer, RecvAncillaryMessage, RecvFlags, SendAncillaryBuffer,
-    SendAncillaryMessage, SendFlags, recvmsg, sendmsg,
-};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::UnixStream;
 use tokio::process::{Child, Command};
@@ -45,8 +40,6 @@ use crate::service_manager;
 /// Names the process that is replaced, which is the parent of the new one.
 const REPLACES: &str = "MERIDIAN_REPLACES";
 
-/// Sockets in one message. The system allows 253.
-const AT_ONCE: usize = 64;
 /// With each message of sockets.
 const SOCKETS: u8 = b's';
 /// After the last of them.
@@ -265,12 +258,8 @@ fn spawn(channel: StdStream) -> Result<Child, UpgradeError> {
 
 /// Passes on copies of `sockets`.
 fn give(mut channel: &StdStream, sockets: &[OwnedFd]) -> io::Result<()> {
-    for some in sockets.chunks(AT_ONCE) {
-        let some: Vec<_> = some.iter().map(AsFd::as_fd).collect();
-        let mut space = [MaybeUninit::uninit(); cmsg_space!(ScmRights(AT_ONCE))];
-        let mut rights = SendAncillaryBuffer::new(&mut space);
-        rights.push(SendAncillaryMessage::ScmRights(&some));
-        sendmsg(channel, &[IoSlice::new(&[SOCKETS])], &mut rights, SendFlags::NOSIGNAL)?;
+    for some in sockets.chunks(MAX_PASSED) {
+        send_sockets(channel, SOCKETS, some)?;
     }
     io::Write::write_all(&mut channel, &[NO_MORE])
 }
@@ -279,16 +268,9 @@ fn give(mut channel: &StdStream, sockets: &[OwnedFd]) -> io::Result<()> {
 fn received(channel: &StdStream) -> io::Result<Vec<OwnedFd>> {
     let mut sockets = Vec::new();
     loop {
-        let mut space = [MaybeUninit::uninit(); cmsg_space!(ScmRights(AT_ONCE))];
-        let mut rights = RecvAncillaryBuffer::new(&mut space);
         let mut word = [0];
-        let mut read = [IoSliceMut::new(&mut word)];
-        let length = recvmsg(channel, &mut read, &mut rights, RecvFlags::CMSG_CLOEXEC)?.bytes;
-        for message in rights.drain() {
-            if let RecvAncillaryMessage::ScmRights(some) = message {
-                sockets.extend(some);
-            }
-        }
+        let (length, some) = receive_sockets(channel, &mut word)?;
+        sockets.extend(some);
         match (length, word) {
             (1, [SOCKETS]) => {}
             (1, [NO_MORE]) => return Ok(sockets),
@@ -303,19 +285,23 @@ mod tests {
     use std::os::fd::OwnedFd;
     use std::os::unix::net::UnixStream;
 
-    use super::{AT_ONCE, give, received};
+    use rustix::io::{FdFlags, fcntl_getfd};
+
+    use super::{MAX_PASSED, give, received};
 
     #[test]
     fn sockets_pass_on_in_their_order() {
         let sockets: Vec<_> =
-            (0..=AT_ONCE).map(|_| UdpSocket::bind("127.0.0.1:0").unwrap()).collect();
+            (0..=MAX_PASSED).map(|_| UdpSocket::bind("127.0.0.1:0").unwrap()).collect();
         let address = |socket: &UdpSocket| socket.local_addr().unwrap();
         let sent: Vec<_> = sockets.iter().map(address).collect();
         let (old, new) = UnixStream::pair().unwrap();
         let sockets: Vec<OwnedFd> = sockets.into_iter().map(OwnedFd::from).collect();
         give(&old, &sockets).unwrap();
         drop(sockets);
-        let got = received(&new).unwrap().into_iter().map(UdpSocket::from);
+        let got = received(&new).unwrap();
+        assert!(got.iter().all(|socket| fcntl_getfd(socket) == Ok(FdFlags::CLOEXEC)));
+        let got = got.into_iter().map(UdpSocket::from);
         assert_eq!(got.map(|socket| address(&socket)).collect::<Vec<_>>(), sent);
         drop(old);
         assert!(received(&new).is_err(), "the other process has ended");

@@ -4,16 +4,16 @@
 //! - Only the owner of the socket may send orders.
 //! - Orders are executed one at a time. A silent connection is closed after [`PATIENCE`].
 
-use std::fs::{self, File, Permissions};
+use std::fs::{self, Permissions};
 use std::io::{self, BufRead, BufReader, ErrorKind, Read, Write};
-use std::os::fd::AsRawFd;
-use std::os::unix::fs::PermissionsExt;
+use std::os::unix::fs::{PermissionsExt, symlink};
 use std::os::unix::net::UnixStream as StdUnixStream;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use meridian_config::units::Region;
 use serde::{Deserialize, Serialize};
+use tempfile::{Builder, TempDir};
 use tokio::io::{AsyncBufReadExt, AsyncReadExt, AsyncWriteExt, BufReader as AsyncBufReader};
 use tokio::net::{UnixListener, UnixStream};
 use tokio::sync::{mpsc, oneshot};
@@ -51,15 +51,17 @@ pub(crate) type Outcome = Result<Vec<String>, String>;
 /// An order and the channel for its result.
 pub(crate) type Waiting = (RegionChange, oneshot::Sender<Outcome>);
 
-/// A path for the socket in `dir` that is short enough. The open folder keeps the path valid.
-fn socket(dir: &Path) -> io::Result<(PathBuf, Option<File>)> {
+/// A path for the socket in `dir` that is short enough. It is valid until the temporary folder is dropped.
+fn socket(dir: &Path) -> io::Result<(PathBuf, Option<TempDir>)> {
     let path = dir.join(SOCKET);
     if path.as_os_str().len() <= LONGEST_PATH {
         return Ok((path, None));
     }
-    let folder = File::open(dir)?;
-    let short = format!("/proc/self/fd/{}/{SOCKET}", folder.as_raw_fd());
-    Ok((PathBuf::from(short), Some(folder)))
+    // Not in `TMPDIR`, which may be long, too.
+    let folder = Builder::new().permissions(Permissions::from_mode(0o700)).tempdir_in("/tmp")?;
+    let link = folder.path().join("dir");
+    symlink(dir.canonicalize()?, &link)?;
+    Ok((link.join(SOCKET), Some(folder)))
 }
 
 /// Receives the orders for `dir`, until it is dropped.

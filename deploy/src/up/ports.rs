@@ -2,7 +2,7 @@
 //!
 //! A socket with `SO_REUSEPORT` that never listens reserves each port. The child binds the same
 //! port with that option and gets all connections. No process without the option, and no other
-//! user, can take the port while the child restarts.
+//! user, can take the port while the child restarts. macOS cannot reserve a port on all addresses.
 //!
 //! # Invariants
 //! - A port is reserved only after a socket *without* `SO_REUSEPORT` listened on it. This detects
@@ -12,6 +12,7 @@
 use std::io::{self, ErrorKind};
 use std::net::{IpAddr, Ipv4Addr, SocketAddr, TcpListener, UdpSocket};
 
+use meridian_control_node::sys::platform;
 use socket2::{Domain, Protocol, Socket, Type};
 
 use crate::up::error::UpError;
@@ -48,7 +49,7 @@ impl Ports {
         })?;
         let next = if first == 0 { None } else { first.checked_add(1) };
         let next_https = (first > 0).then_some(HTTPS);
-        let held = vec![socket];
+        let held = Vec::from_iter(socket);
         Ok((Self { next, next_https, left: Vec::new(), no_datagrams: None, held }, address))
     }
 
@@ -77,7 +78,7 @@ impl Ports {
         let (address, socket) = reserve(address.ip(), address.port()).map_err(|source| {
             UpError::Option(format!("{option} {address}: cannot listen: {source}"))
         })?;
-        self.held.push(socket);
+        self.held.extend(socket);
         Ok(address)
     }
 
@@ -118,7 +119,7 @@ impl Ports {
                 LOOPBACK => UpError::Port { port: 0, source },
                 _ => UpError::Option(format!("{option} {ip}: cannot listen: {source}")),
             })?;
-        self.held.push(socket);
+        self.held.extend(socket);
         Ok(address)
     }
 
@@ -143,13 +144,15 @@ pub(crate) fn listen_anywhere() -> Result<TcpListener, UpError> {
 
 fn listen(port: u16) -> io::Result<TcpListener> {
     let address = SocketAddr::from((Ipv4Addr::LOCALHOST, port));
+    platform::check_wildcard_listener(address)?;
     let socket = socket(address, |socket| socket.set_reuse_address(true))?;
     socket.listen(BACKLOG)?;
     Ok(socket.into())
 }
 
 /// Reserves `port` at `ip`; 0 is any free one.
-fn reserve(ip: IpAddr, port: u16) -> io::Result<(SocketAddr, Socket)> {
+fn reserve(ip: IpAddr, port: u16) -> io::Result<(SocketAddr, Option<Socket>)> {
+    platform::check_wildcard_listener(SocketAddr::new(ip, port))?;
     let test = socket(SocketAddr::new(ip, port), |socket| {
         socket.set_reuse_address(true) // ignores old connections in TIME_WAIT
     })?;
@@ -160,7 +163,7 @@ fn reserve(ip: IpAddr, port: u16) -> io::Result<(SocketAddr, Socket)> {
         .ok_or_else(|| io::Error::other("a TCP socket has no address"))?;
     test.set_reuse_port(true)?;
     let held = socket(address, |socket| socket.set_reuse_port(true))?;
-    Ok((address, held))
+    Ok((address, platform::keep_reservation(held, address)))
 }
 
 fn socket(

@@ -5,11 +5,11 @@
 
 use std::fmt::Debug;
 use std::fs::{self, DirBuilder, File, OpenOptions};
-use std::io::{self, ErrorKind, IoSliceMut, Write as _};
+use std::io::{self, ErrorKind, Write as _};
 use std::os::unix::fs::{DirBuilderExt as _, FileExt as _, OpenOptionsExt as _};
 use std::path::Path;
 
-use rustix::io::{ReadWriteFlags, preadv2};
+use crate::platform::read_cached;
 
 /// What is done to files. Each operation does the real thing unless a test replaces it.
 pub trait Files: Debug + Send + Sync {
@@ -30,7 +30,7 @@ pub trait Files: Debug + Send + Sync {
 
     /// Reads what is in memory, without waiting for the disk; an error if nothing is.
     fn read_ready(&self, file: &File, into: &mut [u8], at: u64) -> io::Result<usize> {
-        Ok(preadv2(file, &mut [IoSliceMut::new(into)], at, ReadWriteFlags::NOWAIT)?)
+        read_cached(file, into, at)
     }
 
     /// Writes all of `bytes`.

@@ -6,6 +6,7 @@
 //! | module | does |
 //! | --- | --- |
 //! | `files`, `format` | operations on files, for tests to replace; heads and checksums |
+//! | `platform` | what differs between operating systems |
 //! | `folder`, `waiting` | lock, identity, what is set aside; what others know of it |
 //! | `record`, `list` | the formats of segments and of their lists |
 //! | `index` | hash of a key to its place: 20 bytes of memory |
@@ -28,6 +29,7 @@ mod kept;
 mod list;
 mod loading;
 mod output;
+mod platform;
 mod queue;
 mod readers;
 mod record;

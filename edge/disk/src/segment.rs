@@ -22,6 +22,7 @@ use crate::files::{Files, fill};
 use crate::folder::Folder;
 use crate::format::{HEAD, Kind, Sums};
 use crate::list;
+use crate::platform::HAS_CACHED_READS;
 use crate::record::{FIXED, Front, PIECE, Piece, UNIT};
 
 const KIND: Kind = *b"segm";
@@ -153,12 +154,14 @@ impl Segment {
         static LOGGED: Once = Once::new();
         match self.files.read_ready(&self.file, &mut [0], at) {
             Err(error) if Errno::from_io_error(&error) == Some(Errno::OPNOTSUPP) => {
-                LOGGED.call_once(|| {
-                    tracing::info!(
-                        "the disk cache's file system lacks RWF_NOWAIT, so hits cost more CPU; \
+                if HAS_CACHED_READS {
+                    LOGGED.call_once(|| {
+                        tracing::info!(
+                            "the disk cache's file system lacks RWF_NOWAIT, so hits cost more CPU; \
                          prefer a volume with ext4 or XFS"
-                    );
-                });
+                        );
+                    });
+                }
                 None
             }
             read => Some(matches!(read, Ok(1))),

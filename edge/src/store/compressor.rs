@@ -16,6 +16,7 @@ use std::sync::{Arc, Weak};
 
 use bytes::Bytes;
 use meridian_config::edge::compression::Compressor as Config;
+use meridian_control_node::sys::platform;
 use meridian_edge_rules::coding::Coding;
 use parking_lot::{Condvar, Mutex, MutexGuard};
 use sha2::{Digest, Sha256};
@@ -266,11 +267,9 @@ fn coded(bytes: &[u8], memory: &Arc<Memory>) -> Coded<StoredBody> {
     Coded { length: bytes.len() as u64, body, digest }
 }
 
-/// Lowers the priority of the calling thread below that of the serving threads. Only on Linux,
-/// because elsewhere it would change the whole process.
+/// Lowers the priority of the calling thread below that of the serving threads.
 pub(crate) fn step_back() {
-    #[cfg(target_os = "linux")]
-    if let Err(error) = rustix::process::nice(10) {
+    if let Err(error) = platform::lower_thread_priority() {
         warn!(%error, "could not lower the priority of the compression threads");
     }
 }

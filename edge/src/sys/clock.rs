@@ -6,6 +6,7 @@ use std::fmt;
 use std::sync::Arc;
 use std::time::{Duration, Instant, SystemTime};
 
+use meridian_control_node::sys::platform;
 use meridian_edge_rules::time::Now;
 
 /// A source of time.
@@ -26,7 +27,7 @@ pub trait Clock: fmt::Debug + Send + Sync + 'static {
 
 /// Time since the system has started: it goes on while a process restarts, and while the machine sleeps.
 pub(crate) fn since_boot() -> Duration {
-    let time = rustix::time::clock_gettime(rustix::time::ClockId::Boottime);
+    let time = rustix::time::clock_gettime(platform::BOOT_CLOCK);
     let seconds = u64::try_from(time.tv_sec).unwrap_or_default();
     Duration::new(seconds, u32::try_from(time.tv_nsec).unwrap_or_default())
 }
@@ -51,7 +52,7 @@ impl Clock for SystemClock {
 
     #[cfg(not(feature = "simulation"))]
     fn millis(&self) -> u64 {
-        let time = rustix::time::clock_gettime(rustix::time::ClockId::MonotonicCoarse);
+        let time = rustix::time::clock_gettime(platform::COARSE_CLOCK);
         let part = |n: i64| u64::try_from(n).unwrap_or_default();
         part(time.tv_sec) * 1_000 + part(time.tv_nsec) / 1_000_000
     }
@@ -66,7 +67,7 @@ impl Clock for SystemClock {
 
 /// The id of this run of the machine. Where there is none, each process counts as another run.
 pub(crate) fn boot_id() -> [u8; 16] {
-    let text = std::fs::read_to_string("/proc/sys/kernel/random/boot_id").unwrap_or_default();
+    let text = platform::read_boot_id().unwrap_or_default();
     let digits: String = text.chars().filter(char::is_ascii_hexdigit).collect();
     let id = u128::from_str_radix(&digits, 16).ok().filter(|_| digits.len() == 32);
     id.unwrap_or_else(rand::random).to_be_bytes()

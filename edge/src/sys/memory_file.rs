@@ -10,11 +10,11 @@
 
 use std::fs::File;
 use std::io::{self, Write as _};
-use std::os::fd::AsRawFd as _;
 use std::sync::Arc;
 
 use bytes::Bytes;
 use filebuffer::FileBuffer;
+use meridian_control_node::sys::platform;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio::task::yield_now;
 use tracing::debug;
@@ -65,7 +65,7 @@ impl MemoryFiles {
     /// run after each [`PIECE`].
     pub(crate) async fn hold(&self, chunks: &[Bytes]) -> Option<MemoryFile> {
         let len: usize = chunks.iter().map(Bytes::len).sum();
-        if len < MIN_FILE_SIZE {
+        if len < MIN_FILE_SIZE || !platform::HAS_ZERO_COPY {
             return None;
         }
         let place = Arc::clone(&self.free).try_acquire_owned().ok()?;
@@ -86,7 +86,7 @@ impl MemoryFiles {
 }
 
 async fn sealed(chunks: &[Bytes]) -> io::Result<(File, Bytes)> {
-    let mut file = in_memory()?;
+    let mut file = platform::create_memory_file()?;
     let mut written = 0;
     for part in chunks.iter().flat_map(|chunk| chunk.chunks(PIECE)) {
         file.write_all(part)?;
@@ -96,36 +96,8 @@ async fn sealed(chunks: &[Bytes]) -> io::Result<(File, Bytes)> {
             yield_now().await;
         }
     }
-    seal(&file)?;
-    let mapped = FileBuffer::open(format!("/proc/self/fd/{}", file.as_raw_fd()))?;
+    let mapped = FileBuffer::open(platform::seal_memory_file(&file)?)?;
     Ok((file, Bytes::from_owner(mapped)))
-}
-
-#[cfg(target_os = "linux")]
-fn in_memory() -> io::Result<File> {
-    use rustix::fs::{MemfdFlags, memfd_create};
-
-    Ok(memfd_create("body", MemfdFlags::CLOEXEC | MemfdFlags::ALLOW_SEALING)?.into())
-}
-
-/// Other systems keep every body in normal memory.
-#[cfg(not(target_os = "linux"))]
-fn in_memory() -> io::Result<File> {
-    Err(io::ErrorKind::Unsupported.into())
-}
-
-/// Seals only against future writers: a seal against all writers would wait for pages in use.
-#[cfg(target_os = "linux")]
-fn seal(file: &File) -> io::Result<()> {
-    use rustix::fs::{SealFlags, fcntl_add_seals};
-
-    let seals = SealFlags::SHRINK | SealFlags::GROW | SealFlags::FUTURE_WRITE;
-    Ok(fcntl_add_seals(file, seals)?)
-}
-
-#[cfg(not(target_os = "linux"))]
-fn seal(_file: &File) -> io::Result<()> {
-    Ok(())
 }
 
 impl MemoryFile {
@@ -160,6 +132,7 @@ impl MemoryFile {
 }
 
 #[cfg(test)]
+#[cfg(all(target_os = "linux", not(feature = "portable")))]
 mod tests {
     use super::*;
 

@@ -5,20 +5,20 @@
 
 use std::io;
 use std::ops::Range;
-#[cfg(all(not(feature = "simulation"), target_os = "linux"))]
+#[cfg(not(feature = "simulation"))]
 use std::os::fd::{AsFd as _, BorrowedFd};
 use std::task::{Context, Poll};
 use std::time::Duration;
 
 use meridian_control_node::http2::service::Transport;
-use meridian_control_node::sys::{self, TcpStream};
+use meridian_control_node::sys::{self, TcpStream, platform};
 use meridian_edge_disk::FileRange;
 use tokio::sync::oneshot;
 
 use crate::sys::memory_file::MemoryFile;
 
 /// Limit for sending a file in one call, so that other tasks on this core can run.
-#[cfg(all(not(feature = "simulation"), target_os = "linux"))]
+#[cfg(not(feature = "simulation"))]
 const MAX_SENT: usize = 1 << 20;
 
 /// Unsent bytes that the kernel buffers for an origin.
@@ -34,15 +34,15 @@ pub(crate) fn limit_unsent(stream: &TcpStream) {
 
 /// Has the system end `stream` when the other machine has confirmed nothing of what it was sent for `limit`.
 /// Otherwise it would send that again for a quarter of an hour.
-#[cfg(all(not(feature = "simulation"), target_os = "linux"))]
+#[cfg(not(feature = "simulation"))]
 pub(crate) fn end_unconfirmed(stream: &TcpStream, limit: Duration) {
-    if let Err(error) = socket2::SockRef::from(stream).set_tcp_user_timeout(Some(limit)) {
+    if let Err(error) = platform::set_ack_timeout(stream, limit) {
         tracing::debug!(%error, "could not set the timeout for unresponsive peers");
     }
 }
 
-/// Simulated machines do not vanish, and other systems have no such limit.
-#[cfg(any(feature = "simulation", not(target_os = "linux")))]
+/// Simulated machines do not vanish.
+#[cfg(feature = "simulation")]
 pub(crate) fn end_unconfirmed(_: &TcpStream, _: Duration) {}
 
 /// A client's socket.
@@ -79,7 +79,7 @@ pub(crate) trait Socket: Transport {
 pub(crate) const WAITS_ALONE: bool = cfg!(not(feature = "simulation"));
 
 /// Whether the kernel sends files over connections in clear text.
-pub(crate) const SENDS_FILES: bool = cfg!(all(not(feature = "simulation"), target_os = "linux"));
+pub(crate) const SENDS_FILES: bool = cfg!(not(feature = "simulation")) && platform::HAS_ZERO_COPY;
 
 #[cfg(not(feature = "simulation"))]
 fn news(stream: &TcpStream) -> io::Result<()> {
@@ -87,7 +87,7 @@ fn news(stream: &TcpStream) -> io::Result<()> {
 }
 
 /// The kernel sends the pages of the file directly.
-#[cfg(all(not(feature = "simulation"), target_os = "linux"))]
+#[cfg(not(feature = "simulation"))]
 impl Socket for TcpStream {
     fn poll_send(
         &mut self,
@@ -117,7 +117,7 @@ impl Socket for TcpStream {
 }
 
 /// Sends `heads`, and then the bytes of a file from this position on, up to this many.
-#[cfg(all(not(feature = "simulation"), target_os = "linux"))]
+#[cfg(not(feature = "simulation"))]
 fn poll_send_file(
     stream: &TcpStream,
     context: &mut Context<'_>,
@@ -125,43 +125,19 @@ fn poll_send_file(
     file: BorrowedFd<'_>,
     place: (u64, usize),
 ) -> Poll<io::Result<usize>> {
+    let (offset, max) = place;
     loop {
         std::task::ready!(stream.poll_write_ready(context))?;
         let writable = tokio::io::Interest::WRITABLE;
-        match stream.try_io(writable, || send(stream, heads, file, place)) {
+        match stream.try_io(writable, || platform::send_file(stream, heads, file, offset, max)) {
             Err(error) if error.kind() == io::ErrorKind::WouldBlock => {}
             sent => return Poll::Ready(sent),
         }
     }
 }
 
-#[cfg(all(not(feature = "simulation"), target_os = "linux"))]
-fn send(
-    stream: &TcpStream,
-    heads: &[u8],
-    file: BorrowedFd<'_>,
-    place: (u64, usize),
-) -> io::Result<usize> {
-    use rustix::net::SendFlags;
-
-    let mut sent = 0;
-    if !heads.is_empty() {
-        // More data follows, so it needs no packet of its own.
-        sent = rustix::net::send(stream, heads, SendFlags::MORE | SendFlags::NOSIGNAL)?;
-        if sent < heads.len() {
-            return Ok(sent);
-        }
-    }
-    let (mut from, most) = place;
-    match rustix::fs::sendfile(stream, file, Some(&mut from), most) {
-        Ok(of_file) => Ok(sent + of_file),
-        Err(_) if sent > 0 => Ok(sent), // the next call returns the error again
-        Err(error) => Err(error.into()),
-    }
-}
-
 /// Copies the bytes.
-#[cfg(any(feature = "simulation", not(target_os = "linux")))]
+#[cfg(feature = "simulation")]
 impl Socket for TcpStream {
     fn poll_send(
         &mut self,
@@ -178,11 +154,6 @@ impl Socket for TcpStream {
             heads
         };
         tokio::io::AsyncWrite::poll_write(std::pin::Pin::new(self), context, bytes)
-    }
-
-    #[cfg(not(feature = "simulation"))]
-    fn news(&self) -> Option<io::Result<()>> {
-        Some(news(self))
     }
 }
 

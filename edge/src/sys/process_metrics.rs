@@ -10,6 +10,7 @@ use std::fmt;
 use std::fs;
 use std::sync::Arc;
 
+use meridian_control_node::sys::platform::{OPEN_FILES, read_resident_memory};
 use meridian_control_wire::edge_status::ProcessStatus;
 use parking_lot::Mutex;
 use prometheus_client::collector::Collector;
@@ -77,18 +78,12 @@ pub(crate) fn status(runtimes: &Runtimes) -> ProcessStatus {
     ProcessStatus {
         tasks: u64::try_from(runtimes.tasks()).ok(),
         open_files: open_files(),
-        resident_memory_bytes: resident(),
+        resident_memory_bytes: read_resident_memory(),
     }
 }
 
-fn resident() -> Option<u64> {
-    let pages = fs::read_to_string("/proc/self/statm").ok()?;
-    let pages: u64 = pages.split(' ').nth(1)?.parse().ok()?;
-    Some(pages * u64::try_from(rustix::param::page_size()).ok()?)
-}
-
 fn open_files() -> Option<u64> {
-    let open = fs::read_dir("/proc/self/fd").ok()?.count();
+    let open = fs::read_dir(OPEN_FILES).ok()?.count();
     u64::try_from(open).ok()?.checked_sub(1) // the open directory itself
 }
 
@@ -119,11 +114,11 @@ mod tests {
 
     #[test]
     fn counts_files_and_memory() {
-        let (Some(bytes), Some(files)) = (resident(), open_files()) else { return };
-        let held: Vec<File> = (0..50).map(|_| File::open("/proc/self/statm").unwrap()).collect();
+        let (Some(bytes), Some(files)) = (read_resident_memory(), open_files()) else { return };
+        let held: Vec<File> = (0..50).map(|_| File::open("/dev/null").unwrap()).collect();
         let more: Vec<u8> = (0..64 << 20).map(|at: u32| at.to_le_bytes()[0]).collect();
         assert!(open_files().unwrap() >= files + 40, "{files} before");
-        assert!(resident().unwrap() >= bytes + (32 << 20), "{bytes} before");
+        assert!(read_resident_memory().unwrap() >= bytes + (32 << 20), "{bytes} before");
         assert_eq!((held.len(), more.len()), (50, 64 << 20));
     }
 }

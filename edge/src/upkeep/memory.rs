@@ -5,6 +5,7 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use meridian_config::edge::Edge as EdgeConfig;
+use meridian_control_node::sys::platform::{Cgroups, HeapReader, read_machine_memory};
 use meridian_control_wire::edge_status::{MemoryPressure, MemoryStatus};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio::time::sleep;
@@ -14,7 +15,6 @@ use tracing::warn;
 use crate::error::RunError;
 use crate::state::Edge;
 use crate::store::memory::budget::{Budget, Limits, Usage, Wanted};
-use crate::sys::memory_use::{Cgroups, HeapReader, read_machine_memory};
 
 const INTERVAL: Duration = Duration::from_millis(100);
 /// Cgroups and functions are read at every so many intervals, because that opens files.

@@ -15,6 +15,7 @@ use meridian_config::units::ByteSize;
 use meridian_tests::client::{Client, Reply, get};
 use meridian_tests::edge::EdgeProcess;
 use meridian_tests::origin::{Script, ScriptedOrigin, ok};
+use meridian_tests::process::IS_PORTABLE;
 use meridian_tests::raw_client::{Next, RawClient};
 use meridian_tests::wait::{PATIENCE, eventually};
 use rustix::process::Signal;
@@ -266,7 +267,8 @@ async fn a_full_store_takes_back_only_what_is_requested_again_or_needs_it() {
         let explained = Client::get(&format!("{}/v1/explain?url={path}", edge.admin())).await;
         explained.json()["disk"]["in_memory"] == true
     };
-    for is_taken in [false, true] {
+    // What a reader thread has fetched is always kept, and only Linux can read without one.
+    for is_taken in if IS_PORTABLE { vec![true] } else { vec![false, true] } {
         let hit = edge.get("/again").await;
         assert!(hit.body.len() == 5_000 && hit.cache_status().ends_with("; detail=disk"));
         assert_eq!(in_memory("/again").await, is_taken);

@@ -85,7 +85,10 @@ mod system {
         // The system chooses the interface for answers.
         let to = message.cmsgs()?.find_map(|reported| match reported {
             ControlMessageOwned::Ipv4PacketInfo(to) => {
-                Some(To::V4(in_pktinfo { ipi_ifindex: 0, ipi_addr: in_addr { s_addr: 0 }, ..to }))
+                // macOS reports the local address only in `ipi_addr`.
+                let local = if to.ipi_spec_dst.s_addr == 0 { to.ipi_addr } else { to.ipi_spec_dst };
+                let ipi_addr = in_addr { s_addr: 0 };
+                Some(To::V4(in_pktinfo { ipi_ifindex: 0, ipi_spec_dst: local, ipi_addr }))
             }
             ControlMessageOwned::Ipv6PacketInfo(to) => {
                 Some(To::V6(in6_pktinfo { ipi6_ifindex: 0, ..to }))
@@ -133,7 +136,7 @@ mod system {
 }
 
 #[cfg(test)]
-#[cfg(not(feature = "simulation"))]
+#[cfg(all(target_os = "linux", not(feature = "simulation")))] // macOS has only 127.0.0.1
 mod tests {
     use std::net::{Ipv4Addr, SocketAddr};
 

@@ -244,6 +244,7 @@ mod tests {
 
     use super::{Inherited, Offer, offered};
     use crate::sys::listener;
+    use crate::sys::platform::BALANCES_LISTENERS;
 
     const ANY: ([u8; 4], u16) = ([127, 0, 0, 1], 0);
 
@@ -274,7 +275,7 @@ mod tests {
             }
             std::thread::yield_now();
         }
-        assert!(accepted.iter().all(|accepted| *accepted > 0), "{accepted:?}");
+        assert!(!BALANCES_LISTENERS || !accepted.contains(&0), "{accepted:?}");
     }
 
     #[test]

@@ -15,6 +15,7 @@ use meridian_config::edge::{
 };
 use meridian_config::shared::traces::Traces;
 use meridian_config::units::{HumanDuration, NodeName, Ratio};
+use meridian_edge_function::sys::HAS_SANDBOX;
 
 use crate::reachable::reachable;
 use crate::up::addresses::{EdgeAddresses, Pair, node_name, region, url};
@@ -74,7 +75,7 @@ impl Planner<'_> {
             purge: Purge::default(),
             password_checks: PasswordChecks::default(),
             seeding: Seeding::default(),
-            functions: Functions::default(),
+            functions: Functions { allow_unsandboxed: !HAS_SANDBOX, ..Functions::default() },
             control: Some(Follow {
                 token_file: self.dir.token_file(),
                 state: Some(self.dir.data(&edge.name)),

@@ -2,11 +2,12 @@
 
 use std::ffi::OsString;
 use std::path::PathBuf;
-use std::sync::Arc;
+use std::sync::{Arc, Once};
 
 use parking_lot::Mutex;
 
 use crate::limits::Limits;
+use crate::sys;
 
 /// How functions run.
 #[derive(Debug, Clone)]
@@ -14,6 +15,7 @@ pub struct Options {
     pub(crate) limits: Limits,
     pub(crate) program: PathBuf,
     pub(crate) arguments: Vec<OsString>,
+    needs_sandbox: bool,
     /// The running processes, shared by all clones.
     pub workers: Workers,
 }
@@ -50,8 +52,7 @@ impl Drop for Listed {
 impl Options {
     /// With processes of this program, which has to call [`crate::worker::run`] if its argument is `function-worker`.
     pub fn new(limits: Limits) -> Self {
-        // The file itself may have been replaced by another version.
-        Self::with_program(limits, "/proc/self/exe", ["function-worker"])
+        Self::with_program(limits, sys::find_program(), ["function-worker"])
     }
 
     /// With processes of another program, which has to call [`crate::worker::run`].
@@ -61,6 +62,30 @@ impl Options {
         arguments: impl IntoIterator<Item = A>,
     ) -> Self {
         let arguments = arguments.into_iter().map(Into::into).collect();
-        Self { limits, program: program.into(), arguments, workers: Workers::default() }
+        let (program, workers) = (program.into(), Workers::default());
+        Self { limits, program, arguments, needs_sandbox: false, workers }
+    }
+
+    /// Whether to refuse all code on a system without a sandbox. Commands that run their user's own file do not.
+    #[must_use]
+    pub fn require_sandbox(self, needs_sandbox: bool) -> Self {
+        Self { needs_sandbox, ..self }
+    }
+
+    /// To be called before a worker starts. Logs a warning for the first one without a sandbox.
+    pub(crate) fn check_sandbox(&self) -> Result<(), &'static str> {
+        static WARNED: Once = Once::new();
+        if sys::HAS_SANDBOX {
+            return Ok(());
+        }
+        if self.needs_sandbox {
+            return Err(sys::NO_SANDBOX);
+        }
+        WARNED.call_once(|| {
+            tracing::warn!(
+                "function runs without a sandbox on this system; use only code that you trust"
+            );
+        });
+        Ok(())
     }
 }

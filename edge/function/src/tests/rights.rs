@@ -8,6 +8,8 @@ use std::os::unix::net::UnixStream;
 use std::process::{Command, Stdio};
 use std::thread::JoinHandle;
 
+use crate::sys::HAS_SANDBOX;
+#[cfg(target_os = "linux")]
 use crate::tests::world::{World, code, functions_named, generous};
 use crate::worker::confine::confine;
 
@@ -22,7 +24,7 @@ fn possible() -> String {
         ("list a folder", fs::read_dir("/").is_ok()),
         ("listen", TcpListener::bind("127.0.0.1:0").is_ok()),
         ("send", UdpSocket::bind("127.0.0.1:0").is_ok()),
-        ("start a program", Command::new("/bin/true").status().is_ok()),
+        ("start a program", Command::new("true").status().is_ok()),
         ("use an inherited file", rustix::io::read(std::io::stdin(), &mut [0; 0]).is_ok()),
         // Joined: a thread that is still starting when the filter is installed aborts the process.
         ("start a thread", std::thread::Builder::new().spawn(|| {}).map(JoinHandle::join).is_ok()),
@@ -62,10 +64,18 @@ fn a_process_can_only_talk_to_its_edge() {
     assert!(status.success(), "the confined process ended with {status}");
     let (before, after) = told.split_once('\n').unwrap();
     let all = "read a file, write a file, list a folder, listen, send, start a program, use an inherited file, start a thread";
-    assert_eq!((before, after.trim_end()), (all, ""), "before and after it gave up its rights");
+    assert_eq!(before, all);
+    if HAS_SANDBOX {
+        assert_eq!(after.trim_end(), "");
+    }
+    // Resource limits alone prevent these.
+    for right in ["read a file", "write a file", "list a folder", "listen", "send"] {
+        assert!(!after.contains(right), "{after}");
+    }
 }
 
 /// What the open files of a process are called.
+#[cfg(target_os = "linux")]
 fn files(pid: u32) -> String {
     let files = fs::read_dir(format!("/proc/{pid}/fd")).unwrap();
     let names = files.map(|file| fs::read_link(file.unwrap().path()).unwrap_or_default());
@@ -73,6 +83,7 @@ fn files(pid: u32) -> String {
 }
 
 /// The processes with this argument.
+#[cfg(target_os = "linux")]
 fn with_argument(argument: &str) -> Vec<u32> {
     let pids = fs::read_dir("/proc").unwrap();
     let pids = pids.filter_map(|entry| entry.unwrap().file_name().to_str()?.parse::<u32>().ok());
@@ -83,6 +94,7 @@ fn with_argument(argument: &str) -> Vec<u32> {
     pids.filter(has).collect()
 }
 
+#[cfg(target_os = "linux")]
 #[tokio::test]
 async fn a_process_inherits_nothing() {
     let flags = rustix::fs::MemfdFlags::empty(); // children get it

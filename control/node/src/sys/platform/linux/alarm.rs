@@ -3,17 +3,19 @@
 //! The timers of the runtime have millisecond resolution, which is longer than a cache hit:
 //! requests timed by them would appear slower than they are.
 
+#![expect(clippy::disallowed_methods, reason = "the kernel's timer follows the real clock")]
+
 use std::io;
 
 use tokio::time::Instant;
 
 /// A timer for one task.
-#[cfg(target_os = "linux")]
-pub(crate) struct Alarm(tokio::io::unix::AsyncFd<std::os::fd::OwnedFd>);
+#[derive(Debug)]
+pub struct Alarm(tokio::io::unix::AsyncFd<std::os::fd::OwnedFd>);
 
-#[cfg(target_os = "linux")]
 impl Alarm {
-    pub(crate) fn new() -> io::Result<Self> {
+    /// Creates one on the current runtime.
+    pub fn new() -> io::Result<Self> {
         use rustix::time::{TimerfdClockId, TimerfdFlags, timerfd_create};
 
         let flags = TimerfdFlags::NONBLOCK | TimerfdFlags::CLOEXEC;
@@ -27,7 +29,7 @@ impl Alarm {
     }
 
     /// Returns at `due`, or at once if that has passed. Cancel safe.
-    pub(crate) async fn until(&mut self, due: Instant) -> io::Result<()> {
+    pub async fn until(&mut self, due: Instant) -> io::Result<()> {
         use rustix::time::{Itimerspec, TimerfdTimerFlags, Timespec, timerfd_settime};
 
         let left = due.saturating_duration_since(Instant::now());
@@ -48,22 +50,6 @@ impl Alarm {
                 return read.map(drop);
             }
         }
-    }
-}
-
-/// A timer for one task: here the runtime's own, with millisecond resolution.
-#[cfg(not(target_os = "linux"))]
-pub(crate) struct Alarm;
-
-#[cfg(not(target_os = "linux"))]
-impl Alarm {
-    pub(crate) fn new() -> io::Result<Self> {
-        Ok(Self)
-    }
-
-    pub(crate) async fn until(&mut self, due: Instant) -> io::Result<()> {
-        tokio::time::sleep_until(due).await;
-        Ok(())
     }
 }
 

@@ -6,10 +6,11 @@ use std::path::{Path, PathBuf};
 
 /// The cgroups that limit this process: its own first, then their ancestors.
 #[derive(Debug, Default)]
-pub(crate) struct Cgroups(Vec<PathBuf>);
+pub struct Cgroups(Vec<PathBuf>);
 
 impl Cgroups {
-    pub(crate) fn of_process() -> Self {
+    /// Finds them.
+    pub fn of_process() -> Self {
         let membership = fs::read_to_string("/proc/self/cgroup").unwrap_or_default();
         Self::below(Path::new("/sys/fs/cgroup"), &membership)
     }
@@ -34,7 +35,7 @@ impl Cgroups {
     }
 
     /// The lowest of their limits. Beyond `memory.high` the kernel throttles the process.
-    pub(crate) fn limit(&self) -> Option<u64> {
+    pub fn limit(&self) -> Option<u64> {
         const NAMES: [&str; 3] = ["memory.max", "memory.high", "memory.limit_in_bytes"];
         let files = self.0.iter().flat_map(|folder| NAMES.map(|name| folder.join(name)));
         let limits = files.filter_map(|file| fs::read_to_string(file).ok()?.trim().parse().ok());
@@ -42,30 +43,39 @@ impl Cgroups {
     }
 
     /// Socket buffers, which version 2 charges to the cgroup.
-    pub(crate) fn sockets(&self) -> Option<u64> {
+    pub fn sockets(&self) -> Option<u64> {
         let stat = fs::read_to_string(self.0.first()?.join("memory.stat")).ok()?;
         stat.lines().find_map(|line| line.strip_prefix("sock ")?.parse().ok())
     }
 }
 
 /// The memory of the machine.
-pub(crate) fn read_machine_memory() -> Option<u64> {
+pub fn read_machine_memory() -> Option<u64> {
     let info = fs::read_to_string("/proc/meminfo").ok()?;
     let total = info.lines().find_map(|line| line.strip_prefix("MemTotal:"))?;
     total.split_whitespace().next()?.parse::<u64>().ok()?.checked_mul(1024)
 }
 
+/// The resident memory of this process.
+pub fn read_resident_memory() -> Option<u64> {
+    let pages = fs::read_to_string("/proc/self/statm").ok()?;
+    let pages: u64 = pages.split(' ').nth(1)?.parse().ok()?;
+    Some(pages * rustix::param::page_size() as u64)
+}
+
 /// Reads the heap and stacks of a process, without files that are mapped. It stays open, so that reading needs
 /// neither a free file descriptor nor an allocation.
 #[derive(Debug)]
-pub(crate) struct HeapReader(File);
+pub struct HeapReader(File);
 
 impl HeapReader {
-    pub(crate) fn open(pid: u32) -> Option<Self> {
+    /// Opens the counters of a process.
+    pub fn open(pid: u32) -> Option<Self> {
         File::open(format!("/proc/{pid}/statm")).ok().map(Self)
     }
 
-    pub(crate) fn read(&self) -> Option<u64> {
+    /// The current size in bytes.
+    pub fn read(&self) -> Option<u64> {
         let mut text = [0; 128];
         let length = self.0.read_at(&mut text, 0).ok()?;
         let mut pages = str::from_utf8(text.get(..length)?).ok()?.split(' ').skip(1);

@@ -1,0 +1,29 @@
+//! macOS: only what POSIX has, so no sandbox.
+
+use std::io;
+use std::os::fd::RawFd;
+use std::path::PathBuf;
+use std::time::Duration;
+
+/// The folder that lists the file descriptors of this process.
+pub(crate) const OPEN_FILES: &str = "/dev/fd";
+
+/// The file of the running program. Another version may replace it.
+pub(crate) fn find_program() -> PathBuf {
+    std::env::current_exe().unwrap_or_default() // an empty path fails when a worker starts
+}
+
+/// Unknown for another process: callers use the elapsed time.
+pub(crate) fn read_cpu_time(_pid: u32) -> Option<Duration> {
+    None
+}
+
+/// Unknown, so only the engine limits memory.
+pub(crate) fn read_address_space() -> Option<u64> {
+    None
+}
+
+/// There is none. The edge has decided that workers may run without it.
+pub(crate) fn enter_sandbox(_socket: RawFd) -> io::Result<()> {
+    Ok(())
+}
