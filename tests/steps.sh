@@ -1,5 +1,6 @@
 # shellcheck shell=bash
 # Runs the steps of tests/run: keeps the output and the time of each, and prints the summary.
+# macOS has bash 3.2: no BASHPID, and no negative indexes.
 
 reports=${CARGO_TARGET_DIR:-target}/checks
 only=''          # if set, only steps whose name contains it run
@@ -50,7 +51,7 @@ step_together() {
     for suite in "$@"; do
         read -ra command <<<"${suite#*: }"
         outputs+=("$reports/${suite%%: *}.out")
-        step "${suite%%: *}" "${command[@]}" >"${outputs[-1]}" &
+        step "${suite%%: *}" "${command[@]}" >"$reports/${suite%%: *}.out" &
         pids+=($!)
     done
     for at in "${!pids[@]}"; do
@@ -63,7 +64,7 @@ step_together() {
 # Runs a function of steps at the lowest priority, on the CPU time that other steps leave unused.
 start_background() { # FUNCTION
     set -m # a process group of its own, which an interrupted run ends as a whole
-    (renice -n 19 -p "$BASHPID" >/dev/null && "$1") >"$reports/background.out" 2>&1 &
+    (sh -c 'renice -n 19 -p $PPID' >/dev/null && "$1") >"$reports/background.out" 2>&1 &
     background=$!
     set +m
 }

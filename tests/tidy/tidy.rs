@@ -7,6 +7,7 @@
 //! - [`parameters`] their names
 //! - [`folders`] their order and size; [`imports`] blocks, roots and cycles; [`words`] forbidden
 //!   words
+//! - [`platforms`] Linux-only code
 //! - [`manifests`] shared versions and forbidden dependencies
 //! - [`budgets`] what a build compiles; [`steps`] the step runner of `tests/run`
 //!
@@ -28,13 +29,14 @@ mod imports;
 mod layout;
 mod manifests;
 mod parameters;
+mod platforms;
 mod steps;
 mod words;
 
 #[cfg(test)]
 mod workspace {
     use crate::tree::Tree;
-    use crate::{folders, functions, imports, layout, manifests, parameters, words};
+    use crate::{folders, functions, imports, layout, manifests, parameters, platforms, words};
 
     /// One test for all rules: parsing the workspace is most of the work, and nextest would repeat
     /// it in a process for each test.
@@ -59,6 +61,7 @@ mod workspace {
         for one in &crates {
             breaches.extend(imports::graph(one));
             breaches.extend(folders::order(one));
+            breaches.extend(platforms::check_crate(one));
         }
         breaches.extend(folders::sizes(&tree.sources));
         breaches.extend(layout::orphans(&tree.sources, &crates));
