@@ -136,9 +136,7 @@ pub(crate) fn running_cluster(dir: &Path, controls: &[String]) -> Result<Describ
 
 /// How the console runs a load test: by this program, for the same cluster.
 fn load_command(args: &ConsoleArgs) -> LoadCommand {
-    // A build may have replaced the file since.
-    let program = env::current_exe().ok().filter(|file| file.exists());
-    let program = program.unwrap_or_else(|| PathBuf::from("/proc/self/exe"));
+    let program = meridian_control_node::sys::platform::find_program();
     let (option, cluster): (_, OsString) = match args.control.first() {
         Some(url) => ("--control", url.into()),
         None => ("--dir", args.dir.clone().into()),

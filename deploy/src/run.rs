@@ -10,7 +10,7 @@ pub(crate) mod reload;
 mod upgrade;
 
 use std::error::Error;
-use std::fs::{self, File};
+use std::fs::File;
 use std::io::{self, Read};
 use std::net::SocketAddr;
 use std::process;
@@ -27,7 +27,7 @@ use meridian_config::units::NodeName;
 use meridian_control_front as front;
 use meridian_control_node::open_files;
 use meridian_control_node::reload::Reloads;
-use meridian_control_node::sys::handover;
+use meridian_control_node::sys::{handover, platform};
 use socket2::{Domain, Protocol, Socket, Type};
 use tokio::runtime::{Builder, Runtime};
 use tokio::signal::unix::{Signal, SignalKind, signal};
@@ -269,8 +269,7 @@ pub(crate) struct Signals {
 impl Signals {
     /// Installs handlers, so that these signals no longer kill the process.
     pub(crate) fn new(on_hang_up: impl Fn() + Send + Sync + 'static) -> Result<Self, CommandError> {
-        let status = fs::read_to_string("/proc/self/status").unwrap_or_default();
-        let needs_terminal = has_terminal() && !ignores_hang_up(&status);
+        let needs_terminal = has_terminal() && !platform::ignores_hang_up();
         let listen = |kind| {
             signal(kind)
                 .map_err(|source| CommandError::System { what: "listen to signals", source })
@@ -305,20 +304,13 @@ fn has_terminal() -> bool {
     File::open("/dev/tty").is_ok()
 }
 
-/// Whether the process with this `/proc/PID/status` was started to survive its terminal.
-fn ignores_hang_up(status: &str) -> bool {
-    let ignored = status.lines().find_map(|line| line.strip_prefix("SigIgn:"));
-    let ignored = ignored.and_then(|mask| u64::from_str_radix(mask.trim(), 16).ok());
-    ignored.is_some_and(|mask| mask & 1 == 1) // SIGHUP is signal 1, the lowest bit
-}
-
 #[cfg(test)]
 mod tests {
     use std::net::SocketAddr;
 
     use socket2::{Domain, Socket, Type};
 
-    use super::{ignores_hang_up, refuse_taken};
+    use super::refuse_taken;
 
     #[test]
     fn refuses_addresses_where_another_node_listens() {
@@ -327,17 +319,10 @@ mod tests {
         socket.set_reuse_port(true).unwrap();
         socket.bind(&SocketAddr::from(([127, 0, 0, 1], 0)).into()).unwrap();
         let address = socket.local_addr().unwrap().as_socket().unwrap();
+        #[cfg(target_os = "linux")]
         assert!(refuse_taken(address).is_ok(), "reserved, but free");
         socket.listen(1).unwrap();
         let error = refuse_taken(address).unwrap_err().to_string();
         assert!(error.contains(&address.to_string()) && error.contains("--take-over"), "{error}");
-    }
-
-    #[test]
-    fn respects_nohup() {
-        let status = |mask: &str| format!("Name:\tmeridian\nSigIgn:\t{mask}\nSigCgt:\t1\n");
-        assert!(ignores_hang_up(&status("0000000000001001")));
-        assert!(!ignores_hang_up(&status("0000000000001000")));
-        assert!(!ignores_hang_up(""));
     }
 }

@@ -235,6 +235,7 @@ fn configure_edge(edge: &mut Edge, origin: OriginProtocol, function: &Path, site
     let function = format!("file = {function:?}\nwhen = {{ path = ['/f/*'] }}");
     edge.site[0].function = Some(toml::from_str(&function).unwrap());
     edge.functions = toml::from_str(FUNCTION_LIMITS).unwrap();
+    edge.functions.allow_unsandboxed = true;
     edge.accept = toml::from_str(ACCEPT).unwrap();
     edge.tls.as_mut().unwrap().handshake_timeout = Duration::from_secs(300).into();
 }

@@ -58,6 +58,9 @@ pub struct Functions {
     /// Time without a request after which the process of a function is stopped.
     /// Range: 10ms to 1d.
     pub idle_timeout: HumanDuration,
+    /// Runs functions on a system without a sandbox, such as macOS. A script that exploits a bug in
+    /// the engine can then act as the edge's user. On Linux the sandbox is always used.
+    pub allow_unsandboxed: bool,
 }
 
 impl Default for Functions {
@@ -76,6 +79,7 @@ impl Default for Functions {
             stream_timeout: HumanDuration::secs(300),
             max_running: NonZeroU16::new(16).unwrap_or(NonZeroU16::MIN), // 2 GiB, if all are full
             idle_timeout: HumanDuration::secs(60),
+            allow_unsandboxed: false,
         }
     }
 }

@@ -5,7 +5,6 @@
 //! - After a stop request, a child ends within its drain time plus [`KILL_AFTER`].
 //! - When `up` ends for any reason, the child's standard input closes, and the child stops.
 
-use std::env;
 use std::ffi::OsString;
 use std::io;
 use std::path::PathBuf;
@@ -13,6 +12,7 @@ use std::process::{ExitStatus, Stdio};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use meridian_control_node::sys::platform;
 use tokio::process::{Child, ChildStdin, Command};
 use tokio::sync::mpsc;
 use tokio::task::JoinSet;
@@ -162,7 +162,7 @@ struct Running {
 impl Running {
     fn start(spec: &Spec, events: &mpsc::Sender<Event>) -> io::Result<Self> {
         let mut log = LogFile::open(&spec.log)?;
-        let mut child = Command::new(program()?)
+        let mut child = Command::new(platform::find_program())
             .arg(spec.kind.word())
             .args(&spec.arguments)
             .arg("--supervised")
@@ -238,13 +238,6 @@ impl Running {
         }
         timeout(LAST_WORDS, self.hearing.join_next()).await.ok();
     }
-}
-
-/// The file of the running program, even if a build has replaced it on disk since: all nodes must
-/// have the same version.
-fn program() -> io::Result<PathBuf> {
-    let file = env::current_exe()?;
-    Ok(if file.exists() { file } else { PathBuf::from("/proc/self/exe") })
 }
 
 /// Shows a line, unless there are too many.

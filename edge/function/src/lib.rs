@@ -10,6 +10,7 @@
 //! - [`pool`] the side of the edge: processes, turns, time
 //! - [`worker`] the side of the process: the engine, and the web platform as scripts see it
 //! - `wire` the messages between both
+//! - [`sys`] what differs between operating systems
 //!
 //! # Invariants
 //! - A process serves one function of one site: to end it costs no other site a request.
@@ -23,6 +24,7 @@ pub mod call;
 pub mod limits;
 pub mod pool;
 pub mod stream;
+pub mod sys;
 mod wire;
 pub mod worker;
 

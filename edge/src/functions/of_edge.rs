@@ -49,7 +49,7 @@ fn limits(config: &Config) -> Limits {
 impl EdgeFunctions {
     /// No process is started before a function is used.
     pub(crate) fn new(cores: usize, config: &Config, shelf: &Arc<Shelf>) -> Self {
-        let options = Options::new(limits(config));
+        let options = Options::new(limits(config)).require_sandbox(!config.allow_unsandboxed);
         let one = |_| Arc::new(Functions::new(options.clone())) as Arc<dyn Runtime>;
         let (shelf, workers) = (Arc::clone(shelf), options.workers.clone());
         let (serving, max_body) = ((0..cores).map(one).collect(), config.body.to_usize());

@@ -99,6 +99,9 @@ async fn load_code(
         tracing::warn!(site = code.site, %why, "function process failed to start");
         NotLoaded::NoProcess
     };
+    let refuse =
+        |why: &str| NotLoaded::Broken(ScriptError { message: why.to_owned(), place: None });
+    options.check_sandbox().map_err(refuse)?;
     let mut process = Process::start(options).await.map_err(|error| failed(&error))?;
     let mut message = ToWorker::Load(Box::new(Load {
         file: code.file.clone(),
@@ -130,7 +133,7 @@ async fn load_code(
     }
     let max = start.as_millis();
     let message = format!("it needs more than {max} ms of CPU time to load (functions.start)");
-    Err(NotLoaded::Broken(ScriptError { message, place: None }))
+    Err(refuse(&message))
 }
 
 /// Answers without a process.

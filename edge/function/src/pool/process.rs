@@ -3,7 +3,6 @@
 //! The process pauses a script when its turn is over. This side does not rely on that: it looks at the clock of the
 //! process, and kills it.
 
-use std::fs;
 use std::io;
 use std::os::fd::OwnedFd;
 use std::os::unix::net::UnixStream as StdStream;
@@ -17,6 +16,7 @@ use tokio::process::{Child, Command};
 use tokio::time::{Instant, timeout};
 
 use crate::pool::options::{Listed, Options};
+use crate::sys::read_cpu_time;
 use crate::wire::{HEAD, MAX_HEAD_BYTES, MAX_TURN_BYTES, ToWorker, Turn, framed, message};
 
 /// Large enough to read most turns with one system call.
@@ -88,7 +88,8 @@ impl Process {
                     break turn.map_err(Ended::Gone)?;
                 }
                 // What it says of its own time may be wrong, but then it gains one turn at most.
-                let used = pid.and_then(worked).map(|now| now.saturating_sub(before.min(now)));
+                let used =
+                    pid.and_then(read_cpu_time).map(|now| now.saturating_sub(before.min(now)));
                 let used = used.unwrap_or_else(|| begun.elapsed() / PATIENCE);
                 let left = limit.saturating_sub(used);
                 let rest = time.saturating_sub(begun.elapsed());
@@ -118,14 +119,4 @@ async fn exchange(
     let mut answer = vec![0; length];
     socket.read_exact(&mut answer).await?;
     message(&answer)
-}
-
-/// The processor time of a process.
-fn worked(pid: u32) -> Option<Duration> {
-    let threads = fs::read_dir(format!("/proc/{pid}/task")).ok()?;
-    let one = |thread: io::Result<fs::DirEntry>| {
-        let text = fs::read_to_string(thread.ok()?.path().join("schedstat")).ok()?;
-        text.split(' ').next()?.parse().ok().map(Duration::from_nanos)
-    };
-    threads.map(one).sum()
 }

@@ -209,8 +209,10 @@ fn thrown(error: &CaughtError<'_>, file: &str) -> Thrown {
     let is_memory = match error {
         CaughtError::Value(value) => value.is_null(),
         CaughtError::Exception(exception) => {
- let name = exception.as_object().get::<_, String>("name");
- name.is_ok_and(|name| name == "InternalError") && ["", OUT_OF_MEMORY].contains(&&*exception.message().unwrap_or_default()) }
+            let name = exception.as_object().get::<_, String>("name");
+            name.is_ok_and(|name| name == "InternalError")
+                && ["", OUT_OF_MEMORY].contains(&&*exception.message().unwrap_or_default())
+        }
         CaughtError::Error(error) => matches!(error, Error::Allocation),
     };
     if is_memory {
