@@ -120,7 +120,7 @@ impl Begins<'_> {
         let has_body = !matches!(body, CallBody::Empty);
         let call = Call {
             method: method.clone(),
-            url: format!("{scheme}://{authority}{target}"),
+            url: [scheme, "://", &authority, &target].concat(),
             headers: fields.shown.clone(),
             body,
             client: Some(client),

@@ -12,7 +12,7 @@ use http_body::Body as _;
 use meridian_control_node::http1::writer::set_content_length;
 use meridian_edge_function::call::{CallBody, Failure, Reply};
 use meridian_edge_rules::derived::vary_by_coding;
-use meridian_edge_rules::hop_by_hop::remove_hop_by_hop;
+use meridian_edge_rules::hop_by_hop::{is_hop_by_hop, remove_hop_by_hop};
 use meridian_edge_rules::ranges::{Ranges, ranges, unsatisfied_range};
 use meridian_edge_rules::validate::{
     Precondition, Validators, fails_range_condition, has_range_condition, not_modified_fields,
@@ -23,7 +23,7 @@ use crate::access_rules::function::bodies::Taken;
 use crate::access_rules::function::visit::Visit;
 use crate::downstream::body::Body;
 use crate::respond::{self, uncached_gzip};
-use crate::upstream::peer_edges::remove_internal;
+use crate::upstream::peer_edges::{is_internal, remove_internal};
 
 const SERVER_TIMING: HeaderName = HeaderName::from_static("server-timing");
 
@@ -37,12 +37,7 @@ pub(super) async fn response(
     took: Duration,
 ) -> Result<Response<Body>, Failure> {
     let Reply { status, mut headers, body } = reply;
-    let count = headers.len();
-    remove_hop_by_hop(&mut headers);
-    remove_internal(&mut headers);
-    if headers.len() < count {
-        visit.warn("dropped response headers that only the edge sets: hop-by-hop or Meridian-*");
-    }
+    remove_edge_headers(visit, &mut headers);
     let is_created = matches!(body, CallBody::Bytes(_) | CallBody::Stream(_));
     let body = take_body(visit, body, &mut headers).await?;
     if is_created {
@@ -67,6 +62,18 @@ pub(super) async fn response(
         response.headers_mut().append(SERVER_TIMING, took);
     }
     Ok(response)
+}
+
+fn remove_edge_headers(visit: &Visit, headers: &mut HeaderMap) {
+    if !headers.keys().any(|name| is_hop_by_hop(name) || is_internal(name)) {
+        return;
+    }
+    let names: Vec<HeaderName> = headers.keys().cloned().collect();
+    remove_hop_by_hop(headers);
+    remove_internal(headers);
+    for name in names.iter().filter(|name| !headers.contains_key(*name)) {
+        visit.warn(&format!("dropped the response header {name}, which only the edge sets"));
+    }
 }
 
 async fn take_body(

@@ -53,7 +53,10 @@ impl Caller<'_> {
 
     /// The site that has this host: the function's own, or another one of this CDN.
     fn find_site(&self, scheme: &str, authority: &str) -> Result<Arc<Site>, String> {
-        if folded(authority) == folded(self.authority) || self.edge.knows(self.site, authority) {
+        if authority == self.authority
+            || folded(authority) == folded(self.authority)
+            || self.edge.knows(self.site, authority)
+        {
             return Ok(Arc::clone(self.site));
         }
         let host = without_port(authority).unwrap_or_default();

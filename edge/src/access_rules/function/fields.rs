@@ -23,8 +23,11 @@ const FORWARDED: HeaderName = HeaderName::from_static("forwarded");
 const KEEP_ALIVE: HeaderName = HeaderName::from_static("keep-alive");
 const PROXY_CONNECTION: HeaderName = HeaderName::from_static("proxy-connection");
 
+static OF_PROXIES: [HeaderName; 6] =
+    [CDN_LOOP, FORWARDED, KEEP_ALIVE, PROXY_CONNECTION, TRACEPARENT, TRACESTATE];
+
 /// By these scripts learn where the client is, here and on other platforms.
-const OF_CLIENT: [HeaderName; 3] = [
+static OF_CLIENT: [HeaderName; 3] = [
     HeaderName::from_static("cf-connecting-ip"),
     HeaderName::from_static("cf-ipcountry"),
     HeaderName::from_static("x-forwarded-for"),
@@ -57,7 +60,7 @@ fn is_fixed(name: &HeaderName) -> bool {
             | header::TRANSFER_ENCODING
             | header::UPGRADE
             | header::VIA
-    ) || [CDN_LOOP, FORWARDED, KEEP_ALIVE, PROXY_CONNECTION, TRACEPARENT, TRACESTATE].contains(name)
+    ) || OF_PROXIES.contains(name)
         || is_claim(name.as_str())
         || is_internal(name)
 }
@@ -101,8 +104,9 @@ impl Fields {
         join_cookies(&mut fields.shown);
         fields.shown.extend(HeaderValue::from_str(host).map(|host| (header::HOST, host)));
         if let Ok(client) = HeaderValue::from_str(&client.to_string()) {
-            let [address, _country, forwarded] = OF_CLIENT;
-            fields.shown.extend([(address, client.clone()), (forwarded, client)]);
+            let [address, _country, forwarded] = &OF_CLIENT;
+            fields.shown.insert(address, client.clone());
+            fields.shown.insert(forwarded, client);
         }
         fields
     }
@@ -125,7 +129,9 @@ impl Fields {
                 continue;
             }
             let is_assigned = assigned.iter().any(|assigned| assigned == name.as_str());
-            if is_assigned || joined(left, name, b", ") != joined(&self.shown, name, b", ") {
+            let is_same = left.get_all(name) == self.shown.get_all(name)
+                || joined(left, name, b", ") == joined(&self.shown, name, b", ");
+            if is_assigned || !is_same {
                 changed.push(name);
             }
             for value in left.get_all(name) {

@@ -3,7 +3,7 @@
 use http::header::{self, HeaderMap, HeaderName, HeaderValue};
 
 /// Validators, digests, ranges.
-const OF_BODY: [HeaderName; 8] = [
+static OF_BODY: [HeaderName; 8] = [
     header::ETAG,
     header::LAST_MODIFIED,
     header::ACCEPT_RANGES,
@@ -21,11 +21,8 @@ pub(super) struct Originals(Vec<(HeaderName, HeaderValue)>);
 impl Originals {
     /// Remembers those of a response.
     pub(super) fn note(&mut self, fields: &HeaderMap) {
-        let said = OF_BODY.into_iter().filter_map(|name| {
-            let value = fields.get(&name)?.clone();
-            Some((name, value))
-        });
-        self.0.extend(said);
+        let found = fields.iter().filter(|(name, _)| OF_BODY.contains(name));
+        self.0.extend(found.map(|(name, value)| (name.clone(), value.clone())));
     }
 
     /// Removes those that were copied to a response with another body.

@@ -168,10 +168,11 @@ impl Visit {
         }
         let known = self.peer.peer().seen_as;
         let function = self.site.function.as_ref()?;
-        let of_client: Uri = self.target.parse().ok()?;
-        if *target == of_client || function.config.key_url == KeyUrl::Fetched {
+        let is_same = target.path_and_query().is_some_and(|target| target.as_str() == self.target);
+        if is_same || function.config.key_url == KeyUrl::Fetched {
             return known.cloned();
         }
+        let of_client: Uri = self.target.parse().ok()?;
         let place = |target| evaluate::place(site, scheme, target, &self.fields.shown);
         let (here, there) = (place(&of_client), place(target));
         if here == there {
@@ -194,7 +195,7 @@ impl Visit {
         }
         let is_same = *request.method() == self.method
             && target.path_and_query().is_some_and(|target| target.as_str() == self.target)
-            && folded(authority) == folded(&self.authority);
+            && (authority == self.authority || folded(authority) == folded(&self.authority));
         clearance.check = match (skips_access_rules, is_same) {
             (true, _) => AccessCheck::Skipped,
             (false, true) => AccessCheck::Passed,
