@@ -46,8 +46,10 @@ impl PathPattern {
 /// Whether all of `text` matches `pattern`; a `*` matches any run of characters.
 #[inline]
 pub fn stars_match(pattern: &str, text: &str) -> bool {
-    let end = pattern.as_bytes().last();
-    if end != text.as_bytes().last() && end != Some(&b'*') {
+    let differs =
+        |wanted: Option<&u8>, found: Option<&u8>| wanted != found && wanted != Some(&b'*');
+    let (wanted, found) = (pattern.as_bytes(), text.as_bytes());
+    if differs(wanted.last(), found.last()) || differs(wanted.first(), found.first()) {
         return false; // most mismatches are found here
     }
     let Some((start, pieces)) = pattern.split_once('*') else { return pattern == text };
