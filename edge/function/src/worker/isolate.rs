@@ -7,6 +7,7 @@ use std::mem::ManuallyDrop;
 use std::rc::Rc;
 use std::time::Duration;
 
+use rquickjs::allocator::RustAllocator;
 use rquickjs::promise::PromiseHookType;
 use rquickjs::{
     CatchResultExt, CaughtError, Context, Ctx, Error, Function, Module, Object, Persistent,
@@ -46,7 +47,8 @@ impl Isolate {
     /// Loads a function.
     pub(super) fn load(load: Load, link: &Rc<Link>) -> Result<Self, Thrown> {
         let no_engine = |error: Error| Thrown { message: error.to_string(), place: None };
-        let runtime = Runtime::new().map_err(no_engine)?;
+        // glibc's allocator would return memory to the kernel after each batch.
+        let runtime = Runtime::new_with_alloc(RustAllocator).map_err(no_engine)?;
         runtime.set_memory_limit(load.limits.memory);
         runtime.set_max_stack_size(STACK);
         platform::allow_imports(&runtime);
