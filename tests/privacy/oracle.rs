@@ -253,7 +253,12 @@ pub(super) fn judge(site: &Site, case: &Case, responses: &[Response], index: usi
                 )
         };
         if site.rules.iter().any(is_for_head) {
-            verdict.leaks.retain(|(_, way)| !way.ends_with("in Vary"));
+            let is_absent = |name: &str| {
+                !name.contains(' ') && !responses[index].body.contains(&format!("|{name}: "))
+            };
+            verdict.leaks.retain(|(_, way)| {
+                !way.ends_with("in Vary") && !way.strip_suffix(" in the key").is_some_and(is_absent)
+            });
         }
         verdict
     } else {
