@@ -151,8 +151,12 @@ impl Functions {
             return Some(running.clone());
         }
         if state.running.len() >= self.options.limits.functions {
-            let idle = state.running.iter().enumerate().filter(|(_, one)| one.is_idle());
-            let oldest = idle.min_by_key(|(_, one)| one.used).map(|(at, _)| at)?;
+            // Only streams last longer than `time`, and they must not keep other sites out.
+            let is_unused =
+                |one: &Running| one.is_idle() || one.used + self.options.limits.time < now;
+            let unused = state.running.iter().enumerate().filter(|(_, one)| is_unused(one));
+            let oldest =
+                unused.min_by_key(|(_, one)| (!one.is_idle(), one.used)).map(|(at, _)| at)?;
             state.running.swap_remove(oldest); // its driver ends with the last sender
         }
         while state.drivers.try_join_next().is_some() {}

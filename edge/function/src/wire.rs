@@ -189,7 +189,11 @@ pub(crate) enum Want {
         data: Blob,
         is_last: bool,
     },
-    Sleep(Duration),
+    /// A weak timer does not keep its request running after the response.
+    Sleep {
+        time: Duration,
+        is_weak: bool,
+    },
 }
 
 /// Why there is no response.

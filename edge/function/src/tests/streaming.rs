@@ -112,3 +112,16 @@ async fn html_is_rewritten_across_chunks() {
     let (_, _, body) = world.answer(&functions, &code("shop", source), "GET http://a/").await;
     assert!(body == "<p><a href=\"y\">É€</a>!</p>\n".repeat(6_000) + "end", "{:.200}", body);
 }
+
+#[tokio::test]
+async fn an_old_stream_does_not_keep_other_functions_out() {
+    let events = Events::new(Limits { functions: 1, ..generous() });
+    let _open = events.subscribe().await.unwrap();
+    let other = code("other", "export default { fetch: () => new Response() };");
+    let call = async || events.0.call(&events.1, &other, request("GET http://b/")).await.result;
+    assert!(call().await.unwrap_err().to_string().contains("functions.max_running"));
+    tokio::time::pause();
+    tokio::time::advance(generous().time).await;
+    tokio::time::resume();
+    assert!(call().await.is_ok());
+}

@@ -102,3 +102,15 @@ async fn nothing_fails_silently() {
         assert!(matches!(&lines[..], [line] if line.contains(want)), "{source}: {lines:?}");
     }
 }
+
+/// Otherwise the only slot would be taken until `time` is over, which is logged.
+#[tokio::test]
+async fn a_timeout_signal_ends_with_its_request() {
+    let source = "export default { fetch: (request) => fetch(request, { signal: AbortSignal.timeout(1e9) }) };";
+    let (world, functions) = (World::echo(), functions(Limits { waiting: 1, ..generous() }));
+    for _ in 0..2 {
+        world.answer(&functions, &code("a", source), "GET http://a/").await;
+    }
+    functions.finish().await;
+    assert_eq!(world.lines(), [""; 0]);
+}

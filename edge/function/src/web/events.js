@@ -2,7 +2,7 @@
 
 import host from "./host.js";
 import { shown } from "./console.js";
-import { setTimeout } from "./wait.js";
+import { setWeakTimeout } from "./wait.js";
 import { isObject, now, tagClasses, toDictionary, toUnsigned } from "./webidl.js";
 
 const PHASES = { NONE: 0, CAPTURING_PHASE: 1, AT_TARGET: 2, BUBBLING_PHASE: 3 };
@@ -172,7 +172,7 @@ export class AbortSignal extends EventTarget {
   static abort(reason) { const signal = new AbortSignal(); abort(signal, reason); return signal; }
   static timeout(time) {
     const signal = new AbortSignal();
-    setTimeout(() => abort(signal, new DOMException(`this took more than ${time} ms`, "TimeoutError")), toUnsigned(time, "the timeout"));
+    setWeakTimeout(() => abort(signal, new DOMException(`this took more than ${time} ms`, "TimeoutError")), toUnsigned(time, "the timeout"));
     return signal;
   }
   static any([...signals]) {

@@ -90,7 +90,7 @@ class Output {
   async #fill(size, timeout) {
     let isLate = false;
     const end = () => { isLate = true; this.#wake(); };
-    const timer = timeout === undefined ? 0 : host.sleep(this.#ticket, timeout);
+    const timer = timeout === undefined ? 0 : host.sleep(this.#ticket, timeout, false);
     if (timer) waits.set(timer, { resolve: end, reject: end });
     this.#read();
     while (this.#size < size && !this.#isDone && !isLate) await new Promise((resolve) => { this.#wake = resolve; });

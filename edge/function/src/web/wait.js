@@ -45,8 +45,8 @@ export function safely(run) {
 }
 
 /** @param {number} id @param {unknown} delay @param {Callback} run */
-function startTimer(id, delay, run) {
-  const ticket = host.ticket(), ask = host.sleep(ticket, Math.min(Math.max(Number(delay) || 0, 0), MAX_DELAY));
+function startTimer(id, delay, run, isWeak = false) {
+  const ticket = host.ticket(), ask = host.sleep(ticket, Math.min(Math.max(Number(delay) || 0, 0), MAX_DELAY), isWeak);
   timers.set(id, { ticket, ask });
   waits.set(ask, {
     resolve() { timers.delete(id); safely(run); },
@@ -66,6 +66,9 @@ export function setInterval(run, delay, ...values) {
   const repeat = () => { startTimer(id, Math.max(Number(delay) || 0, 1), repeat); run(...values); };
   return startTimer(id, delay, repeat);
 }
+
+/** A timer that ends with its request. @param {Callback} run @param {number} delay */
+export function setWeakTimeout(run, delay) { startTimer(++lastTimer, delay, run, true); }
 
 /** @param {number} id */
 export function clearTimeout(id) {

@@ -158,9 +158,9 @@ fn define_tasks<'js>(host: &Object<'js>, bridge: &Rc<Bridge>) -> Result<()> {
     define!(host, bridge, "log", move |level, text: rquickjs::String<'js>| {
         text.to_string_lossy().map(|text| bridge.log(level, text))
     });
-    define!(host, bridge, "sleep", move |ctx: Ctx<'js>, ticket, ms: f64| {
+    define!(host, bridge, "sleep", move |ctx: Ctx<'js>, ticket, ms: f64, is_weak| {
         let time = Duration::try_from_secs_f64(ms / 1e3).unwrap_or_default();
-        bridge.ask(&ctx, ticket, Want::Sleep(time))
+        bridge.ask(&ctx, ticket, Want::Sleep { time, is_weak })
     });
     define!(host, bridge, "withdraw", move |ticket, ask| {
         bridge.link.push_event(Event::Withdraw { ticket, ask });

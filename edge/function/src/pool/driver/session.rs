@@ -30,14 +30,17 @@ const MAX_READERS: usize = 16;
 /// How to end a wait early.
 pub(super) enum Wait {
     Task(AbortHandle),
-    Timer(Instant),
+    Timer {
+        time: Instant,
+        is_weak: bool,
+    },
     /// Its result is on the way to the script.
     Ready,
 }
 
 /// What a wait consists of.
 pub(super) enum Work {
-    Timer(Duration),
+    Timer { delay: Duration, is_weak: bool },
     Future(Later<'static, Result<Done, String>>),
 }
 
@@ -106,8 +109,9 @@ impl Session {
     }
 
     /// Whether nothing is left to do for it.
-    pub(super) const fn is_over(&self) -> bool {
-        self.has_responded() && self.waits.is_empty()
+    pub(super) fn is_over(&self) -> bool {
+        self.has_responded()
+            && self.waits.iter().all(|(_, wait)| matches!(wait, Wait::Timer { is_weak: true, .. }))
     }
 
     /// Only the first result goes to the caller. A failure that it does not get is logged.
@@ -183,7 +187,7 @@ impl Session {
             return Err(format!("a request may have at most {MAX_WAITS} pending operations"));
         }
         match want {
-            Want::Sleep(time) => Ok(Work::Timer(time)),
+            Want::Sleep { time, is_weak } => Ok(Work::Timer { delay: time, is_weak }),
             Want::Fetch { request, is_response } => {
                 let (host, call) = (Arc::clone(&self.host), self.parse_call(*request));
                 self.fetches += 1;

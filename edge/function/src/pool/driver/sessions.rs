@@ -24,6 +24,8 @@ use crate::wire::{Answer, AskId, Event, Fault, Given, Payload, Task, Ticket, Tur
 pub(super) const CPU_EXCEEDED: Failure =
     Failure::Stopped("it exceeded the CPU time limit (functions.cpu)");
 
+/// `web/wait.js` drops timers with this error silently.
+const ENDED: &str = "the request has ended or timed out";
 /// A batch has about this many bytes of results at most.
 const MAX_BATCH_BYTES: usize = 128 << 10;
 /// A process that has more unread results is killed.
@@ -43,6 +45,8 @@ pub(super) struct Sessions {
     by_ticket: HashMap<Ticket, Box<Session>>,
     /// The request whose task runs, or is paused; 0: none.
     current: Ticket,
+    /// What is left of the CPU time for that task, if its request has ended.
+    spare_cpu: Duration,
     futures: JoinSet<Finished>,
     /// Ordered, so that timers with the same delay fire in the order in which they were set.
     timers: BTreeSet<(Instant, AskId, Ticket)>,
@@ -63,6 +67,7 @@ impl Sessions {
             limits,
             by_ticket: HashMap::default(),
             current: 0,
+            spare_cpu: Duration::ZERO,
             futures: JoinSet::new(),
             timers: BTreeSet::new(),
             results: VecDeque::new(),
@@ -96,7 +101,8 @@ impl Sessions {
 
     /// Whether the paused task is still within its limits.
     pub(super) fn may_resume(&self) -> bool {
-        self.by_ticket.contains_key(&self.current)
+        // The script of an ended request gets one turn of CPU time to clean up.
+        self.by_ticket.contains_key(&self.current) || self.spare_cpu > Duration::ZERO
     }
 
     pub(super) fn begin(&mut self, ticket: Ticket, job: Job, now: Instant) {
@@ -164,7 +170,9 @@ impl Sessions {
         let (now, mut touched) = (Instant::now(), Vec::with_capacity(turn.events.len()));
         for event in turn.events {
             if let Event::Task { ticket, elapsed: own } = event {
-                self.current = ticket;
+                if std::mem::replace(&mut self.current, ticket) != ticket {
+                    self.spare_cpu = self.limits.turn;
+                }
                 self.add_cpu(turn.took.mul_f64((own.as_secs_f64() / elapsed).min(1.0)));
             }
             touched.push(self.apply_event(event, now));
@@ -184,6 +192,7 @@ impl Sessions {
     }
 
     fn add_cpu(&mut self, cpu: Duration) {
+        self.spare_cpu = self.spare_cpu.saturating_sub(cpu);
         if let Some(session) = self.by_ticket.get_mut(&self.current) {
             session.cost.cpu += cpu;
             session.cpu += cpu;
@@ -193,7 +202,11 @@ impl Sessions {
     fn remove_if_over(&mut self, ticket: Ticket) {
         let Some(session) = self.by_ticket.get(&ticket) else { return };
         if session.is_over() && ticket != self.current {
-            self.by_ticket.remove(&ticket);
+            let timers = self.by_ticket.remove(&ticket).map(|session| session.waits);
+            for (ask, timer) in timers.unwrap_or_default() {
+                self.cancel_wait(ticket, ask, &timer);
+                self.results.push_back(Task::Settle { ticket, ask, result: Err(ENDED.to_owned()) });
+            }
         } else if session.cpu > self.limits.total {
             self.abandon(ticket, CPU_EXCEEDED);
         }
@@ -269,10 +282,10 @@ impl Sessions {
         let is_quick = !matches!(want, Want::Body { .. } | Want::Chunk { .. });
         let result = match session.prepare_work(ask, want, &self.limits) {
             Err(why) => Err(why),
-            Ok(Work::Timer(delay)) => {
+            Ok(Work::Timer { delay, is_weak }) => {
                 let time = now + delay.min(MAX_TIMER);
                 self.timers.insert((time, ask, ticket));
-                return session.waits.push((ask, Wait::Timer(time)));
+                return session.waits.push((ask, Wait::Timer { time, is_weak }));
             }
             Ok(Work::Future(mut work)) => {
                 // A cache hit is ready at once, and needs no task.
@@ -332,7 +345,7 @@ impl Sessions {
     fn cancel_wait(&mut self, ticket: Ticket, ask: AskId, wait: &Wait) {
         match wait {
             Wait::Task(handle) => handle.abort(),
-            Wait::Timer(time) => drop(self.timers.remove(&(*time, ask, ticket))),
+            Wait::Timer { time, .. } => drop(self.timers.remove(&(*time, ask, ticket))),
             Wait::Ready => {}
         }
     }
@@ -368,8 +381,7 @@ impl Sessions {
         });
         for (ticket, why) in overdue.collect::<Vec<_>>() {
             for (ask, _) in self.remove_failed(ticket, Failure::Stopped(why)) {
-                let result = Err("the request has timed out".to_owned());
-                self.results.push_back(Task::Settle { ticket, ask, result });
+                self.results.push_back(Task::Settle { ticket, ask, result: Err(ENDED.to_owned()) });
             }
         }
         let earliest_new = now + self.limits.time.min(self.limits.stream_idle);
