@@ -42,6 +42,7 @@ impl Setup {
                 "[[rule]]\nname = 'o'\nwhen.path = ['/office']\nnetworks.allow = ['127.0.0.0/8']",
             )(edge);
             edge.functions = toml::from_str("cpu = '1m'\nstart = '1m'\nshare = 1.0").unwrap();
+            edge.functions.allow_unsandboxed = true;
         })
         .await;
         Self { edge, origin, other, _file: file }

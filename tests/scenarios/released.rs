@@ -316,7 +316,14 @@ async fn edges_start_with_the_sites_that_a_release_kept() {
 async fn clients_of_a_release_work() {
     let cluster = Cluster::start(&["--regions", "fra,iad", "--replicas", "3"]).await;
     let now = client(cluster.dir(), "fields").await;
-    compare(&recorded("fields.txt"), &now, Same::Types);
+    let mut released = recorded("fields.txt");
+    if cfg!(feature = "portable") {
+        // Only Linux reports it.
+        for metrics in released.iter_mut().filter_map(|(_, value)| value.as_object_mut()) {
+            metrics.remove("process_resident_memory_bytes gauge");
+        }
+    }
+    compare(&released, &now, Same::Types);
 }
 
 #[tokio::test]
