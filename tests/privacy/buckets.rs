@@ -91,6 +91,7 @@ async fn find_leaks(count: u64, sabotage: fn(&mut Edge)) -> Vec<String> {
         edge.accept.trusted_proxies = vec!["127.0.0.1".parse().unwrap()].into();
         edge.functions =
             toml::from_str("turn = '1s'\ncpu = '10s'\nstart = '20s'\nshare = 1.0").unwrap();
+        edge.functions.allow_unsandboxed = true;
         add_disk(edge);
         sabotage(edge);
     })
