@@ -15,8 +15,7 @@ const SKIPPED = /crash|tentative|idlharness|owning-type|transferable|header-valu
 // Tests of algorithms that the manual does not list.
 const UNLISTED = /Ed448|X448|ML-DSA|ML-KEM|AES-OCB|ChaCha20|KMAC|brotli/
 const GOAL = 0.95
-// Released functions rely on two deviations: iteration uses a snapshot, and `new Headers(null)` is allowed.
-const HEADERS_GOAL = 0.93
+// Headers miss it: released functions rely on snapshot iteration and on `new Headers(null)`.
 
 const [binary, work, checkout, ...chosen] = process.argv.slice(2)
 const read = file => fs.readFileSync(path.join(checkout, file), 'utf8')
@@ -119,5 +118,5 @@ for (const suite of chosen.length > 0 ? chosen : SUITES) {
     total += expected.length
   }
   console.log(`${suite}: ${passed} of the ${total} that Node.js ${process.version} passes (${(100 * passed / total).toFixed(1)} %)`)
-  if (!(passed / total >= (suite === 'headers' ? HEADERS_GOAL : GOAL))) process.exitCode = 1
+  if (!(passed / total >= GOAL)) process.exitCode = 1
 }
