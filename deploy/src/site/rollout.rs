@@ -2,6 +2,7 @@
 
 use std::time::{Duration, Instant};
 
+use meridian_config::edge::site_value::shorten_access_rules;
 use meridian_config::units::SiteName;
 use meridian_control_wire::rollout::{
     AbortOrder, PromoteOrder, Rollout, RolloutCounts, RolloutOrder, RolloutState, RolloutStatus,
@@ -32,7 +33,7 @@ pub(super) async fn start_rollout(args: &SitePutArgs, value: Value) -> Result<()
     check_origins(&target, &format!("{KEY}{name}"), &value).await?;
     let SitePutArgs { hold, tolerate, min_requests, .. } = *args;
     let order = RolloutOrder {
-        value,
+        value: shorten_access_rules(value.clone()),
         stages: args.stages.clone(),
         hold,
         tolerate,
@@ -50,7 +51,7 @@ pub(super) async fn start_rollout(args: &SitePutArgs, value: Value) -> Result<()
         // Edges of older versions get the site only now.
         RolloutState::Done => Confirmation::begin(&target, name)
             .await?
-            .wait(&order.value, args.write.timeout.get())
+            .wait(&value, args.write.timeout.get())
             .await
             .map(drop),
         RolloutState::RolledBack | RolloutState::Aborted => {
