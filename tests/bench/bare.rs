@@ -2,6 +2,7 @@
 //!
 //! It shows the cost of HTTP itself; the rest is the cost of the cache. It is also the origin of
 //! the caches: `/N` and `/N/anything` have N bytes and are cacheable for a day, except `/N/private`.
+//! Paths that end in `.html`, `.css`, `.js` or `/` are text that compresses to about a quarter.
 //! `/count` is the number of such requests. It prints its address on stdout and runs until it is killed. With `--http2`
 //! it speaks only HTTP/2.
 
@@ -29,13 +30,15 @@ pub(crate) async fn run(arguments: &[String]) -> std::io::Result<()> {
     let listener = TcpListener::bind("127.0.0.1:0").await?;
     writeln!(std::io::stdout(), "{}", listener.local_addr()?)?;
     let filler = Bytes::from(vec![b'x'; LARGEST]);
+    let text = generate_text();
     let mut connections = JoinSet::new();
     loop {
         let (stream, _) = listener.accept().await?;
         stream.set_nodelay(true)?;
         let filler = filler.clone();
+        let text = text.clone();
         let service = service_fn(move |request| {
-            let answer = answer(&request, &filler);
+            let answer = answer(&request, &filler, &text);
             async move { request.into_body().collect().await.map(|_upload| answer) }
         });
         let stream = TokioIo::new(stream);
@@ -51,7 +54,15 @@ pub(crate) async fn run(arguments: &[String]) -> std::io::Result<()> {
     }
 }
 
-fn answer(request: &Request<Incoming>, filler: &Bytes) -> Response<Full<Bytes>> {
+fn generate_text() -> Bytes {
+    let line = |number: u32| {
+        let hash = number.wrapping_mul(2_654_435_761);
+        format!("<li><a href=\"/{hash:x}\">Item {}</a></li>\n", hash % 10_000)
+    };
+    (0..20_000).map(line).collect::<String>().into()
+}
+
+fn answer(request: &Request<Incoming>, filler: &Bytes, text: &Bytes) -> Response<Full<Bytes>> {
     let path = request.uri().path();
     if path == "/count" {
         return Response::new(REQUESTS.load(Ordering::Relaxed).to_string().into());
@@ -63,9 +74,13 @@ fn answer(request: &Request<Incoming>, filler: &Bytes) -> Response<Full<Bytes>> 
         *response.status_mut() = StatusCode::NOT_FOUND;
         return response;
     };
-    let mut response = Response::new(Full::new(filler.slice(..size)));
+    let is_text =
+        size <= text.len() && [".html", ".css", ".js", "/"].iter().any(|end| path.ends_with(end));
+    let (body, media_type) =
+        if is_text { (text, "text/html") } else { (filler, "application/octet-stream") };
+    let mut response = Response::new(Full::new(body.slice(..size)));
     let headers = response.headers_mut();
-    headers.insert(CONTENT_TYPE, HeaderValue::from_static("application/octet-stream"));
+    headers.insert(CONTENT_TYPE, HeaderValue::from_static(media_type));
     let control = if path.contains("/private") { "no-store" } else { "max-age=86400" };
     headers.insert(CACHE_CONTROL, HeaderValue::from_static(control));
     response

@@ -49,16 +49,17 @@ def hits_on_many(server, options):
     return wrk(server, options.seconds, OBJECT, "any", options.objects)
 
 
+def count_origin_requests(server):
+    with urllib.request.urlopen(f"http://{server.origin.address}/count", timeout=PATIENCE) as response:
+        return int(response.read())
+
+
 def forwarded(path, mode):
     """Requests that must all reach the origin."""
-    def count(server):
-        with urllib.request.urlopen(f"http://{server.origin.address}/count", timeout=PATIENCE) as response:
-            return int(response.read())
-
     def send(server, options):
-        before = count(server)
+        before = count_origin_requests(server)
         found = wrk(server, options.seconds, path, mode, f"{time.monotonic_ns():x}")
-        reached = count(server) - before
+        reached = count_origin_requests(server) - before
         if reached < found["requests"]:
             raise Failed(f"{server.name}: {reached} of {found['requests']} requests reached the origin")
         return found

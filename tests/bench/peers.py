@@ -11,10 +11,10 @@ from servers import CIPHER, CURVE, STORE, Server, free_port, write_files
 NGINX_MODULES = pathlib.Path("/usr/lib/nginx/modules")
 
 
-def nginx(program, folder, origin, certificate=None, decides=None, logs=False):
+def nginx(program, folder, origin, certificate=None, decides=None, logs=False, mix=False):
     """nginx with what its own manual advises for speed: sendfile, open files and upstreams kept. After a
     start it reads its folder without a pause. Its log is as late as that of Meridian: a tenth of a second at most."""
-    config, log = folder / "nginx.conf", folder / "access.log" if logs else None
+    config, log = folder / "nginx.conf", folder / "access.log" if logs or mix else None
     port, http2, https = free_port(), free_port(), free_port()
     tls = certificate and f"""
         listen 127.0.0.1:{https} ssl http2 backlog=16384;
@@ -39,6 +39,7 @@ error_log stderr crit;
 events {{ worker_connections 30000; }}
 http {{
     access_log {f"{log} combined buffer=64k flush=100ms" if log else "off"};
+    gzip {"on" if mix else "off"};
     sendfile on;
     tcp_nopush on;
     keepalive_requests 1000000000;
@@ -85,7 +86,7 @@ def varnish(program, folder, origin, decides=None):
     return Server("Varnish", command, address)
 
 
-def haproxy(program, folder, origin, certificate=None):
+def haproxy(program, folder, origin, certificate=None, mix=False):
     """HAProxy with its small cache in memory, which has to be told to keep what is large or old."""
     config = folder / "haproxy.cfg"
     port, http2, https = free_port(), free_port(), free_port()
@@ -95,6 +96,8 @@ def haproxy(program, folder, origin, certificate=None):
         both.write_text(certificate.chain.read_text() + certificate.key.read_text())
         tls = f"bind 127.0.0.1:{https} backlog 16384 ssl crt {both} alpn h2,http/1.1 ciphersuites {CIPHER} curves {CURVE}"
     files = resource.getrlimit(resource.RLIMIT_NOFILE)[0]
+    log = "log stderr format raw local0\n    option httplog" if mix else ""
+    gzip = "filter cache bench\n filter compression\n compression algo gzip\n compression type text/html" if mix else ""
     config.write_text(f"""
 global
     nbthread 1
@@ -114,8 +117,10 @@ frontend clients
     bind 127.0.0.1:{port} backlog 16384
     bind 127.0.0.1:{http2} proto h2
     {tls}
+    {log}
     default_backend origin
 backend origin
+    {gzip}
     http-request cache-use bench
     http-response set-header X-Cache HIT if !{{ srv_id -m found }}
     http-response cache-store bench

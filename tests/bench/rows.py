@@ -4,6 +4,7 @@ import typing
 
 import clients
 import measures
+import mix
 from decisions import DECISIONS
 from measures import OBJECT
 from peers import PEERS
@@ -100,6 +101,8 @@ ROWS = {
     "load-tls": generator("over TLS", "wrk", wrk(over_tls=True), over_tls=True),
     "load-http2": generator("HTTP/2", "h2load", clients.h2load, http2=True),
     "load-tls-http2": generator("HTTP/2 over TLS", "h2load", clients.h2load_over_tls, over_tls=True, http2=True),
+    "mix": Row("a real trace, with TLS, HTTP/2, gzip, log and disk, us", mix.replay_trace, WITH_TLS, "tls-mix",
+               mix.check_compression, smoke=False),
     "logged": Row("hit, 1KiB, with an access log, us", measures.logged, ("nginx",), "logs", warm()),
     **{label: Row(decision.title, measures.decided(decision), ("nginx", "Varnish") if decision.varnish else ("nginx",),
                   label, warm_decision(decision))

@@ -289,13 +289,13 @@ def floor(folder, way):
 
 
 def meridian(program, folder, origin, name="Meridian", certificate=None, on_disk=False, decides=None, logs=False,
-             threads=None, always_reuse=False):
+             threads=None, always_reuse=False, mix=False):
     """`on_disk`: with so little memory that nearly all hits come from its disk. `decides`: by its site, for each
     request. `logs`: writes an access log. `threads`: so many serve, on any core."""
-    config, log = folder / "edge.toml", folder / "access.log" if logs else None
+    config, log = folder / "edge.toml", folder / "access.log" if logs or mix else None
     port, https, admin = free_port(), free_port(), free_port()
     store = f'capacity = "{STORE}"' if not on_disk else 'capacity = "16MiB"\nmax_body = "4MiB"'
-    disk = on_disk and f"""
+    disk = (on_disk or mix) and f"""
 [disk]
 folder = "{folder}/disk"
 keep_free = "0B"
