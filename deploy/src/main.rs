@@ -72,7 +72,7 @@ use std::sync::Arc;
 use clap::FromArgMatches;
 use meridian_config::edge::Edge;
 use meridian_control_node::reload::Reloads;
-use mimalloc::MiMalloc;
+use meridian_features as _; // the allocator
 
 use crate::cli::node::EdgeArgs;
 use crate::cli::{Cli, Command};
@@ -80,10 +80,6 @@ use crate::error::{CommandError, chain};
 use crate::identity::join;
 use crate::output::{notice, write_text};
 use crate::run::reload::from_file;
-
-/// A miss allocates dozens of times, which takes longer with glibc's allocator.
-#[global_allocator]
-static ALLOCATOR: MiMalloc = MiMalloc;
 
 fn main() -> ExitCode {
     // Started often, by edges: it has no use for the other commands.
