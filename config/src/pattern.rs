@@ -49,9 +49,14 @@ pub fn stars_match(pattern: &str, text: &str) -> bool {
     let differs =
         |wanted: Option<&u8>, found: Option<&u8>| wanted != found && wanted != Some(&b'*');
     let (wanted, found) = (pattern.as_bytes(), text.as_bytes());
-    if differs(wanted.last(), found.last()) || differs(wanted.first(), found.first()) {
-        return false; // most mismatches are found here
-    }
+    // Most mismatches are found without a call.
+    !differs(wanted.last(), found.last())
+        && !differs(wanted.first(), found.first())
+        && match_pieces(pattern, text)
+}
+
+#[inline]
+fn match_pieces(pattern: &str, text: &str) -> bool {
     let Some((start, pieces)) = pattern.split_once('*') else { return pattern == text };
     let Some(mut rest) = text.strip_prefix(start) else { return false };
     let mut pieces = pieces.split('*');

@@ -7,6 +7,7 @@ pub(crate) mod control_lag_policy;
 mod error_page;
 pub(crate) mod from_store;
 pub(crate) mod negotiate;
+mod problem_body;
 pub(crate) mod range_outcome;
 pub(crate) mod shield_headers;
 pub(crate) mod uncached_gzip;
@@ -27,7 +28,6 @@ use meridian_edge_rules::stored::StoredHead;
 use meridian_edge_rules::validate::{
     Precondition, fails_range_condition, has_range_condition, not_modified_fields,
 };
-use serde::Serialize;
 
 use crate::collapse::arriving_body::Reader;
 use crate::collapse::flight::Partial;
@@ -38,6 +38,7 @@ use crate::error::FetchError;
 use crate::http::header_value_cache;
 use crate::respond::error_page::error_page;
 use crate::respond::negotiate::Form;
+use crate::respond::problem_body::format_problem;
 use crate::site::Site;
 use crate::state::Core;
 use crate::store::Stored;
@@ -533,16 +534,6 @@ pub(crate) fn own_error(
     response
 }
 
-/// Written without a map, which would cost each redirect a dozen allocations.
-#[derive(Serialize)]
-struct Problem<'a> {
-    code: &'a str,
-    detail: &'a str,
-    status: u16,
-    title: &'a str,
-    r#type: &'a str,
-}
-
 /// An error of the edge itself: `application/problem+json` (RFC 9457).
 pub(crate) fn problem(
     method: &Method,
@@ -550,11 +541,8 @@ pub(crate) fn problem(
     code: &str,
     detail: &str,
 ) -> Response<Body> {
-    let title = status.canonical_reason().unwrap_or("Error");
-    let problem = Problem { code, detail, status: status.as_u16(), title, r#type: "about:blank" };
-    let text = serde_json::to_vec(&problem).unwrap_or_default();
-    let length = HeaderValue::from(text.len());
-    let body = if *method == Method::HEAD { Body::empty() } else { Body::whole(text.into()) };
+    let (text, length) = format_problem(status, code, detail);
+    let body = if *method == Method::HEAD { Body::empty() } else { Body::whole(text) };
     let mut response = Response::new(body);
     *response.status_mut() = status;
     let fields = response.headers_mut();

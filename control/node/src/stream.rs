@@ -6,6 +6,7 @@
 
 use std::future::poll_fn;
 use std::io::{self, IoSlice};
+use std::mem::MaybeUninit;
 use std::pin::{Pin, pin};
 use std::sync::Arc;
 use std::task::{Context, Poll, Waker};
@@ -22,6 +23,9 @@ use tokio::task::coop::unconstrained;
 use tokio_rustls::{TlsAcceptor, TlsConnector, server};
 
 use crate::sys::TcpStream;
+
+/// Slices up to this total size are written as one.
+const MAX_JOINED: usize = 4096;
 
 /// A connection.
 #[derive(Debug)]
@@ -189,6 +193,15 @@ impl AsyncWrite for Stream {
         slices: &[IoSlice<'_>],
     ) -> Poll<io::Result<usize>> {
         match self.get_mut() {
+            // `writev` passes through the file layer of the kernel, which costs more than a small copy.
+            Self::Clear(stream)
+                if slices.iter().map(|slice| slice.len()).sum::<usize>() <= MAX_JOINED =>
+            {
+                let mut room = [const { MaybeUninit::uninit() }; MAX_JOINED];
+                let mut joined = ReadBuf::uninit(&mut room);
+                slices.iter().for_each(|slice| joined.put_slice(slice));
+                Pin::new(stream).poll_write(context, joined.filled())
+            }
             Self::Clear(stream) => Pin::new(stream).poll_write_vectored(context, slices),
             Self::Unix(stream) => Pin::new(stream).poll_write_vectored(context, slices),
             Self::Accepted(stream) => Pin::new(stream).poll_write_vectored(context, slices),

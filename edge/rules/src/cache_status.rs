@@ -46,10 +46,12 @@ impl fmt::Display for CacheStatus<'_> {
         if self.hit {
             f.write_str("; hit")?;
         } else if let Some(fwd) = self.fwd {
-            write!(f, "; fwd={}", fwd.token())?;
+            f.write_str("; fwd=")?;
+            f.write_str(fwd.token())?;
         }
         if let Some(status) = self.fwd_status {
-            write!(f, "; fwd-status={}", status.as_u16())?;
+            f.write_str("; fwd-status=")?;
+            f.write_str(status.as_str())?;
         }
         if self.stored {
             f.write_str("; stored")?;

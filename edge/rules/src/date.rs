@@ -23,6 +23,11 @@ const DAYS_TO_1970: u64 = 719_469;
 /// The length of the preferred form.
 pub const PREFERRED: usize = 29;
 
+thread_local! {
+    /// The date that was formatted last, and its text. Most responses in a row have the same.
+    static LATEST: Cell<Option<(SystemTime, [u8; PREFERRED])>> = const { Cell::new(None) };
+}
+
 /// Reads a date without a clock: two-digit years become 1970 to 2069.
 pub(crate) fn parse(value: &[u8]) -> Option<SystemTime> {
     parse_at(value, UNIX_EPOCH + YEAR * 50)
@@ -30,6 +35,9 @@ pub(crate) fn parse(value: &[u8]) -> Option<SystemTime> {
 
 /// Reads a date at `now`, which matters only for two-digit years.
 pub fn parse_at(value: &[u8], now: SystemTime) -> Option<SystemTime> {
+    if let Some((time, _)) = LATEST.get().filter(|(_, text)| text == value) {
+        return Some(time);
+    }
     let name = value.iter().take_while(|byte| byte.is_ascii_alphabetic()).count();
     let rest = value.get(name..).filter(|_| name > 0)?;
     match rest.split_first()? {
@@ -135,17 +143,14 @@ pub(crate) fn is_formatted(value: &[u8], time: SystemTime) -> bool {
 }
 
 fn written(time: SystemTime) -> [u8; PREFERRED] {
-    thread_local! {
-        /// Most responses in a row have the same date.
-        static LATEST: Cell<Option<(SystemTime, [u8; PREFERRED])>> = const { Cell::new(None) };
-    }
     if let Some((_, text)) = LATEST.get().filter(|(known, _)| *known == time) {
         return text;
     }
+    let date = httpdate::HttpDate::from(in_range(time));
     let mut text = [0; PREFERRED];
     // Each such date has this length.
-    drop(write!(text.as_mut_slice(), "{}", httpdate::HttpDate::from(in_range(time))));
-    LATEST.set(Some((time, text)));
+    drop(write!(text.as_mut_slice(), "{date}"));
+    LATEST.set(Some((date.into(), text))); // in whole seconds, as it would be parsed
     text
 }
 

@@ -19,6 +19,7 @@ use http::header::{
     HeaderName, HeaderValue, IF_NONE_MATCH, VARY,
 };
 use http::{Method, StatusCode};
+use memchr::memchr;
 
 use crate::coding::{Accepted, Coding, codings_of};
 use crate::dictionary::DCZ;
@@ -46,7 +47,7 @@ const DIGESTS: [HeaderName; 4] = [
 /// The media type of a response: its type and subtype in lower case.
 pub fn media_type(headers: &HeaderMap) -> Option<Cow<'_, str>> {
     let said = list::only(headers, &CONTENT_TYPE)?.as_bytes();
-    let media_type = said.split(|byte| *byte == b';').next().unwrap_or_default().trim_ascii();
+    let media_type = said.get(..memchr(b';', said).unwrap_or(said.len()))?.trim_ascii();
     let text = str::from_utf8(media_type).ok()?;
     let has_capitals = media_type.iter().any(u8::is_ascii_uppercase);
     Some(if has_capitals { text.to_ascii_lowercase().into() } else { text.into() })

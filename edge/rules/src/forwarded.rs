@@ -4,6 +4,7 @@
 //! Members from previous nodes are kept only if the caller trusts them. If the list gets too long,
 //! the oldest go first: any client can write those.
 
+use std::borrow::Cow;
 use std::net::{IpAddr, Ipv4Addr};
 
 use http::HeaderValue;
@@ -33,22 +34,18 @@ impl Hop<'_> {
             IpAddr::V6(address) => address.to_string(),
         };
         let (open, close) = if address.is_ipv6() { ("\"[", "]\"") } else { ("", "") };
-        let host = self.host.unwrap_or_default();
-        let mut element = String::with_capacity(member.len() + self.proto.len() + host.len() + 24);
-        for part in ["for=", open, &member, close, ";proto=", self.proto] {
-            element.push_str(part);
-        }
-        if self.host.is_some() {
-            element.push_str(";host=");
-            push_value(&mut element, host);
-        }
+        let (label, host) = self.host.map(|host| (";host=", quote_value(host))).unwrap_or_default();
+        // Without spare capacity, a string becomes a header value without another allocation.
+        let element = ["for=", open, &member, close, ";proto=", self.proto, label, &host].concat();
         (element, member)
     }
 }
 
 /// Same text as `Display` in a tenth of the time: each forwarded request needs it twice.
 fn dotted(address: Ipv4Addr) -> String {
-    let mut text = String::with_capacity(15);
+    let digits =
+        address.octets().map(|octet| 1 + usize::from(octet >= 10) + usize::from(octet >= 100));
+    let mut text = String::with_capacity(digits.iter().sum::<usize>() + 3);
     for octet in address.octets() {
         if !text.is_empty() {
             text.push('.');
@@ -62,12 +59,12 @@ fn dotted(address: Ipv4Addr) -> String {
     text
 }
 
-/// Writes a token unchanged, and anything else quoted (RFC 7239 §4, RFC 9110 §5.6.4).
-fn push_value(text: &mut String, value: &str) {
+/// A token unchanged, and anything else quoted (RFC 7239 §4, RFC 9110 §5.6.4).
+fn quote_value(value: &str) -> Cow<'_, str> {
     if !value.is_empty() && value.bytes().all(list::is_tchar) {
-        text.push_str(value);
-        return;
+        return value.into();
     }
+    let mut text = String::with_capacity(value.len() + 2);
     text.push('"');
     for part in value.split_inclusive(['"', '\\']) {
         let marked = part.strip_suffix(['"', '\\']);
@@ -77,6 +74,7 @@ fn push_value(text: &mut String, value: &str) {
         }
     }
     text.push('"');
+    text.into()
 }
 
 /// Appends `own` to the members of all `lines`, and drops the oldest members if the result would

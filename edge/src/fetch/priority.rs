@@ -84,8 +84,8 @@ impl<'a> Priority<'a> {
 
 /// Whether a stale response may replace a failure now.
 pub(crate) fn is_covered(core: &Core, site: &Site, forward: &Forward<Stored>) -> bool {
-    let (policy, now) = (&site.policy, core.now());
     forward.stale.as_ref().is_some_and(|stored| {
+        let (policy, now) = (&site.policy, core.now());
         may_serve_stale_on_error(stored.head(), policy, now)
             || may_serve_when_disconnected(stored.head(), policy, now)
     })

@@ -103,7 +103,9 @@ pub(crate) fn remove_path_overrides(headers: &mut HeaderMap) {
 }
 
 fn is_among(names: &[&str], name: &str) -> bool {
-    names.binary_search_by(|known| known.bytes().cmp(name.bytes().map(hyphened))).is_ok()
+    names
+        .iter()
+        .any(|known| known.len() == name.len() && known.bytes().eq(name.bytes().map(hyphened)))
 }
 
 /// Whether `name` is another spelling of `other` with `_`, which CGI, PHP, WSGI and Rack read as the same header.
@@ -181,7 +183,6 @@ mod tests {
 
     #[test]
     fn recognises_overriding_fields_in_every_spelling() {
-        assert!(CLAIMS.is_sorted() && OVERRIDES.is_sorted(), "they are searched for");
         for name in CLAIMS {
             assert!(is_claim(name) && is_claim(&name.replace('-', "_")), "{name}");
             assert!(!is_override(name), "{name}");

@@ -31,6 +31,7 @@ pub(super) struct Frame {
     dates: usize,
     /// A bit for the length of each name, which rules out most others without a search.
     name_lengths: u32,
+    pub(super) has_content_length: bool,
     /// The links that may have to be changed for clients.
     pub(super) links: LinkKind,
 }
@@ -51,7 +52,9 @@ impl Frame {
         lines.clear();
         let (mut dates, mut links) = (0, LinkKind::None);
         let mut name_lengths = 0;
+        let mut has_content_length = false;
         for (name, value) in fields {
+            has_content_length |= name == b"content-length";
             name_lengths |= 1 << (name.len() % 32);
             links = links.max(LinkKind::of(name, value));
             lines.extend_from_slice(name);
@@ -70,7 +73,7 @@ impl Frame {
             }
             lines.extend_from_slice(b"\r\n");
         }
-        Self { lines: lines.as_slice().into(), dates, name_lengths, links }
+        Self { lines: lines.as_slice().into(), dates, name_lengths, has_content_length, links }
     }
 
     pub(super) fn may_have(&self, name: &[u8]) -> bool {

@@ -186,6 +186,10 @@ impl HeaderLines {
         self.frame.room(self.own())
     }
 
+    pub(super) fn has_content_length(&self) -> bool {
+        self.frame.has_content_length
+    }
+
     pub(crate) fn has(&self, name: &HeaderName) -> bool {
         let name = name.as_str().as_bytes();
         self.frame.may_have(name) && fields_in(&self.frame.lines).any(|(known, _)| known == name)

@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU8, Ordering};
 use std::time::{Duration, UNIX_EPOCH};
 
-use http::header::{CONTENT_LENGTH, HeaderMap};
+use http::HeaderMap;
 use meridian_edge_rules::dictionary::USE_AS_DICTIONARY;
 use meridian_edge_rules::stored::StoredHead;
 use meridian_edge_rules::time::Now;
@@ -38,8 +38,6 @@ struct Parts {
     mark: Mark,
     /// Coded forms, if the response may be compressed.
     forms: Option<Box<Forms<StoredBody>>>,
-    /// Whether its fields state the length.
-    has_content_length: bool,
     is_dictionary: bool,
     /// A [`Copied`].
     copied: AtomicU8,
@@ -67,7 +65,6 @@ impl Stored {
     }
 
     pub(crate) fn of(mut head: StoredHead<HeaderLines>, body: StoredBody, mark: Mark) -> Self {
-        let has_content_length = head.headers.has(&CONTENT_LENGTH);
         let fields = share(&mut head) + mark.tags().weight();
         let bytes = OVERHEAD + fields + usize::try_from(body.weight()).unwrap_or(usize::MAX);
         let weight = u32::try_from(bytes).unwrap_or(u32::MAX);
@@ -77,7 +74,6 @@ impl Stored {
             body,
             mark,
             forms: None,
-            has_content_length,
             is_dictionary: false,
             copied,
             weight,
@@ -190,7 +186,7 @@ impl Stored {
 
     /// Whether its fields state the length.
     pub(crate) fn has_content_length(&self) -> bool {
-        self.0.has_content_length
+        self.head().headers.has_content_length()
     }
 
     /// Whether it may have deltas, and be the dictionary for those of others.

@@ -29,7 +29,7 @@ use tokio_util::task::TaskTracker;
 use crate::http1::body::BodyDecoder;
 use crate::http1::head::{build_response, parse_head};
 use crate::http1::limits::{HeadLimits, ParseError};
-use crate::http1::writer::{Outgoing, Unsent, parse_names, write_field};
+use crate::http1::writer::{Outgoing, SMALL, Unsent, parse_names, write_field};
 use crate::stream::Stream;
 use crate::sys::lock_receive_buffer;
 
@@ -211,8 +211,12 @@ impl<B: Body<Data = Bytes> + Send + Unpin + 'static> ClientConnection<B> {
         headers: impl Iterator<Item = (&'h HeaderName, &'h HeaderValue)>,
         body: B,
     ) {
-        let mut trailers = body.size_hint().exact().is_none().then(Vec::new);
-        let mut head = Vec::with_capacity(USUAL_HEAD);
+        let length = body.size_hint().exact();
+        let mut trailers = length.is_none().then(Vec::new);
+        let copied = length
+            .and_then(|length| usize::try_from(length).ok())
+            .filter(|length| *length <= SMALL);
+        let mut head = Vec::with_capacity(USUAL_HEAD + copied.unwrap_or(0));
         for part in [method.as_str(), " ", target, " HTTP/1.1\r\n"] {
             head.extend_from_slice(part.as_bytes());
         }

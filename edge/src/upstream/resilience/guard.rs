@@ -4,11 +4,12 @@
 //! The parts have neither a clock nor random numbers; this module provides both. It holds their
 //! locks only briefly, never across an await, and logs their transitions.
 
-use std::hash::{BuildHasher as _, Hash, RandomState};
+use std::hash::{BuildHasher as _, Hash};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant, SystemTime};
 
+use foldhash::quality::RandomState;
 use http::{HeaderMap, StatusCode};
 use meridian_config::edge::Upstream as Config;
 use meridian_config::edge::resilience::FirstByte;
@@ -152,7 +153,7 @@ impl Guard {
             slow_call: if is_shield { Duration::MAX } else { breaker.slow_call.get() },
             first_byte,
             breakers: Mutex::new(breakers),
-            names: RandomState::new(),
+            names: RandomState::default(),
             budget: Mutex::new(Budget::new(budget, now)),
             latency: Mutex::new(Latency::new(adaptive.half_life.get(), now)),
             health: Mutex::new(Health::new(health::Settings {
