@@ -26,6 +26,7 @@ use std::sync::Arc;
 
 use http::{HeaderMap, Response, StatusCode};
 use http_body::Body as _;
+use meridian_control_node::batch::join_batch;
 use meridian_edge_rules::age::age_value;
 use meridian_edge_rules::exchange::{Exchange, RequestView, ResponseView};
 use meridian_edge_rules::storable::NotStorable;
@@ -66,6 +67,7 @@ pub(crate) async fn run(task: Fetch) {
         None => Purpose::Store,
     });
     if let Some(received) = received.await {
+        join_batch().await;
         receive(&task, received).await;
     }
 }

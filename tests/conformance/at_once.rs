@@ -173,11 +173,12 @@ async fn answers_clients_that_close_their_side() {
     let (origin, gate) = (ScriptedOrigin::start().await, Gate::closed());
     origin.script("/a", ok("late").behind(&gate));
     let edge = EdgeProcess::start(&origin, |_| {}).await;
-    // hyper is needed for all but the first.
+    // hyper is needed for the second and the last.
     let requests = [
         "GET /a HTTP/1.1\r\nHost: h\r\n\r\n",
         "GET /a HTTP/1.1\r\nHost: h\r\nConnection: x-nothing\r\n\r\n",
         "POST /a HTTP/1.1\r\nHost: h\r\nContent-Length: 2\r\n\r\nhi",
+        "PUT /a HTTP/1.1\r\nHost: h\r\nContent-Length: 2\r\n\r\nhi",
     ];
     let mut clients = Vec::new();
     for request in requests {
@@ -187,7 +188,7 @@ async fn answers_clients_that_close_their_side() {
         clients.push(client);
     }
     eventually("they are served", PATIENCE, async || {
-        (edge.metric("edge_requests_in_flight").await == 3.0).then_some(())
+        (edge.metric("edge_requests_in_flight").await == 4.0).then_some(())
     })
     .await;
     pause(Duration::from_secs(1)).await; // several checks of the edge

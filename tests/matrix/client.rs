@@ -16,7 +16,7 @@ pub(super) enum Protocol {
     /// HTTP/1.1, as the first request of a connection.
     First,
     FirstTls,
-    /// HTTP/1.1 after a `POST`, which takes a connection off the fast path.
+    /// HTTP/1.1 after a `PUT`, which takes a connection off the fast path.
     Later,
     LaterTls,
     H2c,
@@ -137,6 +137,11 @@ impl Connection {
         timing: Timing,
         received: &mut Received,
     ) -> Result<(), Failure> {
+        if let Self::Http1(http1) = self {
+            // In one write, a small POST takes the fast path.
+            http1.holds_head =
+                request.find_header("expect").is_none() && (1..=2048).contains(&request.body.len());
+        }
         self.write_head(request).await?;
         if request.find_header("expect").is_some() {
             self.read_part(received).await?;
@@ -202,8 +207,8 @@ async fn open_connection(protocol: Protocol, url: &str) -> Result<Connection, Fa
         _ => Connection::Http1(Box::new(Http1::new(tls::connect(url, &[HTTP11]).await?))),
     };
     if matches!(protocol, Protocol::Later | Protocol::LaterTls) {
-        let post = Message::new("POST /first").sized("x");
-        connection.send_request(&post, Timing::AfterBody, &mut Received::default()).await?;
+        let put = Message::new("PUT /first").sized("x");
+        connection.send_request(&put, Timing::AfterBody, &mut Received::default()).await?;
     }
     Ok(connection)
 }

@@ -21,6 +21,9 @@ pub(super) struct Http1 {
     writes_chunks: bool,
     /// The last request that was written is a `HEAD`.
     sent_head: bool,
+    /// The next head is written together with the data after it.
+    pub(super) holds_head: bool,
+    unsent: Vec<u8>,
 }
 
 fn format_headers(headers: &[(String, String)]) -> String {
@@ -36,11 +39,17 @@ impl Http1 {
             rest: Rest::Nothing,
             writes_chunks: false,
             sent_head: false,
+            holds_head: false,
+            unsent: Vec::new(),
         }
     }
 
     async fn write_bytes(&mut self, bytes: &[u8]) -> Result<(), Failure> {
-        self.stream.write_all(bytes).await?;
+        self.unsent.extend_from_slice(bytes);
+        if std::mem::take(&mut self.holds_head) {
+            return Ok(());
+        }
+        self.stream.write_all(&std::mem::take(&mut self.unsent)).await?;
         Ok(self.stream.flush().await?)
     }
 

@@ -266,6 +266,10 @@ fn list_bodies() -> Vec<Row> {
     vec![
         Row::new("HEAD", [head]),
         Row::new("204", [Exchange::forward(get(), uncached("204"))]),
+        Row::new(
+            "small POST",
+            [Exchange::forward(post().sized("a"), uncached("201").streamed("b"))],
+        ),
         Row::new("empty POST", [Exchange::forward(post().sized(""), uncached("200").sized(""))]),
         Row::new(
             "with length",

@@ -35,6 +35,7 @@ use hyper_util::rt::TokioIo;
 use meridian_config::control::Front;
 use meridian_config::network::ProxyProtocol;
 use meridian_config::units::NodeName;
+use meridian_control_node::batch::join_batch;
 use meridian_control_node::client_body::ClientBody;
 use meridian_control_node::connection_auth::is_single_client;
 use meridian_control_node::listener::answers::Answers;
@@ -154,6 +155,7 @@ impl Answers for Site {
         if let Some(mut span) = span {
             span.answered(answer.status());
         }
+        join_batch().await;
         answer
     }
 }

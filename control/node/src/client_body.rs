@@ -8,6 +8,7 @@ use bytes::Bytes;
 use http::{HeaderMap, header};
 use http_body::{Body, Frame, SizeHint};
 use http_body_util::combinators::BoxBody;
+use http_body_util::{BodyExt as _, Full};
 use hyper::body::Incoming;
 
 use crate::interim::Interims;
@@ -34,6 +35,14 @@ impl ClientBody {
     #[inline]
     pub fn of_http1(body: Incoming) -> Self {
         if body.is_end_stream() { Self::None } else { Self::Read(body) }
+    }
+
+    /// A body in memory.
+    pub fn from_bytes(bytes: Bytes) -> Self {
+        if bytes.is_empty() {
+            return Self::None;
+        }
+        Self::Streamed(Full::new(bytes).map_err(|never| match never {}).boxed())
     }
 
     /// The body of a request over HTTP/2 or HTTP/3. As with hyper, a client that expects `100 Continue` gets it when

@@ -31,6 +31,8 @@ use meridian_edge_http2::priority::Priority;
 use meridian_edge_http2::{Code, Event, Limits, Session};
 use tokio::io::ReadBuf;
 
+use crate::batch::{JoinBatch, join_batch};
+use crate::http1::writer::SMALL;
 use crate::http2::queue::Queue;
 use crate::http2::service::{Service, Transport};
 use crate::http2::stream::{Shared, Stream, Turn};
@@ -92,6 +94,8 @@ pub struct Http2<T, S: Service> {
     shared: Option<Shared>,
     /// Whether the socket may hold bytes that the client has not taken.
     holds: bool,
+    /// Set while small output waits for that of other connections.
+    batch: Option<JoinBatch>,
     linger: LingerLimits,
     /// Set when no more requests are served.
     ending: Option<Box<Ending>>,
@@ -146,6 +150,7 @@ impl<T: Transport, S: Service> Http2<T, S> {
             queue: Queue::default(),
             shared: None,
             holds: false,
+            batch: None,
             linger,
             ending: None,
         })
@@ -178,6 +183,11 @@ impl<T: Transport, S: Service> Http2<T, S> {
 
     /// Ready when the client has left, or no request is left after a GOAWAY.
     fn poll_requests(&mut self, context: &mut Context<'_>) -> Poll<io::Result<()>> {
+        if let Some(batch) = &mut self.batch {
+            ready!(Pin::new(batch).poll(context));
+            self.batch = None;
+            let _sent = self.poll_write(context)?; // first: the next read may end the connection
+        }
         for _ in 0..ROUNDS {
             let may_read =
                 self.protocol.session.output().len() < 2 * FULL && self.backlog < MAX_BACKLOG;
@@ -186,6 +196,10 @@ impl<T: Transport, S: Service> Http2<T, S> {
                 return Poll::Ready(Ok(()));
             }
             self.take_turns(context);
+            if read.is_ready() && self.protocol.session.output().len() <= SMALL {
+                ready!(Pin::new(self.batch.insert(join_batch())).poll(context));
+                self.batch = None;
+            }
             let is_sent = self.poll_write(context)?.is_ready();
             if is_sent && self.protocol.session.is_over() {
                 return Poll::Ready(Ok(()));

@@ -3,7 +3,7 @@
 //!
 //! - [`listener`] accepts connections, detects their protocol, bounds them and drains them
 //! - [`http2`] HTTP/2, for all listeners; [`http3`] HTTP/3, for edges and front doors
-//! - [`http1`] the HTTP/1.1 client for proxied requests
+//! - [`http1`] the HTTP/1.1 client for proxied requests · [`batch`] busy tasks take each step together
 //! - [`http1_framing`] where HTTP/1 requests end; [`ambiguous_request`] those that two parsers could read differently
 //! - [`client_body`] the body of a request, [`interim`] responses before the final one, and [`head`] the final one, in
 //!   every HTTP version
@@ -26,6 +26,7 @@
 //! storage.
 
 pub mod ambiguous_request;
+pub mod batch;
 pub mod client;
 pub mod client_body;
 pub mod connection_auth;

@@ -57,10 +57,10 @@ pub(crate) trait Handler: Clone + Send + Sync + Unpin + 'static {
         interims: Option<&Arc<Interims>>,
     ) -> Self::Answer;
 
-    /// Starts to answer the request with this head, if that is possible without hyper.
+    /// Starts to answer the request in `message`, if that is possible without hyper.
     fn at_once(
         &self,
-        _head: &[u8],
+        _message: &[u8],
         _connection: &Arc<Connection>,
         _peer: SocketAddr,
     ) -> Reply<Self::Answer> {
@@ -283,7 +283,7 @@ impl<H: Handler> Service<Request<Incoming>> for Answering<H> {
 impl<H: Handler> AtOnce for Answering<H> {
     type Answer = H::Answer;
 
-    fn at_once(&self, head: &[u8]) -> Reply<H::Answer> {
-        self.handler.at_once(head, &self.connection, self.peer)
+    fn at_once(&self, message: &[u8]) -> Reply<H::Answer> {
+        self.handler.at_once(message, &self.connection, self.peer)
     }
 }

@@ -7,6 +7,7 @@ use std::future::poll_fn;
 use std::io;
 use std::pin::Pin;
 use std::task::{Poll, ready};
+use std::time::UNIX_EPOCH;
 
 use http::header::{self, HeaderValue};
 use http::{Response, StatusCode};
@@ -102,7 +103,7 @@ fn ends_connection(response: &Response<Body>, connection: &Connection) -> bool {
         || response.headers().get(header::CONNECTION).is_some_and(|value| value == "close")
 }
 
-/// The head of the response to an HTTP/1.1 GET without `TE` (RFC 9112 §6.3), and the length of its body, unless that
+/// The head of the response to an HTTP/1.1 GET or POST without `TE` (RFC 9112 §6.3), and the length of its body, unless that
 /// is chunked.
 fn write_head(
     response: &mut Response<Body>,
@@ -148,7 +149,10 @@ fn begin_head(
         lines.extend_from_slice(part);
     }
     if !response.headers().contains_key(header::DATE) {
-        write_field(&mut lines, &header::DATE, &header_value_cache::date(connection.date()));
+        let now = connection.date().duration_since(UNIX_EPOCH).unwrap_or_default();
+        lines.extend_from_slice(b"date: ");
+        header_value_cache::put_date(&mut lines, now.as_secs());
+        lines.extend_from_slice(b"\r\n");
     }
     lines
 }

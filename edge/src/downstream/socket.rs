@@ -19,6 +19,7 @@ use std::time::{Duration, Instant};
 
 use bytes::{Buf as _, Bytes};
 use http::Response;
+use meridian_control_node::batch::{JoinBatch, join_batch};
 use meridian_control_node::http1_framing::{Follows, Framing};
 use meridian_control_node::http2_frames::Motion;
 use meridian_control_node::linger::{Linger, LingerLimits};
@@ -77,13 +78,13 @@ pub(crate) enum Rest {
     Disk(DiskRest),
 }
 
-/// Answers requests by their heads.
+/// Answers requests that arrive in one read.
 pub(crate) trait AtOnce: Unpin {
     /// The future of a response that is not ready at once.
     type Answer: Future<Output = Response<Body>> + Unpin;
 
-    /// Starts to answer the request with this head.
-    fn at_once(&self, head: &[u8]) -> Reply<Self::Answer>;
+    /// Starts to answer the request in `message`.
+    fn at_once(&self, message: &[u8]) -> Reply<Self::Answer>;
 }
 
 /// How a request is answered.
@@ -117,6 +118,8 @@ pub(crate) struct Watched<S, A> {
     is_between: bool,
     /// Unsent rest of interim responses and of responses written without hyper.
     own: Written,
+    /// Precedes the write of a hit.
+    batch: JoinBatch,
     answers: A,
     connection: Arc<Connection>,
     /// A part of the response to the last request is sent.
@@ -141,6 +144,7 @@ impl<S, A: AtOnce> Watched<S, A> {
             framing: Framing::new(),
             is_between: false,
             own: Written::default(),
+            batch: JoinBatch::default(),
             answers,
             connection,
             has_begun: false,
@@ -186,16 +190,17 @@ impl<S, A: AtOnce> Watched<S, A> {
         self.connection.read_some(true);
     }
 
-    /// Answers the request in `came` if `came` is exactly one head, and hyper is not needed. Returns
+    /// Answers the request in `came` if `came` is exactly one request, and hyper is not needed. Returns
     /// the next step, unless the response is already written.
     fn answer(&mut self, came: &[u8]) -> Option<Next<A::Answer>> {
         self.has_begun = false;
-        if !came.ends_with(b"\r\n\r\n") || !self.connection.is_at_rest() {
+        if !self.connection.is_at_rest() {
             return Some(Next::Library);
         }
         match self.answers.at_once(came) {
             Reply::Written(own) => {
                 self.own = own;
+                self.batch = join_batch();
                 self.connection.answered_at_once();
                 None
             }
@@ -355,6 +360,7 @@ impl<S: Socket, A: AtOnce> Watched<S, A> {
         context: &mut Context<'_>,
     ) -> Poll<io::Result<Next<A::Answer>>> {
         loop {
+            ready!(Pin::new(&mut self.batch).poll(context));
             ready!(self.poll_own(context))?;
             let ahead = std::mem::take(&mut self.ahead);
             let next = if ahead.is_empty() {

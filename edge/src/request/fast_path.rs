@@ -2,12 +2,13 @@
 //! than the rest of a hit.
 //!
 //! A plain request is an HTTP/1.1 GET for a path, without a body, conditions, ranges, or options
-//! for the connection. All other requests go to hyper. Over HTTP/2 the hit of such a request gets
-//! the same head as text, which spares a map of its fields.
+//! for the connection. Over HTTP/2 the hit of such a request gets the same head as text, which
+//! spares a map of its fields. A POST that arrives in one read is parsed here, too. All other
+//! requests go to hyper.
 //!
 //! # Invariants
-//! - hyper uses the same parser, and a request with a field that affects message length is not
-//!   plain. So both always agree on where the next request starts.
+//! - hyper uses the same parser, and the only framing accepted here is one `Content-Length` in plain
+//!   digits that ends where the read ends. So both always agree on where the next request starts.
 //! - All requests are admitted by [`crate::request::admit`]. Hits written here have the same fields
 //!   as those of [`crate::request::serve`](mod@crate::request::serve).
 
@@ -19,9 +20,10 @@ use std::time::Instant;
 use bytes::BytesMut;
 use http::header::{self, HeaderMap, HeaderName, HeaderValue};
 use http::{Method, Request, Response, StatusCode, Uri, Version};
+use httparse::Status;
 use meridian_config::edge::Accept;
 use meridian_control_node::client_body::ClientBody;
-use meridian_control_node::http1::writer::{SMALL, write_field};
+use meridian_control_node::http1::writer::{SMALL, has_content_length, write_field};
 use meridian_edge_access::limit::in_flight::Places;
 use meridian_edge_rules::cache_status::CacheStatus;
 use meridian_edge_rules::decide::Decision;
@@ -139,15 +141,15 @@ pub(crate) fn answer(
     peer: Peer<'_>,
 ) -> PlainAnswer {
     let peer = Peer { is_plain: true, ..peer };
-    admit(core, settings, request, peer, |admitted| match hit(core, &admitted) {
-        Some(hit) => {
-            let mut fields = std::mem::take(admitted.request.headers_mut());
-            fields.clear();
-            FIELDS.set(Some(fields));
-            PlainAnswer::Hit(hit)
-        }
+    let answer = admit(core, settings, request, peer, |admitted| match hit(core, &admitted) {
+        Some(hit) => PlainAnswer::Hit(hit),
         None => PlainAnswer::Other(serve::answer(core, admitted)),
-    })
+    });
+    if !request.headers().is_empty() {
+        request.headers_mut().clear();
+        FIELDS.set(Some(std::mem::take(request.headers_mut())));
+    }
+    answer
 }
 
 /// Whether a request over HTTP/2 is plain.
@@ -217,19 +219,25 @@ fn unchanged<'a>(core: &'a Core, admitted: &'a Admitted<'_>) -> Option<Unchanged
     Some(Unchanged { stored, form, age: age.as_secs(), status, outcome: outcome(*ttl) })
 }
 
-/// The request with this head, if it is plain. The parser accepts a bare LF as the end of a line; a
-/// plain request has none.
-pub(crate) fn read(head: &[u8], limits: &Accept) -> Option<Request<ClientBody>> {
-    let head = HEADS.with_borrow_mut(|heads| {
-        heads.extend_from_slice(head);
+/// The request in `message`, if that is exactly one plain request, or one POST that is plain but for its body. The
+/// parser accepts a bare LF as the end of a line; these have none.
+pub(crate) fn read(message: &[u8], limits: &Accept) -> Option<Request<ClientBody>> {
+    let is_post = !message.starts_with(b"GET ");
+    if is_post && !message.starts_with(b"POST ") {
+        return None;
+    }
+    let message = HEADS.with_borrow_mut(|heads| {
+        heads.extend_from_slice(message);
         heads.split().freeze()
     });
     let mut fields = [const { MaybeUninit::uninit() }; MAX_HEADERS];
     let mut parsed = httparse::Request::new(&mut []);
-    let length = parsed.parse_with_uninit_headers(&head, &mut fields).ok()?;
-    let is_whole = length == httparse::Status::Complete(head.len())
-        && head.starts_with(b"GET ")
-        && head.ends_with(b"\r\n\r\n");
+    let Ok(Status::Complete(length)) = parsed.parse_with_uninit_headers(&message, &mut fields)
+    else {
+        return None;
+    };
+    let (head, body) = message.split_at_checked(length)?;
+    let is_whole = head.ends_with(b"\r\n\r\n") && (is_post || body.is_empty());
     let is_within = head.len() as u64 <= limits.max_header_size.get()
         && parsed.headers.len() <= usize::from(limits.max_headers.get());
     let target = parsed.path.filter(|target| target.starts_with('/'))?;
@@ -237,16 +245,25 @@ pub(crate) fn read(head: &[u8], limits: &Accept) -> Option<Request<ClientBody>> 
         return None;
     }
     let mut request = Request::new(ClientBody::None);
-    *request.uri_mut() = Uri::from_maybe_shared(head.slice_ref(target.as_bytes())).ok()?;
+    *request.uri_mut() = Uri::from_maybe_shared(message.slice_ref(target.as_bytes())).ok()?;
     *request.headers_mut() = FIELDS.take().unwrap_or_default();
     for field in parsed.headers.iter() {
         let name = HeaderName::from_bytes(field.name.as_bytes()).ok()?;
         let start = field.name.as_ptr().addr() - head.as_ptr().addr();
-        if is_special(&name, field.value) || !head.get(..start)?.ends_with(b"\r\n") {
+        if is_special(&name, field.value) && !(is_post && name == header::CONTENT_LENGTH)
+            || !head.get(..start)?.ends_with(b"\r\n")
+        {
             return None;
         }
-        let value = HeaderValue::from_maybe_shared(head.slice_ref(field.value)).ok()?;
+        let value = HeaderValue::from_maybe_shared(message.slice_ref(field.value)).ok()?;
         request.headers_mut().append(name, value);
+    }
+    if is_post {
+        if !has_content_length(request.headers(), body.len() as u64) {
+            return None;
+        }
+        *request.method_mut() = Method::POST;
+        *request.body_mut() = ClientBody::from_bytes(message.slice_ref(body));
     }
     Some(request)
 }
@@ -304,4 +321,41 @@ fn hit(core: &Core, admitted: &Admitted<'_>) -> Option<Hit> {
     let record = core.record(admitted.site, *outcome);
     let written = Written::new(into, rest).recorded(record, form.body.len());
     Some(Hit { written, at: admitted.now.mono })
+}
+
+#[cfg(test)]
+mod tests {
+    use http_body_util::BodyExt as _;
+
+    use super::*;
+
+    #[tokio::test]
+    async fn reads_a_body_only_if_its_end_is_certain() {
+        let rows = [
+            ("POST", "Content-Length: 2\r\n\r\nhi", Some("hi")),
+            ("POST", "Content-Length: 0\r\n\r\n", Some("")),
+            ("POST", "Content-Length: 4\r\n\r\n\r\n\r\n", Some("\r\n\r\n")),
+            ("POST", "Content-Length: 3\r\n\r\nhi", None),
+            ("POST", "Content-Length: 1\r\n\r\nhi", None),
+            ("POST", "Content-Length: 02\r\n\r\nhi", None),
+            ("POST", "Content-Length: +2\r\n\r\nhi", None),
+            ("POST", "Content-Length: 2\n\r\nhi", None),
+            ("POST", "Content-Length: 2\r\nContent-Length: 2\r\n\r\nhi", None),
+            ("POST", "Content-Length: 5\r\nTransfer-Encoding: chunked\r\n\r\n0\r\n\r\n", None),
+            ("POST", "Content-Length: 2\r\nExpect: 100-continue\r\n\r\nhi", None),
+            ("POST", "\r\nhi", None),
+            ("GET", "Content-Length: 2\r\n\r\nhi", None),
+            ("GET", "\r\nGET / HTTP/1.1\r\n\r\n", None),
+            ("GET", "\r\n", Some("")),
+        ];
+        for (method, rest, want) in rows {
+            let message = format!("{method} / HTTP/1.1\r\nHost: h\r\n{rest}");
+            let request = read(message.as_bytes(), &Accept::default());
+            assert_eq!(request.is_some(), want.is_some(), "{message:?}");
+            if let Some((request, want)) = request.zip(want) {
+                assert_eq!(request.method(), method);
+                assert_eq!(request.into_body().collect().await.unwrap().to_bytes(), want);
+            }
+        }
+    }
 }

@@ -4,8 +4,9 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
-use http::{Request, Response};
+use http::{Method, Request, Response};
 use http_body::Body as _;
+use meridian_control_node::batch::join_batch;
 use meridian_control_node::client_body::ClientBody;
 use meridian_control_node::interim::Interims;
 use meridian_control_node::traces::span::Span;
@@ -132,19 +133,19 @@ impl Handler for Clients {
 
     fn at_once(
         &self,
-        head: &[u8],
+        message: &[u8],
         connection: &Arc<Connection>,
         address: SocketAddr,
     ) -> Reply<Answer> {
         let settings = self.0.edge.settings();
-        let Some(mut request) = fast_path::read(head, &settings.accept) else {
+        let Some(mut request) = fast_path::read(message, &settings.accept) else {
             return Reply::Library;
         };
         let peer = self.client(&mut request, connection, address);
         let span = span::begin(&self.0.edge, &mut request, &peer);
         let marked = self.take_mark(&mut request);
         let core = marked.as_ref().unwrap_or(&self.0);
-        if span.is_some() || core.is_rehearsal() {
+        if span.is_some() || core.is_rehearsal() || *request.method() != Method::GET {
             let busy = connection.begin();
             return Reply::Later(Self::admitted(core, &settings, &mut request, peer, busy, span));
         }
@@ -209,6 +210,7 @@ fn finished(
             let connection = Arc::clone(connection);
             Answer::Later(Box::pin(async move {
                 let mut response = connection.interims.await_response(later).await;
+                join_batch().await;
                 let tunnel = response.extensions_mut().remove::<Tunnel>();
                 if let Some(tunnel) = &tunnel {
                     tunnel.keep(response.body_mut().take_places());

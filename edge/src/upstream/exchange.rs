@@ -11,6 +11,7 @@ use std::time::{Duration, Instant};
 use bytes::Bytes;
 use http::{HeaderValue, Response};
 use http_body::{Frame, SizeHint};
+use meridian_control_node::batch::join_batch;
 use meridian_control_node::http1::client::OnInterim;
 use meridian_control_node::http1::limits::{HeadLimits, ParseError};
 use meridian_control_node::http1::pool::parse_keep_alive;
@@ -226,6 +227,7 @@ pub(crate) async fn exchange(
         }
         now = upstream.clock.mono();
     }
+    join_batch().await; // before the pool checks that a connection is still open
     if is_pooled && (may_repeat || upstream.always_reuse) && kept.is_none() {
         kept = upstream.pools.take(core, now).map(|wire| (wire, may_repeat));
     }

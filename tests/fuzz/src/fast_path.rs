@@ -3,13 +3,22 @@
 use std::cell::{Cell, RefCell};
 use std::mem::MaybeUninit;
 
-use bytes::BytesMut;
-use http::header::{self, HeaderMap, HeaderName, HeaderValue};
-use http::{Request, Uri};
+use bytes::{Bytes, BytesMut};
+use http::header::{self, CONTENT_LENGTH, HeaderMap, HeaderName, HeaderValue};
+use http::{Method, Request, Uri};
+use httparse::Status;
 use meridian_config::edge::Accept;
 
 pub(crate) enum ClientBody {
     None,
+    Whole(Bytes),
 }
 
+impl ClientBody {
+    fn from_bytes(bytes: Bytes) -> Self {
+        Self::Whole(bytes)
+    }
+}
+
+include!(concat!(env!("OUT_DIR"), "/writer.rs"));
 include!(concat!(env!("OUT_DIR"), "/fast_path.rs"));

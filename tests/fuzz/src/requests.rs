@@ -31,6 +31,7 @@ pub(crate) const SEEDS: &[&[u8]] = &[
     b"PUT / HTTP/1.1\r\nTransfer-Encoding: chunked\r\n\r\n2;a=\"b\"\r\nab\r\nA \r\n0123456789\r\n\
       00\r\nX: y\r\n\r\nOPTIONS * HTTP/1.1\r\n\r\n",
     b"GET / HTTP/1.1\r\nContent-Length: 1\r\nTransfer-Encoding: gzip, chunked\r\n\r\n0\r\n\r\n",
+    b"POST / HTTP/1.1\r\nHost: a\r\nContent-Length: 2\r\n\r\nab",
     b"CONNECT a:1 HTTP/1.1\r\nConnection: close, upgrade\r\nUpgrade: a\r\n\r\n",
 ];
 
@@ -92,11 +93,14 @@ fn check_escaping(passed: &[u8], raw: &Message) -> Checked {
 
 fn check_fast_path(bytes: &[u8], parsed: Option<&Parsed>) -> Checked {
     let Some(request) = fast_path::read(bytes, &LIMITS) else { return Ok(()) };
-    let ours = Message { end: End::Complete, ..Message::from_request(&request) };
+    let mut ours = Message { end: End::Complete, ..Message::from_request(&request) };
+    if let fast_path::ClientBody::Whole(body) = request.body() {
+        ours.body = body.to_vec();
+    }
     let parsed = parsed.ok_or_else(|| Finding::new("fast path accepts, hyper rejects", &ours))?;
     require_equal(&ours, &parsed.message, "fast path request differs")?;
     require_equal(bytes.len(), parsed.length, "fast path length differs")?;
-    require(!has_bare_lf(bytes), "fast path accepts a bare LF", &ours)?;
+    require(!has_bare_lf(&bytes[..bytes.len() - ours.body.len()]), "fast path accepts a bare LF", &ours)?;
     let mut options = ours.headers.get_all(CONNECTION).iter();
     let stays_open = options.all(|value| value.as_bytes().eq_ignore_ascii_case(b"keep-alive"));
     require(stays_open, "fast path ignores a connection option", &ours)

@@ -16,6 +16,7 @@ use std::time::Duration;
 use http::request::Parts;
 use http::{HeaderMap, HeaderValue, Response, header};
 use meridian_config::units::NodeName;
+use meridian_control_node::batch::join_batch;
 use meridian_control_node::connection_auth::{DEDICATED, has_connection_auth};
 use meridian_control_node::http1::client::ClientError;
 use meridian_control_node::interim::Interims;
@@ -196,6 +197,7 @@ impl Tries {
                 self.door.metrics.site_retries.inc();
                 self.edges.report_hung(&mut request.head.headers);
             }
+            join_batch().await;
             let is_pooled = request.is_safe() && failure.is_none();
             let idle = is_pooled.then(|| edge.pool.take(0, sys::now())).flatten();
             let reuse = if is_pooled { Reuse::Pool } else { Reuse::Close };
