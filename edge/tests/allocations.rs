@@ -24,7 +24,7 @@ const BODY: usize = 1_024;
 const HITS: usize = 2_000;
 const MISSES: usize = 2_000;
 /// Allocations for a miss. Lower it when a miss gets cheaper.
-const MISS_BUDGET: f64 = 44.0;
+const MISS_BUDGET: f64 = 42.0;
 const STORED: usize = 12_000;
 const CONNECTIONS: usize = 1_000;
 /// The most bytes that an idle connection takes.
