@@ -12,13 +12,12 @@
 use std::cell::RefCell;
 use std::collections::{BTreeMap, BTreeSet};
 
-use serde::Deserializer;
 use serde::de::value::StrDeserializer;
 use serde::de::{
-    DeserializeOwned, DeserializeSeed, EnumAccess, Error as _, IntoDeserializer, MapAccess,
-    SeqAccess, Unexpected, VariantAccess, Visitor,
+    DeserializeOwned, DeserializeSeed, EnumAccess, Error as _, Expected, IntoDeserializer,
+    MapAccess, SeqAccess, Unexpected, VariantAccess, Visitor,
 };
-use serde::forward_to_deserialize_any;
+use serde::{Deserializer, forward_to_deserialize_any};
 use toml::Spanned;
 use toml::de::{DeTable, DeValue};
 
@@ -279,6 +278,28 @@ impl<'d, 't> Node<'d, 't> {
             left => Err(Fault::custom(format!("must have at most {} elements", count - left))),
         }
     }
+
+    /// Describes the value for an error. Visiting it would compile every visitor for every kind of value.
+    fn reject_type(&self, expected: &dyn Expected) -> Fault {
+        let kind = match self.value {
+            Source::Root(_)
+            | Source::Written(DeValue::Table(_))
+            | Source::StandIn(StandIn::Table) => Unexpected::Map,
+            Source::Written(DeValue::Array(_)) | Source::StandIn(StandIn::Array) => Unexpected::Seq,
+            Source::Written(DeValue::String(_)) | Source::StandIn(StandIn::Text(_)) => {
+                Unexpected::Str("")
+            }
+            Source::Written(DeValue::Boolean(_)) | Source::StandIn(StandIn::Bool(_)) => {
+                Unexpected::Bool(false)
+            }
+            Source::Written(DeValue::Integer(_)) | Source::StandIn(StandIn::Number(_)) => {
+                Unexpected::Signed(0)
+            }
+            Source::Written(DeValue::Float(_)) => Unexpected::Float(0.0),
+            Source::Written(DeValue::Datetime(_)) => Unexpected::Other("a date or time"),
+        };
+        Fault::invalid_type(kind, expected)
+    }
 }
 
 impl<'de> Deserializer<'de> for Node<'_, '_> {
@@ -302,9 +323,7 @@ impl<'de> Deserializer<'de> for Node<'_, '_> {
                 Ok(value) => visitor.visit_f64(value),
                 Err(error) => Err(Fault::custom(format!("is not a number: {error}"))),
             },
-            Source::Written(DeValue::Datetime(_)) => {
-                Err(Fault::invalid_type(Unexpected::Other("a date or time"), &visitor))
-            }
+            Source::Written(DeValue::Datetime(_)) => Err(self.reject_type(&visitor)),
             Source::StandIn(StandIn::Text(text)) => visitor.visit_str(text),
             Source::StandIn(StandIn::Number(value)) => visitor.visit_i64(value),
             Source::StandIn(StandIn::Bool(value)) => visitor.visit_bool(value),
@@ -319,17 +338,22 @@ impl<'de> Deserializer<'de> for Node<'_, '_> {
         fields: &'static [&'static str],
         visitor: V,
     ) -> Result<V::Value, Fault> {
-        match self.value {
-            Source::Root(table) | Source::Written(DeValue::Table(table)) => {
-                visitor.visit_map(self.entries(Some(table), Some(fields)))
-            }
-            Source::StandIn(StandIn::Table) => visitor.visit_map(self.entries(None, Some(fields))),
+        let table = match self.value {
+            Source::Root(table) | Source::Written(DeValue::Table(table)) => Some(table),
+            Source::StandIn(StandIn::Table) => None,
             // Serde would accept an array, but users cannot know the order of the fields.
-            Source::Written(DeValue::Array(_)) | Source::StandIn(StandIn::Array) => {
-                Err(Fault::invalid_type(Unexpected::Seq, &visitor))
-            }
-            Source::Written(_) | Source::StandIn(_) => self.deserialize_any(visitor),
-        }
+            Source::Written(_) | Source::StandIn(_) => return Err(self.reject_type(&visitor)),
+        };
+        visitor.visit_map(self.entries(table, Some(fields)))
+    }
+
+    fn deserialize_seq<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, Fault> {
+        let written: &[_] = match self.value {
+            Source::Written(DeValue::Array(array)) => array,
+            Source::StandIn(StandIn::Array) => &[],
+            _ => return Err(self.reject_type(&visitor)),
+        };
+        self.elements(written, visitor)
     }
 
     fn deserialize_option<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, Fault> {
@@ -353,13 +377,13 @@ impl<'de> Deserializer<'de> for Node<'_, '_> {
         match self.value {
             Source::Written(DeValue::String(name)) => visitor.visit_enum(Word(name)),
             Source::StandIn(_) => visitor.visit_enum(Word(variants.first().unwrap_or(&""))),
-            Source::Root(_) | Source::Written(_) => self.deserialize_any(visitor),
+            Source::Root(_) | Source::Written(_) => Err(self.reject_type(&visitor)),
         }
     }
 
     forward_to_deserialize_any! {
         bool i8 i16 i32 i64 i128 u8 u16 u32 u64 u128 f32 f64 char str string bytes byte_buf unit
-        unit_struct seq tuple tuple_struct map identifier ignored_any
+        unit_struct tuple tuple_struct map identifier ignored_any
     }
 }
 

@@ -7,6 +7,8 @@
 
 use std::path::Path;
 
+use serde::de::DeserializeOwned;
+
 use crate::control::{Control, Front};
 use crate::decode::decode;
 use crate::document::Document;
@@ -31,6 +33,19 @@ pub fn parse<T: Role>(text: &str, path: &Path) -> Result<T, Violations> {
     let document = document(&file, text)?;
     let (role, _) = judge(&file, path, &document).map_err(|found| violations(&file, found))?;
     Ok(role)
+}
+
+/// Reads any table of a configuration from `text`, without variables, includes or checks. Errors name it `file`.
+///
+/// Prefer it to `toml::from_str`, which compiles all types below `T` again for another deserializer.
+pub fn parse_unchecked<T: DeserializeOwned>(text: &str, file: &str) -> Result<T, Violations> {
+    let document =
+        Document::parse(file, text, MAX_VIOLATIONS).map_err(|found| violations(file, found))?;
+    let decoded = decode(file, &document, MAX_VIOLATIONS);
+    decoded
+        .value
+        .filter(|_| decoded.found.is_empty())
+        .ok_or_else(|| violations(file, decoded.found))
 }
 
 /// Checks a role built in code; errors name it `file`.
@@ -98,20 +113,25 @@ impl AnyRole {
 
 /// Reads the file at `path` as the role that fits best: the one with the fewest unknown and missing
 /// keys.
+#[inline]
 pub fn load_any(path: &Path) -> Result<AnyRole, Violations> {
     parse_any(&read_text(path)?, path)
 }
 
 /// Like [`load_any`], for callers with checks of their own, which must name the right file.
+#[inline]
 pub fn load_any_with_sources(path: &Path) -> Result<(AnyRole, Sources), Violations> {
     judge_any(&read_text(path)?, path)
 }
 
 /// Like [`load_any`], for `text` instead of the file at `path`, which need not exist.
+#[inline]
 pub fn parse_any(text: &str, path: &Path) -> Result<AnyRole, Violations> {
     judge_any(text, path).map(|(role, _)| role)
 }
 
+// Inline like its callers, so that the deserializers of all roles are compiled in the program, without optimisation.
+#[inline]
 fn judge_any(text: &str, path: &Path) -> Result<(AnyRole, Sources), Violations> {
     let file = path.display().to_string();
     let document = document(&file, text)?;
@@ -209,5 +229,30 @@ fn violations(file: &str, mut found: Vec<Violation>) -> Violations {
                                              replica or front door",
             )
             .into(),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::parse_unchecked;
+    use crate::edge::Site;
+
+    #[test]
+    fn unchecked_tables_still_need_known_keys_of_the_right_type() {
+        let parse = |text: &str| parse_unchecked::<Site>(&format!("name = 's'\n{text}"), "file");
+        assert!(parse("").is_ok_and(|site| site.origins.is_empty()));
+        let rows = [
+            ("hosts = ", "is not valid TOML"),
+            ("host = []", "unknown key"),
+            ("hosts = 'a'", "must be an array, not a string"),
+            ("hosts = {}", "must be an array, not a table"),
+            ("query = 1", "must be a table, not a whole number"),
+            ("query = []", "must be a table, not an array"),
+            ("profile = true", "must be a string, not a boolean"),
+        ];
+        for (text, rule) in rows {
+            let error = parse(text).unwrap_err().to_string();
+            assert!(error.contains(rule), "{text}: {error}");
+        }
     }
 }

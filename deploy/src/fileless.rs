@@ -4,7 +4,7 @@ use std::path::Path;
 use std::sync::Arc;
 
 use meridian_config::edge::{Cache, Edge};
-use meridian_config::load::{check, is_site, load_any, load_site};
+use meridian_config::load::{check, is_site, load_any, load_site, parse_unchecked};
 use meridian_config::units::Address;
 use meridian_control_node::reload::Reloads;
 use serde_json::{Map, json};
@@ -131,7 +131,7 @@ fn settings(origin: &Address, listen: &str, admin: &str) -> Result<Edge, Command
     edge.insert("listen".to_owned(), listen.into());
     edge.insert("admin".to_owned(), admin.into());
     edge.insert("peers".to_owned(), peers.into());
-    edge.try_into().map_err(|error| CommandError::Failed(format!("{NAME}: {error}")))
+    Ok(parse_unchecked(&edge.to_string(), NAME)?)
 }
 
 #[cfg(test)]

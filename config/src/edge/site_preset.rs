@@ -8,6 +8,7 @@ use std::mem;
 use serde::Deserialize;
 
 use crate::edge::Site;
+use crate::load::parse_unchecked;
 use crate::preset::COMMON;
 use crate::query::Query;
 use crate::site_rule::SiteRule;
@@ -40,7 +41,7 @@ impl Site {
     pub fn expand_preset(&mut self, at: &KeyPath<'_>, found: &mut Vec<Violation>) {
         let Some(preset) = self.preset.take() else { return };
         for text in [preset.site_file(), COMMON] {
-            self.add_preset(toml::from_str(text).expect("a test reads every preset"));
+            self.add_preset(parse_unchecked(text, "preset").expect("a test reads every preset"));
         }
         let mut broken = Vec::new();
         self.check_alone(at, &mut broken);

@@ -3,13 +3,15 @@
 //! Reports everything that is wrong with it. Only each edge can check whether it has the named
 //! origins, and whether the hosts are free.
 
-use serde::Deserialize;
+use std::sync::LazyLock;
+
 use serde_json::{Map, Value, json};
 
 use crate::decode::decode;
 use crate::document::Document;
 use crate::edge::Site;
 use crate::environment::expanded;
+use crate::load::parse_unchecked;
 use crate::old_names::SITE;
 use crate::renamed::use_new_names;
 use crate::site_rule::SiteRule;
@@ -91,12 +93,27 @@ pub fn is_site(name: &str, value: &Value) -> bool {
     }
 }
 
+/// A site without origins, whose other keys have their defaults in a file.
+pub fn default_site(name: SiteName) -> Site {
+    static DEFAULTS: LazyLock<Site> = LazyLock::new(|| {
+        parse_unchecked("name = 'site'", "site").expect("no other key is required")
+    });
+    Site { name, ..DEFAULTS.clone() }
+}
+
+/// All keys of `site`. Not generic, so that callers do not compile the serializer again.
+///
+/// # Errors
+/// If a path is not UTF-8.
+pub fn site_to_json(site: &Site) -> serde_json::Result<Value> {
+    serde_json::to_value(site)
+}
+
 /// The keys of `site` that differ from their defaults in the control plane, and those without a default.
 pub fn without_defaults(site: &Site) -> Value {
     let mut value = json!(site);
-    let plain = json!({"name": site.name, "origins": [], "upgrade": []});
-    let plain = serde_json::from_value::<Site>(plain).map(|plain| json!(plain));
-    if let (Some(keys), Ok(plain)) = (value.as_object_mut(), plain) {
+    let plain = json!(Site { upgrade: Vec::new(), ..default_site(site.name.clone()) });
+    if let Some(keys) = value.as_object_mut() {
         keys.retain(|key, value| {
             matches!(key.as_str(), "name" | "origins") || plain.get(key) != Some(value)
         });
@@ -198,7 +215,7 @@ pub fn format_site_file(stored: &Value) -> Result<String, toml::ser::Error> {
             keys.entry(key).or_insert(value);
         }
     }
-    let plain = SiteRule::deserialize(json!({})).map(|rule| json!(rule)).unwrap_or_default();
+    let plain = parse_unchecked::<SiteRule>("", "rule").map(|rule| json!(rule)).unwrap_or_default();
     for rule in site.get_mut("rule").and_then(Value::as_array_mut).into_iter().flatten() {
         remove_same(rule, &plain);
     }

@@ -18,7 +18,7 @@ use meridian_config::edge::Edge;
 use meridian_config::edge::shield::default_probe_timeout;
 use meridian_config::edge::site_file::SiteFile;
 use meridian_config::identity::Identity;
-use meridian_config::load::check;
+use meridian_config::load::{check, parse_unchecked};
 use meridian_config::network::ProxyProtocol;
 use meridian_config::origin::{Content, Limits as OriginLimits, Orders, Origin, Releases, Rule};
 use meridian_config::places::Place;
@@ -464,7 +464,7 @@ fn tokens(dir: &ClusterDir) -> Vec<Token> {
 
 /// A configuration table from `text`, with defaults for the other keys.
 fn table<T: DeserializeOwned>(text: &str) -> T {
-    toml::from_str(text).expect("the text sets all required keys")
+    parse_unchecked(text, "defaults").expect("the text sets all required keys")
 }
 
 /// Checks `config` like the node itself does, and converts it to TOML.

@@ -4,13 +4,14 @@ use std::collections::{BTreeMap, HashMap};
 use std::sync::{Arc, OnceLock};
 
 use http::HeaderName;
-use meridian_config::edge::site_value::stored_site_from_json;
+use meridian_config::edge::site_value::{default_site, stored_site_from_json};
 use meridian_config::edge::{Edge as EdgeConfig, Profile, Site as SiteConfig};
 use meridian_config::load;
 use meridian_config::origin_url::OriginRef;
+use meridian_config::units::HumanDuration;
 use meridian_config::violation::KeyPath;
 use meridian_control_wire::dialect::TAG_HEADERS;
-use serde_json::{Value, json};
+use serde_json::Value;
 use tracing::warn;
 
 use crate::error::RunError;
@@ -94,17 +95,17 @@ impl Builder<'_> {
         same: Option<&Arc<Site>>,
     ) -> Result<Arc<Site>, RunError> {
         let own = &site.config;
-        let plain = json!({
-            "name": own.name, "origin": origin, "origins": [], "shielded": false,
-            "stale_if_error": "0s", "stale_if_disconnected": "0s",
-        });
         let config = SiteConfig {
+            origin: Some(origin.clone()),
+            shielded: false,
+            stale_if_error: Some(HumanDuration::secs(0)),
+            stale_if_disconnected: Some(HumanDuration::secs(0)),
             upstream: own.upstream.clone(),
             disk: own.disk,
             cache_status: own.cache_status,
             control_loss: own.control_loss,
             max_control_lag: own.max_control_lag,
-            ..serde_json::from_value(plain).expect("these are valid keys of a site")
+            ..default_site(own.name.clone())
         };
         let same = same
             .and_then(|same| same.external.iter().find(|one| one.config.origin == config.origin));

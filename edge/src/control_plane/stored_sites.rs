@@ -14,7 +14,7 @@ use std::io::{self, Write};
 use std::path::{Path, PathBuf};
 
 use meridian_config::edge::Site;
-use meridian_config::edge::site_value::stored_site_from_json;
+use meridian_config::edge::site_value::{site_to_json, stored_site_from_json};
 use meridian_control_tls::seal::Seals;
 use meridian_control_tls::sealed_sites::{conceal, opened};
 use serde_json::{Map, Value};
@@ -149,7 +149,7 @@ fn write_object<'s>(
 ) -> io::Result<()> {
     out.push(b'{');
     for (index, (name, site)) in sites.enumerate() {
-        let mut value = serde_json::to_value(site)?;
+        let mut value = site.map_or(Ok(Value::Null), site_to_json)?;
         if let Value::Object(keys) = &mut value {
             keys.retain(|_, key| !key.is_null());
             if let Some(seals) = seals {

@@ -6,6 +6,7 @@ use bytes::Bytes;
 use http::header::{ACCEPT, HeaderName, USER_AGENT};
 use http::{HeaderMap, HeaderValue, Method, StatusCode};
 use meridian_config::edge::{Site, Upstream};
+use meridian_config::load::parse_unchecked;
 use meridian_config::origin_url::OriginRef;
 use meridian_config::units::{ByteSize, HumanDuration};
 use meridian_control_wire::outage::{MAX_URLS, OutageQuery, OutageVerdicts, Verdict};
@@ -160,5 +161,5 @@ fn adapt_site(
 }
 
 fn parse_toml<T: DeserializeOwned>(text: &str) -> Result<T, CommandError> {
-    toml::from_str(text).map_err(|error| CommandError::Failed(error.to_string()))
+    Ok(parse_unchecked(text, "demo")?)
 }

@@ -5,7 +5,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use http::{HeaderMap, HeaderValue, StatusCode, Uri};
 use meridian_config::edge::{Edge, Site};
-use meridian_config::load::check;
+use meridian_config::load::{check, parse_unchecked};
 use meridian_config::origin_url::Transport;
 use meridian_config::tls::{CertificateSource, ClearText};
 use meridian_config::units::HumanDuration;
@@ -69,7 +69,7 @@ impl TestEdge {
         adjust: impl FnOnce(&mut Edge),
     ) -> Result<Self, CommandError> {
         let failed = |error: &dyn std::error::Error| CommandError::Failed(chain(error));
-        let mut config: Edge = toml::from_str(SETTINGS).map_err(|error| failed(&error))?;
+        let mut config: Edge = parse_unchecked(SETTINGS, "settings")?;
         config.site.push(Site {
             default: true,
             cache_status: true,

@@ -121,9 +121,8 @@ impl Planner<'_> {
     fn upstream(&self) -> Upstream {
         let mut settings = self.options.origin_settings.clone();
         settings.insert("name".to_owned(), "origin-1".into());
-        let upstream: Upstream =
-            settings.try_into().expect("the settings were checked with the options");
-        Upstream { s3: self.options.bucket.clone(), ..upstream }
+        // They were checked with the options.
+        Upstream { s3: self.options.bucket.clone(), ..table(&settings.to_string()) }
     }
 
     /// TLS to a web server with an `https://` URL.
