@@ -60,6 +60,7 @@ impl Handler for Admin {
 
     type Answer = Answer;
 
+    #[inline]
     fn answer(
         &self,
         request: Request<ClientBody>,

@@ -27,6 +27,10 @@
 //! - [`sys`] clock, sockets, memory
 //! - [`error`] all errors
 //!
+//! The first four modules do not run for each request. Their entry points are `#[inline]`, so that rustc compiles their
+//! async and generic code in the calling crate, which profile `release` does not optimise. A call from an ordinary
+//! function brings that code back here, which `tests/bench/code_size` detects.
+//!
 //! Absent on purpose: consensus, which is up to the control replicas; a third tier of edges.
 
 mod access_rules;
@@ -55,6 +59,7 @@ mod upkeep;
 mod upstream;
 
 /// The OpenAPI document of the edge's admin API.
+#[inline]
 pub fn openapi() -> serde_json::Value {
     admin::routes::document()
 }
@@ -62,6 +67,8 @@ pub fn openapi() -> serde_json::Value {
 pub use crate::functions::shelf::suggest_bundling;
 pub use crate::functions::{code_parts, standalone};
 pub use crate::run::preflight::check_files;
+#[cfg(feature = "simulation")]
+pub use crate::run::run;
 pub use crate::run::site_model::{CachePrediction, SiteModel};
 pub use crate::run::test_bench::{TestBench, Totals};
-pub use crate::run::{Addresses, Bound, Running, bind, run};
+pub use crate::run::{Addresses, Bound, Running, bind};

@@ -1,12 +1,11 @@
 //! Runs an edge: builds everything, opens the listeners, serves, and drains.
 
-use std::io;
 use std::net::{SocketAddr, UdpSocket};
 use std::num::{NonZeroU32, NonZeroUsize};
 use std::pin::Pin;
 use std::sync::{Arc, OnceLock};
-use std::thread;
 use std::time::Duration;
+use std::{io, thread};
 
 use arc_swap::ArcSwap;
 use meridian_config::edge::Edge as EdgeConfig;
@@ -131,22 +130,19 @@ struct Sockets {
     strays: Arc<Strays>,
 }
 
-/// The future of a running edge. Boxed, so that it is compiled once, here, and not again in each
-/// program that runs it.
+/// The future of a running edge.
 pub type Running = Pin<Box<dyn Future<Output = Result<(), RunError>> + Send>>;
 
-/// Runs an edge until `stop`, then drains it.
-///
-/// # Errors
-/// If the configuration is invalid, an address cannot be bound, or a thread panics.
-pub async fn run(config: EdgeConfig, stop: CancellationToken) -> Result<(), RunError> {
-    bind(&config)?.serve(stop).await
+/// Runs an edge until `stop`, then drains it. Compiled here, because the simulation's own crate is optimised.
+#[cfg(feature = "simulation")]
+pub fn run(config: EdgeConfig, stop: CancellationToken) -> Running {
+    Box::pin(async move { bind(&config)?.serve(stop).await })
 }
 
 /// Checks the configuration, builds everything and opens the listeners. Port 0 selects a free port.
 ///
 /// # Errors
-/// As for [`run`].
+/// If the configuration is invalid, or an address cannot be bound.
 pub fn bind(config: &EdgeConfig) -> Result<Bound, RunError> {
     let clock: SharedClock = Arc::new(SystemClock);
     let cores = config.cores.map_or_else(
@@ -326,6 +322,7 @@ impl Bound {
     ///
     /// # Errors
     /// If a thread or task panics, or a thread cannot be started.
+    #[inline]
     pub fn serve(self, stop: CancellationToken) -> Running {
         Box::pin(self.served(stop))
     }

@@ -178,6 +178,8 @@ impl Bound {
     ///
     /// # Errors
     /// If one of its tasks fails, or the process that holds its sockets ends.
+    // The calling crate compiles it, without optimisation in profile `release`. That leaves only `serve_clients` here.
+    #[inline]
     pub fn serve(self, stop: CancellationToken) -> Running {
         Box::pin(self.served(stop))
     }
@@ -197,31 +199,15 @@ impl Bound {
         tracing::info!(name = %door.config.name, %address, %admin, "front door ready");
         let mut tasks = JoinSet::new();
         let opening = Opening { door: Arc::clone(&door), patience: sockets.patience() };
-        let (patience, limits) = (opening.patience, limits_of(&door.config.limits));
-        let entrance = Entrance(Arc::clone(&door));
-        match (https, &site) {
-            (Some(https), Some((_, site))) => {
-                let limits = Site::limits(&door.config);
-                opening.serve_https(https, limits, site, &stop, &mut tasks);
-            }
-            (Some(https), None) => {
-                opening.serve_https(https, limits.clone(), &entrance, &stop, &mut tasks);
-            }
-            (None, _) => {}
-        }
-        tasks.spawn(opening.clone().serve(listener, limits, entrance, stop.clone()));
+        let (patience, proxy) = (opening.patience, site.as_ref().map(|(_, site)| site.clone()));
+        opening.serve_clients(listener, https, site, &stop, &mut tasks);
         tasks.spawn(renewal::look(Arc::clone(&door), stop.clone()));
         let (limits, stopped) = (limits_of(&door.config.limits), stop.clone());
         let limits = Limits { tls: door.identity.tls(), ..limits };
         let guard = Guard::of(admin).named(&door.config.admin_hosts, [door.config.name.as_str()]);
         let is_loopback = guard.is_loopback();
-        let proxy = site.as_ref().map(|(_, site)| site.clone());
         let service = Guarded::new(guard, Admin { door: Arc::clone(&door), proxy, is_loopback });
         tasks.spawn(async move { listener::serve(admin_listener, limits, service, stopped).await });
-        if let Some((listener, site)) = site {
-            tasks.spawn(site.clone().close_idle(stop.clone()));
-            tasks.spawn(opening.serve(listener, Site::limits(&door.config), site, stop.clone()));
-        }
         if let Some(nameserver) = nameserver {
             let (door, stopped) = (Arc::clone(&door), stop.clone());
             tasks.spawn(async move {
@@ -258,6 +244,32 @@ struct Opening {
 }
 
 impl Opening {
+    /// Starts all listeners for clients.
+    fn serve_clients(
+        self,
+        listener: TcpListener,
+        https: Option<Https>,
+        site: Option<(TcpListener, Site)>,
+        stop: &CancellationToken,
+        tasks: &mut JoinSet<()>,
+    ) {
+        let (limits, site_limits) =
+            (limits_of(&self.door.config.limits), Site::limits(&self.door.config));
+        let entrance = Entrance(Arc::clone(&self.door));
+        match (https, &site) {
+            (Some(https), Some((_, site))) => {
+                self.serve_https(https, site_limits.clone(), site, stop, tasks)
+            }
+            (Some(https), None) => self.serve_https(https, limits.clone(), &entrance, stop, tasks),
+            (None, _) => {}
+        }
+        tasks.spawn(self.clone().serve(listener, limits, entrance, stop.clone()));
+        if let Some((listener, site)) = site {
+            tasks.spawn(site.clone().close_idle(stop.clone()));
+            tasks.spawn(self.serve(listener, site_limits, site, stop.clone()));
+        }
+    }
+
     /// Serves clients at the address for HTTPS, over TCP and, if that is offered, HTTP/3.
     fn serve_https(
         &self,

@@ -50,6 +50,7 @@ impl AsRef<Endpoint> for Route {
 }
 
 /// The OpenAPI document of the edge's admin API.
+#[inline]
 pub(crate) fn document() -> Value {
     openapi::document("Meridian edge admin API", ROUTES.iter().map(|route| &route.endpoint))
 }
@@ -59,7 +60,7 @@ const PURGE: &[Access] = &[Access::Token(Scope::Purge), Access::Loopback];
 const PUBLISH: &[Access] = &[Access::Token(Scope::Publish), Access::Loopback];
 
 /// All endpoints. Those of one path are adjacent, `GET` first.
-pub(super) static ROUTES: &[Route] = &[
+pub(super) const ROUTES: &[Route] = &[
     Route {
         endpoint: Endpoint::get("/v1/status", "Returns the status of this edge")
             .returns::<EdgeStatus>(),
