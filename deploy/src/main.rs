@@ -69,7 +69,7 @@ mod up;
 use std::process::ExitCode;
 use std::sync::Arc;
 
-use clap::FromArgMatches;
+use clap::{FromArgMatches, Parser};
 use meridian_config::edge::Edge;
 use meridian_control_node::reload::Reloads;
 use meridian_features as _; // the allocator
@@ -86,10 +86,13 @@ fn main() -> ExitCode {
     if std::env::args_os().nth(1).is_some_and(|command| command == "function-worker") {
         return meridian_edge_function::worker::run();
     }
-    let command = cli::help::command();
-    let arguments = cli::help::hoist_help(&command, std::env::args_os().collect());
-    let matches = command.get_matches_from(arguments);
-    let cli = Cli::from_arg_matches(&matches).unwrap_or_else(|error| error.exit());
+    // Completing the help texts takes longer than most commands do.
+    let cli = Cli::try_parse().unwrap_or_else(|_needs_help| {
+        let command = cli::help::command();
+        let arguments = cli::help::hoist_help(&command, std::env::args_os().collect());
+        let matches = command.get_matches_from(arguments);
+        Cli::from_arg_matches(&matches).unwrap_or_else(|error| error.exit())
+    });
     match client::command_trace::recorded(cli.command, dispatch) {
         Ok(()) => ExitCode::SUCCESS,
         Err(error) if error.is_closed_pipe() => ExitCode::SUCCESS,
