@@ -3,7 +3,7 @@
 
     tests/bench/instructions.py target/release/meridian [FOLDER_FOR_PROFILES]
 
-Unlike CPU time, the counts hardly depend on the machine's load.
+It counts the serving thread. The others run on timers, so their share would depend on the machine's load.
 """
 
 import http.client
@@ -114,7 +114,8 @@ def count_instructions(edge: Server, row: str, profile: pathlib.Path) -> int:
     client.close()
     if Origin.count != ROWS[row][1] * REQUESTS:
         sys.exit(f"{row}: {Origin.count} of {REQUESTS} requests reached the origin")
-    return int(re.findall(r"^totals: (\d+)", profile.read_text(), re.MULTILINE)[0]) // REQUESTS
+    threads = (dump.read_text() for dump in profile.parent.glob(f"{profile.name}-*"))
+    return max(int(re.findall(r"^totals: (\d+)", text, re.MULTILINE)[0]) for text in threads) // REQUESTS
 
 
 def check_budgets(program: str, folder: pathlib.Path) -> bool:
@@ -124,7 +125,7 @@ def check_budgets(program: str, folder: pathlib.Path) -> bool:
     config = folder / "edge.toml"
     config.write_text(CONFIG.format(listen=listen, origin=origin.server_port, rules=", ".join(RULES)))
     (folder / "redirects.csv").write_text("".join(f"/old/{number},/new/{number}\n" for number in range(100_000)))
-    callgrind = ["valgrind", "--tool=callgrind", f"--callgrind-out-file={folder}/profile"]
+    callgrind = ["valgrind", "--tool=callgrind", "--separate-threads=yes", f"--callgrind-out-file={folder}/profile"]
     edge = Server("Meridian", [*callgrind, program, "edge", "--config", config], listen)
     is_within, counts = True, {}
     try:
