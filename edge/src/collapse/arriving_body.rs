@@ -6,7 +6,7 @@
 //! readers have are dropped, and the fetch waits for its slowest reader.
 //!
 //! # Invariants
-//! - A reader gets every byte exactly once and in order, then the end or the error. If a large body
+//! - A reader gets every byte exactly once and in order, then the end or the error. If a body
 //!   of known length will be stored, its last piece comes together with the end: a client that
 //!   knows the length may send the same request again at once.
 //! - After spilling, a flow accepts at most [`WINDOW`] plus one push beyond what it already holds.
@@ -25,16 +25,11 @@ use slab::Slab;
 
 use crate::error::BodyError;
 use crate::store::memory::{Memory, Reservation};
-use crate::sys::memory_file::MIN_FILE_SIZE;
 
 /// Bytes that a spilled flow buffers for the slowest of several readers.
 pub(crate) const WINDOW: u64 = 256 * 1024;
 /// The same for a single reader, which delays no other.
 const SINGLE_WINDOW: u64 = 16 * 1024;
-
-/// Bodies from this size on take noticeable time to store. Holding back the end of smaller ones
-/// would only wake all waiting readers twice.
-const SLOW: u64 = MIN_FILE_SIZE as u64;
 
 /// The body.
 #[derive(Debug)]
@@ -131,7 +126,11 @@ impl Flow {
         if state.spilled {
             state.drop_read();
         }
-        wake(state);
+        let is_held_back = state.last.is_some_and(|last| state.holds_back(last));
+        // Readers that wait for it would only be woken twice.
+        if !is_held_back || !state.growing.is_empty() {
+            wake(state);
+        }
         pushed
     }
 
@@ -257,8 +256,7 @@ impl Flow {
 impl State {
     /// Whether this chunk waits for the end. A spilled flow is not stored, so it does not wait.
     fn holds_back(&self, number: u64) -> bool {
-        let is_slow = self.received >= SLOW && !self.spilled;
-        is_slow && self.end.is_none() && self.last.is_some_and(|last| number >= last)
+        !self.spilled && self.end.is_none() && self.last.is_some_and(|last| number >= last)
     }
 
     /// Drops chunks that every reader has, and releases their memory.
@@ -397,13 +395,12 @@ mod tests {
 
     #[test]
     fn last_piece_of_a_stored_body_comes_with_its_end() {
-        let large = SLOW - 3;
-        for (rest, max_kept, comes_at_once) in
-            [(large, SLOW, false), (large, SLOW - 1, true), (large - 1, SLOW, true)]
+        for (length, max_kept, comes_at_once) in
+            [(Some(6), 6, false), (Some(6), 5, true), (None, 6, true)]
         {
-            let flow = Flow::new(&Memory::new(u64::MAX), max_kept, Some(rest + 3));
+            let flow = Flow::new(&Memory::new(u64::MAX), max_kept, length);
             let mut reader = flow.read().unwrap();
-            flow.push(vec![0; usize::try_from(rest).unwrap()].into());
+            flow.push(Bytes::from_static(b"one"));
             assert!(next(&mut reader).is_ready());
             flow.push(Bytes::from_static(b"two"));
             if !comes_at_once {
