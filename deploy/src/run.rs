@@ -180,13 +180,13 @@ where
 /// Rejects an address at which another process listens. Nodes could share it, but then each would get
 /// a part of the clients.
 pub(crate) fn refuse_taken(address: SocketAddr) -> Result<(), CommandError> {
-    let listen = || {
+    // It does not listen: a TCP health check could succeed before the node serves.
+    let bind = || {
         let socket = Socket::new(Domain::for_address(address), Type::STREAM, Some(Protocol::TCP))?;
         socket.set_reuse_address(true)?; // ignores the connections of an earlier process
-        socket.bind(&address.into())?;
-        socket.listen(1)
+        socket.bind(&address.into())
     };
-    match listen() {
+    match bind() {
         Err(error) if error.kind() == io::ErrorKind::AddrInUse => {
             Err(CommandError::Failed(format!(
                 "another process listens at {address} already; --take-over shares the address with it \

@@ -8,7 +8,6 @@ It counts the serving thread. The others run on timers, so their share would dep
 
 import http.client
 import http.server
-import os
 import pathlib
 import re
 import subprocess
@@ -130,8 +129,6 @@ def check_budgets(program: str, folder: pathlib.Path) -> bool:
     edge = Server("Meridian", [*callgrind, program, "edge", "--config", config], listen)
     is_within, counts = True, {}
     try:
-        # The port is also open for a moment while the edge checks that it is free.
-        servers.wait_until(lambda: b"listening" in os.pread(edge.said.fileno(), 65536, 0), limit=servers.PATIENCE)
         for number, (row, (_, _, budget)) in enumerate(ROWS.items(), 1):
             count = counts[row] = count_instructions(edge, row, folder / f"profile.{number}")
             print(f"{row}: {count} instructions, budget {budget}")
