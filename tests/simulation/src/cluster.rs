@@ -104,6 +104,15 @@ impl Broken {
         Self::names_of_mode(classes).iter().copied().chain(always)
     }
 
+    /// Seeds that are likely to catch a variant that few do. They only shorten the search.
+    pub(crate) fn list_likely_seeds(name: &str) -> &'static [u64] {
+        match name {
+            "hasty-clock" => &[26, 6, 16],
+            "never-reopened" => &[8, 11, 7],
+            _ => &[],
+        }
+    }
+
     fn names_of_mode(classes: Consistency) -> &'static [&'static str] {
         match (classes.purges, classes.config) {
             (Engine::Ap, Engine::Ap) => &["no-staleness", "last-write-wins", "lying-disks"],

@@ -1,6 +1,5 @@
 //! Runs many seeds, each in its own process, so that runs cannot influence each other.
 
-use std::ops::Range;
 use std::process::{Child, Command, ExitCode, Stdio};
 
 use clap::Parser;
@@ -55,7 +54,12 @@ fn caught(arguments: &Arguments) -> ExitCode {
     for name in Broken::names(arguments.consistency) {
         let arguments = Arguments { broken: Some(name.to_owned()), ..arguments.clone() };
         let seeds = arguments.from..arguments.from.saturating_add(arguments.seeds);
-        match first_failure(seeds, &arguments) {
+        let likely = Broken::list_likely_seeds(name);
+        let first = likely.iter().copied().filter(|seed| seeds.contains(seed));
+        match first_failure(
+            first.chain(seeds.clone().filter(|seed| !likely.contains(seed))),
+            &arguments,
+        ) {
             Some(seed) => say(&format!("{name}: caught by seed {seed}")),
             None => {
                 say(&format!("{name}: none of {} seeds catches it", arguments.seeds));
@@ -67,7 +71,7 @@ fn caught(arguments: &Arguments) -> ExitCode {
 }
 
 /// The first failing seed, with as many concurrent runs as usual.
-fn first_failure(mut seeds: Range<u64>, arguments: &Arguments) -> Option<u64> {
+fn first_failure(mut seeds: impl Iterator<Item = u64>, arguments: &Arguments) -> Option<u64> {
     loop {
         let at_once = seeds.by_ref().take(arguments.jobs.max(1));
         let running: Vec<_> = at_once.map(|seed| Run::start(seed, arguments)).collect();
