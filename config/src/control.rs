@@ -324,6 +324,10 @@ pub struct Front {
         skip_serializing_if = "Option::is_none"
     )]
     pub site: Option<SocketAddr>,
+    /// Number of worker threads. Raise it if `site` keeps them busy.
+    /// Range: 1 to 1024.
+    #[serde(default = "default_front_cores")]
+    pub cores: NonZeroU16,
     /// How long a client of `site` waits for the response to start, after the last byte of its
     /// request. Edges time out sooner, and `probe_timeout` covers an edge that hangs.
     /// Range: 10ms to 1h.
@@ -444,6 +448,10 @@ pub struct Front {
     /// See [`Traces`].
     #[serde(default)]
     pub telemetry: Traces,
+}
+
+const fn default_front_cores() -> NonZeroU16 {
+    NonZeroU16::MIN.saturating_add(1)
 }
 
 fn default_site_timeout() -> HumanDuration {

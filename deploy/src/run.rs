@@ -52,10 +52,10 @@ const BLOCKING_GRACE: Duration = Duration::from_millis(500);
 
 /// The settings of a process in the configuration of every role.
 pub(crate) trait Node: Role + Clone + Send + 'static {
-    /// Threads of its runtime; an edge has additional threads for requests.
-    const WORKERS: usize;
     /// What its health listener answers when a service manager may go on.
     const READY: &'static str;
+    /// Threads of its runtime; an edge has additional threads for requests.
+    fn workers(&self) -> usize;
     fn name(&self) -> &NodeName;
     fn listen(&self) -> SocketAddr;
     /// Where it answers whether it is ready.
@@ -70,10 +70,13 @@ pub(crate) trait Node: Role + Clone + Send + 'static {
 }
 
 macro_rules! node {
-    ($role:ty, $limits:ident, $health:ident, $ready:literal, $workers:literal, $own:expr) => {
+    ($role:ty, $limits:ident, $health:ident, $ready:literal, $workers:expr, $own:expr) => {
         impl Node for $role {
-            const WORKERS: usize = $workers;
             const READY: &'static str = $ready;
+            fn workers(&self) -> usize {
+                let workers: fn(&Self) -> usize = $workers;
+                workers(self)
+            }
             fn name(&self) -> &NodeName {
                 &self.name
             }
@@ -100,21 +103,28 @@ macro_rules! node {
     };
 }
 
-node!(Edge, accept, admin, "/readyz", 2, |edge| {
+node!(Edge, accept, admin, "/readyz", |_| 2, |edge| {
     let tls = edge.tls.as_ref().map(|tls| tls.listen);
     [edge.listen, edge.admin].into_iter().chain(tls).collect()
 });
-node!(Origin, limits, admin, "/readyz", 2, |origin| vec![origin.listen, origin.admin]);
+node!(Origin, limits, admin, "/readyz", |_| 2, |origin| vec![origin.listen, origin.admin]);
 // A purge passes through a dozen tasks: on a single thread none of them has to wake another thread. The first replica
 // that starts is not ready before others have: a service manager would end it.
-node!(Control, limits, listen, "/healthz", 1, |control| vec![control.listen]);
-node!(Front, limits, admin, "/readyz", 2, |front| match front.holder {
-    Some(_) => Vec::new(), // several front doors share the sockets of their holder
-    None => {
-        let tls = front.tls.as_ref().map(|tls| tls.listen);
-        [front.listen, front.admin].into_iter().chain(tls).collect()
+node!(Control, limits, listen, "/healthz", |_| 1, |control| vec![control.listen]);
+node!(
+    Front,
+    limits,
+    admin,
+    "/readyz",
+    |front| front.cores.get().into(),
+    |front| match front.holder {
+        Some(_) => Vec::new(), // several front doors share the sockets of their holder
+        None => {
+            let tls = front.tls.as_ref().map(|tls| tls.listen);
+            [front.listen, front.admin].into_iter().chain(tls).collect()
+        }
     }
-});
+);
 
 /// Runs the node with the configuration of `reloads` by the `run` function of its role, until a signal.
 pub(crate) fn node<C, F, E>(
@@ -148,7 +158,7 @@ where
         let stop = stop.clone();
         follow_stdin(move || stop.cancel());
     }
-    let (health, runtime) = (config.health(), runtime(C::WORKERS)?);
+    let (health, runtime) = (config.health(), runtime(config.workers())?);
     let outcome = runtime.block_on(async {
         let asked = Arc::new(Notify::new());
         let hung_up = Arc::clone(&asked);

@@ -304,6 +304,7 @@ impl Role for Front {
                 path(&at.key(key), file, found);
             }
         }
+        within(&at.key("cores"), self.cores.get(), 1, 1_024, found);
         time_limit(&at.key("site_timeout"), self.site_timeout, HumanDuration::secs(3_600), found);
         time_limit(&at.key("probe_timeout"), self.probe_timeout, HumanDuration::secs(3_600), found);
         if let Some(secret_file) = &self.secret_file {

@@ -5,7 +5,9 @@
 //!   links are direct, these are the addresses of links.
 
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
+use std::num::NonZeroU16;
 use std::path::PathBuf;
+use std::thread;
 use std::time::Duration;
 
 use meridian_config::control::ap::Ap;
@@ -238,6 +240,7 @@ impl Planner<'_> {
             watch: false,
             listen,
             site: Some(self.ground.site),
+            cores: choose_front_cores(),
             site_timeout: HumanDuration::secs(300),
             probe_timeout: default_probe_timeout(),
             secret_file: Some(self.dir.node_secret_file()),
@@ -488,3 +491,9 @@ pub(crate) mod growth;
 mod site;
 #[cfg(test)]
 mod tests;
+
+/// On a small machine, a second thread would compete with the edges and the clients, and `site` would be slower.
+fn choose_front_cores() -> NonZeroU16 {
+    let is_small = thread::available_parallelism().is_ok_and(|cores| cores.get() < 4);
+    NonZeroU16::MIN.saturating_add((!is_small).into())
+}

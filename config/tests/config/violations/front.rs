@@ -46,6 +46,7 @@ fn checks_replicas_of_a_front_door() {
                 "site = '0.0.0.0:9080'",
                 "site = '0.0.0.0:9080': must not be the port of admin = '127.0.0.1:9080'",
             ),
+            ("cores = 1025", "must be at most 1024"),
             ("site_timeout = '61m'", "must be at most 1h"),
             ("probe_timeout = '61m'", "must be at most 1h"),
             ("secret_file = ''", "must be a non-empty path without NUL characters"),
