@@ -23,8 +23,10 @@ pub struct Place {
 }
 
 /// The place with the IATA code `code`, in lower case.
+#[inline] // front doors call it for each request
 pub fn place(code: &str) -> Option<&'static Place> {
-    PLACES.iter().find(|place| place.code == code)
+    let code: &[u8; 3] = code.as_bytes().try_into().ok()?;
+    PLACES.iter().find(|place| place.code.as_bytes() == code)
 }
 
 /// The place that a person names by its code or city, in any case: `FRA`, `frankfurt`.

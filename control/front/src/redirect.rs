@@ -58,7 +58,7 @@ const ESCAPED: &AsciiSet = &CONTROLS
 const FROM_PARAMETER: &str = "meridian-from";
 
 /// The header field for a trusted client's place.
-const FROM_FIELD: &str = "meridian-from";
+const FROM_FIELD: HeaderName = HeaderName::from_static("meridian-from");
 
 /// What browsers say when they open a page (Fetch Metadata).
 const MODE: HeaderName = HeaderName::from_static("sec-fetch-mode");
@@ -95,7 +95,7 @@ impl Asked {
         let said = target.from.as_deref();
         let steering = door.steering.load();
         let asker = Sources::of(&steering, &view).asker(said, fields, from)?.ok_or_else(no_edge)?;
-        let says_where = said.is_some() || fields.contains_key(FROM_FIELD);
+        let says_where = said.is_some() || fields.keys().any(|name| *name == FROM_FIELD);
         Ok(Self { path: target.path, asker, says_where })
     }
 }
@@ -238,8 +238,7 @@ fn named_host(version: Version, headers: &HeaderMap) -> Result<(), Refusal> {
 }
 
 fn is_host(value: &HeaderValue) -> bool {
-    let authority = Authority::try_from(value.as_bytes());
-    authority.is_ok_and(|authority| !authority.as_str().contains('@'))
+    !value.as_bytes().contains(&b'@') && Authority::try_from(value.as_bytes()).is_ok()
 }
 
 /// The target of a request in any form (RFC 9112 §3.2).

@@ -200,7 +200,7 @@ impl Parts {
         let near = wants_upgrade(&request).then(|| hyper::upgrade::on(&mut request));
         let (mut head, body) = request.into_parts();
         let is_single = !client.is_trusted && is_single_client(head.version, &head.headers);
-        self.sender.introduce(&mut head, &client, near.is_some());
+        self.sender.introduce(&mut head, &client, connection.format_from(), near.is_some());
         let upload = Upload::new(body);
         let single = is_single.then_some(connection);
         upload.announce_length(&mut head.headers);

@@ -31,6 +31,7 @@ impl BaseUrl {
     }
 
     /// Whether the scheme is `https`.
+    #[inline]
     pub fn is_https(&self) -> bool {
         self.0.starts_with("https://")
     }
@@ -60,8 +61,9 @@ impl BaseUrl {
     }
 
     /// Host and optional port (RFC 3986 §3.2), as in `Host`.
+    #[inline]
     pub fn authority(&self) -> &str {
-        self.0.split_once("://").map_or("", |(_, authority)| authority)
+        self.0.strip_prefix("https://").or(self.0.strip_prefix("http://")).unwrap_or_default()
     }
 }
 

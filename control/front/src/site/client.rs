@@ -14,11 +14,9 @@ pub(super) const X_FORWARDED_PROTO: HeaderName = HeaderName::from_static("x-forw
 /// The client of a request.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) struct Client {
-    /// Where its connection comes from.
-    pub(super) address: IpAddr,
-    /// The same, or, behind trusted proxies, what they were asked from: where steering starts.
+    /// Where its connection comes from, or, behind trusted proxies, what they were asked from: where steering starts.
     pub(super) nearest: IpAddr,
-    /// Whether that is a trusted proxy.
+    /// Whether its connection is from a trusted proxy.
     pub(super) is_trusted: bool,
     /// Host and port that it asked for.
     pub(super) host: Option<HeaderValue>,
@@ -44,7 +42,6 @@ impl Client {
         let is_https = reported(&X_FORWARDED_PROTO)
             .map_or(is_https, |scheme| scheme.as_bytes().eq_ignore_ascii_case(b"https"));
         Self {
-            address,
             nearest: nearest.unwrap_or(address),
             is_trusted,
             first_host: reported(&X_FORWARDED_HOST).or_else(|| host.clone()),

@@ -4,8 +4,6 @@
 //! - What a client says of itself (`X-Forwarded-*`, `Forwarded`, `X-Real-IP`) goes no further, unless it is a
 //!   trusted proxy, and no field of Meridian's own nodes does.
 
-use std::net::IpAddr;
-
 use http::header::{self, Entry, HeaderMap, HeaderName};
 use http::request::Parts;
 use http::{HeaderValue, Version};
@@ -70,8 +68,14 @@ impl Sender {
         Err(Refusal::new(ErrorCode::LoopDetected, detail))
     }
 
-    /// Makes the head of a client's request one for an edge.
-    pub(super) fn introduce(&self, head: &mut Parts, client: &Client, upgrades: bool) {
+    /// Makes the head of a client's request one for an edge. `from`: the address of its connection.
+    pub(super) fn introduce(
+        &self,
+        head: &mut Parts,
+        client: &Client,
+        from: &HeaderValue,
+        upgrades: bool,
+    ) {
         let protocol = upgrades.then(|| head.headers.get(header::UPGRADE).cloned()).flatten();
         let takes_trailers = accepts_trailers(&head.headers);
         let fields = &mut head.headers;
@@ -96,7 +100,7 @@ impl Sender {
                 fields.insert(name, value.clone());
             }
         }
-        add(fields, X_FORWARDED_FOR, &format_address(client.address));
+        add(fields, X_FORWARDED_FOR, from);
         let [http1, http2, http3] = &self.via;
         let via = match head.version {
             Version::HTTP_2 => http2,
@@ -160,10 +164,6 @@ fn add(fields: &mut HeaderMap, name: HeaderName, member: &HeaderValue) {
     }
 }
 
-fn format_address(address: IpAddr) -> HeaderValue {
-    HeaderValue::try_from(address.to_string()).expect("an address is visible text")
-}
-
 #[cfg(test)]
 mod tests {
     use http::Request;
@@ -181,7 +181,7 @@ mod tests {
         let client = Client::of(&request, from, false, &vec![trusted.parse().unwrap()].into());
         let (mut head, ()) = request.into_parts();
         let sender = Sender::new("front-1", Some("0123456789abcdef"), 8443);
-        sender.introduce(&mut head, &client, upgrades);
+        sender.introduce(&mut head, &client, &from.to_string().parse().unwrap(), upgrades);
         let lines = head.headers.iter();
         let mut lines: Vec<String> =
             lines.map(|(name, value)| format!("{name}: {}", value.to_str().unwrap())).collect();

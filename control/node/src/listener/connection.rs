@@ -17,6 +17,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock};
 use std::time::{Duration, Instant};
 
+use http::HeaderValue;
 use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::Notify;
 use tokio::time::sleep_until;
@@ -50,6 +51,7 @@ pub struct Connection {
     from: IpAddr,
     /// The client that a trusted proxy has named.
     announced: OnceLock<IpAddr>,
+    from_header: OnceLock<HeaderValue>,
     /// Over TLS.
     handshake: OnceLock<Handshake>,
     idle: Arc<IdleConnections>,
@@ -120,6 +122,7 @@ impl Connection {
         Arc::new(Self {
             from,
             announced: OnceLock::new(),
+            from_header: OnceLock::new(),
             handshake: OnceLock::new(),
             idle,
             state: Mutex::new(state),
@@ -153,6 +156,13 @@ impl Connection {
     /// The client's address.
     pub fn from(&self) -> IpAddr {
         self.announced.get().copied().unwrap_or(self.from)
+    }
+
+    /// The same as a header value, which is formatted once for all its requests.
+    pub fn format_from(&self) -> &HeaderValue {
+        self.from_header.get_or_init(|| {
+            HeaderValue::try_from(self.from().to_string()).expect("an address is visible text")
+        })
     }
 
     /// What the handshake has said: the name that the client asked for, and the names in its certificate.
