@@ -44,7 +44,7 @@ impl PathPattern {
 }
 
 /// Whether all of `text` matches `pattern`; a `*` matches any run of characters.
-#[inline]
+#[inline(always)]
 pub fn stars_match(pattern: &str, text: &str) -> bool {
     let differs =
         |wanted: Option<&u8>, found: Option<&u8>| wanted != found && wanted != Some(&b'*');

@@ -27,10 +27,11 @@ use std::time::{Duration, Instant};
 use foldhash::fast::RandomState;
 use http::HeaderMap;
 use parking_lot::{Mutex, MutexGuard};
+use smallvec::SmallVec;
 
 use crate::collapse::flight::{FetchResult, Flight, Partial, WaiterGuard, lost};
 use crate::collapse::runs::Runs;
-use crate::purge::epochs::{Demand, Epochs};
+use crate::purge::epochs::{Demand, Epochs, Tags};
 use crate::store::key::CacheKey;
 
 /// Number of tables, each with its own lock.
@@ -105,7 +106,7 @@ type Known = HashMap<CacheKey, Instant, RandomState>;
 
 #[derive(Default)]
 struct Shard {
-    flights: HashMap<CacheKey, Vec<Arc<Flight>>, RandomState>,
+    flights: HashMap<CacheKey, SmallVec<[Arc<Flight>; 1]>, RandomState>,
     apart: Known,
     shared: Known,
     /// Remembered failures, in the order of their expiry.
@@ -114,10 +115,10 @@ struct Shard {
 
 impl Shard {
     fn remove(&mut self, key: &CacheKey, flight: &Arc<Flight>) {
-        if let Some(flights) = self.flights.get_mut(key) {
+        if let Some((key, mut flights)) = self.flights.remove_entry(key) {
             flights.retain(|other| !Arc::ptr_eq(other, flight));
-            if flights.is_empty() {
-                self.flights.remove(key);
+            if !flights.is_empty() {
+                self.flights.insert(key, flights);
             }
         }
     }
@@ -171,7 +172,8 @@ impl Collapse {
         }
         let flights = shard.flights.entry(key.clone()).or_default();
         let may_do = |flight: &&Arc<Flight>| {
-            !tried.contains(&flight.number()) && demand.is_met_by(flight.stamp())
+            !tried.contains(&flight.number())
+                && self.epochs.may_share(demand, flight.stamp(), &key.resource(), &Tags::default())
         };
         if let Some(flight) =
             flights.iter().filter(may_do).find(|flight| flight.suits(request, now))
@@ -299,7 +301,7 @@ mod tests {
 
     fn join(collapse: &Arc<Collapse>, tried: &[u64]) -> Role {
         let key = CacheKey::from("s http  /k");
-        let demand = collapse.epochs.demand(&key.resource());
+        let demand = collapse.epochs.demand();
         collapse.join(&key, &HeaderMap::new(), tried, demand, now())
     }
 
@@ -346,7 +348,7 @@ mod tests {
     async fn failures_are_remembered_for_a_while() {
         let collapse = collapse();
         let key = CacheKey::from("s http  /k");
-        let demand = collapse.epochs.demand(&key.resource());
+        let demand = collapse.epochs.demand();
         let began = now();
         let at = |millis| began + Duration::from_millis(millis);
         let ask = |now| collapse.join(&key, &HeaderMap::new(), &[], demand, now);

@@ -101,15 +101,18 @@ pub(crate) async fn receive(task: &Fetch, received: Received<'_>) {
     let view = ResponseView { status: head.status, headers: &head.headers };
     let is_unknown = fill.is_some_and(|fill| !fill.may_be_stored());
     let refuse = head.status.is_server_error() && (is_unknown || has_older_response(task));
-    let storable = context.build_head(&view, times);
-    let sliced = storable.as_ref().ok().and_then(|head| task.find_sliced_length(head, &body));
+    let storable = context.draft_head(&view, times);
+    let sliced =
+        storable.as_ref().ok().and_then(|head| task.find_sliced_length(head, view.headers, &body));
     let too_large = check_size(core, &body).err().filter(|_| sliced.is_none());
     let mut storable = match storable {
         Ok(_) if is_unknown && !refuse => {
             let response = Response::from_parts(head, body);
             return not_storable::leave_unknown(task, response, times.received);
         }
-        Ok(stored) if !refuse && too_large.is_none() && !varies_by_edge(&head.headers) => stored,
+        Ok(stored) if !refuse && too_large.is_none() && !varies_by_edge(&head.headers) => {
+            stored.finish(|| head.headers)
+        }
         unstored @ (Ok(_) | Err(_)) => {
             if let Err(NotStorable::NoStore | NotStorable::Private) = unstored {
                 supersede(core, key, &request, &view, times);
@@ -290,7 +293,7 @@ pub(crate) fn freshened(
     set_length(&mut head, stored.body().len());
     let first = first_forms(site, key, &mut head, stored.body());
     let forms = first.map(|first| stored.forms().map_or(first, Forms::renewed));
-    let labels = labels(&core.edge.epochs, &key.resource(), &surrogate, &head.headers);
+    let labels = labels(&core.edge.epochs, || key.resource(), &surrogate, &head.headers);
     let max_stamp = site.retired.get().map_or(u64::MAX, |retired| retired.epoch());
     let mark = Mark::new(stamp.max(stored.mark().stamp()).min(max_stamp), labels);
     let anew = Stored::new(key, &head, &surrogate, stored.body().clone(), mark).with_forms(forms);

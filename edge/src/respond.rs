@@ -202,9 +202,9 @@ pub(crate) fn from_complete(
         && let Some(lines) =
             write_head(client, head, &head.headers, bytes.len().min(SMALL), age, status)
     {
-        // Sharing its buffer would cost each small cached response 32 bytes.
-        let body = if bytes.len() > SMALL { bytes.clone() } else { Bytes::copy_from_slice(bytes) };
-        return Response::new(Body::whole(body).behind(lines));
+        let body =
+            if bytes.len() > SMALL { Body::whole(bytes.clone()) } else { Body::cached(stored) };
+        return Response::new(body.behind(lines));
     }
     let body = Source::Stored(stored.body());
     reuse(&request, form.map(|Form { head, ranges, .. }| Form { head, body, ranges }), age, status)

@@ -5,6 +5,7 @@
 //! - [`connect`] a connection for a request · [`origin_tls`] files for its TLS · [`networks`] where it may be
 //! - [`http1`] HTTP/1.1 · [`http2`](mod@http2) HTTP/2 · [`s3`] private buckets
 //! - [`pinned`] connections that belong to one client · [`pin_key`] their owners
+//! - [`field_lines`] the headers of a request, as text
 //! - [`repeat`] which requests may be sent more than once · [`subrequest`] those of the edge itself
 //! - [`resilience`] breaker, retries, limits, deadlines · [`checks`] active health checks
 //! - [`stale_patience`] how long a client with a stale alternative waits
@@ -15,6 +16,7 @@ pub(crate) mod body;
 pub(crate) mod checks;
 mod connect;
 pub(crate) mod exchange;
+pub(crate) mod field_lines;
 mod http1;
 mod http2;
 pub(crate) mod networks;

@@ -23,8 +23,6 @@ static ALLOCATOR: &StatsAlloc<System> = &INSTRUMENTED_SYSTEM;
 const BODY: usize = 1_024;
 const HITS: usize = 2_000;
 const MISSES: usize = 2_000;
-/// Allocations for a miss. Lower it when a miss gets cheaper.
-const MISS_BUDGET: f64 = 42.0;
 const STORED: usize = 12_000;
 const CONNECTIONS: usize = 1_000;
 /// The most bytes that an idle connection takes.
@@ -131,7 +129,16 @@ fn check_hits(path: &str, headers: &str) {
 #[test]
 fn a_miss_stays_within_its_budget() {
     let _alone = alone();
-    let origin = origin("Cache-Control: max-age=600\r\nContent-Type: image/png\r\nETag: \"a\"");
+    // Lower the budgets when a miss gets cheaper.
+    check_misses("\r\nDate: Tue, 01 Jan 2030 00:00:00 GMT", 20.0);
+    check_misses("", 24.0);
+}
+
+#[expect(clippy::print_stdout, reason = "the figures are in the manual")]
+fn check_misses(date: &str, budget: f64) {
+    let origin = origin(&format!(
+        "Cache-Control: max-age=600\r\nContent-Type: image/png\r\nETag: \"a\"{date}"
+    ));
     let mut edge = TcpStream::connect(edge(origin)).unwrap();
     let paths: Vec<String> = (0..2 * MISSES).map(|n| format!("/{n}")).collect();
     let (warm_up, measured) = paths.split_at(MISSES);
@@ -142,7 +149,7 @@ fn a_miss_stays_within_its_budget() {
     // One of them is the request of this test.
     let each = (counted.allocations + counted.reallocations) as f64 / MISSES as f64 - 1.0;
     println!("{each} allocations for a miss");
-    assert!(each < MISS_BUDGET, "{each}");
+    assert!(each < budget, "{each}");
 }
 
 /// Memory that each of many stored responses with these fields takes, its body aside.

@@ -23,11 +23,11 @@ REQUESTS = 1000
 BODY = b"x" * 1024
 # Name: path, requests at the origin for each, and the budget for the `release` profile.
 ROWS = {
-    "hit": ("/hit", 0, 12_300),
-    "miss": ("/miss/{0}", 1, 68_500),
-    "uncacheable": ("/private", 1, 59_500),
-    "bypass": ("/bypass", 1, 51_500),
-    "redirect": ("/old", 0, 17_000),
+    "hit": ("/hit", 0, 12_000),
+    "miss": ("/miss/{0}", 1, 56_500),
+    "uncacheable": ("/private", 1, 49_500),
+    "bypass": ("/bypass", 1, 45_000),
+    "redirect": ("/old", 0, 16_500),
     # Many URLs, because the edge samples a few keys for its estimate of the hit ratio.
     "rules-001": ("/hit/{1}", 0, 13_300),
     "rules-500": ("/hit/{1}", 0, 14_600),

@@ -2,7 +2,7 @@
 //! that connection as the same user. Each hop must therefore keep such a connection for one client.
 
 use http::header::{AUTHORIZATION, FORWARDED, VIA};
-use http::{HeaderMap, HeaderName, HeaderValue, Version};
+use http::{HeaderMap, HeaderName, Version};
 
 use crate::forwarded::X_FORWARDED_FOR;
 
@@ -13,8 +13,8 @@ const SCHEMES: [&[u8]; 4] = [b"ntlm", b"negotiate", b"kerberos", b"nego2"];
 
 /// Whether an `Authorization` value authenticates the connection. Matches by prefix, because servers differ in the
 /// separators that they accept.
-pub fn authenticates_connection(credentials: &HeaderValue) -> bool {
-    credentials.as_bytes().split(|byte| *byte == b',').any(|part| {
+pub fn authenticates_connection(credentials: impl AsRef<[u8]>) -> bool {
+    credentials.as_ref().split(|byte| *byte == b',').any(|part| {
         let start = |scheme: &[u8]| part.trim_ascii_start().get(..scheme.len());
         SCHEMES.iter().any(|scheme| start(scheme).is_some_and(|it| it.eq_ignore_ascii_case(scheme)))
     })
@@ -22,14 +22,16 @@ pub fn authenticates_connection(credentials: &HeaderValue) -> bool {
 
 /// Whether a request has such credentials.
 pub fn has_connection_auth(headers: &HeaderMap) -> bool {
-    headers.get_all(AUTHORIZATION).iter().any(authenticates_connection)
+    // Cheaper than hashing, and most requests have none.
+    headers.keys().any(|name| *name == AUTHORIZATION)
+        && headers.get_all(AUTHORIZATION).iter().any(authenticates_connection)
 }
 
 /// Whether the connection of this request appears to carry one client. A proxy may send many clients over one
 /// connection, and so may anything that multiplexes: NTLM is not defined for HTTP/2 or HTTP/3.
 pub fn is_single_client(version: Version, headers: &HeaderMap) -> bool {
     version <= Version::HTTP_11
-        && ![VIA, FORWARDED, X_FORWARDED_FOR].iter().any(|name| headers.contains_key(name))
+        && !headers.keys().any(|name| matches!(*name, VIA | FORWARDED) || *name == X_FORWARDED_FOR)
 }
 
 #[cfg(test)]
@@ -49,7 +51,7 @@ mod tests {
             ("", false),
         ];
         for (value, want) in rows {
-            assert_eq!(authenticates_connection(&HeaderValue::from_static(value)), want, "{value}");
+            assert_eq!(authenticates_connection(value), want, "{value}");
         }
     }
 }

@@ -4,6 +4,7 @@
 //! - [`listener`] accepts connections, detects their protocol, bounds them and drains them
 //! - [`http2`] HTTP/2, for all listeners; [`http3`] HTTP/3, for edges and front doors
 //! - [`http1`] the HTTP/1.1 client for proxied requests · [`batch`] busy tasks take each step together
+//! - [`header_pool`] header maps for reuse · [`boxed`] boxes for large futures
 //! - [`http1_framing`] where HTTP/1 requests end; [`ambiguous_request`] those that two parsers could read differently
 //! - [`client_body`] the body of a request, [`interim`] responses before the final one, and [`head`] the final one, in
 //!   every HTTP version
@@ -27,11 +28,13 @@
 
 pub mod ambiguous_request;
 pub mod batch;
+pub mod boxed;
 pub mod client;
 pub mod client_body;
 pub mod connection_auth;
 pub mod forwarded;
 pub mod head;
+pub mod header_pool;
 pub mod http1;
 pub mod http1_framing;
 pub mod http2;

@@ -28,8 +28,8 @@ pub fn wants_packed(request: &HeaderMap) -> bool {
 }
 
 /// Whether this is the type of a gRPC message, whose result is in its trailers.
-pub fn is_grpc(content_type: &HeaderValue) -> bool {
-    let rest = content_type.as_bytes().strip_prefix(b"application/grpc");
+pub fn is_grpc(content_type: impl AsRef<[u8]>) -> bool {
+    let rest = content_type.as_ref().strip_prefix(b"application/grpc");
     matches!(rest, Some([] | [b'+' | b';', ..]))
 }
 

@@ -9,11 +9,13 @@ use http::header::{AGE, DATE, HeaderMap};
 use crate::date;
 use crate::exchange::Exchange;
 use crate::list::{self, delta_seconds};
+use crate::lookup::list_lines;
 use crate::time::MAX_DELTA;
 
 /// `age_value`: the first member of the first `Age`, zero if that cannot be read (§5.1).
 pub fn age_value(response: &HeaderMap) -> Duration {
-    let first = response.get(AGE).and_then(|line| list::members(line.as_bytes()).next());
+    let first =
+        list_lines(response, &AGE).next().and_then(|line| list::members(line.as_bytes()).next());
     first.and_then(|member| delta_seconds(member.text)).unwrap_or(Duration::ZERO)
 }
 

@@ -392,15 +392,17 @@ proptest! {
         (address, host) in (any::<u128>(), any::<String>()),
     ) {
         let address = IpAddr::V6(address.into());
-        let own = Hop { address, proto: "http", host: Some(&host) }.elements().0;
-        let members: Vec<_> = list::members(own.as_bytes()).collect();
-        prop_assert!(members.len() == 1 && members[0].closed, "{own}");
-        let own = Hop { address, proto: "http", host: None }.elements().0;
+        let (mut own, mut value) = (Vec::new(), Vec::new());
+        Hop { address, proto: "http", host: Some(&host) }.write_element(&mut own);
+        let members: Vec<_> = list::members(&own).collect();
+        prop_assert!(members.len() == 1 && members[0].closed, "{own:?}");
+        own.clear();
+        Hop { address, proto: "http", host: None }.write_element(&mut own);
         let others = lines.iter().flat_map(|line| std::iter::repeat_n(line.as_bytes(), copies));
-        let value = forwarded::appended(others, own.clone()).unwrap();
+        forwarded::write_list(&mut value, others, |into| into.extend(&own));
         prop_assert!(value.len() <= forwarded::MAX_LENGTH);
-        let last = list::members(value.as_bytes()).last().unwrap();
-        prop_assert!(last.closed && last.text == own.as_bytes(), "{:?}", value);
+        let last = list::members(&value).last().unwrap();
+        prop_assert!(last.closed && last.text == own, "{:?}", value);
         let mut fields = fields(&CDN_LOOP, lines);
         fields.append(&CDN_LOOP, HeaderValue::from_static("Meridian; id=\"fra-1\""));
         prop_assert!(is_loop(&fields, "meridian", "fra-1"));

@@ -7,12 +7,22 @@
 //! - An unreadable lifetime is zero (§4.2.1); of several, the shortest counts.
 //! - Reading a request's directives does not allocate, unless an argument has escapes.
 
+use std::cell::RefCell;
 use std::time::Duration;
 
-use http::header::{CACHE_CONTROL, HeaderMap, HeaderName, PRAGMA};
+use http::header::{CACHE_CONTROL, HeaderMap, HeaderName, HeaderValue, PRAGMA};
 
 use crate::directive::{Argument, Directive, Known, directives};
+use crate::list;
 use crate::time::MAX_DELTA;
+
+const SLOTS: usize = 32;
+const MAX_CACHED: usize = 128;
+
+thread_local! {
+    /// Lines of responses, by their length, and their directives. An origin sends few different ones.
+    static PARSED: RefCell<[(Vec<u8>, CacheControl); SLOTS]> = RefCell::default();
+}
 
 /// How far `no-cache` or `private` reaches (§5.2.2.4, §5.2.2.7).
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -98,15 +108,26 @@ pub struct CacheControl {
 impl CacheControl {
     /// Reads `Cache-Control` of a response.
     pub fn of(response: &HeaderMap) -> Self {
-        Self::read(response, &CACHE_CONTROL)
+        let line = list::only(response, &CACHE_CONTROL).map(HeaderValue::as_bytes);
+        let Some(line) = line.filter(|line| line.len() <= MAX_CACHED) else {
+            return Self::read(response, &CACHE_CONTROL);
+        };
+        PARSED.with_borrow_mut(|slots| {
+            let Some((known, said)) = slots.get_mut(line.len() % SLOTS) else {
+                return Self::read(response, &CACHE_CONTROL);
+            };
+            if known != line {
+                line.clone_into(known);
+                *said = Self::read(response, &CACHE_CONTROL);
+            }
+            said.clone()
+        })
     }
 
     /// Reads another field with the syntax of `Cache-Control`.
     pub(crate) fn read(response: &HeaderMap, name: &HeaderName) -> Self {
         let mut said = Self::default();
-        for directive in directives(response.get_all(name).iter()) {
-            said.apply(&directive);
-        }
+        directives(response.get_all(name).iter()).for_each(|directive| said.apply(&directive));
         said
     }
 

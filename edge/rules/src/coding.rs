@@ -14,6 +14,7 @@
 use http::header::{ACCEPT_ENCODING, CONTENT_ENCODING, HeaderMap};
 
 use crate::list;
+use crate::lookup::list_lines;
 
 /// A content coding (RFC 9110 §8.4.1).
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
@@ -139,7 +140,7 @@ impl Accepted {
 /// Codings of the content, in the order of their application: `Content-Encoding` without
 /// `identity`.
 pub(crate) fn codings_of(response: &HeaderMap) -> impl Iterator<Item = &[u8]> {
-    let lines = response.get_all(CONTENT_ENCODING).iter();
+    let lines = list_lines(response, &CONTENT_ENCODING);
     let members = lines.flat_map(|line| list::members(line.as_bytes())).map(|member| member.text);
     members.filter(|name| !name.is_empty() && !name.eq_ignore_ascii_case(b"identity"))
 }

@@ -168,7 +168,7 @@ pub fn preferred(seconds: u64) -> [u8; PREFERRED] {
 
 /// The preferred form, IMF-fixdate. Times out of range become the nearest valid date.
 pub(crate) fn format(time: SystemTime) -> HeaderValue {
-    HeaderValue::from_str(&httpdate::fmt_http_date(in_range(time)))
+    HeaderValue::from_bytes(&written(time))
         .unwrap_or_else(|_| HeaderValue::from_static("Thu, 01 Jan 1970 00:00:00 GMT"))
 }
 

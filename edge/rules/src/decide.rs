@@ -16,6 +16,7 @@ use http::header::CACHE_CONTROL;
 use crate::cache_control::RequestDirectives;
 use crate::exchange::RequestView;
 use crate::freshness::LifetimeSource;
+use crate::lookup::has_header;
 use crate::policy::Policy;
 use crate::reusable;
 use crate::stored::StoredHead;
@@ -194,7 +195,7 @@ struct Wishes {
 
 impl Wishes {
     fn of(request: &RequestView<'_>, policy: &Policy) -> Self {
-        if !policy.honour_client_directives && !request.headers.contains_key(CACHE_CONTROL) {
+        if !policy.honour_client_directives && !has_header(request.headers, &CACHE_CONTROL) {
             return Self::default();
         }
         let said = RequestDirectives::of(request.headers);

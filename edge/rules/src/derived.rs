@@ -49,7 +49,7 @@ pub fn media_type(headers: &HeaderMap) -> Option<Cow<'_, str>> {
     let said = list::only(headers, &CONTENT_TYPE)?.as_bytes();
     let media_type = said.get(..memchr(b';', said).unwrap_or(said.len()))?.trim_ascii();
     let text = str::from_utf8(media_type).ok()?;
-    let has_capitals = media_type.iter().any(u8::is_ascii_uppercase);
+    let has_capitals = media_type.iter().fold(false, |has, byte| has | byte.is_ascii_uppercase());
     Some(if has_capitals { text.to_ascii_lowercase().into() } else { text.into() })
 }
 

@@ -4,10 +4,8 @@
 //! Members from previous nodes are kept only if the caller trusts them. If the list gets too long,
 //! the oldest go first: any client can write those.
 
-use std::borrow::Cow;
+use std::io::Write as _;
 use std::net::{IpAddr, Ipv4Addr};
-
-use http::HeaderValue;
 
 use crate::list;
 
@@ -26,84 +24,103 @@ pub struct Hop<'a> {
 }
 
 impl Hop<'_> {
-    /// The element of `Forwarded` (RFC 7239 §4) and the member of `X-Forwarded-For`.
-    pub fn elements(&self) -> (String, String) {
-        let address = self.address.to_canonical();
-        let member = match address {
-            IpAddr::V4(address) => dotted(address),
-            IpAddr::V6(address) => address.to_string(),
-        };
-        let (open, close) = if address.is_ipv6() { ("\"[", "]\"") } else { ("", "") };
-        let (label, host) = self.host.map(|host| (";host=", quote_value(host))).unwrap_or_default();
-        // Without spare capacity, a string becomes a header value without another allocation.
-        let element = ["for=", open, &member, close, ";proto=", self.proto, label, &host].concat();
-        (element, member)
+    /// Writes the element of `Forwarded` (RFC 7239 §4).
+    pub fn write_element(&self, into: &mut Vec<u8>) {
+        into.extend_from_slice(b"for=");
+        if self.address.to_canonical().is_ipv4() {
+            self.write_address(into);
+        } else {
+            into.extend_from_slice(b"\"[");
+            self.write_address(into);
+            into.extend_from_slice(b"]\"");
+        }
+        into.extend_from_slice(b";proto=");
+        into.extend_from_slice(self.proto.as_bytes());
+        if let Some(host) = self.host {
+            into.extend_from_slice(b";host=");
+            write_value(into, host.as_bytes());
+        }
+    }
+
+    /// Writes the member of `X-Forwarded-For`.
+    pub fn write_address(&self, into: &mut Vec<u8>) {
+        match self.address.to_canonical() {
+            IpAddr::V4(address) => write_dotted(into, address),
+            IpAddr::V6(address) => drop(write!(into, "{address}")), // cannot fail
+        }
     }
 }
 
 /// Same text as `Display` in a tenth of the time: each forwarded request needs it twice.
-fn dotted(address: Ipv4Addr) -> String {
-    let digits =
-        address.octets().map(|octet| 1 + usize::from(octet >= 10) + usize::from(octet >= 100));
-    let mut text = String::with_capacity(digits.iter().sum::<usize>() + 3);
+fn write_dotted(into: &mut Vec<u8>, address: Ipv4Addr) {
     for octet in address.octets() {
-        if !text.is_empty() {
-            text.push('.');
-        }
         for (unit, least) in [(100, 100), (10, 10), (1, 0)] {
             if octet >= least {
-                text.push(char::from(b'0' + octet / unit % 10));
+                into.push(b'0' + octet / unit % 10);
             }
         }
+        into.push(b'.');
     }
-    text
+    into.pop();
 }
 
 /// A token unchanged, and anything else quoted (RFC 7239 §4, RFC 9110 §5.6.4).
-fn quote_value(value: &str) -> Cow<'_, str> {
-    if !value.is_empty() && value.bytes().all(list::is_tchar) {
-        return value.into();
+fn write_value(into: &mut Vec<u8>, value: &[u8]) {
+    if !value.is_empty() && value.iter().all(|byte| list::is_tchar(*byte)) {
+        return into.extend_from_slice(value);
     }
-    let mut text = String::with_capacity(value.len() + 2);
-    text.push('"');
-    for part in value.split_inclusive(['"', '\\']) {
-        let marked = part.strip_suffix(['"', '\\']);
-        text.push_str(marked.unwrap_or(part));
-        if let Some(mark) = marked.and_then(|_| part.chars().next_back()) {
-            text.extend(['\\', mark]);
+    into.push(b'"');
+    for byte in value {
+        if matches!(byte, b'"' | b'\\') {
+            into.push(b'\\');
         }
+        into.push(*byte);
     }
-    text.push('"');
-    text.into()
+    into.push(b'"');
 }
 
-/// Appends `own` to the members of all `lines`, and drops the oldest members if the result would
-/// exceed [`MAX_LENGTH`]. Lines with an open quote or with bytes that no field may hold are left
-/// out.
-pub fn appended<'a>(lines: impl Iterator<Item = &'a [u8]>, own: String) -> Option<HeaderValue> {
-    let members = lines.flat_map(|line| {
-        let members: Vec<_> = list::members(line).collect();
-        let is_list = members.iter().all(|member| member.closed);
-        members.into_iter().filter(move |member| is_list && !member.text.is_empty())
-    });
-    let mut kept: Vec<&[u8]> = members.map(|member| member.text).collect();
-    if kept.is_empty() && own.len() <= MAX_LENGTH {
-        return HeaderValue::try_from(own).ok();
+/// Writes the members of all `lines`, and then this node's. Drops the oldest members if the list would
+/// exceed [`MAX_LENGTH`]. Lines with an open quote are left out.
+pub fn write_list<'a>(
+    into: &mut Vec<u8>,
+    lines: impl Iterator<Item = &'a [u8]>,
+    write_own: impl FnOnce(&mut Vec<u8>),
+) {
+    let start = into.len();
+    for line in lines.filter(|line| list::members(line).all(|member| member.closed)) {
+        for member in list::members(line).filter(|member| !member.text.is_empty()) {
+            into.extend_from_slice(member.text);
+            into.extend_from_slice(b", ");
+        }
     }
-    kept.push(own.as_bytes());
-    let mut length = 0;
-    let fits = kept.iter().rev().take_while(|member| {
-        length += member.len() + 2;
-        length <= MAX_LENGTH + 2
-    });
-    let fits = fits.count();
-    let newest = kept.get(kept.len() - fits..).unwrap_or_default();
-    HeaderValue::from_bytes(&newest.join(&b", "[..])).ok()
+    write_own(into);
+    let mut members = list::members(into.get(start..).unwrap_or_default());
+    let mut kept = start;
+    while kept + MAX_LENGTH < into.len()
+        && let Some(oldest) = members.next()
+    {
+        kept += oldest.text.len() + 2;
+    }
+    if kept > start {
+        into.drain(start..kept.min(into.len()));
+    }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    /// What `write` adds to a buffer that is not empty.
+    fn collect_text(write: impl FnOnce(&mut Vec<u8>)) -> String {
+        let mut text = b"before".to_vec();
+        write(&mut text);
+        String::from_utf8(text).unwrap().strip_prefix("before").unwrap().to_owned()
+    }
+
+    fn append_own(lines: &[&str]) -> String {
+        let lines = lines.iter().map(|line| line.as_bytes());
+        collect_text(|into| write_list(into, lines, |into| into.extend(b"own")))
+    }
 
     #[test]
     fn quotes_values_that_are_not_tokens() {
@@ -117,7 +134,7 @@ mod tests {
         ];
         for (address, host, want) in rows {
             let hop = Hop { address: address.parse().unwrap(), proto: "http", host };
-            assert_eq!(hop.elements().0, want);
+            assert_eq!(collect_text(|into| hop.write_element(into)), want);
         }
     }
 
@@ -125,7 +142,7 @@ mod tests {
     fn writes_addresses_like_display() {
         for octet in 0..=255 {
             let address = Ipv4Addr::new(octet, 0, 99, 100);
-            assert_eq!(dotted(address), address.to_string());
+            assert_eq!(collect_text(|into| write_dotted(into, address)), address.to_string());
         }
     }
 
@@ -140,9 +157,7 @@ mod tests {
             (&[",,"], "own"),
         ];
         for (lines, want) in rows {
-            let value =
-                appended(lines.iter().map(|line| line.as_bytes()), "own".to_owned()).unwrap();
-            assert_eq!(value, want, "{lines:?}");
+            assert_eq!(append_own(lines), want, "{lines:?}");
         }
     }
 
@@ -152,7 +167,7 @@ mod tests {
         for (length, whole) in [(rest, true), (rest + 1, false)] {
             let long = "y".repeat(length);
             let line = format!("x, {long}");
-            let value = appended([line.as_bytes()].into_iter(), "own".to_owned()).unwrap();
+            let value = append_own(&[&line]);
             let want = if whole { format!("x, {long}, own") } else { format!("{long}, own") };
             assert_eq!(value, want.as_str());
             assert!(value.len() <= MAX_LENGTH);

@@ -9,6 +9,7 @@
 
 use http::{HeaderMap, HeaderName, HeaderValue};
 
+use crate::lookup::has_header;
 use crate::structured::{self, Bare, Member};
 
 /// The groups of a stored response (RFC 9875 §2).
@@ -23,7 +24,7 @@ const MAX_GROUPS: usize = 128;
 
 /// The groups that `name` names in `response`.
 pub fn groups(response: &HeaderMap, name: &HeaderName) -> Vec<String> {
-    if !response.contains_key(name) {
+    if !has_header(response, name) {
         return Vec::new();
     }
     let text = |member| match member {

@@ -8,8 +8,7 @@ use crate::list;
 /// authentication. The caller then sets what the next hop needs (`Host`, `Content-Length`, this
 /// node's own fields). `Trailer` stays, because trailers are forwarded (RFC 9110 §6.6.2).
 pub fn remove_hop_by_hop(headers: &mut HeaderMap) {
-    let mut ending: Vec<HeaderName> =
-        headers.keys().filter(|name| is_hop_by_hop(name)).cloned().collect();
+    let mut ending: Vec<HeaderName> = headers.keys().filter(is_hop_by_hop).cloned().collect();
     if ending.is_empty() {
         return;
     }
@@ -24,9 +23,9 @@ pub fn remove_hop_by_hop(headers: &mut HeaderMap) {
 
 /// Whether a field is never forwarded, whatever `Connection` says.
 #[inline]
-pub fn is_hop_by_hop(name: &HeaderName) -> bool {
+pub fn is_hop_by_hop(name: &(impl AsRef<str> + ?Sized)) -> bool {
     matches!(
-        name.as_str(),
+        name.as_ref(),
         "connection"
             | "http2-settings"
             | "keep-alive"

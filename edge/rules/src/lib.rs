@@ -26,6 +26,7 @@
 //! | [`forwarded`], [`cdn_loop`] | the client and the nodes of a request (RFC 7239, RFC 8586) |
 //! | [`cache_status`], [`proxy_status`] | reports of outcomes (RFC 9211) and errors (RFC 9209) |
 //! | [`policy`], [`time`], [`exchange`] | what callers pass in |
+//! | [`lookup`] | quick checks for headers that are usually absent |
 //!
 //! Absent on purpose: clocks, sockets, tasks, bodies, keys. "§" alone means RFC 9111.
 
@@ -80,11 +81,13 @@ pub mod proxy_status;
 
 pub mod date;
 pub mod exchange;
+pub mod lookup;
 pub mod policy;
 pub mod time;
 
 mod directive;
 mod list;
+mod stale_limits;
 mod structured;
 
 #[cfg(test)]

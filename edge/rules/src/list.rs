@@ -70,18 +70,10 @@ pub(crate) fn decimal(text: &[u8]) -> Option<u64> {
 
 /// A byte that a token may hold (RFC 9110 §5.6.2).
 pub(crate) fn is_tchar(byte: u8) -> bool {
-    const MARKS: u128 = marks(b"!#$%&'*+-.^_`|~");
-    byte.is_ascii_alphanumeric() || byte.is_ascii() && MARKS >> byte & 1 == 1
-}
-
-/// A bit for each of these.
-const fn marks(mut text: &[u8]) -> u128 {
-    let mut bits = 0;
-    while let [first, rest @ ..] = text {
-        bits |= 1 << *first;
-        text = rest;
-    }
-    bits
+    matches!(
+        byte,
+        b'a'..=b'z' | b'0'..=b'9' | b'A'..=b'Z' | b'!' | b'#'..=b'\'' | b'*' | b'+' | b'-' | b'.' | b'^'..=b'`' | b'|' | b'~'
+    )
 }
 
 #[cfg(test)]

@@ -9,6 +9,7 @@ use http::{HeaderName, Method, StatusCode};
 
 use crate::cache_control::{CacheControl, RequestDirectives};
 use crate::exchange::{RequestView, ResponseView};
+use crate::lookup::has_header;
 use crate::policy::Policy;
 
 /// Why a response is not stored.
@@ -112,8 +113,8 @@ pub fn permitted(
         }
         _ => {}
     }
-    allowed(said, response.status, request.headers.contains_key(AUTHORIZATION))?;
-    let sets_cookie = response.headers.contains_key(SET_COOKIE) && !is_withheld(&SET_COOKIE, said);
+    allowed(said, response.status, has_header(request.headers, &AUTHORIZATION))?;
+    let sets_cookie = has_header(response.headers, &SET_COOKIE) && !is_withheld(&SET_COOKIE, said);
     if sets_cookie && !policy.store_set_cookie {
         return Err(NotStorable::SetCookie);
     }

@@ -20,9 +20,11 @@ use crate::cache_control::CacheControl;
 use crate::date;
 use crate::exchange::{Exchange, RequestView, ResponseView};
 use crate::freshness::{self, LifetimeSource};
-use crate::hop_by_hop::remove_hop_by_hop;
+use crate::hop_by_hop::{is_hop_by_hop, remove_hop_by_hop};
 use crate::list;
+use crate::lookup::has_header;
 use crate::policy::Policy;
+use crate::stale_limits::StaleLimits;
 use crate::storable::{self, NotStorable};
 use crate::targeted::Governing;
 use crate::terms::Terms;
@@ -48,6 +50,9 @@ pub struct StoredHead<F = HeaderMap> {
     /// What it may have in common with others.
     pub terms: Arc<Terms>,
 }
+
+/// A head that has no copy of its headers if they are stored as they were received.
+pub type DraftHead = StoredHead<Option<HeaderMap>>;
 
 impl<F> Deref for StoredHead<F> {
     type Target = Terms;
@@ -110,20 +115,29 @@ impl<F> StoredHead<F> {
             terms: Arc::clone(&self.terms),
         }
     }
-}
 
-impl StoredHead {
-    /// Checks whether `response` may be stored (§3), and computes its head.
-    pub fn of(
-        request: &RequestView<'_>,
-        response: &ResponseView<'_>,
-        policy: &Policy,
-        times: &Exchange,
-    ) -> Result<Self, NotStorable> {
-        Self::build(request, response, policy, times, false)
+    /// Like [`Self::keeping`], without a copy.
+    pub fn map_headers<G>(self, convert: impl FnOnce(F) -> G) -> StoredHead<G> {
+        let Self { headers, validators, lifetime, initial_age, arrived, terms } = self;
+        StoredHead { headers: convert(headers), validators, lifetime, initial_age, arrived, terms }
     }
 
-    /// Like [`Self::of`]. With `keeps_unusable`, a response that no request could reuse gets a head
+    /// Requires validation before every use.
+    fn bind_to_validation(&mut self) {
+        self.no_cache = true;
+        self.stale_while_revalidate = Span::default();
+        self.stale_if_error = Span::default();
+        self.stale_if_disconnected = Span::default();
+    }
+}
+
+impl DraftHead {
+    /// Completes it. `received` returns the headers that it was built from.
+    pub fn finish(self, received: impl FnOnce() -> HeaderMap) -> StoredHead {
+        self.map_headers(|changed| changed.unwrap_or_else(received))
+    }
+
+    /// Like [`StoredHead::of`]. With `keeps_unusable`, a response that no request could reuse gets a head
     /// that always needs validation.
     pub fn build(
         request: &RequestView<'_>,
@@ -136,7 +150,7 @@ impl StoredHead {
         storable::permitted(request, response, &governing.directives, policy)?;
         let vary = Vary::of(request.headers, response.headers, policy.language)
             .map_err(|VaryAny| NotStorable::VaryAny)?;
-        let from = Provenance { vary, authorized: request.headers.contains_key(AUTHORIZATION) };
+        let from = Provenance { vary, authorized: has_header(request.headers, &AUTHORIZATION) };
 
         let mut head = Self::from_response(response, &governing, from, policy, times);
         match head.worth_storing(&governing.directives) {
@@ -177,7 +191,8 @@ impl StoredHead {
         let is_failure =
             response.status.is_server_error() || lifetime.from == LifetimeSource::Negative;
         let stale = StaleLimits::of(is_failure, said, policy);
-        let headers = stored_fields(response.headers, said, date);
+        let changed = change_headers(response.headers, said, date);
+        let headers = changed.as_ref().unwrap_or(response.headers);
         let terms = Terms {
             status: response.status,
             vary: from.vary,
@@ -193,11 +208,11 @@ impl StoredHead {
             amended: None,
             memory_only: policy.ruled.memory_only
                 || from.authorized
-                || headers.contains_key(SET_COOKIE),
+                || has_header(headers, &SET_COOKIE),
         };
         Self {
-            validators: Validators::dated(&headers, Some(date)),
-            headers,
+            validators: Validators::dated(headers, Some(date)),
+            headers: changed,
             lifetime: lifetime.length.saturating_add(before).into(),
             initial_age: initial_age.into(),
             arrived: times.received.mono,
@@ -224,6 +239,19 @@ impl StoredHead {
         let usable = !self.no_cache && self.lifetime.max(longest_stale) > Span::default();
         if usable { Ok(()) } else { Err(NotStorable::NoValidator) }
     }
+}
+
+impl StoredHead {
+    /// Checks whether `response` may be stored (§3), and computes its head.
+    pub fn of(
+        request: &RequestView<'_>,
+        response: &ResponseView<'_>,
+        policy: &Policy,
+        times: &Exchange,
+    ) -> Result<Self, NotStorable> {
+        let draft = DraftHead::build(request, response, policy, times, false)?;
+        Ok(draft.finish(|| response.headers.clone()))
+    }
 
     /// The head after a 304 that [`Validators::confirmed_by`] accepts (§3.2, §4.3.4): fields of the
     /// 304 replace the stored ones, and the age starts anew.
@@ -237,7 +265,8 @@ impl StoredHead {
         let said = &governing.directives;
         let response = ResponseView { status: self.status, headers: &merged };
         let from = Provenance { vary: self.vary.clone(), authorized: self.authorized };
-        let mut head = Self::from_response(&response, &governing, from, policy, times);
+        let mut head =
+            DraftHead::from_response(&response, &governing, from, policy, times).finish(|| merged);
         let refused = storable::allowed(said, self.status, self.authorized).is_err();
         if refused || policy.ruled.bypass {
             head.bind_to_validation();
@@ -269,14 +298,6 @@ impl StoredHead {
             self.headers.append(VARY, line.clone());
         }
         self
-    }
-
-    /// Requires validation before every use.
-    fn bind_to_validation(&mut self) {
-        self.no_cache = true;
-        self.stale_while_revalidate = Span::default();
-        self.stale_if_error = Span::default();
-        self.stale_if_disconnected = Span::default();
     }
 
     /// §3.2: fields of the 304 replace the stored ones, except those that are never stored,
@@ -337,70 +358,38 @@ struct Provenance {
     authorized: bool,
 }
 
-/// How long after its lifetime a response may be used, by reason.
-struct StaleLimits {
-    while_revalidate: Duration,
-    if_error: Duration,
-    if_disconnected: Duration,
-}
-
-impl StaleLimits {
-    fn of(is_failure: bool, said: &CacheControl, policy: &Policy) -> Self {
-        let unsaid = |limit| if is_failure { Duration::ZERO } else { limit };
-        let forbidden =
-            said.no_cache.is_everything() || said.must_revalidate || said.proxy_revalidate;
-        let beside_s_maxage = said.s_maxage.is_some();
-        let ruled = &policy.ruled;
-        let limit = |ruled: Option<Duration>, stated: Option<Duration>, unsaid: Duration| {
-            let limit = match stated {
-                _ if forbidden => Duration::ZERO,
-                _ if ruled.is_some() => ruled.unwrap_or_default(),
-                Some(stated) if !beside_s_maxage || policy.stale_beside_s_maxage => stated,
-                None if !beside_s_maxage => unsaid,
-                Some(_) | None => Duration::ZERO,
-            };
-            limit.min(policy.stale_max)
-        };
-        Self {
-            while_revalidate: limit(
-                ruled.stale_while_revalidate,
-                said.stale_while_revalidate,
-                Duration::ZERO,
-            ),
-            if_error: limit(
-                ruled.stale_if_error,
-                said.stale_if_error,
-                unsaid(policy.stale_if_error),
-            ),
-            if_disconnected: limit(
-                ruled.stale_if_error,
-                said.stale_if_error,
-                unsaid(policy.stale_if_disconnected.max(policy.stale_if_error)),
-            ),
-        }
-    }
-}
-
 /// §4.2.4, §5.2.2.10: what prohibits stale use in a shared cache.
 fn requires_revalidation(said: &CacheControl) -> bool {
     said.must_revalidate || said.proxy_revalidate || said.s_maxage.is_some()
 }
 
-/// §3.1: the fields that are stored.
-fn stored_fields(response: &HeaderMap, said: &CacheControl, date: SystemTime) -> HeaderMap {
+/// §3.1: the headers that are stored. `None`: all of `response`, and no others.
+fn change_headers(
+    response: &HeaderMap,
+    said: &CacheControl,
+    date: SystemTime,
+) -> Option<HeaderMap> {
+    let has_date = |headers: &HeaderMap| {
+        list::only(headers, &DATE).is_some_and(|line| date::is_formatted(line.as_bytes(), date))
+    };
+    let mut withheld = said.no_cache.fields().iter().chain(said.private.fields()).peekable();
+    if withheld.peek().is_none()
+        && !response.keys().any(|name| *name == AGE || is_hop_by_hop(name))
+        && has_date(response)
+    {
+        return None;
+    }
     let mut headers = response.clone();
     remove_hop_by_hop(&mut headers);
     headers.remove(AGE);
-    for name in said.no_cache.fields().iter().chain(said.private.fields()) {
+    for name in withheld {
         headers.remove(name);
     }
     // RFC 9110 §6.6.1: a cache adds the time of arrival to a response without a readable Date.
-    let has_it =
-        list::only(&headers, &DATE).is_some_and(|line| date::is_formatted(line.as_bytes(), date));
-    if !has_it {
+    if !has_date(&headers) {
         headers.insert(DATE, date::format(date));
     }
-    headers
+    Some(headers)
 }
 
 fn whole_seconds_up(duration: Duration) -> i64 {

@@ -16,6 +16,7 @@ use http::header::{HeaderMap, HeaderName};
 use crate::cache_control::{CacheControl, Reach, reach_of};
 use crate::directive::{Known, of_member};
 use crate::list::{self, Member, delta_seconds};
+use crate::lookup::has_header;
 use crate::policy::Policy;
 use crate::structured::{self, Bare, Member as Value};
 use crate::time::MAX_SECONDS;
@@ -63,7 +64,7 @@ impl Governing {
     }
 
     fn found(response: &HeaderMap, policy: &Policy) -> Self {
-        if !policy.targeted || !response.contains_key(CDN_CACHE_CONTROL) {
+        if !policy.targeted || !has_header(response, &CDN_CACHE_CONTROL) {
             return Self::untargeted(response, policy);
         }
         if let Some(directives) = targeted(response) {
@@ -77,7 +78,7 @@ impl Governing {
     fn untargeted(response: &HeaderMap, policy: &Policy) -> Self {
         let general = CacheControl::of(response);
         if policy.surrogate_control
-            && response.contains_key(SURROGATE_CONTROL)
+            && has_header(response, &SURROGATE_CONTROL)
             && let Some(directives) = surrogate(response, &general)
         {
             return Self { source: Source::Surrogate, directives };

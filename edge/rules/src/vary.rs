@@ -22,6 +22,7 @@ use crate::coding::{Accepted, Coding, accepts, codings_of};
 use crate::dictionary::{is_delta, names_dictionary};
 use crate::language::{Languages, Reading};
 use crate::list;
+use crate::lookup::list_lines;
 
 /// `Vary: *` or an unreadable one: no later request matches.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -58,8 +59,7 @@ impl Vary {
         reading: Reading,
     ) -> Result<Self, VaryAny> {
         let mut fields: Vec<(HeaderName, Presented)> = Vec::new();
-        for member in response.get_all(VARY).iter().flat_map(|line| list::members(line.as_bytes()))
-        {
+        for member in list_lines(response, &VARY).flat_map(|line| list::members(line.as_bytes())) {
             if member.text.is_empty() {
                 continue;
             }

@@ -26,7 +26,8 @@ use crate::site::Site;
 use crate::site::forward_auth::AuthService;
 use crate::site::outcome::Outcome;
 use crate::state::Core;
-use crate::upstream::request::{FieldLines, OriginRequest};
+use crate::upstream::field_lines::FieldLines;
+use crate::upstream::request::OriginRequest;
 use crate::upstream::subrequest::send_subrequest;
 
 /// What the service gets of the client's headers, apart from its credentials.
@@ -70,7 +71,7 @@ struct Check {
     client: IpAddr,
     method: Method,
     url: String,
-    headers: FieldLines,
+    headers: Vec<(HeaderName, HeaderValue)>,
 }
 
 impl Check {
@@ -104,8 +105,7 @@ impl Check {
         let is_sent =
             |name: &HeaderName| name == header::AUTHORIZATION || SENT.contains(&name.as_str());
         let sent = of_client.iter().filter(|(name, _)| is_sent(name));
-        let mut headers: FieldLines =
-            sent.map(|(name, value)| (name.clone(), value.clone())).collect();
+        let mut headers: Vec<_> = sent.map(|(name, value)| (name.clone(), value.clone())).collect();
         let cookies: Vec<_> =
             of_client.get_all(header::COOKIE).iter().map(HeaderValue::as_bytes).collect();
         let cookies =
@@ -143,9 +143,10 @@ impl Check {
         let asked = upstream.guard.asked(self.client, &self.url);
         let call = upstream.guard.admit(asked, self.site.resilience.is_on, true, core.mono());
         let call = call.map_err(|error| error.to_string())?;
-        let mut headers = vec![(header::HOST, upstream.authority.clone())];
-        headers.append(&mut self.headers);
-        let request = OriginRequest::get(target.clone(), headers);
+        let mut headers = FieldLines::default();
+        headers.push(&header::HOST, &upstream.authority);
+        headers.extend(self.headers.drain(..));
+        let request = OriginRequest::get(target, headers);
         send_subrequest(upstream, call, request, config.timeout.get(), core.index, &core.tasks)
             .await
     }

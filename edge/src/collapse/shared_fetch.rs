@@ -123,7 +123,7 @@ mod tests {
         #[expect(clippy::disallowed_methods, reason = "any point in time will do")]
         fn join(&self, tried: &[u64]) -> Option<Role> {
             let key = CacheKey::from("s http  /k");
-            let demand = self.collapse.epochs.demand(&key.resource());
+            let demand = self.collapse.epochs.demand();
             Some(self.collapse.join(&key, &HeaderMap::new(), tried, demand, Instant::now()))
         }
 

@@ -212,7 +212,7 @@ impl Goal<'_> {
         let tags = if lines.apart_as_bytes().is_empty() && !lines.has(&CACHE_GROUPS) {
             Tags::default()
         } else {
-            labels(self.epochs, &self.key.resource(), &lines.apart(), &lines.to_map())
+            labels(self.epochs, || self.key.resource(), &lines.apart(), &lines.to_map())
         };
         let mut head = kept.head.head(lines, self.reading, ago.unwrap_or_default(), now)?;
         if let Some(limit) = last_resort {
@@ -348,7 +348,7 @@ pub(super) mod tests {
         let view = ResponseView { status: StatusCode::OK, headers: &fields };
         let times = Exchange { sent: now, received: now, is_age_sure: false };
         let head = StoredHead::of(&request, &view, &Policy::cdn(), &times).unwrap();
-        let mark = Mark::new(0, labels(epochs, &key.resource(), &surrogate, &head.headers));
+        let mark = Mark::new(0, labels(epochs, || key.resource(), &surrogate, &head.headers));
         Stored::new(&key, &head, &surrogate, body, mark)
     }
 

@@ -28,6 +28,7 @@ use crate::downstream::gzip_stream::GzipStream;
 use crate::downstream::record::Record;
 use crate::error::BodyError;
 use crate::http::least_rate::Waits;
+use crate::store::Stored;
 use crate::store::header_lines::has_field;
 use crate::upstream::body::UpstreamBody;
 
@@ -57,6 +58,8 @@ enum Held {
 enum Kind {
     Empty,
     Whole(Bytes),
+    /// The small body of a cached response. Sharing its buffer would cost that response 32 bytes, so it is copied.
+    Cached(Stored),
     Pieces {
         left: u64,
         pieces: VecDeque<Bytes>,
@@ -109,6 +112,11 @@ impl Body {
         Self::of(Kind::Whole(bytes))
     }
 
+    /// The body of `stored`, which must be in one piece of memory.
+    pub(crate) fn cached(stored: &Stored) -> Self {
+        Self::of(Kind::Cached(stored.clone()))
+    }
+
     pub(crate) fn pieces(pieces: VecDeque<Bytes>) -> Self {
         let left = pieces.iter().map(|piece| piece.len() as u64).sum();
         Self::of(Kind::Pieces { left, pieces })
@@ -142,6 +150,7 @@ impl Body {
         match &self.kind {
             Kind::Empty => Some(&[]),
             Kind::Whole(bytes) => Some(bytes),
+            Kind::Cached(stored) => stored.body().pieces().first().map(|bytes| &**bytes),
             _ => None,
         }
     }
@@ -210,7 +219,11 @@ impl Body {
         busy.places = self.take_places();
         // Not for stored bodies: they hold no scarce resource while they wait.
         self.withheld = match &self.kind {
-            Kind::Empty | Kind::Whole(_) | Kind::Pieces { .. } | Kind::Broken(_) => None,
+            Kind::Empty
+            | Kind::Whole(_)
+            | Kind::Cached(_)
+            | Kind::Pieces { .. }
+            | Kind::Broken(_) => None,
             Kind::Arriving(_)
             | Kind::Assembled { .. }
             | Kind::Upstream(_)
@@ -270,6 +283,7 @@ impl HttpBody for Body {
         match &self.kind {
             Kind::Empty => true,
             Kind::Whole(bytes) => bytes.is_empty(),
+            Kind::Cached(stored) => stored.body().len() == 0,
             Kind::Pieces { left, .. } => *left == 0,
             Kind::Arriving(arriving) => arriving.left == Some(0),
             Kind::Assembled { left, .. } => *left == 0,
@@ -284,6 +298,7 @@ impl HttpBody for Body {
         match &self.kind {
             Kind::Empty => SizeHint::with_exact(0),
             Kind::Whole(bytes) => SizeHint::with_exact(bytes.len() as u64),
+            Kind::Cached(stored) => SizeHint::with_exact(stored.body().len()),
             Kind::Pieces { left, .. } | Kind::Assembled { left, .. } => SizeHint::with_exact(*left),
             Kind::Arriving(arriving) => {
                 arriving.left.map_or_else(SizeHint::new, SizeHint::with_exact)
@@ -309,6 +324,10 @@ impl Kind {
                 let bytes = std::mem::take(bytes);
                 *self = Self::Empty;
                 Poll::Ready((!bytes.is_empty()).then(|| Ok(Frame::data(bytes))))
+            }
+            Self::Cached(stored) => {
+                *self = Self::Whole(stored.body().pieces().concat().into());
+                self.poll_frame(context)
             }
             Self::Pieces { left, pieces } => Poll::Ready(pieces.pop_front().map(|piece| {
                 *left -= piece.len() as u64;

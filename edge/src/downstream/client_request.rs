@@ -8,6 +8,7 @@ use http::header::{HeaderName, HeaderValue};
 use http::request::Parts;
 use http::{HeaderMap, Method, StatusCode, Uri, Version, header};
 use meridian_control_node::forwarded::client_before;
+use meridian_control_node::header_pool::recycle_map;
 use meridian_control_node::interim::Interims;
 use meridian_control_node::trailers::accepts_trailers;
 use meridian_edge_rules::authority::is_authority;
@@ -398,6 +399,12 @@ impl ClientRequest {
         host.filter(|host| is_authority(host.as_bytes()))
             .and_then(|host| host.to_str().ok())
             .or(self.authority.as_deref())
+    }
+}
+
+impl Drop for ClientRequest {
+    fn drop(&mut self) {
+        recycle_map(&mut self.headers);
     }
 }
 

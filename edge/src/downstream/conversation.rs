@@ -29,9 +29,10 @@ use tracing::debug;
 use crate::downstream::body::Body;
 use crate::downstream::connection::{Connection, Overdue};
 use crate::downstream::http_library::Sure;
+use crate::downstream::http1_response::{poll_response, send_response};
+use crate::downstream::http2;
 use crate::downstream::secured::Secured;
 use crate::downstream::socket::{AtOnce, Next, Reply, Watched, announce_end};
-use crate::downstream::{http1_response, http2};
 use crate::sys::net::Socket;
 
 /// The client connection preface of HTTP/2 (RFC 9113 §3.4).
@@ -58,12 +59,7 @@ pub(crate) trait Handler: Clone + Send + Sync + Unpin + 'static {
     ) -> Self::Answer;
 
     /// Starts to answer the request in `message`, if that is possible without hyper.
-    fn at_once(
-        &self,
-        _message: &[u8],
-        _connection: &Arc<Connection>,
-        _peer: SocketAddr,
-    ) -> Reply<Self::Answer> {
+    fn at_once(&self, _message: &[u8], _connection: &Arc<Connection>, _peer: SocketAddr) -> Reply {
         Reply::Library
     }
 
@@ -172,14 +168,7 @@ async fn serve_http1<S: Socket + Send + 'static, H: Handler>(
     connection: &Arc<Connection>,
     service: &Answering<H>,
 ) -> io::Result<Option<S>> {
-    let mut builder = http1::Builder::new();
-    let fields = usize::from(limits.max_headers.get());
-    if fields != OWN_FIELDS {
-        builder.max_headers(fields);
-    }
-    builder
-        .max_header_size(limits.max_header_size.to_usize())
-        .max_buf_size(limits.max_header_size.to_usize().max(64 * 1024));
+    let builder = configure_hyper(limits);
     loop {
         let next = tokio::select! {
             biased; // answer a request that has already arrived
@@ -198,9 +187,15 @@ async fn serve_http1<S: Socket + Send + 'static, H: Handler>(
             }
         };
         match next {
-            // Boxed, so that idle connections need no memory for it.
-            Next::Answer(answer) => {
-                if Box::pin(http1_response::answer(&mut watched, connection, answer)).await? {
+            Next::Answer(mut pending) => {
+                let waiting = poll_fn(|context| {
+                    poll_response(&mut watched, connection, &mut pending, context)
+                });
+                let response = waiting.await?;
+                drop(pending);
+                let Some(response) = response else { continue };
+                // Boxed, so that idle connections need no memory for it.
+                if Box::pin(send_response(&mut watched, connection, response)).await? {
                     continue;
                 }
                 return Ok(None);
@@ -232,6 +227,18 @@ async fn serve_http1<S: Socket + Send + 'static, H: Handler>(
             }
         }
     }
+}
+
+fn configure_hyper(limits: &Accept) -> http1::Builder {
+    let mut builder = http1::Builder::new();
+    let fields = usize::from(limits.max_headers.get());
+    if fields != OWN_FIELDS {
+        builder.max_headers(fields);
+    }
+    builder
+        .max_header_size(limits.max_header_size.to_usize())
+        .max_buf_size(limits.max_header_size.to_usize().max(64 * 1024));
+    builder
 }
 
 /// Reads enough bytes to tell HTTP/2 from HTTP/1. The check for overdue connections limits its
@@ -281,9 +288,7 @@ impl<H: Handler> Service<Request<Incoming>> for Answering<H> {
 }
 
 impl<H: Handler> AtOnce for Answering<H> {
-    type Answer = H::Answer;
-
-    fn at_once(&self, message: &[u8]) -> Reply<H::Answer> {
+    fn at_once(&self, message: &[u8]) -> Reply {
         self.handler.at_once(message, &self.connection, self.peer)
     }
 }

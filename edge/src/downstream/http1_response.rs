@@ -6,47 +6,62 @@
 use std::future::poll_fn;
 use std::io;
 use std::pin::Pin;
-use std::task::{Poll, ready};
+use std::task::{Context, Poll, ready};
 use std::time::UNIX_EPOCH;
 
 use http::header::{self, HeaderValue};
 use http::{Response, StatusCode};
 use http_body::Body as _;
 use hyper::ext::ReasonPhrase;
+use meridian_control_node::header_pool::recycle_map;
 use meridian_control_node::http1::writer::{
     self, Outgoing, SMALL, Unsent, set_content_length, write_field,
 };
+use meridian_edge_rules::lookup::{has_header, list_lines};
 use tokio::io::AsyncWrite;
 
 use crate::downstream::body::Body;
 use crate::downstream::connection::Connection;
-use crate::downstream::record::Record;
-use crate::downstream::socket::{AtOnce, Rest, Watched, Written};
+use crate::downstream::socket::{AtOnce, Pending, Rest, Watched, Written};
 use crate::http::header_value_cache;
 use crate::sys::net::Socket;
 
 /// Room for additional fields.
 const MORE: usize = 128;
 
-/// Sends the response when it is ready, and interim responses before it. `false`: it was the last
-/// one of its connection.
+/// Waits for a response, and sends interim responses before it. Returns it, unless it is small and is sent like a hit.
+/// Boxed, so that idle connections need no memory for it.
+///
+/// # Errors
+/// If the client has left.
+pub(crate) fn poll_response<S: Socket, A: AtOnce>(
+    watched: &mut Watched<S, A>,
+    connection: &Connection,
+    pending: &mut Pending,
+    context: &mut Context<'_>,
+) -> Poll<io::Result<Option<Box<Response<Body>>>>> {
+    let Poll::Ready(mut response) = pending.as_mut().poll(context) else {
+        ready!(Pin::new(&mut *watched).poll_flush(context))?;
+        return watched.poll_leaving(context).map(Err);
+    };
+    if !is_small(&response, connection) || !watched.can_send_written() {
+        return Poll::Ready(Ok(Some(Box::new(response))));
+    }
+    watched.send_written(write_small(&mut response, connection));
+    drop(response); // the request is over
+    connection.flushed();
+    Poll::Ready(Ok(None))
+}
+
+/// Sends a response. `false`: it was the last one of its connection.
 ///
 /// # Errors
 /// If the client has left, or the response broke off. The connection is unusable then.
-pub(crate) async fn answer<S: Socket, A: AtOnce>(
+pub(crate) async fn send_response<S: Socket, A: AtOnce>(
     watched: &mut Watched<S, A>,
     connection: &Connection,
-    mut answer: Box<A::Answer>,
+    mut response: Box<Response<Body>>,
 ) -> io::Result<bool> {
-    let response = poll_fn(|context| {
-        if let Poll::Ready(response) = Pin::new(&mut answer).poll(context) {
-            return Poll::Ready(Ok(response));
-        }
-        ready!(Pin::new(&mut *watched).poll_flush(context))?;
-        watched.poll_leaving(context).map(Err)
-    });
-    let mut response = response.await?;
-    drop(answer);
     let is_last = ends_connection(&response, connection);
     let (head, length) = write_head(&mut response, connection, is_last);
     let length = length.map(|length| length + head.len() as u64);
@@ -74,33 +89,28 @@ pub(crate) async fn answer<S: Socket, A: AtOnce>(
     Ok(!is_last)
 }
 
-/// Writes a small response that is ready, such as a redirect, like a hit. `None`: it needs [`answer`].
-/// `request` is taken only on success.
-pub(crate) fn write_ready(
-    response: &mut Response<Body>,
-    connection: &Connection,
-    request: &mut Record,
-) -> Option<Written> {
-    let length = response.body().as_whole()?.len();
-    if length > SMALL || ends_connection(response, connection) {
-        return None;
-    }
-    let (mut bytes, _) = write_head(response, connection, false);
-    let status = response.status();
+/// Whether [`write_small`] can write the response.
+pub(crate) fn is_small(response: &Response<Body>, connection: &Connection) -> bool {
+    response.body().as_whole().is_some_and(|body| body.len() <= SMALL)
+        && !ends_connection(response, connection)
+}
+
+/// Writes a small response like a hit. It takes the record and the places of its body.
+pub(crate) fn write_small(response: &mut Response<Body>, connection: &Connection) -> Written {
+    let (mut bytes, length) = write_head(response, connection, false);
     let body = response.body_mut();
     bytes.extend_from_slice(body.as_whole().unwrap_or_default());
-    let mut record = body.record.take().map(|record| *record).unwrap_or_default();
-    record.answers(std::mem::take(request), status);
-    Some(
-        Written::new(bytes, Rest::default())
-            .recorded(record, length as u64)
-            .keeping(body.take_places()),
-    )
+    let record = body.record.take().map(|record| *record).unwrap_or_default();
+    Written::new(bytes, Rest::default())
+        .recorded(record, length.unwrap_or_default())
+        .keeping(body.take_places())
 }
 
 fn ends_connection(response: &Response<Body>, connection: &Connection) -> bool {
     connection.is_retiring()
-        || response.headers().get(header::CONNECTION).is_some_and(|value| value == "close")
+        || list_lines(response.headers(), &header::CONNECTION)
+            .next()
+            .is_some_and(|value| value == "close")
 }
 
 /// The head of the response to an HTTP/1.1 GET or POST without `TE` (RFC 9112 §6.3), and the length of its body, unless that
@@ -119,6 +129,7 @@ fn write_head(
     for (name, value) in response.headers() {
         write_field(&mut lines, name, value);
     }
+    recycle_map(response.headers_mut());
     lines.extend_from_slice(b"\r\n");
     (lines, length)
 }
@@ -148,7 +159,7 @@ fn begin_head(
     for part in [b"HTTP/1.1 ", status.as_str().as_bytes(), b" ", reason, b"\r\n"] {
         lines.extend_from_slice(part);
     }
-    if !response.headers().contains_key(header::DATE) {
+    if !has_header(response.headers(), &header::DATE) {
         let now = connection.date().duration_since(UNIX_EPOCH).unwrap_or_default();
         lines.extend_from_slice(b"date: ");
         header_value_cache::put_date(&mut lines, now.as_secs());

@@ -80,27 +80,26 @@ pub(crate) enum Rest {
 
 /// Answers requests that arrive in one read.
 pub(crate) trait AtOnce: Unpin {
-    /// The future of a response that is not ready at once.
-    type Answer: Future<Output = Response<Body>> + Unpin;
-
     /// Starts to answer the request in `message`.
-    fn at_once(&self, message: &[u8]) -> Reply<Self::Answer>;
+    fn at_once(&self, message: &[u8]) -> Reply;
 }
 
+/// A response that is not ready yet.
+pub(crate) type Pending = Pin<Box<dyn Future<Output = Response<Body>> + Send>>;
+
 /// How a request is answered.
-pub(crate) enum Reply<A> {
+pub(crate) enum Reply {
     /// The response is ready.
     Written(Written),
     /// The response follows later.
-    Later(A),
+    Later(Pending),
     /// The request needs hyper.
     Library,
 }
 
 /// The next step of a connection that works without hyper.
-pub(crate) enum Next<A> {
-    /// A response that is not ready yet. Boxed, so that idle connections need no memory for it.
-    Answer(Box<A>),
+pub(crate) enum Next {
+    Answer(Pending),
     /// A request that needs hyper. Its bytes are in `ahead`.
     Library,
     /// The client has closed the connection.
@@ -192,7 +191,7 @@ impl<S, A: AtOnce> Watched<S, A> {
 
     /// Answers the request in `came` if `came` is exactly one request, and hyper is not needed. Returns
     /// the next step, unless the response is already written.
-    fn answer(&mut self, came: &[u8]) -> Option<Next<A::Answer>> {
+    fn answer(&mut self, came: &[u8]) -> Option<Next> {
         self.has_begun = false;
         if !self.connection.is_at_rest() {
             return Some(Next::Library);
@@ -204,7 +203,7 @@ impl<S, A: AtOnce> Watched<S, A> {
                 self.connection.answered_at_once();
                 None
             }
-            Reply::Later(answer) => Some(Next::Answer(Box::new(answer))),
+            Reply::Later(answer) => Some(Next::Answer(answer)),
             Reply::Library => Some(Next::Library),
         }
     }
@@ -343,6 +342,16 @@ impl<S: Socket, A: AtOnce> Watched<S, A> {
         is_sent && self.ahead.is_empty() && self.framing.is_between() && !self.has_ended
     }
 
+    /// Whether [`Self::send_written`] may be called: the response has not begun, and no interim one is left to send.
+    pub(crate) fn can_send_written(&self) -> bool {
+        self.own.is_over() && !self.has_begun && !self.has_ended
+    }
+
+    /// Sends a response like a hit, in [`Self::poll_alone`].
+    pub(crate) fn send_written(&mut self, written: Written) {
+        self.own = written;
+    }
+
     pub(crate) fn into_socket(self) -> S {
         self.socket
     }
@@ -355,10 +364,7 @@ impl<S: Socket, A: AtOnce> Watched<S, A> {
 
 impl<S: Socket, A: AtOnce> Watched<S, A> {
     /// Answers requests until one is not ready at once or needs hyper.
-    pub(crate) fn poll_alone(
-        &mut self,
-        context: &mut Context<'_>,
-    ) -> Poll<io::Result<Next<A::Answer>>> {
+    pub(crate) fn poll_alone(&mut self, context: &mut Context<'_>) -> Poll<io::Result<Next>> {
         loop {
             ready!(Pin::new(&mut self.batch).poll(context));
             ready!(self.poll_own(context))?;
@@ -524,12 +530,14 @@ impl<S: Socket, A: AtOnce> AsyncWrite for Watched<S, A> {
     /// hyper flushes when it has nothing left to write: then interim responses are sent.
     fn poll_flush(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
         ready!(self.poll_own(context))?;
-        self.own = Written::new(self.connection.interims.take(), Rest::default());
-        if self.is_ahead && !self.own.is_over() {
-            self.own.advance(FIRST.len());
-            self.is_ahead = false;
+        let interims = self.connection.interims.take();
+        if !interims.is_empty() {
+            self.own = Written::new(interims, Rest::default());
+            if std::mem::take(&mut self.is_ahead) {
+                self.own.advance(FIRST.len());
+            }
+            ready!(self.poll_own(context))?;
         }
-        ready!(self.poll_own(context))?;
         ready!(self.poll_drain(context))?;
         self.connection.flushed();
         Poll::Ready(Ok(()))

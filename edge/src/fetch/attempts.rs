@@ -5,6 +5,7 @@
 //! - All attempts and waits share one deadline.
 //! - As long as another attempt is possible, the client has received nothing.
 
+use std::borrow::Cow;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
@@ -32,7 +33,7 @@ use crate::fetch::origin_path::{OriginPath, refuse_for_bucket};
 use crate::fetch::priority::{Need, Priority};
 use crate::fetch::request_head::{Purpose, Sender, request_head};
 use crate::fetch::span;
-use crate::fetch::upstream_order::{explain_empty_order, order_upstreams, pin_key};
+use crate::fetch::upstream_order::{Order, explain_empty_order, order_upstreams, pin_key};
 use crate::http::header_kinds::HeaderKinds;
 use crate::http::request_body::RequestBody;
 use crate::http::unkeyed_input::{is_override, vary_by_origin};
@@ -47,7 +48,7 @@ use crate::upstream::body::UpstreamBody;
 use crate::upstream::exchange::{Failed, Lease, exchange};
 use crate::upstream::peer_edges::{Counters, REHEARSAL, VISITOR, is_signed, remove_internal};
 use crate::upstream::repeat::is_repeatable;
-use crate::upstream::request::{OriginRequest, set};
+use crate::upstream::request::OriginRequest;
 use crate::upstream::resilience::bulkhead::{Full, Rank};
 use crate::upstream::resilience::deadline::Deadline;
 use crate::upstream::resilience::guard::Call;
@@ -88,7 +89,7 @@ struct Attempts<'a> {
     /// The body, if any, is buffered, so no attempt waits for the client.
     is_timed: bool,
     /// The site's origins in the order of the attempts.
-    order: Vec<&'a Arc<Upstream>>,
+    order: Order<'a>,
 }
 
 /// The next origin, by its index in the order, and its admission.
@@ -201,7 +202,7 @@ fn what_next(upstream: &Upstream, tries: &Tries, ended: Ended<'_>) -> Next {
     }
 }
 
-impl Attempts<'_> {
+impl<'a> Attempts<'a> {
     /// A shield matches the rules again, on a request that lacks dropped parameters, checked credentials and more. If
     /// it would treat the request differently, its response does not belong under this edge's key.
     fn skip_disagreeing_shields(&mut self) {
@@ -211,15 +212,11 @@ impl Attempts<'_> {
             return;
         }
         let at_shield = self.request(shield, RequestBody::Empty, None).ok().and_then(|request| {
-            let mut headers = HeaderMap::new();
-            for (name, value) in request.fields {
-                headers.try_append(name, value).ok()?;
-            }
             Some(evaluate::matched(
                 site,
                 &request.method,
                 &request.target.parse().ok()?,
-                &headers,
+                &request.fields.to_map()?,
                 &client.visitor,
             ))
         });
@@ -438,7 +435,9 @@ impl Attempts<'_> {
         if kinds.has(HeaderKinds::HOP_BY_HOP) {
             remove_hop_by_hop(&mut head.headers);
         }
-        remove_internal(&mut head.headers);
+        if kinds.has(HeaderKinds::INTERNAL) {
+            remove_internal(&mut head.headers);
+        }
         // An edge of this CDN sends `Age`; other proxies may not.
         if fill.is_none() && kinds.has(HeaderKinds::PROXIED) {
             head.extensions.insert(AgeUnsure);
@@ -494,11 +493,11 @@ impl Attempts<'_> {
     }
 
     /// The client's target. A shared response must not depend on anything outside the cache key.
-    fn find_target(&self) -> String {
+    fn find_target(&self) -> Cow<'a, str> {
         let Self { site, client, .. } = *self;
         let counting = self.purpose.is_shared().then(|| evaluate::query(site, client.matched));
         let target = counting.and_then(|query| counted(&client.target, query));
-        target.unwrap_or_else(|| client.target.clone())
+        target.map_or(Cow::Borrowed(&client.target), Cow::Owned)
     }
 
     fn request(
@@ -506,7 +505,7 @@ impl Attempts<'_> {
         upstream: &Upstream,
         body: RequestBody,
         need: Option<&Cursor>,
-    ) -> Result<OriginRequest, FetchError> {
+    ) -> Result<OriginRequest<'a>, FetchError> {
         let (edge, site, client) = (&self.core.edge, self.site, self.client);
         let sender = Sender {
             via: &edge.via,
@@ -519,7 +518,7 @@ impl Attempts<'_> {
         };
         let mut target = self.find_target();
         if let Some(path) = OriginPath::of(site, client, upstream) {
-            target = path.map_target(&target)?;
+            target = path.map_target(&target)?.into();
         }
         // A shield applies the rules itself, so it needs the headers that they match on.
         let withheld = upstream.is_shield.then_some(self.withheld);
@@ -531,11 +530,7 @@ impl Attempts<'_> {
             && site.rules.find_delta_pattern(places).is_some()
             && !client.is_signed()
         {
-            set(
-                &mut request.fields,
-                &header::ACCEPT_ENCODING,
-                HeaderValue::from_static("identity"),
-            );
+            request.fields.set(&header::ACCEPT_ENCODING, &HeaderValue::from_static("identity"));
         }
         if upstream.bucket.is_some() {
             filter_request_headers(&mut request.fields);
@@ -549,14 +544,16 @@ impl Attempts<'_> {
                 request.fields.extend(visitor.map(|visitor| (VISITOR, visitor)));
                 if !self.core.is_counted() {
                     let mark = if self.core.is_rehearsal() { REHEARSAL } else { UNCOUNTED };
-                    set(&mut request.fields, &mark, HeaderValue::from_static("yes"));
+                    request.fields.set(&mark, &HeaderValue::from_static("yes"));
                 }
             }
             None => site.rules.amend_request(client.matched, &mut request.fields, &client.values()),
         }
         // Credentials that a rule sets are the site's: the client must not inherit their login.
-        request.pin = pin_key(site, client, self.purpose)
-            .filter(|_| request.credentials().eq(client.headers.get_all(header::AUTHORIZATION)));
+        let own =
+            || client.headers.get_all(header::AUTHORIZATION).iter().map(HeaderValue::as_bytes);
+        request.pin =
+            pin_key(site, client, self.purpose).filter(|_| request.credentials().eq(own()));
         Ok(request)
     }
 

@@ -53,7 +53,7 @@ impl Fetch {
             return Box::pin(self.stream_body(upstream, head, body, times)).await;
         };
         let surrogate = prepare(site, &mut head, times);
-        let tags = labels(&core.edge.epochs, &key.resource(), &surrogate, &head.headers);
+        let tags = labels(&core.edge.epochs, || key.resource(), &surrogate, &head.headers);
         let mark = Mark::new(lead.flight.filled(), tags);
         let stored = whole(site, key, head, &surrogate, StoredBody::One(bytes), mark);
 
@@ -88,7 +88,7 @@ impl Fetch {
         let max_body = edge.settings().cache.max_body.get();
         let flow = Flow::new(&edge.memory, max_body, length);
         let _ending = Ending(&flow);
-        let tags = labels(&edge.epochs, &key.resource(), &surrogate, &head.headers);
+        let tags = labels(&edge.epochs, || key.resource(), &surrogate, &head.headers);
         let has_forms = will_have_forms(site, head.status, &mut head.headers, length);
         if has_forms {
             announce_dictionary(site, key, &mut head.headers);

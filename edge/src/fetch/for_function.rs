@@ -53,5 +53,5 @@ pub(super) fn tag_response<B>(
     }
     let host = client.authority.as_deref().filter(|_| site.preserve_host).unwrap_or_default();
     let resource = Resource { site: &site.name, host, target: &client.target };
-    sources.add_tags(&labels(&core.edge.epochs, &resource, &surrogate, headers));
+    sources.add_tags(&labels(&core.edge.epochs, || resource, &surrogate, headers));
 }

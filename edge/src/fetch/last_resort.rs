@@ -75,6 +75,7 @@ pub(super) fn take_copy(
         client.cache_options(),
         true,
     );
+    let head = head.map(|draft| draft.finish(|| view.headers.clone()));
     if let Some(head) = head.ok().filter(StoredHead::is_last_resort_only) {
         store_when_read(context, key, lead, head, response.body_mut(), times);
     }
@@ -95,7 +96,7 @@ pub(crate) fn store_when_read(
         return;
     }
     let surrogate = prepare(&context.site, &mut head, times);
-    let tags = labels(&edge.epochs, &key.resource(), &surrogate, &head.headers);
+    let tags = labels(&edge.epochs, || key.resource(), &surrogate, &head.headers);
     let mark = Mark::new(lead.flight.filled(), tags);
     // The body outlives its flight, and purges since its start must not be forgotten.
     let stamp = edge.epochs.hold(lead.flight.stamp());

@@ -5,6 +5,8 @@
 //! client's claims about its identity and the fields that only Meridian nodes may send, and writes
 //! its own instead.
 
+use std::borrow::Cow;
+
 use http::header::{self, HeaderName};
 use http::{HeaderMap, HeaderValue, Method};
 use meridian_control_node::trace_context::{TRACEPARENT, TRACESTATE};
@@ -12,8 +14,10 @@ use meridian_control_node::trailers::TE_PACKED;
 use meridian_edge_rules::cdn_loop::CDN_LOOP;
 use meridian_edge_rules::derived::{in_own_tags, names_derived};
 use meridian_edge_rules::dictionary::names_dictionary;
-use meridian_edge_rules::forwarded::{Hop, appended};
+use meridian_edge_rules::forwarded::{Hop, write_list};
 use meridian_edge_rules::hop_by_hop::max_forwards;
+use meridian_edge_rules::lookup::has_header;
+use meridian_edge_rules::lookup::list_lines;
 use meridian_edge_rules::partial::if_range;
 use meridian_edge_rules::validate::{Validators, has_range_condition};
 use meridian_edge_rules::vary::Codings;
@@ -28,8 +32,9 @@ use crate::http::unkeyed_input::{SENSITIVE, is_claim, is_override};
 use crate::http::via::{OwnLoop, Via};
 use crate::http::withheld::Withheld;
 use crate::upstream::Upstream;
+use crate::upstream::field_lines::FieldLines;
 use crate::upstream::peer_edges::is_internal;
-use crate::upstream::request::{FieldLines, OriginRequest, remove, set};
+use crate::upstream::request::OriginRequest;
 
 const FORWARDED: HeaderName = HeaderName::from_static("forwarded");
 const X_FORWARDED_FOR: HeaderName = HeaderName::from_static("x-forwarded-for");
@@ -52,12 +57,12 @@ const EDGE_MADE: [HeaderName; 11] = [
     TRACESTATE,
 ];
 
-/// Room for these and for `Connection`, `Accept-Encoding`, a length, and a condition.
-const MORE: usize = 12;
+/// The headers of most requests fit into this many bytes.
+const USUAL_SIZE: usize = 1024;
 
 /// Whether a response varies by a field that only the edge sets.
 pub(crate) fn varies_by_edge(answer: &HeaderMap) -> bool {
-    let lines = answer.get_all(header::VARY).iter().filter_map(|line| line.to_str().ok());
+    let lines = list_lines(answer, &header::VARY).filter_map(|line| line.to_str().ok());
     let mut names = lines.flat_map(|line| line.split(','));
     names.any(|name| EDGE_MADE.iter().any(|made| made.as_str().eq_ignore_ascii_case(name.trim())))
 }
@@ -113,15 +118,15 @@ pub(crate) enum Condition<'a> {
 ///
 /// # Errors
 /// If the target or a field cannot be written in HTTP/1.1.
-pub(crate) fn request_head(
+pub(crate) fn request_head<'a>(
     client: &ClientRequest,
     withheld: Option<&Withheld>,
-    target: String,
+    target: Cow<'a, str>,
     body: RequestBody,
     upstream: &Upstream,
     sender: &Sender<'_>,
     purpose: Purpose<'_>,
-) -> Result<OriginRequest, FetchError> {
+) -> Result<OriginRequest<'a>, FetchError> {
     // Valid targets do not contain these bytes, which could inject lines into the head.
     if target.bytes().any(|byte| byte <= b' ' || byte == 0x7f) {
         return Err(FetchError::HttpRequestError { reason: "its target is malformed" });
@@ -133,29 +138,14 @@ pub(crate) fn request_head(
         Some(authority) if sender.default_host.is_some() && !is_shared => Some(authority.as_str()),
         _ => sender.default_host,
     };
-    let host = match host.map(|host| HeaderValue::from_str(&folded(host))) {
-        Some(Ok(host)) => host,
-        Some(Err(_invalid)) => {
-            return Err(FetchError::HttpRequestError { reason: "its host is malformed" });
-        }
-        None => upstream.authority.clone(),
-    };
-    let mut fields = FieldLines::with_capacity(client.headers.len() + MORE);
-    fields.push((header::HOST, host));
-    let own = client
-        .headers
-        .iter()
-        .filter(|(name, _)| !withheld.is_some_and(|withheld| withheld.is_replaced(name)))
-        .chain(withheld.into_iter().flat_map(Withheld::lines))
-        .filter(|(name, _)| !(ends_here(name) || is_shared && is_left_out(name)));
-    fields.extend(own.map(|(name, value)| (name.clone(), value.clone())));
-    join_cookies(&mut fields);
-    if is_shared && !(client.has_credentials() && keeps_codings(&client.headers)) {
-        // In the same encodings that are used to judge `Vary`.
-        let codings = Codings::of(&client.headers).token();
-        set(&mut fields, &header::ACCEPT_ENCODING, HeaderValue::from_static(codings));
+    let mut fields = FieldLines::with_capacity(USUAL_SIZE);
+    match host.map(folded) {
+        None => fields.push_own("host", &upstream.authority),
+        Some(host) if fields.push_with("host", |into| into.extend(host.as_bytes())) => {}
+        Some(_) => return Err(FetchError::HttpRequestError { reason: "its host is malformed" }),
     }
-    if !is_shared && !client.is_signed() {
+    copy_headers(&mut fields, client, withheld, is_shared);
+    if !is_shared && !client.is_signed() && client.headers.keys().any(is_own) {
         name_forms(&mut fields, &client.method, &client.headers);
     }
     match purpose {
@@ -169,7 +159,7 @@ pub(crate) fn request_head(
                 }
                 Condition::Other(validators) => fields.extend(validators.conditions()),
             }
-            fields.push((header::RANGE, range.clone()));
+            fields.push(&header::RANGE, range);
         }
     }
     let scheme = upstream.client_scheme.unwrap_or(client.scheme);
@@ -178,18 +168,40 @@ pub(crate) fn request_head(
     fields.extend(client.public_url.to_headers(!is_shared && scheme == client.scheme));
     connect(&mut fields, client, upstream, purpose)?;
     count_down(&mut fields, client);
-    fields.extend(body.announced(client.headers.contains_key(header::CONTENT_LENGTH)));
+    fields.extend(body.announced(has_header(&client.headers, &header::CONTENT_LENGTH)));
     Ok(OriginRequest { method: client.method.clone(), target, fields, body, pin: None })
 }
 
-/// Origins expect one `Cookie` header (RFC 6265 §5.4), but HTTP/1.1 clients and withheld cookies may add more.
-fn join_cookies(fields: &mut FieldLines) {
-    let crumbs = fields.iter().filter(|(name, _)| *name == header::COOKIE);
-    let crumbs = crumbs.map(|(_, value)| value.as_bytes());
-    if crumbs.clone().count() > 1
-        && let Ok(joined) = HeaderValue::from_bytes(&crumbs.collect::<Vec<_>>().join(&b"; "[..]))
+/// Copies the client's headers that are forwarded.
+fn copy_headers(
+    fields: &mut FieldLines,
+    client: &ClientRequest,
+    withheld: Option<&Withheld>,
+    is_shared: bool,
+) {
+    let sets_codings = is_shared && !(client.has_credentials() && keeps_codings(&client.headers));
+    let mut cookies = 0;
+    let mut copy = |(name, value): (&HeaderName, &HeaderValue)| {
+        let is_replaced = ends_here(name) || sets_codings && *name == header::ACCEPT_ENCODING;
+        if !(is_replaced || is_shared && is_left_out(name)) {
+            cookies += usize::from(*name == header::COOKIE);
+            fields.push(name, value);
+        }
+    };
+    let is_withheld = |name| withheld.is_some_and(|withheld| withheld.is_replaced(name));
+    client.headers.iter().filter(|(name, _)| !is_withheld(name)).for_each(&mut copy);
+    withheld.into_iter().flat_map(Withheld::lines).for_each(copy);
+    // Origins expect one `Cookie` header (RFC 6265 §5.4), but HTTP/1.1 clients and withheld cookies may add more.
+    if cookies > 1
+        && let Ok(joined) =
+            HeaderValue::from_bytes(&fields.get_all("cookie").collect::<Vec<_>>().join(&b"; "[..]))
     {
-        set(fields, &header::COOKIE, joined);
+        fields.set(&header::COOKIE, &joined);
+    }
+    if sets_codings {
+        // In the same encodings that are used to judge `Vary`.
+        let codings = Codings::of(&client.headers).token();
+        fields.push_with("accept-encoding", |into| into.extend(codings.as_bytes()));
     }
 }
 
@@ -212,16 +224,16 @@ fn is_left_out(name: &HeaderName) -> bool {
 fn name_forms(fields: &mut FieldLines, method: &Method, client: &HeaderMap) {
     let drops_range = names_derived(client, &header::IF_RANGE);
     if drops_range {
-        remove(fields, &header::IF_RANGE);
-        remove(fields, &header::RANGE);
+        fields.remove(&header::IF_RANGE);
+        fields.remove(&header::RANGE);
     }
     if let Some(tags) = in_own_tags(client, &header::IF_MATCH)
         && (drops_range || !has_range_condition(method, client))
     {
-        set(fields, &header::IF_MATCH, tags);
+        fields.set(&header::IF_MATCH, &tags);
     }
     if let Some(tags) = in_own_tags(client, &header::IF_NONE_MATCH) {
-        set(fields, &header::IF_NONE_MATCH, tags);
+        fields.set(&header::IF_NONE_MATCH, &tags);
     }
 }
 
@@ -236,35 +248,38 @@ fn introduce(
     let hop = Hop { address: client.address, proto: scheme, host };
     // A host from an earlier `Forwarded` replaces this edge's own.
     let forwarded = said_before(client, FORWARDED).filter(|_| sender.tells_host);
-    let (element, member) = hop.elements();
+    fields
+        .push_with("forwarded", |into| write_list(into, forwarded, |into| hop.write_element(into)));
     let addresses = said_before(client, X_FORWARDED_FOR);
-    fields.extend(appended(forwarded, element).map(|list| (FORWARDED, list)));
-    fields.extend(appended(addresses, member).map(|list| (X_FORWARDED_FOR, list)));
-    fields.extend(client.real_ip().map(|address| (X_REAL_IP, address.clone())));
-    let host = host.and_then(|host| HeaderValue::from_str(host).ok());
-    fields.extend(host.map(|host| (X_FORWARDED_HOST, host)));
-    fields.push((X_FORWARDED_PROTO, HeaderValue::from_static(scheme)));
+    fields.push_with("x-forwarded-for", |into| {
+        write_list(into, addresses, |into| hop.write_address(into))
+    });
+    if let Some(address) = client.real_ip() {
+        fields.push(&X_REAL_IP, address);
+    }
+    if let Some(host) = host {
+        fields.push_with("x-forwarded-host", |into| into.extend(host.as_bytes()));
+    }
+    fields.push_with("x-forwarded-proto", |into| into.extend(scheme.as_bytes()));
     if scheme != client.scheme {
         name_own_origin(fields, client.scheme, scheme);
     }
-    fields.push((header::VIA, sender.via.entry(client.version).clone()));
-    fields.extend(sender.own_loop.member().map(|member| (CDN_LOOP, member.clone())));
+    fields.push_own("via", sender.via.entry(client.version));
+    if let Some(member) = sender.own_loop.member() {
+        fields.push_own("cdn-loop", member);
+    }
 }
 
 /// Changes the scheme of an `Origin` that is the host of this request. Applications compare it with the scheme
 /// that they are told, and refuse forms if the two differ.
 fn name_own_origin(fields: &mut FieldLines, from: &str, to: &str) {
-    let host = fields.iter().find(|(name, _)| *name == header::HOST);
-    let Some(host) = host.and_then(|(_, host)| host.to_str().ok()).map(str::to_owned) else {
-        return;
-    };
-    let own = format!("{from}://{host}");
-    for (_, value) in fields.iter_mut().filter(|(name, _)| *name == header::ORIGIN) {
-        if value.as_bytes().eq_ignore_ascii_case(own.as_bytes())
-            && let Ok(told) = HeaderValue::try_from(format!("{to}://{host}"))
-        {
-            *value = told;
-        }
+    let Some(host) = fields.get("host") else { return };
+    let [own, told] = [from, to].map(|scheme| [scheme.as_bytes(), b"://", host].concat());
+    let origins: Vec<_> = fields.get_all("origin").map(<[u8]>::to_vec).collect();
+    fields.remove(&header::ORIGIN);
+    for origin in &origins {
+        let origin = if origin.eq_ignore_ascii_case(&own) { &told } else { origin };
+        fields.push_with("origin", |into| into.extend(origin));
     }
 }
 
@@ -288,8 +303,8 @@ fn connect(
             let protocol = HeaderValue::from_str(protocol).map_err(|_invalid| {
                 FetchError::HttpRequestError { reason: "its protocol is malformed" }
             })?;
-            fields.push((header::UPGRADE, protocol));
-            fields.push((header::CONNECTION, HeaderValue::from_static("upgrade")));
+            fields.push(&header::UPGRADE, &protocol);
+            fields.push(&header::CONNECTION, &HeaderValue::from_static("upgrade"));
             false
         }
         Purpose::Pass => client.takes_trailers,
@@ -297,10 +312,11 @@ fn connect(
         Purpose::Part(..) => false, // trailers of the whole response do not belong to a range
     };
     if takes_trailers {
-        let codings =
-            if upstream.is_shield { TE_PACKED } else { HeaderValue::from_static("trailers") };
-        fields.push((header::TE, codings));
-        fields.push((header::CONNECTION, HeaderValue::from_static("te")));
+        static CODINGS: [HeaderValue; 2] = [HeaderValue::from_static("trailers"), TE_PACKED];
+        static OPTION: HeaderValue = HeaderValue::from_static("te");
+        let [plain, packed] = &CODINGS;
+        fields.push_own("te", if upstream.is_shield { packed } else { plain });
+        fields.push_own("connection", &OPTION);
     }
     Ok(())
 }
@@ -311,9 +327,9 @@ fn count_down(fields: &mut FieldLines, client: &ClientRequest) {
         return;
     }
     if let Some(left) = max_forwards(&client.headers) {
-        set(fields, &header::MAX_FORWARDS, HeaderValue::from(left.saturating_sub(1)));
+        fields.set(&header::MAX_FORWARDS, &HeaderValue::from(left.saturating_sub(1)));
     }
     if client.method == Method::TRACE {
-        fields.retain(|(name, _)| !SENSITIVE.contains(name));
+        fields.retain(|name| !SENSITIVE.iter().any(|secret| secret.as_str() == name));
     }
 }

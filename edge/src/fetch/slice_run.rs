@@ -14,7 +14,7 @@ use http_body_util::BodyExt as _;
 use meridian_edge_rules::exchange::Exchange;
 use meridian_edge_rules::groups::CACHE_GROUPS;
 use meridian_edge_rules::partial::if_range;
-use meridian_edge_rules::stored::StoredHead;
+use meridian_edge_rules::stored::{DraftHead, StoredHead};
 use tracing::debug;
 
 use crate::collapse::arriving_body::{Ending, Flow, Pushed};
@@ -42,7 +42,7 @@ impl SliceHead {
     /// Keeps validators, `Vary` and the headers with purge tags, from which the disk restores the tags.
     pub(crate) fn new(fetch: &Fetch, mut head: StoredHead, surrogate: HeaderMap) -> Self {
         let epochs = &fetch.context.core.edge.epochs;
-        let tags = labels(epochs, &fetch.key.resource(), &surrogate, &head.headers);
+        let tags = labels(epochs, || fetch.key.resource(), &surrogate, &head.headers);
         let groups = head.headers.get_all(CACHE_GROUPS).iter();
         head.headers = groups.map(|value| (CACHE_GROUPS, value.clone())).collect();
         Self { head, surrogate, tags }
@@ -58,7 +58,7 @@ pub(crate) struct SlicedBody {
 
 impl Fetch {
     /// Whether a cacheable file of this length is cached in slices, if its origin supports ranges.
-    pub(crate) fn needs_slices(&self, head: &StoredHead, length: u64) -> bool {
+    pub(crate) fn needs_slices<F>(&self, head: &StoredHead<F>, length: u64) -> bool {
         let RequestContext { site, client, .. } = &self.context;
         length > site.ranges.slice_above
             && head.status == StatusCode::OK
@@ -67,13 +67,19 @@ impl Fetch {
     }
 
     /// The length of a complete response, if it is to be cut into slices.
-    pub(super) fn find_sliced_length(&self, head: &StoredHead, body: &UpstreamBody) -> Option<u64> {
+    pub(super) fn find_sliced_length(
+        &self,
+        head: &DraftHead,
+        received: &HeaderMap,
+        body: &UpstreamBody,
+    ) -> Option<u64> {
         let RequestContext { core, site, .. } = &self.context;
         let length = body.size_hint().exact().filter(|length| self.needs_slices(head, *length))?;
-        let has_ranges = head.headers.get(ACCEPT_RANGES)?.as_bytes().eq_ignore_ascii_case(b"bytes");
+        let headers = head.headers.as_ref().unwrap_or(received);
+        let has_ranges = headers.get(ACCEPT_RANGES)?.as_bytes().eq_ignore_ascii_case(b"bytes");
         let plan = site.compression.as_ref();
         let is_compressed = length <= core.edge.settings().cache.max_body.get()
-            && plan.is_some_and(|plan| plan.concerns(head.status, &head.headers, Some(length)));
+            && plan.is_some_and(|plan| plan.concerns(head.status, headers, Some(length)));
         (has_ranges && !is_compressed && core.edge.memory.has_room(site.ranges.slice_size))
             .then_some(length)
     }

@@ -10,7 +10,7 @@ use meridian_control_node::traces::tracer;
 use crate::downstream::client_request::ClientRequest;
 use crate::error::FetchError;
 use crate::upstream::Upstream;
-use crate::upstream::request::{FieldLines, remove, set};
+use crate::upstream::field_lines::FieldLines;
 
 /// Begins the span of an attempt, if the trace is recorded. `earlier`: how many there were before.
 pub(super) fn begin(
@@ -56,8 +56,7 @@ pub(super) fn add_trace_headers(
     is_shared: bool,
 ) {
     let takes_part = tracer().is_some();
-    let has_trace =
-        || fields.iter().any(|(name, _)| matches!(name.as_str(), "traceparent" | "tracestate"));
+    let has_trace = || fields.get("traceparent").or(fields.get("tracestate")).is_some();
     if !(takes_part || is_shared && has_trace()) || client.is_signed() {
         return; // the fields of the client, unchanged
     }
@@ -68,12 +67,12 @@ pub(super) fn add_trace_headers(
     // Upstreams must not record a part of a trace that this edge does not record.
     let named = named.or_else(|| takes_part.then(|| TraceContext::begin(false)));
     match named {
-        Some(named) => set(fields, &TRACEPARENT, named.to_value()),
-        None => remove(fields, &TRACEPARENT),
+        Some(named) => fields.set(&TRACEPARENT, &named.to_value()),
+        None => fields.remove(&TRACEPARENT),
     }
     let is_believed = named.is_some() && (client.trusted || !is_shared);
     match state(&client.headers).filter(|_| is_believed) {
-        Some(state) => set(fields, &TRACESTATE, state),
-        None => remove(fields, &TRACESTATE),
+        Some(state) => fields.set(&TRACESTATE, &state),
+        None => fields.remove(&TRACESTATE),
     }
 }

@@ -1,8 +1,10 @@
 //! Turns a received head and body into a cached response.
 
 use http::{HeaderMap, HeaderName, HeaderValue, StatusCode, header};
+use meridian_control_node::header_pool::recycle_map;
 use meridian_control_node::http1::writer::set_content_length;
 use meridian_edge_rules::exchange::Exchange;
+use meridian_edge_rules::lookup::has_header;
 use meridian_edge_rules::stored::StoredHead;
 use meridian_edge_rules::targeted::SURROGATE_CONTROL;
 
@@ -12,6 +14,7 @@ use crate::respond::negotiate::first_forms;
 use crate::site::Site;
 use crate::store::Stored;
 use crate::store::body::StoredBody;
+use crate::store::header_lines::HeaderLines;
 use crate::store::key::CacheKey;
 
 /// Labels for purges, and instructions for surrogates: these are for the edge, not for clients.
@@ -73,7 +76,14 @@ pub(crate) fn whole(
     mark: Mark,
 ) -> Stored {
     set_length(&mut head, body.len());
-    head.headers.remove(header::TRAILER); // stored responses have no trailers
+    if has_header(&head.headers, &header::TRAILER) {
+        head.headers.remove(header::TRAILER); // stored responses have no trailers
+    }
     let forms = first_forms(site, key, &mut head, &body);
-    Stored::new(key, &head, surrogate, body, mark).with_forms(forms)
+    let head = head.map_headers(|mut headers| {
+        let lines = HeaderLines::stored(key.as_str(), &headers, surrogate);
+        recycle_map(&mut headers);
+        lines
+    });
+    Stored::of(head, body, mark).with_forms(forms)
 }

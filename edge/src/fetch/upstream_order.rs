@@ -3,6 +3,8 @@
 use std::io;
 use std::sync::Arc;
 
+use smallvec::SmallVec;
+
 use crate::downstream::client_request::ClientRequest;
 use crate::downstream::login::Login;
 use crate::error::FetchError;
@@ -16,6 +18,9 @@ use crate::upstream::pin_key::PinKey;
 use crate::upstream::resilience::choice::{Candidate, order};
 use crate::upstream::shields::Shields;
 
+/// Most sites have so few that it needs no allocation.
+pub(super) type Order<'a> = SmallVec<[&'a Arc<Upstream>; 2]>;
+
 /// Shields and origins in the order of the attempts.
 pub(super) fn order_upstreams<'a>(
     core: &Core,
@@ -24,13 +29,15 @@ pub(super) fn order_upstreams<'a>(
     client: &ClientRequest,
     withheld: &Withheld,
     purpose: Purpose<'_>,
-) -> Vec<&'a Arc<Upstream>> {
+) -> Order<'a> {
     let mut origins = order_origins(core, site, client);
     let excluded = match purpose {
         Purpose::Part(_, Condition::Same(_, excluded)) => excluded,
         _ => &[],
     };
-    origins.retain(|origin| !excluded.contains(&origin.name));
+    if !excluded.is_empty() {
+        origins.retain(|origin| !excluded.contains(&origin.name));
+    }
     if site.config.affinity_cookie.is_some() {
         let is_preferred = |origin: &Upstream| {
             origin.guard.is_up(core.mono()) && is_chosen(site, client, withheld, origin)
@@ -54,9 +61,7 @@ pub(super) fn order_upstreams<'a>(
     if shields.is_empty() || !site.shielded || is_ahead || client.child.is_some() || is_direct {
         return origins;
     }
-    let mut order = shields.in_order(&site.name, &client.target, core.mono());
-    order.extend(origins);
-    order
+    shields.in_order(&site.name, &client.target, core.mono()).into_iter().chain(origins).collect()
 }
 
 /// The error of a request without any upstream. If its site has an origin, it is a rehearsal.
@@ -79,11 +84,7 @@ pub(super) fn pin_key(site: &Site, client: &ClientRequest, purpose: Purpose<'_>)
 }
 
 /// The origins of `site` in the order of the attempts.
-fn order_origins<'a>(
-    core: &Core,
-    site: &'a Site,
-    client: &ClientRequest,
-) -> Vec<&'a Arc<Upstream>> {
+fn order_origins<'a>(core: &Core, site: &'a Site, client: &ClientRequest) -> Order<'a> {
     let all = site.origins_for(client.matched);
     if all.len() < 2 {
         return all.iter().collect();

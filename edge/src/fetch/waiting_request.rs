@@ -101,7 +101,11 @@ impl Waiter<'_> {
         guard: &WaiterGuard,
         own: OwnFetch<'_>,
     ) -> Option<Response<Body>> {
-        match in_time(self.context, own.run_until_landed(guard)).await {
+        let landing = own.run_until_landed(guard);
+        let has_limit = ends_in_time(self.context, guard.began());
+        let landed =
+            if has_limit { Ok(landing.await) } else { in_time(self.context, landing).await };
+        match landed {
             Ok(result) => self.land(guard, result),
             Err(error) => self.land(guard, FetchResult::Failed(Arc::new(error))),
         }
@@ -309,14 +313,14 @@ impl Waiter<'_> {
     /// arrived. The tags of the response are known now.
     pub(crate) fn may_share(&self, flight: &Flight, tags: &Tags) -> bool {
         let epochs = &self.context.core.edge.epochs;
-        let place = self.key.resource();
+        let place = || self.key.resource();
         if let Some(sources) = self.context.client.cache_sources() {
             sources.add_tags(tags);
         }
         // A response through a shield may be older than a fetch of this edge. It may still be
         // served if only a soft purge has made it stale.
-        (self.leads || epochs.may_share(self.demand, flight.stamp(), &place, tags))
-            && (!flight.is_older() || flight.filled() >= epochs.newest(&place, tags).hard)
+        (self.leads || epochs.may_share(self.demand, flight.stamp(), &place(), tags))
+            && (!flight.is_older() || flight.filled() >= epochs.newest(&place(), tags).hard)
     }
 
     fn status(&self) -> CacheStatus<'_> {
@@ -433,6 +437,16 @@ impl Waiter<'_> {
         let name = &self.context.core.edge.name;
         self.counted(respond::upstream_error(name, &self.context.client, error, &status))
     }
+}
+
+/// Whether a fetch that `began` then reaches its own deadline before that of [`in_time`], whichever upstream it asks.
+fn ends_in_time(context: &RequestContext, began: Instant) -> bool {
+    let RequestContext { core, site, client, .. } = context;
+    let [first, others @ ..] = site.origins_for(client.matched) else { return false };
+    others.iter().all(|other| other.limits.total <= first.limits.total)
+        && client.child.is_none()
+        && core.edge.settings().shields.is_empty()
+        && began <= client.since + GRACE
 }
 
 /// The result of `waiting` within the client's deadline.

@@ -47,6 +47,10 @@ pub(crate) struct Extra {
 }
 
 impl Extra {
+    pub(crate) fn is_empty(&self) -> bool {
+        self.changes.is_empty() && self.places.is_empty()
+    }
+
     /// Adds a change; that of a later layer counts more.
     pub(crate) fn push(&mut self, name: HeaderName, change: Change) {
         self.changes.push((name, change));

@@ -5,9 +5,16 @@
 use http::HeaderMap;
 use meridian_edge_rules::hop_by_hop::is_hop_by_hop;
 
+use crate::http::unkeyed_input::is_override;
+
+/// Makes a non-idempotent request safe to repeat: the origin executes it once per key.
+pub(crate) const IDEMPOTENCY_KEY: &str = "idempotency-key";
+/// The start of the headers that only nodes of this CDN may send.
+pub(crate) const INTERNAL: &str = "meridian-";
+
 /// A set of kinds of headers.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) struct HeaderKinds(u8);
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub(crate) struct HeaderKinds(u16);
 
 impl HeaderKinds {
     /// `Connection`, `TE` and others that are never forwarded.
@@ -22,9 +29,21 @@ impl HeaderKinds {
     /// Tags, and `Surrogate-Control`.
     pub(crate) const SURROGATE: Self = Self(1 << 5);
     pub(crate) const DATE: Self = Self(1 << 6);
+    /// `Idempotency-Key`, and headers that override the method or the target.
+    pub(crate) const REPEAT: Self = Self(1 << 7);
+    /// `traceparent` and `tracestate`.
+    pub(crate) const TRACE: Self = Self(1 << 8);
+    /// Those that start with [`INTERNAL`].
+    pub(crate) const INTERNAL: Self = Self(1 << 9);
 
     pub(crate) fn classify(headers: &HeaderMap) -> Self {
-        let kinds = headers.keys().map(|name| match name.as_str() {
+        headers.keys().fold(Self::default(), |all, name| all.add(Self::of(name.as_str())))
+    }
+
+    /// The kind of one header; most have none.
+    #[inline(always)]
+    pub(crate) fn of(name: &str) -> Self {
+        match name {
             "authorization" | "signature-input" => Self::CREDENTIALS,
             "range" => Self::RANGE,
             "via" | "age" => Self::PROXIED,
@@ -33,13 +52,20 @@ impl HeaderKinds {
                 Self::SURROGATE
             }
             "date" => Self::DATE,
+            "traceparent" | "tracestate" => Self::TRACE,
+            _ if name == IDEMPOTENCY_KEY || is_override(name) => Self::REPEAT,
             _ if is_hop_by_hop(name) => Self::HOP_BY_HOP,
+            _ if name.starts_with(INTERNAL) => Self::INTERNAL,
             _ => Self(0),
-        });
-        Self(kinds.fold(0, |all, kind| all | kind.0))
+        }
     }
 
-    pub(crate) const fn has(self, kind: Self) -> bool {
-        self.0 & kind.0 != 0
+    pub(crate) const fn add(self, other: Self) -> Self {
+        Self(self.0 | other.0)
+    }
+
+    /// Whether it has all of `kinds`.
+    pub(crate) const fn has(self, kinds: Self) -> bool {
+        self.0 & kinds.0 == kinds.0
     }
 }

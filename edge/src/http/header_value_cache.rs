@@ -41,6 +41,23 @@ impl ValueCache {
     }
 }
 
+/// The `Cache-Status` of a response that is not cached, and what it is made of.
+struct Forwarded {
+    cache: Box<str>,
+    fwd: Option<Fwd>,
+    fwd_status: Option<StatusCode>,
+    detail: Option<Box<str>>,
+    value: HeaderValue,
+}
+
+impl Forwarded {
+    fn to_status(&self) -> CacheStatus<'_> {
+        let Self { cache, fwd, fwd_status, detail, .. } = self;
+        let detail = detail.as_deref();
+        CacheStatus { cache, fwd: *fwd, fwd_status: *fwd_status, detail, ..CacheStatus::default() }
+    }
+}
+
 thread_local! {
     /// Dates by their seconds.
     static DATES: RefCell<[(u64, [u8; PREFERRED]); PLACES]> =
@@ -50,6 +67,7 @@ thread_local! {
     /// with the name of the cache.
     static STATUSES: RefCell<(String, [ValueCache; 4])> =
         const { RefCell::new((String::new(), [const { ValueCache::nothing() }; 4])) };
+    static FORWARDED: RefCell<[Option<Forwarded>; 16]> = const { RefCell::new([const { None }; 16]) };
 }
 
 /// Writes the date so many `seconds` after 1970.
@@ -101,7 +119,7 @@ pub(crate) fn with_cache_status<T>(
         write!(text, "{status}").ok()?;
         HeaderValue::from_str(&text).ok()
     };
-    let Some(ttl) = status.ttl else { return format().as_ref().map(take) };
+    let Some(ttl) = status.ttl else { return with_forwarded(status, format, take) };
     let plain = CacheStatus { cache: status.cache, ttl: status.ttl, ..CacheStatus::default() };
     let hit = CacheStatus { hit: true, ..plain };
     let (fwd, fwd_status) = (Some(Fwd::UriMiss), Some(StatusCode::OK));
@@ -117,6 +135,26 @@ pub(crate) fn with_cache_status<T>(
             (*cache, *said) = (status.cache.to_owned(), [const { ValueCache::nothing() }; 4]);
         }
         said.get_mut(usual)?.value(ttl, format).map(take)
+    })
+}
+
+fn with_forwarded<T>(
+    status: &CacheStatus<'_>,
+    format: impl FnOnce() -> Option<HeaderValue>,
+    take: impl FnOnce(&HeaderValue) -> T,
+) -> Option<T> {
+    let CacheStatus { cache, fwd, fwd_status, detail, .. } = *status;
+    if *status != (CacheStatus { cache, fwd, fwd_status, detail, ..CacheStatus::default() }) {
+        return format().as_ref().map(take);
+    }
+    let index = usize::from(fwd_status.map_or(0, u16::from)) + detail.map_or(0, str::len);
+    FORWARDED.with_borrow_mut(|all| {
+        let slot = all.get_mut(index % 16)?;
+        if slot.as_ref().is_none_or(|known| known.to_status() != *status) {
+            let (cache, detail) = (cache.into(), detail.map(Box::from));
+            *slot = Some(Forwarded { cache, fwd, fwd_status, detail, value: format()? });
+        }
+        slot.as_ref().map(|known| take(&known.value))
     })
 }
 

@@ -3,6 +3,7 @@
 
 use http::header::{self, HeaderMap, HeaderName, HeaderValue};
 use meridian_edge_rules::coding::is_usual;
+use meridian_edge_rules::lookup::has_header;
 
 const SIGNATURE_INPUT: HeaderName = HeaderName::from_static("signature-input");
 
@@ -11,7 +12,7 @@ const UNSIGNED: [&[u8]; 2] = [b"basic", b"bearer"];
 
 /// Whether a request has credentials or a signature.
 pub(crate) fn has_credentials(request: &HeaderMap) -> bool {
-    request.contains_key(header::AUTHORIZATION) || request.contains_key(SIGNATURE_INPUT)
+    has_header(request, &header::AUTHORIZATION) || has_header(request, &SIGNATURE_INPUT)
 }
 
 /// Whether the credentials may sign the head: true for every scheme that is not known to be

@@ -65,6 +65,7 @@ pub(crate) fn is_claim(name: &str) -> bool {
 }
 
 /// Whether a field overrides a part of the cache key.
+#[inline]
 pub(crate) fn is_override(name: &str) -> bool {
     matches!(name.as_bytes().first(), Some(b'x' | b'b')) && is_among(&OVERRIDES, name)
 }

@@ -4,6 +4,7 @@
 use http::header::{self, InvalidHeaderValue};
 use http::{HeaderMap, HeaderValue, Version};
 use meridian_edge_rules::cdn_loop::{CDN_LOOP, is_loop};
+use meridian_edge_rules::lookup::has_header;
 
 /// Its entries in `Via`, one for each HTTP version of a received message.
 #[derive(Debug)]
@@ -62,6 +63,6 @@ impl OwnLoop {
 
     /// Whether these fields show that this process has already forwarded the request.
     pub(crate) fn closes(&self, fields: &HeaderMap) -> bool {
-        fields.contains_key(CDN_LOOP) && is_loop(fields, &self.name, &self.id)
+        has_header(fields, &CDN_LOOP) && is_loop(fields, &self.name, &self.id)
     }
 }

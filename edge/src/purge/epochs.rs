@@ -104,22 +104,9 @@ impl Mark {
     }
 }
 
-/// What a request that arrives now requires of a running fetch, before the tags of the answer are
-/// known.
+/// What a request requires of a running fetch: all matching purges up to this number, that of its arrival.
 #[derive(Debug, Clone, Copy)]
-pub struct Demand {
-    /// Purge number at the arrival.
-    arrival: u64,
-    /// The newest matching purge known so far.
-    known: u64,
-}
-
-impl Demand {
-    /// Whether a fetch with `stamp` began after every matching purge that is known.
-    pub fn is_met_by(self, stamp: u64) -> bool {
-        stamp >= self.known
-    }
-}
+pub struct Demand(u64);
 
 /// The stamp of a fetch, held until its result can no longer be used.
 pub struct Stamp {
@@ -438,14 +425,13 @@ impl Epochs {
         }
     }
 
-    /// What a request that arrives now for `resource` requires of a running fetch.
-    pub fn demand(&self, resource: &Resource<'_>) -> Demand {
-        let arrival = self.current();
-        Demand { arrival, known: self.newest(resource, &Tags::default()).either() }
+    /// What a request that arrives now requires of a running fetch.
+    pub fn demand(&self) -> Demand {
+        Demand(self.current())
     }
 
-    /// Whether a request with `demand` may share the answer of a fetch with `stamp`, now that its
-    /// tags are known.
+    /// Whether a request with `demand` may share the answer of a fetch with `stamp`, as far as its
+    /// `tags` are known.
     pub fn may_share(
         &self,
         demand: Demand,
@@ -454,7 +440,7 @@ impl Epochs {
         tags: &Tags,
     ) -> bool {
         // Only the newest of the later purges is known, so it decides for any in between.
-        stamp >= demand.arrival || stamp >= self.newest(resource, tags).either()
+        stamp >= demand.0 || stamp >= self.newest(resource, tags).either()
     }
 
     /// The newest epochs of all matching selectors.

@@ -438,7 +438,7 @@ impl Race {
             }
             Step::Request => {
                 self.requests += 1;
-                let demand = self.epochs.demand(&Self::URL);
+                let demand = self.epochs.demand();
                 self.ask(Request { demand, after_purge: self.is_purged });
             }
             Step::Answer(n) => self.flights[n].content = Some(self.origin),
@@ -457,7 +457,9 @@ impl Race {
             return self.give(*content, &request);
         }
         let suits = |flight: &&mut Flight| {
-            self.joins == Joins::Any || request.demand.is_met_by(flight.stamp.epoch())
+            let (stamp, unknown) = (flight.stamp.epoch(), &Tags::default());
+            self.joins == Joins::Any
+                || self.epochs.may_share(request.demand, stamp, &Self::URL, unknown)
         };
         match self.flights.iter_mut().find(suits) {
             Some(flight) => flight.waiting.push(request),

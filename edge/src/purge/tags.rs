@@ -24,18 +24,21 @@ const MAX_HEADERS: usize = 128;
 const MAX_BYTES: usize = 32 * 1024;
 
 /// Hashed tags and groups of a response that will be stored for `resource`.
-pub(crate) fn labels(
+pub(crate) fn labels<'r>(
     epochs: &Epochs,
-    resource: &Resource<'_>,
+    resource: impl FnOnce() -> Resource<'r>,
     surrogate: &HeaderMap,
     fields: &HeaderMap,
 ) -> Tags {
     let groups = groups(fields, &CACHE_GROUPS);
-    let passed_on = fields.iter().filter(|(name, _)| {
-        ONCE_PASSED_ON.contains(&name.as_str()) && !surrogate.contains_key(*name)
-    });
+    let was_passed_on = |name: &HeaderName| ONCE_PASSED_ON.contains(&name.as_str());
+    if groups.is_empty() && surrogate.is_empty() && !fields.keys().any(was_passed_on) {
+        return Tags::default();
+    }
+    let passed_on =
+        fields.iter().filter(|(name, _)| was_passed_on(name) && !surrogate.contains_key(*name));
     let all = tags(surrogate).chain(passed_on.flat_map(|(name, line)| split_line(name, line)));
-    epochs.labels(all, resource, groups.iter().map(String::as_str))
+    epochs.labels(all, &resource(), groups.iter().map(String::as_str))
 }
 
 /// Its tags.

@@ -60,7 +60,7 @@ pub(crate) fn elsewhere(
             body.give_up(); // a disk that hangs would hold up the next client, too
         }
         let size = context.site.ranges.slice_size;
-        let demand = context.core.edge.epochs.demand(&key.resource());
+        let demand = context.core.edge.epochs.demand();
         Box::new(Assembly::new(SliceSource::new(context, key, stored, size, demand), rest, None))
     }))
 }

@@ -57,7 +57,7 @@ pub(crate) async fn serve(
     spec: Spec,
 ) -> RangeOutcome {
     let flight_key = key.within(format_args!("bytes={spec}"));
-    let demand = context.core.edge.epochs.demand(&key.resource());
+    let demand = context.core.edge.epochs.demand();
     let forward = forward.clone();
     let mut request = RangeRequest { context, key, flight_key, forward, demand, spec };
     join_or_lead(&mut request).await.unwrap_or(RangeOutcome::Pass)
@@ -202,7 +202,7 @@ impl RangeFetch {
         let (length, max_body) = (body.size_hint().exact(), edge.settings().cache.max_body.get());
         let flow = Flow::new(&edge.memory, max_body, length);
         let _ending = Ending(&flow);
-        let tags = labels(&edge.epochs, &key.resource(), &surrogate, &head.headers);
+        let tags = labels(&edge.epochs, || key.resource(), &surrogate, &head.headers);
         // Combined with others it may become a complete response, which can be compressed.
         will_have_forms(site, head.status, &mut head.headers, Some(of.complete_length));
         let (flow_, part) = (Arc::clone(&flow), Some(of));
@@ -292,7 +292,7 @@ impl RangeFetch {
         let mut head = opened(fresh.head());
         groups::combine(&mut head.headers, &old.head().headers.to_map())?;
         let mark =
-            Mark::new(stamp, labels(&edge.epochs, &key.resource(), &surrogate, &head.headers));
+            Mark::new(stamp, labels(&edge.epochs, || key.resource(), &surrogate, &head.headers));
         head.lifetime = head.lifetime.min(new.head().lifetime); // a shield may have shortened it
         let forms = first_forms(site, key, &mut head, &body);
         Some(Stored::new(key, &head, &surrogate, body, mark).with_forms(forms))

@@ -249,7 +249,7 @@ impl SharedFetch for HeadFetch<'_> {
 
 impl<'a> SlicedRequest<'a> {
     fn new(context: &'a RequestContext, key: &'a CacheKey) -> Self {
-        let demand = context.core.edge.epochs.demand(&key.resource());
+        let demand = context.core.edge.epochs.demand();
         Self { context, key, demand }
     }
 

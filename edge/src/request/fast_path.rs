@@ -12,17 +12,18 @@
 //! - All requests are admitted by [`crate::request::admit`]. Hits written here have the same fields
 //!   as those of [`crate::request::serve`](mod@crate::request::serve).
 
-use std::cell::{Cell, RefCell};
+use std::cell::RefCell;
 use std::mem::MaybeUninit;
 use std::sync::Arc;
 use std::time::Instant;
 
 use bytes::BytesMut;
-use http::header::{self, HeaderMap, HeaderName, HeaderValue};
+use http::header::{self, HeaderName, HeaderValue};
 use http::{Method, Request, Response, StatusCode, Uri, Version};
 use httparse::Status;
 use meridian_config::edge::Accept;
 use meridian_control_node::client_body::ClientBody;
+use meridian_control_node::header_pool::{recycle_map, take_map};
 use meridian_control_node::http1::writer::{SMALL, has_content_length, write_field};
 use meridian_edge_access::limit::in_flight::Places;
 use meridian_edge_rules::cache_status::CacheStatus;
@@ -53,8 +54,6 @@ use crate::store::header_lines::HeaderLines;
 use crate::sys::net::SENDS_FILES;
 
 thread_local! {
-    /// The header map of the last request, reused for the next one.
-    static FIELDS: Cell<Option<HeaderMap>> = const { Cell::new(None) };
     /// Buffer for heads, one after the other. It is reused when no request refers to it any more.
     static HEADS: RefCell<BytesMut> = RefCell::new(BytesMut::with_capacity(1 << 14));
 }
@@ -145,10 +144,7 @@ pub(crate) fn answer(
         Some(hit) => PlainAnswer::Hit(hit),
         None => PlainAnswer::Other(serve::answer(core, admitted)),
     });
-    if !request.headers().is_empty() {
-        request.headers_mut().clear();
-        FIELDS.set(Some(std::mem::take(request.headers_mut())));
-    }
+    recycle_map(request.headers_mut());
     answer
 }
 
@@ -246,7 +242,7 @@ pub(crate) fn read(message: &[u8], limits: &Accept) -> Option<Request<ClientBody
     }
     let mut request = Request::new(ClientBody::None);
     *request.uri_mut() = Uri::from_maybe_shared(message.slice_ref(target.as_bytes())).ok()?;
-    *request.headers_mut() = FIELDS.take().unwrap_or_default();
+    *request.headers_mut() = take_map(parsed.headers.len());
     for field in parsed.headers.iter() {
         let name = HeaderName::from_bytes(field.name.as_bytes()).ok()?;
         let start = field.name.as_ptr().addr() - head.as_ptr().addr();

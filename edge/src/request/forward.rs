@@ -3,6 +3,7 @@
 use std::pin::pin;
 
 use http::{Method, Response, StatusCode, header};
+use meridian_control_node::boxed::pin_in_place;
 use meridian_edge_rules::cache_status::CacheStatus;
 use meridian_edge_rules::decide::{Forward, Fwd};
 use meridian_edge_rules::invalidate::invalidates;
@@ -191,7 +192,7 @@ impl<'a> WholeFetch<'a> {
         forward: Forward<Stored>,
     ) -> Self {
         let RequestContext { core, site, client, .. } = context;
-        let demand = core.edge.epochs.demand(&key.resource());
+        let demand = core.edge.epochs.demand();
         let lag_policy = ControlLagPolicy::of(core, site, client, &forward, core.mono());
         Self {
             context,
@@ -269,7 +270,7 @@ impl SharedFetch for WholeFetch<'_> {
         let (context, key) = (self.context.clone(), self.key.clone());
         let task = Fetch { context, key, forward: self.forward.clone(), lead };
         let RequestContext { core, site, .. } = self.context;
-        let fetch = Box::pin(fetch::run(task));
+        let fetch = pin_in_place(|| fetch::run(task));
         // A client with a stale alternative also waits for the first bytes of the body.
         let may_serve_stale = self.forward.stale.as_ref().is_some_and(|old| !old.head().no_cache)
             && site.resilience.serve_stale_after.is_some();

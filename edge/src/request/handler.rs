@@ -7,6 +7,7 @@ use std::sync::atomic::Ordering;
 use http::{Method, Request, Response};
 use http_body::Body as _;
 use meridian_control_node::batch::join_batch;
+use meridian_control_node::boxed::pin_in_place;
 use meridian_control_node::client_body::ClientBody;
 use meridian_control_node::interim::Interims;
 use meridian_control_node::traces::span::Span;
@@ -18,7 +19,7 @@ use crate::downstream::body::Body;
 use crate::downstream::client_request::Peer;
 use crate::downstream::connection::{Busy, Connection, Overdue};
 use crate::downstream::conversation::Handler;
-use crate::downstream::http1_response::write_ready;
+use crate::downstream::http1_response::{is_small, write_small};
 use crate::downstream::record::Record;
 use crate::downstream::socket::Reply;
 use crate::downstream::tunnel::Tunnel;
@@ -131,12 +132,7 @@ impl Handler for Clients {
         Self::admitted(core, &self.0.edge.settings(), &mut request, peer, busy, span)
     }
 
-    fn at_once(
-        &self,
-        message: &[u8],
-        connection: &Arc<Connection>,
-        address: SocketAddr,
-    ) -> Reply<Answer> {
+    fn at_once(&self, message: &[u8], connection: &Arc<Connection>, address: SocketAddr) -> Reply {
         let settings = self.0.edge.settings();
         let Some(mut request) = fast_path::read(message, &settings.accept) else {
             return Reply::Library;
@@ -147,20 +143,26 @@ impl Handler for Clients {
         let core = marked.as_ref().unwrap_or(&self.0);
         if span.is_some() || core.is_rehearsal() || *request.method() != Method::GET {
             let busy = connection.begin();
-            return Reply::Later(Self::admitted(core, &settings, &mut request, peer, busy, span));
+            return Reply::Later(
+                Self::admitted(core, &settings, &mut request, peer, busy, span).into_pending(),
+            );
         }
         let line = Self::line(core, &settings, &request, peer);
         match fast_path::answer(core, &settings, &mut request, peer) {
             PlainAnswer::Hit(hit) => Reply::Written(hit.sent_to(connection, line)),
             PlainAnswer::Other(mut answer) => {
                 // The steps so far have taken microseconds: hits do without another look at the clock.
-                let mut record = Record::begin(&connection.paced, line);
+                let record = Record::begin(&connection.paced, line);
                 if let Answer::Ready(Some(response)) = &mut answer
-                    && let Some(written) = write_ready(response, connection, &mut record)
+                    && is_small(response, connection)
                 {
-                    return Reply::Written(written);
+                    let status = response.status();
+                    response.body_mut().answers(record, status);
+                    return Reply::Written(write_small(response, connection));
                 }
-                Reply::Later(finished(answer, connection, connection.begin(), record))
+                Reply::Later(
+                    finished(answer, connection, connection.begin(), record).into_pending(),
+                )
             }
         }
     }
@@ -208,7 +210,7 @@ fn finished(
         }
         Answer::Later(later) => {
             let connection = Arc::clone(connection);
-            Answer::Later(Box::pin(async move {
+            Answer::Later(pin_in_place(|| async move {
                 let mut response = connection.interims.await_response(later).await;
                 join_batch().await;
                 let tunnel = response.extensions_mut().remove::<Tunnel>();

@@ -15,6 +15,7 @@ use meridian_control_node::ambiguous_request::find_ambiguity;
 use meridian_control_node::http1::writer::write_field;
 use meridian_edge_http2::request::TooManyHeaders;
 use meridian_edge_rules::hop_by_hop::max_forwards;
+use meridian_edge_rules::lookup::list_lines;
 
 use crate::downstream::body::Body;
 use crate::downstream::connection::Connection;
@@ -86,7 +87,7 @@ pub(crate) fn refusal<B: HttpBody>(
 /// Whether the request has an expectation that this edge cannot meet (RFC 9110 §10.1.1). Responses
 /// from the store are sent regardless.
 pub(crate) fn unmet_expectation<B>(request: &Request<B>) -> Option<Response<Body>> {
-    let mut expectations = request.headers().get_all(header::EXPECT).iter();
+    let mut expectations = list_lines(request.headers(), &header::EXPECT);
     // HTTP/1.0 ignores the field.
     let is_unmet = request.version() != Version::HTTP_10
         && !expectations.all(|value| value.as_bytes().eq_ignore_ascii_case(b"100-continue"));

@@ -40,7 +40,7 @@ pub(crate) fn in_background(
     if is_changed && client.is_signed() {
         return; // a changed request would not match its signature
     }
-    let demand = core.edge.epochs.demand(&key.resource());
+    let demand = core.edge.epochs.demand();
     let role = core.edge.collapse.join(&key, &client.headers, &[], demand, core.mono());
     let Role::Leader(mut lead) = role else { return };
     // Another fetch may have refreshed it since the last lookup.

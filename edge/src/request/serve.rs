@@ -10,6 +10,7 @@ use std::task::{Context, Poll};
 
 use http::{HeaderName, HeaderValue, Method, Request, Response, StatusCode, Version, header};
 use http_body::Body as _;
+use meridian_control_node::boxed::pin_in_place;
 use meridian_control_node::client_body::ClientBody;
 use meridian_edge_access::limit::in_flight::Places;
 use meridian_edge_rules::cache_control::RequestDirectives;
@@ -23,6 +24,7 @@ use crate::access_rules::signed_link::SignedLink;
 use crate::access_rules::{forward_auth, limits};
 use crate::downstream::body::Body;
 use crate::downstream::client_request::{ClientRequest, Peer};
+use crate::downstream::socket::Pending;
 use crate::fetch::recall::{self, Recalled, Unread};
 use crate::fetch::request_head::Purpose;
 use crate::http::extra_fields::{self, Extra, ExtraFields};
@@ -75,7 +77,7 @@ impl Admitted<'_> {
 #[expect(clippy::large_enum_variant, reason = "a box would cost each response an allocation")]
 pub(crate) enum Answer {
     Ready(Option<Response<Body>>),
-    Later(Pin<Box<dyn Future<Output = Response<Body>> + Send>>),
+    Later(Pending),
 }
 
 /// What the steps of a request lead to.
@@ -160,8 +162,19 @@ impl Answer {
         Self::Later(Box::pin(response))
     }
 
+    pub(super) fn into_pending(self) -> Pending {
+        match self {
+            Self::Ready(_) => Box::pin(self),
+            Self::Later(pending) => pending,
+        }
+    }
+
     /// With what the limits add that let the request leave.
+    #[inline]
     pub(super) fn within(self, mut extra: Extra) -> Self {
+        if extra.is_empty() {
+            return self;
+        }
         let places = extra.take_places();
         self.with(ExtraFields::default().and(&extra)).holding(places)
     }
@@ -421,8 +434,8 @@ pub(crate) fn pass(
     }
     let (context, body) = outbound(core, site, request, peer);
     let body = RequestBody::of(body, limit, &peer.connection.paced);
-    Answer::later(async move { forward_to(&context, body, Purpose::Pass, why, None).await })
-        .within(extra)
+    let forward = || async move { forward_to(&context, body, Purpose::Pass, why, None).await };
+    Answer::Later(pin_in_place(forward)).within(extra)
 }
 
 /// The same for a request, such as a HEAD, whose client gets a stale response on failure.
@@ -486,12 +499,12 @@ fn start_shared(
     if core.is_rehearsal() {
         return Answer::later(async move { rehearse_miss(&context, &key, forward).await });
     }
-    Answer::later(async move {
+    Answer::Later(pin_in_place(|| async move {
         if !goes_alone(&context, &key, &forward) {
             return serve_miss(&context, &key, forward, may_own).await;
         }
         let response = WholeFetch::new(&context, &key, forward).pass().await;
         learn(&context, &key, response.status(), response.headers());
         response
-    })
+    }))
 }

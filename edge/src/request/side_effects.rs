@@ -220,7 +220,7 @@ fn posted(
     if !is_fresh || fetch::check_size(core, response.body()).is_err() {
         return None;
     }
-    let labels = labels(&core.edge.epochs, &key.resource(), fields, fields);
+    let labels = labels(&core.edge.epochs, || key.resource(), fields, fields);
     Some(Posted { mark: Mark::new(stamp.epoch(), labels), key, head, _stamp: stamp })
 }
 

@@ -11,7 +11,7 @@ use meridian_control_wire::seed::{SeedOutcome, SeedUrl};
 use meridian_edge_rules::decide::Lookup;
 use meridian_edge_rules::exchange::ResponseView;
 use meridian_edge_rules::reusable::{has_grant_when_disconnected, may_serve_fresh};
-use meridian_edge_rules::stored::StoredHead;
+use meridian_edge_rules::stored::DraftHead;
 
 use crate::downstream::client_request::ClientRequest;
 use crate::fetch::last_resort::store_when_read;
@@ -139,8 +139,9 @@ impl PageRequest {
         let mut rules =
             site.rules.of_response(client.matched, &site.policy, view.status, view.headers);
         rules.policy.ruled.bypass = false;
-        let head = StoredHead::build(&context.view(), &view, &rules.policy, &times, true);
-        let mut head = head.map_err(|why| never(format!("the response was not cached: {why}")))?;
+        let head = DraftHead::build(&context.view(), &view, &rules.policy, &times, true);
+        let draft = head.map_err(|why| never(format!("the response was not cached: {why}")))?;
+        let mut head = draft.finish(|| view.headers.clone());
         evaluate::amend(&mut head, &rules);
         store_when_read(&context, key, &lead, head, &mut body, &times);
         let is_stored = puller.finish_copy(key, body, sent.mono).await;

@@ -290,7 +290,7 @@ impl Puller<'_> {
         forward: Forward<Stored>,
     ) -> Result<bool, SeedOutcome> {
         let core = self.core;
-        let demand = core.edge.epochs.demand(&key.resource());
+        let demand = core.edge.epochs.demand();
         let now = core.mono();
         let role = core.edge.collapse.join(key, &client.headers, &[], demand, now);
         let mut lead = match role {

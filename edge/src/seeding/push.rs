@@ -157,7 +157,7 @@ async fn kept_by(core: &Arc<Core>, push: Push) -> Result<SeedOutcome, SeedOutcom
         return Err(never("it varies by a header that only the edge sets"));
     }
     let surrogate = fetch::storing::prepare(&site, &mut head, &times);
-    let labels = labels(&core.edge.epochs, &key.resource(), &surrogate, &head.headers);
+    let labels = labels(&core.edge.epochs, || key.resource(), &surrogate, &head.headers);
     let mark = Mark::new(made.min(stamp.epoch()), labels);
     let whole = fetch::storing::whole(&site, &key, head, &surrogate, body, mark);
     let stored = fetch::put(core, &key, &client.headers, whole);

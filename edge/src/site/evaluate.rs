@@ -15,7 +15,7 @@ use meridian_edge_rules::exchange::{Exchange, RequestView, ResponseView};
 use meridian_edge_rules::freshness::LifetimeSource;
 use meridian_edge_rules::last_resort;
 use meridian_edge_rules::storable::NotStorable;
-use meridian_edge_rules::stored::StoredHead;
+use meridian_edge_rules::stored::{DraftHead, StoredHead};
 use meridian_edge_rules::time::Now;
 use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
 
@@ -260,10 +260,11 @@ pub(crate) fn stored_head(
     response: &ResponseView<'_>,
     times: &Exchange,
 ) -> Result<StoredHead, NotStorable> {
-    build_head(site, matched, request, response, times, None, false)
+    let draft = build_head(site, matched, request, response, times, None, false)?;
+    Ok(draft.finish(|| response.headers.clone()))
 }
 
-/// Like [`stored_head`]. For `keeps_unusable`, see [`StoredHead::build`].
+/// Like [`stored_head`]. For `keeps_unusable`, see [`DraftHead::build`].
 pub(crate) fn build_head(
     site: &Site,
     matched: Matched,
@@ -272,20 +273,21 @@ pub(crate) fn build_head(
     times: &Exchange,
     options: Option<&CacheOptions>,
     keeps_unusable: bool,
-) -> Result<StoredHead, NotStorable> {
+) -> Result<DraftHead, NotStorable> {
     // The request kept the client's own `Accept-Encoding`, but the response does not vary by it.
     if keeps_codings(request.headers) && !is_told_apart(request.headers, response.headers) {
         return Err(NotStorable::Coding);
     }
     let mut head = if matched.is_empty() && options.is_none() {
-        StoredHead::build(request, response, &site.policy, times, keeps_unusable)?
+        DraftHead::build(request, response, &site.policy, times, keeps_unusable)?
     } else {
         let fields = response.headers;
         let mut said = site.rules.of_response(matched, &site.policy, response.status, fields);
         options.inspect(|options| options.apply(response.status, &mut said.policy.ruled));
         let kept = said.kept(fields);
         let view = ResponseView { status: response.status, headers: &kept };
-        let mut head = StoredHead::build(request, &view, &said.policy, times, keeps_unusable)?;
+        let draft = DraftHead::build(request, &view, &said.policy, times, keeps_unusable)?;
+        let mut head = draft.finish(|| view.headers.clone());
         if let Some(limit) = said.policy.ruled.last_resort.filter(|limit| !limit.is_zero())
             && !site.auth.has_identity(request.headers)
         {
@@ -298,7 +300,7 @@ pub(crate) fn build_head(
             }
         }
         amend(&mut head, &said);
-        head
+        head.map_headers(Some)
     };
     // Applications send personal pages, and personal error pages, without any caching header.
     let may_be_personal = site.config.store_with_cookies == Some(false)
@@ -313,7 +315,7 @@ pub(crate) fn build_head(
 }
 
 /// Whether other clients would get a response unvalidated only because of the site's defaults.
-fn is_shared_by_default(head: &StoredHead) -> bool {
+fn is_shared_by_default(head: &DraftHead) -> bool {
     // Without a lifetime it is validated each time, but it may still replace an error.
     let replaces_errors = head.lifetime_from == LifetimeSource::Unsaid
         && !head.stale_if_error.max(head.stale_if_disconnected).get().is_zero()

@@ -27,6 +27,9 @@ pub(crate) fn lead_back(
     own: Option<&str>,
     fields: &mut HeaderMap,
 ) {
+    if !fields.keys().any(|name| LINK_HEADERS.contains(name)) {
+        return;
+    }
     let is_origin = |is_https: bool, authority: &str| {
         let fold = if is_https { folded_https } else { folded };
         let authority = fold(authority);

@@ -7,7 +7,7 @@ use http::header::AUTHORIZATION;
 use http::{Method, Response, Uri};
 use meridian_edge_rules::exchange::{Exchange, RequestView, ResponseView};
 use meridian_edge_rules::storable::NotStorable;
-use meridian_edge_rules::stored::StoredHead;
+use meridian_edge_rules::stored::{DraftHead, StoredHead};
 
 use crate::collapse::Role;
 use crate::downstream::body::Body;
@@ -55,7 +55,9 @@ impl RequestContext {
         let sent =
             is_redirect.then(|| counted(&client.target, evaluate::query(site, client.matched)));
         self.lead_back_from(sent.flatten().as_deref().unwrap_or(&client.target), response);
-        self.restore_query(response);
+        if is_redirect {
+            self.restore_query(response);
+        }
     }
 
     /// Adds the dropped parameters to a redirect. A shield does that, too: the other edge sends
@@ -112,22 +114,22 @@ impl RequestContext {
         response: &ResponseView<'_>,
         times: &Exchange,
     ) -> Result<StoredHead, NotStorable> {
+        Ok(self.draft_head(response, times)?.finish(|| response.headers.clone()))
+    }
+
+    /// The same for a caller that can give the headers away.
+    pub(crate) fn draft_head(
+        &self,
+        response: &ResponseView<'_>,
+        times: &Exchange,
+    ) -> Result<DraftHead, NotStorable> {
         let Self { site, client, .. } = self;
-        let Some(options) = client.cache_options() else {
-            return evaluate::stored_head(site, client.matched, &self.view(), response, times);
-        };
+        let options = client.cache_options();
         let build = |headers| {
             let request = RequestView { method: &client.method, headers };
-            evaluate::build_head(
-                site,
-                client.matched,
-                &request,
-                response,
-                times,
-                Some(options),
-                false,
-            )
+            evaluate::build_head(site, client.matched, &request, response, times, options, false)
         };
+        let Some(options) = options else { return build(&client.headers) };
         let mut headers = Cow::Borrowed(&client.headers);
         if options.has_own_credentials {
             headers.to_mut().remove(AUTHORIZATION);

@@ -4,12 +4,17 @@
 //! # Invariants
 //! - Both together are the same lines again, byte by byte.
 
+use std::fmt;
+use std::hash::{Hash, Hasher};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+
 use memchr::{memchr, memchr2};
 use meridian_edge_rules::date;
 
 use crate::http::header_value_cache::put_date;
 use crate::http::links::LinkKind;
-use crate::store::interner::Common;
+use crate::store::interner::{Common, Interner};
 
 /// Marks the place of an own value that is text up to a line feed. No field has such a byte in its value.
 const TEXT_HERE: u8 = 1;
@@ -24,7 +29,6 @@ const OWN: [&[u8]; 6] =
 const OWN_ENDS: [&[u8]; 3] = [b"-id", b"digest", b"-md5"];
 
 /// `name: value` lines with a mark in place of each own value.
-#[derive(Debug, Default, PartialEq, Eq, Hash)]
 pub(super) struct Frame {
     pub(super) lines: Box<[u8]>,
     /// Bytes of the dates that it has marks for.
@@ -34,6 +38,29 @@ pub(super) struct Frame {
     pub(super) has_content_length: bool,
     /// The links that may have to be changed for clients.
     pub(super) links: LinkKind,
+    /// It was found in the interner, which keeps it while it is used.
+    pub(super) is_shared: AtomicBool,
+}
+
+/// The rest follows from the lines.
+impl PartialEq for Frame {
+    fn eq(&self, other: &Self) -> bool {
+        self.lines == other.lines
+    }
+}
+
+impl Eq for Frame {}
+
+impl fmt::Debug for Frame {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "Frame({})", self.lines.escape_ascii())
+    }
+}
+
+impl Hash for Frame {
+    fn hash<H: Hasher>(&self, state: &mut H) {
+        self.lines.hash(state);
+    }
 }
 
 impl Common for Frame {
@@ -43,12 +70,13 @@ impl Common for Frame {
 }
 
 impl Frame {
-    /// The frame of these fields. Their own values are added to `own`; `lines` is a buffer.
+    /// The frame of these fields, from `shared` if it is there. Their own values are added to `own`; `lines` is a buffer.
     pub(super) fn of<'f>(
         fields: impl Iterator<Item = (&'f [u8], &'f [u8])>,
         own: &mut Vec<u8>,
         lines: &mut Vec<u8>,
-    ) -> Self {
+        shared: &Interner<Self>,
+    ) -> Arc<Self> {
         lines.clear();
         let (mut dates, mut links) = (0, LinkKind::None);
         let mut name_lengths = 0;
@@ -73,7 +101,15 @@ impl Frame {
             }
             lines.extend_from_slice(b"\r\n");
         }
-        Self { lines: lines.as_slice().into(), dates, name_lengths, has_content_length, links }
+        if let Some(frame) = shared.find(lines.as_slice(), |frame| *frame.lines == **lines) {
+            // Not written each time: hits on all cores read this memory.
+            if !frame.is_shared.load(Ordering::Relaxed) {
+                frame.is_shared.store(true, Ordering::Relaxed);
+            }
+            return frame;
+        }
+        let (lines, is_shared) = (lines.as_slice().into(), AtomicBool::new(false));
+        Arc::new(Self { lines, dates, name_lengths, has_content_length, links, is_shared })
     }
 
     pub(super) fn may_have(&self, name: &[u8]) -> bool {
@@ -116,10 +152,10 @@ mod tests {
 
     use super::*;
 
-    fn written(fields: &[(&str, &str)]) -> (Frame, Vec<u8>, String) {
+    fn written(fields: &[(&str, &str)]) -> (Arc<Frame>, Vec<u8>, String) {
         let mut own = Vec::new();
         let fields = fields.iter().map(|(name, value)| (name.as_bytes(), value.as_bytes()));
-        let frame = Frame::of(fields, &mut own, &mut Vec::new());
+        let frame = Frame::of(fields, &mut own, &mut Vec::new(), &Interner::new());
         let mut text = Vec::new();
         frame.write(&own, &mut text);
         assert!(text.len() <= frame.room(&own));

@@ -5,7 +5,7 @@
 
 use std::cell::RefCell;
 use std::hash::BuildHasher;
-use std::iter;
+use std::sync::atomic::Ordering;
 use std::sync::{Arc, LazyLock};
 
 use bytes::Bytes;
@@ -13,7 +13,7 @@ use foldhash::fast::RandomState;
 use http::header::AGE;
 use http::{HeaderMap, HeaderName, HeaderValue, StatusCode};
 use memchr::{memchr, memchr_iter};
-use meridian_control_node::http1::writer::{length, write_field};
+use meridian_control_node::http1::writer::{length, split_lines, write_field};
 use meridian_edge_rules::cache_status::{CACHE_STATUS, CacheStatus};
 use meridian_edge_rules::stored::StoredHead;
 use meridian_edge_rules::terms::Terms;
@@ -77,7 +77,9 @@ impl Common for Terms {
 pub(crate) fn share(head: &mut StoredHead<HeaderLines>) -> usize {
     let is_common = head.are_common();
     let terms = if is_common { TERMS.share(&mut head.terms) } else { head.terms.weight() };
-    head.headers.text.len() + FRAMES.share(&mut head.headers.frame) + terms
+    let frame = &mut head.headers.frame;
+    let frame = if frame.is_shared.load(Ordering::Relaxed) { 0 } else { FRAMES.share(frame) };
+    head.headers.text.len() + frame + terms
 }
 
 impl HeaderLines {
@@ -95,7 +97,8 @@ impl HeaderLines {
 
     /// The same from text that [`Self::to_lines`] and [`Self::apart_as_bytes`] have returned; `None` if it is damaged.
     pub(crate) fn kept(key: &str, fields: &[u8], apart: &[u8]) -> Option<Self> {
-        (are_fields(fields) && are_fields(apart)).then(|| Self::new(key, fields_in(fields), apart))
+        (are_fields(fields) && are_fields(apart))
+            .then(|| Self::new(key, split_lines(fields), apart))
     }
 
     fn new<'f>(
@@ -110,7 +113,7 @@ impl HeaderLines {
         ROOM.with_borrow_mut(|[text, lines]| {
             text.clear();
             text.extend_from_slice(key.as_bytes());
-            let frame = Arc::new(Frame::of(fields, text, lines));
+            let frame = Frame::of(fields, text, lines, &FRAMES);
             let end = text.len();
             text.extend_from_slice(apart);
             // The limits on keys and heads are far lower.
@@ -192,7 +195,7 @@ impl HeaderLines {
 
     pub(crate) fn has(&self, name: &HeaderName) -> bool {
         let name = name.as_str().as_bytes();
-        self.frame.may_have(name) && fields_in(&self.frame.lines).any(|(known, _)| known == name)
+        self.frame.may_have(name) && split_lines(&self.frame.lines).any(|(known, _)| known == name)
     }
 }
 
@@ -255,24 +258,29 @@ fn write(lines: &mut Vec<u8>, fields: &HeaderMap) {
 }
 
 fn to_map(lines: &[u8]) -> HeaderMap {
-    read(lines).expect("they were valid fields before")
+    parse_lines(lines).expect("they were valid fields before")
 }
 
 /// The fields in `name: value` lines. `None` if they are none.
-fn read(lines: &[u8]) -> Option<HeaderMap> {
+pub(crate) fn parse_lines(lines: &[u8]) -> Option<HeaderMap> {
     let lines = Bytes::copy_from_slice(lines);
     let mut fields = HeaderMap::with_capacity(memchr_iter(b'\r', &lines).count() + MORE);
-    for (name, value) in fields_in(&lines) {
+    for (name, value) in split_lines(&lines) {
         let name = HeaderName::from_bytes(name).ok()?;
         fields.append(name, HeaderValue::from_maybe_shared(lines.slice_ref(value)).ok()?);
     }
     Some(fields)
 }
 
+/// Whether a header may have this value. It has no early exit, so that it is vectorized.
+pub(crate) fn is_value(value: &[u8]) -> bool {
+    value
+        .iter()
+        .fold(true, |all, byte| all & ((*byte == b'\t') | (*byte >= b' ') & (*byte != 0x7f)))
+}
+
 /// Whether these are whole `name: value` lines, and nothing else.
 fn are_fields(mut lines: &[u8]) -> bool {
-    let is_value =
-        |value: &[u8]| value.iter().all(|byte| *byte == b'\t' || *byte >= b' ' && *byte != 0x7f);
     while let Some(colon) = memchr(b':', lines) {
         let (name, rest) = lines.split_at(colon);
         let Some(end) = memchr(b'\r', rest) else { return false };
@@ -285,19 +293,9 @@ fn are_fields(mut lines: &[u8]) -> bool {
     lines.is_empty()
 }
 
-/// Splits lines into names and values. No name has a colon, and no value a line break.
-fn fields_in(mut lines: &[u8]) -> impl Iterator<Item = (&[u8], &[u8])> {
-    iter::from_fn(move || {
-        let (line, rest) = lines.split_at(memchr(b'\r', lines)?);
-        lines = rest.get(2..)?;
-        let colon = memchr(b':', line)?;
-        Some((line.get(..colon)?, line.get(colon + 2..)?))
-    })
-}
-
 /// The names and values in a written head, which begins with its status line.
 pub(crate) fn fields_of(head: &[u8]) -> impl Iterator<Item = (&[u8], &[u8])> {
-    fields_in(memchr(b'\n', head).and_then(|end| head.get(end + 1..)).unwrap_or_default())
+    split_lines(memchr(b'\n', head).and_then(|end| head.get(end + 1..)).unwrap_or_default())
 }
 
 /// Whether such a head has a field of this name.

@@ -52,17 +52,19 @@ impl<T: Common> Interner<T> {
         }
     }
 
+    /// The shared copy that has the hash of `key`, and `is_same`.
+    pub(super) fn find(&self, key: impl Hash, is_same: impl Fn(&T) -> bool) -> Option<Arc<T>> {
+        let hash = self.hasher.hash_one(key);
+        self.shared.read().copies.find(hash, |copy| is_same(copy)).cloned()
+    }
+
     /// Replaces `own` by the shared copy, if there is one. Returns the bytes that `own` takes alone.
     pub(super) fn share(&self, own: &mut Arc<T>) -> usize {
-        let hash = self.hasher.hash_one(&**own);
-        let shared = self.shared.read();
-        let known = shared.copies.find(hash, |copy| **copy == **own).cloned();
-        drop(shared);
-        if let Some(known) = known {
+        if let Some(known) = self.find(&**own, |copy| *copy == **own) {
             *own = known;
             return 0;
         }
-        let weight = own.weight();
+        let (hash, weight) = (self.hasher.hash_one(&**own), own.weight());
         if weight > MAX_INTERNED || !self.came_before(hash) {
             return weight;
         }

@@ -246,10 +246,10 @@ fn counts(rules: &Query, name: &[u8], parameter: &str) -> bool {
 
 /// `target` without the parameters that the site excludes from the key; `None` if it excludes none.
 pub(crate) fn counted(target: &str, rules: &Query) -> Option<String> {
-    let (path, query) = target.split_once('?')?;
     if rules.keep.is_none() && rules.drop.is_empty() {
         return None;
     }
+    let (path, query) = target.split_once('?')?;
     let mut into = path.to_owned();
     let counting = query.split('&').filter(|text| counts(rules, &name(text), text));
     for (n, parameter) in counting.enumerate() {

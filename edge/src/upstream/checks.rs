@@ -16,6 +16,7 @@ use crate::http::host::folded;
 use crate::upstream::Upstream;
 use crate::upstream::connect::{Connected, Offer, connect};
 use crate::upstream::exchange::{failure, unanswered};
+use crate::upstream::field_lines::FieldLines;
 use crate::upstream::http2::answer;
 use crate::upstream::request::OriginRequest;
 use crate::upstream::resilience::deadline::Deadline;
@@ -80,12 +81,14 @@ async fn ask(
     deadline: Deadline,
 ) -> Result<Response<()>, String> {
     let target: PathAndQuery = path.parse().map_err(|error| format!("{error}"))?;
-    let fields = vec![
+    let mut fields = FieldLines::default();
+    fields.extend([
         (header::HOST, host.clone()),
         (header::USER_AGENT, HeaderValue::from_static("Meridian-check")),
         (header::CONNECTION, HeaderValue::from_static("close")),
-    ];
-    let mut request = OriginRequest::get(target.to_string(), fields);
+    ]);
+    let target = target.to_string();
+    let mut request = OriginRequest::get(&target, fields);
     if let Some(bucket) = &upstream.bucket {
         request = bucket
             .sign_request(&upstream.authority, upstream.clock.now().wall, &request)

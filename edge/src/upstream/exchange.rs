@@ -27,8 +27,7 @@ use crate::upstream::http1::{ExchangeError, Wire};
 use crate::upstream::http2::answer::{Answer, Unanswered, ask};
 use crate::upstream::http2::connections::Connections;
 use crate::upstream::pinned::Reuse;
-use crate::upstream::repeat::is_repeatable;
-use crate::upstream::request::{OriginRequest, set};
+use crate::upstream::request::OriginRequest;
 use crate::upstream::resilience::deadline::Deadline;
 use crate::upstream::resilience::guard::Call;
 use crate::upstream::resilience::permit::Permit;
@@ -169,7 +168,7 @@ impl Lease {
         if let Some(call) = &mut self.call {
             call.goes_on(now);
         }
-        self.upstream.bulkhead.rests(&self.place, now);
+        self.upstream.bulkhead.rests(&mut self.place, now);
     }
 
     /// Records that the client waits for more of the body.
@@ -202,14 +201,13 @@ pub(crate) async fn exchange(
     upstream: &Arc<Upstream>,
     core: usize,
     place: Permit,
-    mut request: OriginRequest,
+    mut request: OriginRequest<'_>,
     interims: OnInterim<'_>,
     timer: &mut CallTimer<'_>,
     tasks: &TaskTracker,
 ) -> Result<(Response<()>, Lease), Failed> {
     let CallTimer { began: mut now, deadline, .. } = *timer;
-    let names = request.fields.iter().map(|(name, _)| name);
-    let may_repeat = is_repeatable(&request.method, names) && request.body.again().is_some();
+    let may_repeat = request.may_repeat();
     let (reuse, pinned) = choose_reuse(upstream, &mut request, now);
     let is_pooled = matches!(reuse, Reuse::Pool);
     let mut kept = pinned.map(|wire| (wire, may_repeat));
@@ -272,7 +270,7 @@ pub(crate) async fn exchange(
 /// Where the connection of `request` goes afterwards, and the pinned connection that it must use, if any.
 fn choose_reuse(
     upstream: &Upstream,
-    request: &mut OriginRequest,
+    request: &mut OriginRequest<'_>,
     now: Instant,
 ) -> (Reuse, Option<Box<Wire>>) {
     let pinned = request.pin.as_ref().and_then(|key| upstream.pinned.take(key, now));
@@ -296,7 +294,7 @@ async fn over_http2(
     all: &Connections,
     core: usize,
     may_repeat: bool,
-    request: &mut OriginRequest,
+    request: &mut OriginRequest<'_>,
     deadline: Deadline,
 ) -> Result<Asked, Failed> {
     let (mut refusals, mut pause) = (0, FIRST_PAUSE);
@@ -388,14 +386,14 @@ pub(crate) fn unanswered(upstream: &Upstream, why: Unanswered) -> FetchError {
 /// Adds the remaining time for `upstream`, if a field for it is configured.
 fn add_deadline(
     upstream: &Upstream,
-    request: &mut OriginRequest,
+    request: &mut OriginRequest<'_>,
     now: Instant,
     deadline: Deadline,
 ) {
     if let Some(name) = &upstream.deadline_header {
         let left = upstream.guard.first_byte(now).min(deadline.left(now));
         let left = u64::try_from(left.as_millis()).unwrap_or(u64::MAX);
-        set(&mut request.fields, name, HeaderValue::from(left));
+        request.fields.set(name, &HeaderValue::from(left));
     }
 }
 
@@ -404,7 +402,7 @@ fn add_deadline(
 async fn send_over_http1(
     upstream: &Upstream,
     wire: &mut Wire,
-    request: &mut OriginRequest,
+    request: &mut OriginRequest<'_>,
     interims: OnInterim<'_>,
     mut now: Instant,
     timer: &mut CallTimer<'_>,

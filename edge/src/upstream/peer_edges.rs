@@ -32,6 +32,7 @@ use sha2::{Digest, Sha256};
 use subtle::ConstantTimeEq;
 
 use crate::error::RunError;
+use crate::http::header_kinds::INTERNAL;
 use crate::purge::seen_as::SeenAs;
 
 /// The secret, in requests.
@@ -76,9 +77,6 @@ const X_FORWARDED_FOR: HeaderName = HeaderName::from_static("x-forwarded-for");
 
 /// The part of that time reserved for the way back, and its maximum.
 const WAY_BACK: (u32, Duration) = (10, Duration::from_secs(1));
-
-/// Prefix of all header fields of this CDN.
-const INTERNAL: &str = "meridian-";
 
 /// Whether only nodes of this CDN may send a field.
 pub(crate) fn is_internal(name: &HeaderName) -> bool {

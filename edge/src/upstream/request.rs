@@ -1,41 +1,40 @@
 //! A request on its way to an origin.
 
+use std::borrow::Cow;
+
 use http::Method;
-use http::header::{self, HeaderName, HeaderValue};
 use meridian_control_node::connection_auth::authenticates_connection;
-use meridian_control_node::http1::writer::parse_names;
 use meridian_control_node::trailers::is_grpc;
 
+use crate::http::header_kinds::HeaderKinds;
 use crate::http::request_body::RequestBody;
+use crate::upstream::field_lines::FieldLines;
 use crate::upstream::http1::Wire;
 use crate::upstream::pin_key::PinKey;
-
-/// The header fields of a request in sending order. They are written once and hardly ever searched,
-/// so a map would cost more than it saves.
-pub(crate) type FieldLines = Vec<(HeaderName, HeaderValue)>;
+use crate::upstream::repeat::is_repeatable;
 
 /// See the module.
 #[derive(Debug)]
-pub(crate) struct OriginRequest {
+pub(crate) struct OriginRequest<'a> {
     pub(crate) method: Method,
     /// Path and query.
-    pub(crate) target: String,
+    pub(crate) target: Cow<'a, str>,
     pub(crate) fields: FieldLines,
     pub(crate) body: RequestBody,
     /// Set if it may use and leave a pinned connection.
     pub(crate) pin: Option<PinKey>,
 }
 
-impl OriginRequest {
+impl<'a> OriginRequest<'a> {
     /// A GET for `target`.
-    pub(crate) fn get(target: String, fields: FieldLines) -> Self {
-        Self { method: Method::GET, target, fields, body: RequestBody::Empty, pin: None }
+    pub(crate) fn get(target: &'a str, fields: FieldLines) -> Self {
+        let (method, body) = (Method::GET, RequestBody::Empty);
+        Self { method, target: target.into(), fields, body, pin: None }
     }
 
     /// Its `Authorization` values.
-    pub(crate) fn credentials(&self) -> impl Iterator<Item = &HeaderValue> {
-        let lines = self.fields.iter().filter(|(name, _)| *name == header::AUTHORIZATION);
-        lines.map(|(_, value)| value)
+    pub(crate) fn credentials(&self) -> impl Iterator<Item = &[u8]> {
+        self.fields.get_all("authorization")
     }
 
     /// Whether its credentials authenticate the connection that carries it.
@@ -45,18 +44,21 @@ impl OriginRequest {
 
     /// Whether it asks for another protocol than HTTP.
     pub(crate) fn is_upgrade(&self) -> bool {
-        self.fields.iter().any(|(name, _)| *name == header::UPGRADE)
+        self.fields.get("upgrade").is_some()
+    }
+
+    /// Whether it may be sent again, and its body can be.
+    pub(crate) fn may_repeat(&self) -> bool {
+        let names = self.fields.filter_by_kind(HeaderKinds::REPEAT).map(|(name, _)| name);
+        is_repeatable(&self.method, names) && self.body.again().is_some()
     }
 
     /// Begins a gRPC call, if it is one, and returns `true`. Both sides may be silent even before the response headers.
     /// Only for an upstream that can serve it: clients could otherwise evade `accept.min_rate` with any origin.
     pub(crate) fn begin_grpc_call(&self) -> bool {
-        let is_call = || {
-            self.fields.iter().any(|(name, value)| *name == header::CONTENT_TYPE && is_grpc(value))
-        };
         self.body
             .open_ended()
-            .filter(|_| is_call())
+            .filter(|_| self.fields.get_all("content-type").any(is_grpc))
             .inspect(|upload| upload.make_stream())
             .is_some()
     }
@@ -64,27 +66,8 @@ impl OriginRequest {
     /// Starts to send it over `wire`. It keeps its head, and gives its body away.
     pub(crate) fn begin(&mut self, wire: &mut Wire) {
         let body = std::mem::replace(&mut self.body, RequestBody::Empty);
-        wire.begin(&self.method, &self.target, self.lines(), body);
+        let lines = self.fields.as_bytes();
+        let write = |head: &mut Vec<u8>| head.extend_from_slice(lines);
+        wire.begin_with(&self.method, &self.target, lines.len(), write, body);
     }
-
-    fn lines(&self) -> impl Iterator<Item = (&HeaderName, &HeaderValue)> {
-        self.fields.iter().map(|(name, value)| (name, value))
-    }
-
-    /// The announced trailers; others are not sent.
-    pub(crate) fn trailers(&self) -> Vec<HeaderName> {
-        let lines = self.lines().filter(|(name, _)| **name == header::TRAILER);
-        lines.flat_map(|(_, line)| parse_names(line)).collect()
-    }
-}
-
-/// Sets a field to a single value.
-pub(crate) fn set(fields: &mut FieldLines, name: &HeaderName, value: HeaderValue) {
-    remove(fields, name);
-    fields.push((name.clone(), value));
-}
-
-/// Removes a field.
-pub(crate) fn remove(fields: &mut FieldLines, name: &HeaderName) {
-    fields.retain(|(other, _)| other != name);
 }

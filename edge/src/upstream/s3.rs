@@ -26,7 +26,8 @@ use tracing::{error, info};
 
 use crate::error::{FetchError, RunError};
 use crate::http::request_body::RequestBody;
-use crate::upstream::request::{FieldLines, OriginRequest, set};
+use crate::upstream::field_lines::FieldLines;
+use crate::upstream::request::OriginRequest;
 use crate::upstream::s3::object_path::{decode_path, encode_name};
 use crate::upstream::s3::signature::Signer;
 
@@ -126,21 +127,27 @@ impl Bucket {
         &self,
         host: &HeaderValue,
         now: SystemTime,
-        request: &OriginRequest,
-    ) -> Result<OriginRequest, FetchError> {
+        request: &OriginRequest<'_>,
+    ) -> Result<OriginRequest<'static>, FetchError> {
         let refused =
             || FetchError::HttpRequestError { reason: "it names no object of the bucket" };
         let target =
             self.find_object(&request.method, &request.target).map_err(|_status| refused())?;
         let (method, mut fields) = (request.method.clone(), request.fields.clone());
-        set(&mut fields, &header::HOST, host.clone());
+        fields.set(&header::HOST, host);
         let signed = self.signer.load().sign(&method, &target, &mut fields, now);
         signed.ok_or(FetchError::HttpRequestError { reason: "its x-amz headers are not ASCII" })?;
-        Ok(OriginRequest { method, target, fields, body: RequestBody::Empty, pin: None })
+        Ok(OriginRequest {
+            method,
+            target: target.into(),
+            fields,
+            body: RequestBody::Empty,
+            pin: None,
+        })
     }
 }
 
 /// Removes the headers that a client must not send to a bucket.
 pub(crate) fn filter_request_headers(headers: &mut FieldLines) {
-    headers.retain(|(name, _)| FORWARDED.contains(name));
+    headers.retain(|name| FORWARDED.iter().any(|forwarded| forwarded.as_str() == name));
 }

@@ -30,7 +30,7 @@ const MAX_BODY: usize = 64 << 10;
 pub(crate) async fn send_subrequest(
     upstream: &Arc<Upstream>,
     mut call: Call,
-    request: OriginRequest,
+    request: OriginRequest<'_>,
     limit: Duration,
     core: usize,
     tasks: &TaskTracker,

@@ -269,3 +269,26 @@ async fn sites_can_shorten_the_deadline() {
     }
     gate.open();
 }
+
+/// A leader has no timer of its own if its fetch ends in time. This one's would not.
+#[tokio::test]
+async fn clients_wait_as_long_as_for_the_first_origin() {
+    let origin = ScriptedOrigin::start().await;
+    let gate = Gate::closed();
+    origin.script("/a", ok("late").behind(&gate));
+    let edge = EdgeProcess::start(&origin, |edge| {
+        let (first, second) = (edge.origin[0].clone(), "origin-2".parse().unwrap());
+        edge.peers.insert("origin-2".parse().unwrap(), edge.peers[&first.name].clone());
+        edge.origin.push(Upstream { name: second, weight: 1_000.try_into().ok(), ..first });
+        edge.site[0].origins.push("origin-2".parse().unwrap());
+        edge.site[0].spread = true;
+        edge.origin[0].connect_timeout = timer(400);
+        edge.origin[0].first_byte_timeout = Some(FirstByte::Fixed(timer(400)));
+        edge.origin[0].total_timeout = Some(timer(400));
+    })
+    .await;
+    let reply = edge.get("/a").await;
+    assert_eq!(reply.code(), "upstream_http_response_timeout");
+    assert!(reply.header("proxy-status").unwrap().contains("origin-1"), "{reply:?}");
+    gate.open();
+}

@@ -15,7 +15,7 @@ use std::task::{Context, Poll, ready};
 use std::time::{Duration, Instant};
 
 use bytes::{Buf as _, Bytes, BytesMut};
-use http::header::{self, HeaderMap, HeaderName, HeaderValue};
+use http::header::{HeaderMap, HeaderName, HeaderValue};
 use http::{Method, Response, StatusCode};
 use http_body::{Body, Frame, SizeHint};
 use memchr::memchr;
@@ -29,14 +29,16 @@ use tokio_util::task::TaskTracker;
 use crate::http1::body::BodyDecoder;
 use crate::http1::head::{build_response, parse_head};
 use crate::http1::limits::{HeadLimits, ParseError};
-use crate::http1::writer::{Outgoing, SMALL, Unsent, parse_names, write_field};
+use crate::http1::writer::{Outgoing, SMALL, Unsent, list_trailers, write_field};
 use crate::stream::Stream;
 use crate::sys::lock_receive_buffer;
 
 /// Size of a read if the amount of data is unknown.
 const ROOM: usize = 16 << 10;
-/// Most request heads fit into this many bytes.
-const USUAL_HEAD: usize = 1024;
+/// The headers of most requests fit into this many bytes.
+const USUAL_HEAD: usize = 768;
+/// Bytes of a request line without its target, and of the empty line.
+const REQUEST_LINE: usize = 24;
 /// The largest read.
 const MAX_READ: u64 = 128 << 10;
 /// Shorter bodies are not worth a connection that cannot be reused.
@@ -211,21 +213,32 @@ impl<B: Body<Data = Bytes> + Send + Unpin + 'static> ClientConnection<B> {
         headers: impl Iterator<Item = (&'h HeaderName, &'h HeaderValue)>,
         body: B,
     ) {
+        let write = |head: &mut _| headers.for_each(|(name, value)| write_field(head, name, value));
+        self.begin_with(method, target, USUAL_HEAD, write, body);
+    }
+
+    /// The same with a function that writes about `size` bytes of header lines.
+    pub fn begin_with(
+        &mut self,
+        method: &Method,
+        target: &str,
+        size: usize,
+        write_lines: impl FnOnce(&mut Vec<u8>),
+        body: B,
+    ) {
         let length = body.size_hint().exact();
-        let mut trailers = length.is_none().then(Vec::new);
         let copied = length
             .and_then(|length| usize::try_from(length).ok())
             .filter(|length| *length <= SMALL);
-        let mut head = Vec::with_capacity(USUAL_HEAD + copied.unwrap_or(0));
-        for part in [method.as_str(), " ", target, " HTTP/1.1\r\n"] {
-            head.extend_from_slice(part.as_bytes());
-        }
-        for (name, value) in headers {
-            write_field(&mut head, name, value);
-            if let Some(trailers) = trailers.as_mut().filter(|_| *name == header::TRAILER) {
-                trailers.extend(parse_names(value));
-            }
-        }
+        let mut head = Vec::with_capacity(REQUEST_LINE + target.len() + size + copied.unwrap_or(0));
+        head.extend_from_slice(method.as_str().as_bytes());
+        head.push(b' ');
+        head.extend_from_slice(target.as_bytes());
+        head.extend_from_slice(b" HTTP/1.1\r\n");
+        let start = head.len();
+        write_lines(&mut head);
+        let trailers =
+            length.is_none().then(|| list_trailers(head.get(start..).unwrap_or_default()));
         head.extend_from_slice(b"\r\n");
         self.to_head = *method == Method::HEAD;
         self.outgoing = Some(Outgoing::new(head, body, trailers));

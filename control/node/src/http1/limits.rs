@@ -4,6 +4,8 @@ use bytes::Bytes;
 use http::header::{HeaderMap, HeaderName, HeaderValue};
 use httparse::Header;
 
+use crate::header_pool::take_map;
+
 /// Limit of trailers in a response.
 pub const MAX_TRAILERS: usize = 256;
 /// Size limit of a response's trailer section.
@@ -35,7 +37,7 @@ pub enum ParseError {
 pub(crate) fn build_map(section: &[u8], parsed: &[Header<'_>]) -> Result<HeaderMap, ParseError> {
     let malformed = ParseError::Malformed("malformed header");
     let copy = Bytes::copy_from_slice(section);
-    let mut headers = HeaderMap::with_capacity(parsed.len() + 3);
+    let mut headers = take_map(parsed.len() + 2);
     for header in parsed {
         let name = HeaderName::from_bytes(header.name.as_bytes()).map_err(|_invalid| malformed)?;
         let value = if header.value.is_empty() {

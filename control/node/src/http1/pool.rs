@@ -67,9 +67,8 @@ impl<B> Pools<B> {
     pub fn put(&self, core: usize, wire: Box<ClientConnection<B>>, kept: Duration, now: Instant) {
         let Some(mut pool) = self.of(core) else { return };
         let until = (now + kept.min(self.idle_timeout)).min(wire.began() + MAX_CONNECTION_AGE);
-        let mut idle = Idle { wire, until };
-        if idle.lasts(now) && pool.len() < self.max_idle {
-            pool.push(idle);
+        if now < until && pool.len() < self.max_idle {
+            pool.push(Idle { wire, until });
         }
     }
 
@@ -97,6 +96,7 @@ impl<B> Idle<B> {
 /// How long the origin keeps the idle connection, if it says so (`Keep-Alive: timeout=5, max=100`,
 /// RFC 2068 §19.7.1.1), minus a margin.
 pub fn parse_keep_alive(answer: &HeaderMap) -> Option<Duration> {
+    answer.keys().find(|name| **name == KEEP_ALIVE)?; // cheaper than hashing, and most have none
     let fields = answer.get_all(KEEP_ALIVE).iter().filter_map(|line| line.to_str().ok());
     let mut least: Option<Duration> = None;
     for parameter in fields.flat_map(|line| line.split(',')) {

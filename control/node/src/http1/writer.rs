@@ -8,6 +8,7 @@ use std::time::Duration;
 use bytes::{Buf as _, Bytes};
 use http::header::{CONTENT_LENGTH, HeaderMap, HeaderName, HeaderValue};
 use http_body::{Body, Frame};
+use memchr::memchr;
 use tokio::io::AsyncWrite;
 use tokio::time::{Sleep, sleep};
 
@@ -176,9 +177,25 @@ pub fn write_field(into: &mut Vec<u8>, name: &HeaderName, value: &HeaderValue) {
     into.extend_from_slice(b"\r\n");
 }
 
+/// The names and values of lines that [`write_field`] has written. No name has a colon, and no value a line break.
+pub fn split_lines(mut lines: &[u8]) -> impl Iterator<Item = (&[u8], &[u8])> {
+    std::iter::from_fn(move || {
+        let (line, rest) = lines.split_at(memchr(b'\r', lines)?);
+        lines = rest.get(2..)?;
+        let colon = memchr(b':', line)?;
+        Some((line.get(..colon)?, line.get(colon + 2..)?))
+    })
+}
+
+/// The trailers that such lines announce.
+pub fn list_trailers(lines: &[u8]) -> Vec<HeaderName> {
+    let lists = split_lines(lines).filter(|(name, _)| *name == b"trailer");
+    lists.flat_map(|(_, list)| parse_names(list)).collect()
+}
+
 /// The header names in a list, such as that of `Trailer`.
-pub fn parse_names(line: &HeaderValue) -> impl Iterator<Item = HeaderName> {
-    let names = line.as_bytes().split(|byte| *byte == b',');
+pub fn parse_names(line: &(impl AsRef<[u8]> + ?Sized)) -> impl Iterator<Item = HeaderName> {
+    let names = line.as_ref().split(|byte| *byte == b',');
     names.filter_map(|name| HeaderName::from_bytes(name.trim_ascii()).ok())
 }
 

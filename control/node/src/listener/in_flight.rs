@@ -11,6 +11,7 @@ use hyper::body::{Body, Frame, SizeHint};
 use meridian_edge_http2::request::TooManyHeaders;
 
 use crate::ambiguous_request::find_ambiguity;
+use crate::boxed::pin_in_place;
 use crate::client_body::ClientBody;
 use crate::interim::Interims;
 use crate::listener::answers::Answers;
@@ -42,7 +43,7 @@ pub(super) fn answer<S: Answers>(
         return Box::pin(std::future::ready(refusal));
     }
     let (service, connection) = (service.clone(), Arc::clone(connection));
-    Box::pin(async move {
+    pin_in_place(|| async move {
         // Created here: a captured future would be in the box twice.
         let mut response = service.answer(request, connection).await;
         if closes {

@@ -154,7 +154,7 @@ impl CacheSlot<'_> {
         }
         let surrogate =
             prepare(site, &mut head, &Exchange { sent: now, received: now, is_age_sure: false });
-        let own = labels(&edge.epochs, &key.resource(), &surrogate, &head.headers);
+        let own = labels(&edge.epochs, || key.resource(), &surrogate, &head.headers);
         let mark =
             self.sources.build_mark(&edge.epochs, &edge.store, &key, &own, self.client.headers)?;
         let body = StoredBody::kept(&[bytes], &edge.memory_files, &edge.memory).await;

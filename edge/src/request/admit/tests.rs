@@ -331,7 +331,7 @@ impl TestEdge {
             }
         } else {
             let request = fast_path::read(head.as_bytes(), &edge.settings().accept).unwrap();
-            Err(self.clients.answer(request, &connection, address, None))
+            Err(self.clients.answer(request, &connection, address, None).into_pending())
         };
         let (status, mut fields, body) = match answer {
             Ok(sent) => parsed(&sent),

@@ -9,7 +9,7 @@ use crate::http::signed::is_signed;
 use crate::http::withheld::Withheld;
 use crate::site::rules::variables::{KEYED_VALUES, Values};
 use crate::site::rules::{Matched, SiteRules};
-use crate::upstream::request::{FieldLines, remove, set};
+use crate::upstream::field_lines::FieldLines;
 
 impl SiteRules {
     /// Makes `headers` those of the effective request, and returns what it took out.
@@ -101,8 +101,8 @@ impl SiteRules {
             let filled = rule.request_templates.iter().map(|(name, one)| (name, one.fill(values)));
             for (name, value) in fixed.chain(filled) {
                 match value {
-                    Some(value) => set(fields, name, value),
-                    None => remove(fields, name),
+                    Some(value) => fields.set(name, &value),
+                    None => fields.remove(name),
                 }
             }
         }

@@ -9,10 +9,52 @@ const WAYS: usize = 4;
 /// One path is remembered for this many keys of `traffic.remembered`.
 const KEYS_PER_PATH: usize = 32;
 
-/// Buckets with their newest entry first. Each is allocated on first use, so that a small site needs
-/// little memory.
+/// See the module.
 #[derive(Debug)]
-pub(crate) struct RecentPaths(Box<[Mutex<Vec<Entry>>]>);
+pub(crate) struct RecentPaths(Box<[Mutex<Bucket>]>);
+
+#[derive(Debug, Default)]
+struct Bucket {
+    /// The low bits of each entry's path, and its index, newest first. A new path reads no entry, which would be a
+    /// miss in the CPU's caches.
+    order: [(u16, u8); WAYS],
+    /// Allocated on first use, so that a small site needs little memory.
+    entries: Vec<Entry>,
+}
+
+impl Bucket {
+    /// The position of `path` in the order, and its entry.
+    fn find(&mut self, path: u64) -> Option<(usize, &mut Entry)> {
+        let is_same = |(tag, index): &(u16, u8)| {
+            *tag == make_tag(path)
+                && self.entries.get(usize::from(*index)).is_some_and(|entry| entry.path == path)
+        };
+        let position = self.order.iter().position(is_same)?;
+        Some((position, self.entries.get_mut(usize::from(self.order.get(position)?.1))?))
+    }
+
+    /// Puts `entry` in place of that of its path, or else of the oldest.
+    fn replace(&mut self, entry: &Entry) -> Option<Entry> {
+        let found = self.find(entry.path).map(|(position, old)| (position, *old));
+        let moved = self.order.get_mut(..=found.map_or(WAYS - 1, |(position, _)| position))?;
+        moved.rotate_right(1);
+        let (tag, index) = moved.first_mut()?;
+        *tag = make_tag(entry.path);
+        if found.is_none() && self.entries.len() < WAYS {
+            *index = u8::try_from(self.entries.len()).ok()?;
+            self.entries.reserve_exact(WAYS - self.entries.len());
+            self.entries.push(*entry);
+        } else {
+            *self.entries.get_mut(usize::from(*index))? = *entry;
+        }
+        found.map(|(_, old)| old)
+    }
+}
+
+const fn make_tag(path: u64) -> u16 {
+    let [low, high, ..] = path.to_le_bytes();
+    u16::from_le_bytes([low, high])
+}
 
 /// One fetch.
 #[derive(Debug, Clone, Copy)]
@@ -34,33 +76,50 @@ impl RecentPaths {
         self.0.is_empty()
     }
 
-    fn find_bucket(&self, path: u64) -> Option<&Mutex<Vec<Entry>>> {
+    fn find_bucket(&self, path: u64) -> Option<&Mutex<Bucket>> {
         self.0.get(usize::try_from(path >> 32).ok()?.checked_rem(self.0.len())?)
     }
 
     /// Records a fetch, and returns the one before it.
     pub(crate) fn replace(&self, entry: &Entry) -> Option<Entry> {
-        let mut bucket = self.find_bucket(entry.path)?.lock();
-        let known = bucket.iter().position(|old| old.path == entry.path);
-        let before = known.map(|at| bucket.remove(at));
-        bucket.truncate(WAYS - 1);
-        let room = WAYS - bucket.len();
-        bucket.reserve_exact(room);
-        bucket.insert(0, *entry);
-        before
+        self.find_bucket(entry.path)?.lock().replace(entry)
     }
 
     /// The inputs of the last fetch of `path`.
     pub(crate) fn find_inputs(&self, path: u64) -> Option<Inputs> {
-        self.find_bucket(path)?.lock().iter().find(|old| old.path == path).map(|old| old.inputs)
+        self.find_bucket(path)?.lock().find(path).map(|(_, old)| old.inputs)
     }
 
     /// Adds the digest of a fetch, unless a later one has replaced it.
     pub(crate) fn set_digest(&self, entry: &Entry, digest: Digest) {
         let Some(mut bucket) = self.find_bucket(entry.path).map(Mutex::lock) else { return };
-        let is_same = |old: &&mut Entry| old.path == entry.path && old.inputs == entry.inputs;
-        if let Some(old) = bucket.iter_mut().find(is_same) {
+        if let Some((_, old)) =
+            bucket.find(entry.path).filter(|(_, old)| old.inputs == entry.inputs)
+        {
             old.digest = Some(digest);
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use proptest::prelude::*;
+
+    use super::*;
+
+    proptest! {
+        /// Paths that differ only in their high bits have the same tag.
+        #[test]
+        fn a_bucket_keeps_its_newest_paths(paths in prop::collection::vec((0..3_u64, 0..3_u64), 0..40)) {
+            let (recent, mut newest) = (RecentPaths::new(1), Vec::<Entry>::new());
+            for (number, (high, low)) in paths.into_iter().enumerate() {
+                let mut entry = Entry { path: high << 16 | low, inputs: Inputs::NONE, digest: None };
+                entry.inputs.add_query(&format!("n={number}"));
+                let before = newest.iter().position(|old| old.path == entry.path).map(|at| newest.remove(at));
+                prop_assert_eq!(recent.replace(&entry).map(|old| old.inputs), before.map(|old| old.inputs));
+                newest.insert(0, entry);
+                newest.truncate(WAYS);
+            }
         }
     }
 }

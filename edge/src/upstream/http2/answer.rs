@@ -19,6 +19,7 @@ use http_body::{Body as _, Frame, SizeHint};
 use hyper::body::Incoming;
 use meridian_control_node::http1::head::parse_content_length;
 use meridian_control_node::http1::limits::{HeadLimits, ParseError};
+use meridian_control_node::http1::writer::list_trailers;
 use meridian_control_node::http1::writer::{length, set_content_length};
 use meridian_control_node::trailers::is_grpc;
 use tokio::select;
@@ -71,7 +72,7 @@ pub(crate) struct Answer {
 pub(crate) async fn ask(
     upstream: &Upstream,
     carried: Carried,
-    request: &mut OriginRequest,
+    request: &mut OriginRequest<'_>,
     mut now: Instant,
     mut deadline: Deadline,
 ) -> Result<(Response<()>, Answer), Unanswered> {
@@ -81,7 +82,7 @@ pub(crate) async fn ask(
     let Some(head) = head_of(request, scheme) else {
         return Err(Unanswered::NeedsHttp1(Some(body)));
     };
-    let (upload, mut progress) = Upload::new(body, request.trailers());
+    let (upload, mut progress) = Upload::new(body, list_trailers(request.fields.as_bytes()));
     let mut answering = pin!(carried.sender().try_send_request(head.map(|()| upload)));
     let mut early = None;
     if let Some(progress) = &mut progress {
@@ -120,19 +121,21 @@ pub(crate) async fn ask(
 }
 
 /// The head in the form of HTTP/2; `None`: it has none.
-fn head_of(request: &OriginRequest, scheme: Scheme) -> Option<Request<()>> {
-    let (_, host) = request.fields.iter().find(|(name, _)| *name == header::HOST)?;
+fn head_of(request: &OriginRequest<'_>, scheme: Scheme) -> Option<Request<()>> {
+    let host = request.fields.get("host")?;
     let mut target = Parts::default();
     target.scheme = Some(scheme);
-    target.authority = Some(Authority::try_from(host.as_bytes()).ok()?);
-    target.path_and_query = Some(PathAndQuery::try_from(request.target.as_str()).ok()?);
+    target.authority = Some(Authority::try_from(host).ok()?);
+    target.path_and_query = Some(PathAndQuery::try_from(&*request.target).ok()?);
     let mut head = Request::new(());
     *head.uri_mut() = Uri::from_parts(target).ok()?;
     *head.method_mut() = request.method.clone();
     *head.version_mut() = Version::HTTP_2;
-    let fields = request.fields.iter().filter(|(name, _)| !OF_HTTP1.contains(name));
-    for (name, value) in fields {
-        head.headers_mut().append(name, value.clone());
+    // Not `remove`, which would change the order.
+    for (name, value) in &request.fields.to_map()? {
+        if !OF_HTTP1.contains(name) {
+            head.headers_mut().append(name, value.clone());
+        }
     }
     Some(head)
 }

@@ -173,7 +173,7 @@ impl Bulkhead {
     }
 
     /// Reports that a body waits for its client.
-    pub(crate) fn rests(&self, place: &Permit, now: Instant) {
+    pub(crate) fn rests(&self, place: &mut Permit, now: Instant) {
         if let Some(seen) = place.rests(now) {
             self.bodies.lock().push(seen);
         }
@@ -329,10 +329,10 @@ mod tests {
         let mut slow = Vec::new();
         for in_flight in [0, 2] {
             for _ in 0..2 {
-                let place = bulkhead.enter(Rank::Client).await.unwrap();
+                let mut place = bulkhead.enter(Rank::Client).await.unwrap();
                 // None of its client's pauses is long.
                 for part in 0..4 {
-                    bulkhead.rests(&place, now + Duration::from_millis(400 * part));
+                    bulkhead.rests(&mut place, now + Duration::from_millis(400 * part));
                 }
                 slow.push(place);
             }
@@ -343,9 +343,9 @@ mod tests {
         drop(slow);
         assert_eq!(bulkhead.in_flight(), 0);
 
-        let quick = bulkhead.enter(Rank::Client).await.unwrap();
+        let mut quick = bulkhead.enter(Rank::Client).await.unwrap();
         for second in 0..100 {
-            bulkhead.rests(&quick, seconds(second));
+            bulkhead.rests(&mut quick, seconds(second));
             quick.goes_on(seconds(second)); // then the origin is slow
         }
         bulkhead.relieve(seconds(100));

@@ -8,12 +8,20 @@ use std::mem;
 use std::sync::{Arc, Weak};
 use std::time::{Duration, Instant};
 
-use parking_lot::{Mutex, MutexGuard};
+use parking_lot::Mutex;
 use tokio::sync::OwnedSemaphorePermit;
 
 /// The permit for one request; returned on drop.
 #[derive(Debug)]
-pub(crate) struct Permit(Arc<Mutex<State>>);
+pub(crate) struct Permit {
+    /// Until its body first waits for the client.
+    own: Option<Permits>,
+    /// From then on.
+    shared: Option<Arc<Mutex<State>>>,
+}
+
+/// The permit, and that of its kind.
+type Permits = (OwnedSemaphorePermit, Option<OwnedSemaphorePermit>);
 
 /// The bulkhead's reference to a permit, which it may exchange.
 #[derive(Debug)]
@@ -21,13 +29,11 @@ pub(crate) struct Seen(Weak<Mutex<State>>);
 
 #[derive(Debug)]
 struct State {
-    /// The permit, and that of its kind.
-    permits: (OwnedSemaphorePermit, Option<OwnedSemaphorePermit>),
+    permits: Permits,
     /// Earlier time in which the client did not read available data.
     idle: Duration,
     /// Start of the current such time.
     idle_since: Option<Instant>,
-    is_seen: bool,
 }
 
 impl State {
@@ -39,23 +45,26 @@ impl State {
 
 impl Permit {
     pub(crate) fn new(permit: OwnedSemaphorePermit, of_kind: Option<OwnedSemaphorePermit>) -> Self {
-        let (permits, idle) = ((permit, of_kind), Duration::ZERO);
-        Self(Arc::new(Mutex::new(State { permits, idle, idle_since: None, is_seen: false })))
+        Self { own: Some((permit, of_kind)), shared: None }
     }
 
     /// Reports available data: until more is requested, the edge waits for the client. From the
     /// first call on, the bulkhead sees this permit.
-    pub(crate) fn rests(&self, now: Instant) -> Option<Seen> {
-        let mut state = lock(&self.0);
+    pub(crate) fn rests(&mut self, now: Instant) -> Option<Seen> {
+        if let Some(permits) = self.own.take() {
+            let state = State { permits, idle: Duration::ZERO, idle_since: Some(now) };
+            return Some(Seen(Arc::downgrade(self.shared.insert(Arc::new(Mutex::new(state))))));
+        }
+        let mut state = self.shared.as_ref()?.lock();
         (state.idle, state.idle_since) = (state.idle(now), Some(now));
-        let was_seen = mem::replace(&mut state.is_seen, true);
-        (!was_seen).then(|| Seen(Arc::downgrade(&self.0)))
+        None
     }
 
     /// Reports that the client wants more data: the edge waits for the origin.
     pub(crate) fn goes_on(&self, now: Instant) {
-        let mut state = lock(&self.0);
-        (state.idle, state.idle_since) = (state.idle(now), None);
+        if let Some(mut state) = self.shared.as_ref().map(|state| state.lock()) {
+            (state.idle, state.idle_since) = (state.idle(now), None);
+        }
     }
 }
 
@@ -69,15 +78,11 @@ impl Seen {
         now: Instant,
     ) -> bool {
         let Some(place) = self.0.upgrade() else { return true };
-        let mut state = lock(&place);
+        let mut state = place.lock();
         if state.idle(now) < slow_after {
             return false;
         }
         let other = margin().map(|permit| mem::replace(&mut state.permits, (permit, None)));
         other.is_some()
     }
-}
-
-fn lock(state: &Mutex<State>) -> MutexGuard<'_, State> {
-    state.lock()
 }

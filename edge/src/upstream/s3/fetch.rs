@@ -10,7 +10,7 @@ use tokio_util::task::TaskTracker;
 use crate::error::FetchError;
 use crate::upstream::Upstream;
 use crate::upstream::exchange::{Failed, Lease, exchange, failure};
-use crate::upstream::request::{OriginRequest, remove, set};
+use crate::upstream::request::OriginRequest;
 use crate::upstream::resilience::deadline::Deadline;
 use crate::upstream::resilience::permit::Permit;
 use crate::upstream::resilience::slow_call::CallTimer;
@@ -28,12 +28,12 @@ pub(crate) async fn fetch_object(
     upstream: &Arc<Upstream>,
     core: usize,
     permit: Permit,
-    mut request: OriginRequest,
+    mut request: OriginRequest<'_>,
     timer: &mut CallTimer<'_>,
     tasks: &TaskTracker,
 ) -> Result<(Response<()>, Lease), Failed> {
     let refused = |cause| FetchError::BucketRefused { upstream: upstream.name.clone(), cause };
-    let sign = |request: &OriginRequest| {
+    let sign = |request: &OriginRequest<'_>| {
         bucket.sign_request(&upstream.authority, upstream.clock.now().wall, request)
     };
     let signed = sign(&request)?;
@@ -43,11 +43,11 @@ pub(crate) async fn fetch_object(
     let needs_code =
         request.method == Method::HEAD && matches!(response.status().as_u16(), 400 | 403 | 404);
     if needs_code || has_ignored_if_range(&request, &response) {
-        remove(&mut request.fields, &header::IF_RANGE);
-        remove(&mut request.fields, &header::RANGE);
+        request.fields.remove(&header::IF_RANGE);
+        request.fields.remove(&header::RANGE);
         if needs_code {
             request.method = Method::GET;
-            set(&mut request.fields, &header::RANGE, HeaderValue::from_static("bytes=0-0"));
+            request.fields.set(&header::RANGE, &HeaderValue::from_static("bytes=0-0"));
         }
         let (first, signed) = (response.status(), sign(&request)?);
         let permit = lease.into_permit(upstream.clock.mono());
@@ -77,17 +77,14 @@ pub(crate) async fn fetch_object(
 }
 
 /// `If-Range` is not part of the S3 API, so a server may send a range of another version.
-fn has_ignored_if_range(request: &OriginRequest, response: &Response<()>) -> bool {
-    let is_current = |value: &HeaderValue| {
+fn has_ignored_if_range(request: &OriginRequest<'_>, response: &Response<()>) -> bool {
+    let is_current = |value: &[u8]| {
         [header::ETAG, header::LAST_MODIFIED]
             .iter()
-            .any(|name| response.headers().get(name) == Some(value))
+            .any(|name| response.headers().get(name).is_some_and(|own| own == value))
     };
     matches!(response.status(), StatusCode::PARTIAL_CONTENT | StatusCode::RANGE_NOT_SATISFIABLE)
-        && request
-            .fields
-            .iter()
-            .any(|(name, value)| *name == header::IF_RANGE && !is_current(value))
+        && !request.fields.get_all("if-range").all(is_current)
 }
 
 async fn read_error(

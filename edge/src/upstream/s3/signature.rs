@@ -10,7 +10,7 @@ use aws_lc_rs::hmac::{self, HMAC_SHA256};
 use http::{HeaderName, HeaderValue, Method, header};
 use meridian_config::edge::s3_key::S3Key;
 
-use crate::upstream::request::{FieldLines, set};
+use crate::upstream::field_lines::FieldLines;
 
 const ALGORITHM: &str = "AWS4-HMAC-SHA256";
 /// The SHA-256 of an empty body.
@@ -46,23 +46,22 @@ impl Signer {
     ) -> Option<()> {
         let mut time = humantime::format_rfc3339_seconds(now).to_string();
         time.retain(|c| c != '-' && c != ':');
-        set(headers, &HeaderName::from_static("x-amz-date"), time.parse().ok()?);
-        set(
-            headers,
+        headers.set(&HeaderName::from_static("x-amz-date"), &time.parse().ok()?);
+        headers.set(
             &HeaderName::from_static("x-amz-content-sha256"),
-            HeaderValue::from_static(EMPTY_HASH),
+            &HeaderValue::from_static(EMPTY_HASH),
         );
         if let Some(token) = &self.key.token {
-            set(headers, &HeaderName::from_static("x-amz-security-token"), token.parse().ok()?);
+            headers.set(&HeaderName::from_static("x-amz-security-token"), &token.parse().ok()?);
         }
         let mut signed = BTreeMap::new();
-        for (name, value) in &*headers {
-            if *name == header::HOST || name.as_str().starts_with("x-amz-") {
-                signed.insert(name.as_str(), value.to_str().ok()?);
+        for (name, value) in headers.iter() {
+            if name == "host" || name.starts_with("x-amz-") {
+                signed.insert(name, str::from_utf8(value).ok().filter(|text| text.is_ascii())?);
             }
         }
         let authorization = self.format_authorization(method, path, &signed, &time)?;
-        set(headers, &header::AUTHORIZATION, authorization.try_into().ok()?);
+        headers.set(&header::AUTHORIZATION, &authorization.try_into().ok()?);
         Some(())
     }
 

@@ -1,0 +1,19 @@
+//! Lookups of headers that most messages do not have.
+
+use http::{HeaderMap, HeaderName, HeaderValue};
+
+/// Like `contains_key`. Comparing with a dozen names is cheaper than hashing one.
+#[inline]
+pub fn has_header(headers: &HeaderMap, name: &HeaderName) -> bool {
+    headers.keys().any(|known| known == name)
+}
+
+/// Like `get_all`.
+#[inline]
+pub fn list_lines<'h>(
+    headers: &'h HeaderMap,
+    name: &HeaderName,
+) -> impl Iterator<Item = &'h HeaderValue> + use<'h> {
+    let mut lines = has_header(headers, name).then(|| headers.get_all(name).iter());
+    std::iter::from_fn(move || lines.as_mut()?.next())
+}
