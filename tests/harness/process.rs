@@ -281,9 +281,11 @@ fn stat(pid: u32) -> Option<Stat> {
     let (head, rest) = text.rsplit_once(')')?;
     let mut fields = rest.split_whitespace();
     let state = fields.next()?;
+    // The main thread is a zombie while others still hold the sockets and file locks.
+    let has_threads = fields.clone().nth(16)?.parse::<u32>().ok()? > 1;
     Some(Stat {
         name: head.split_once('(')?.1.to_owned(),
-        ended: matches!(state, "Z" | "X"),
+        ended: matches!(state, "Z" | "X") && !has_threads,
         stopped: state == "T",
         parent: fields.next()?.parse().ok()?,
     })
