@@ -11,6 +11,21 @@ import { troubles } from './states.mjs'
 const SECRET = 'only-for-the-origin'
 const REFUSE_ALL = '\n# Closed for repairs\n[[rule]]\nrespond = { status = 403 }\n'
 
+// Holds the checks of the editor that opens after a rollback, and counts rollbacks.
+const HOLD_CHECKS = `{
+  const send = fetch, released = new Promise(resolve => { window.releaseChecks = resolve })
+  window.rollbacks = 0
+  window.fetch = async (url, options) => {
+    if (url.endsWith('/rollback')) window.rollbacks++
+    if (url.endsWith('/check') && window.rollbacks > 0) {
+      window.isCheckHeld = true
+      await released
+    }
+    return send(url, options)
+  }
+  0
+}`
+
 export async function listen (handler) {
   const server = http.createServer(handler)
   await new Promise(resolve => server.listen(0, '127.0.0.1', resolve))
@@ -114,11 +129,15 @@ async function checkEditing ({ screen, claim, origin, visit, command, type, edit
   await press('Revision 2')
   await sees('a rollback shows its diff first', '-stale_max', '.history')
   await checkLayout('history')
+  await screen.see(HOLD_CHECKS)
   await press('Roll back to revision 2')
   await sees('it purges', 'Rolled back to revision 2. Purged at 3 of 3 edges')
   claim('and restores the secret', await visit('nrt', '/b') === `200 /b ${SECRET}`)
   await press('Revision 1')
+  await screen.becomes('window.isCheckHeld')
   await press('Roll back to revision 1')
+  claim('a rollback waits for a running check', await screen.see('window.rollbacks') === 1)
+  await screen.see('releaseChecks()')
   await sees('a rollback can go further', 'Rolled back to revision 1')
   claim('and restores the comments of that revision', await read() === saved, await read())
   const complaints = await troubles(screen)

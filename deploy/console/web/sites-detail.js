@@ -96,6 +96,7 @@ export async function openSite(page, name, left, message) {
     if (area.readOnly) return;
     area.readOnly = true;
     try {
+      await editor.awaitChecks(); // one that the change overtakes would report a conflict
       await openSite(page, name, left, await change());
       closing.abort();
     } finally {

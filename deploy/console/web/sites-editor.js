@@ -38,7 +38,7 @@ export function createEditor(name, stored, signal) {
   /** @type {HTMLTextAreaElement} */
   const area = h("textarea", { "aria-label": "Site file", wrap: "off", spellcheck: "false", autocapitalize: "off", autocomplete: "off" }, text);
   const gutter = h("div", { class: "gutter", "aria-hidden": "true" }), findings = h("ul", { class: "findings", "aria-live": "polite" }), changes = h("div");
-  let timer = 0, obstacle = "";
+  let timer = 0, obstacle = "", checking = Promise.resolve();
   const getEdit = () => ({ version, text: area.value });
   /** @param {Finding[]} errors */
   const numberLines = (errors) => {
@@ -58,6 +58,7 @@ export function createEditor(name, stored, signal) {
   };
   const check = async () => {
     if (signal.aborted) return;
+    if (area.readOnly) return checkAfter(CHECK_DELAY); // a change is under way, which outdates the version
     const own = timer, result = await call("POST", `/v1/sites/${name}/check`, getEdit()).catch((error) => error);
     if (own !== timer || signal.aborted) return;
     if (result.errors) {
@@ -65,13 +66,17 @@ export function createEditor(name, stored, signal) {
       return show(result);
     }
     obstacle = changes.textContent = `Cannot check the file: ${result.message}.`;
-    timer = window.setTimeout(check, RETRY_DELAY);
+    checkAfter(RETRY_DELAY);
+  };
+  /** @param {number} delay */
+  const checkAfter = (delay) => {
+    clearTimeout(timer);
+    timer = window.setTimeout(() => { checking = Promise.all([checking, check()]).then(() => undefined); }, delay);
   };
   const scheduleCheck = () => {
     obstacle = "The file is being checked.";
     numberLines([]);
-    clearTimeout(timer);
-    timer = window.setTimeout(check, CHECK_DELAY);
+    checkAfter(CHECK_DELAY);
     refresh();
   };
   area.addEventListener("scroll", () => { gutter.scrollTop = area.scrollTop; });
@@ -82,5 +87,5 @@ export function createEditor(name, stored, signal) {
   scheduleCheck();
   const element = h("section", {}, h("h2", {}, "Site file"), h("div", { class: "editor" }, gutter, area), findings,
     h("small", {}, "A ", h("code", {}, "(secret …)"), " keeps its stored value; type over it to change it. Comments are saved as plain text."));
-  return { element, changes, area, getEdit, findObstacle: () => obstacle };
+  return { element, changes, area, getEdit, findObstacle: () => obstacle, awaitChecks: () => checking };
 }
