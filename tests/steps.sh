@@ -86,7 +86,7 @@ print_failures() {
     while read -r name; do
         [[ -f $reports/$name.log ]] || continue
         printf '\n== end of %s\n' "$reports/$name.log"
-        grep -m 3 -A 3 'panicked at' "$reports/$name.log" | cut -c 1-300 || true
+        grep -m 3 -A 3 -E 'panicked at|^ +BROKEN ' "$reports/$name.log" | cut -c 1-300 || true
         tail -n 8 "$reports/$name.log" | cut -c 1-300
     done <"$reports/failed"
 }

@@ -2,7 +2,7 @@
 
 import { spawnSync } from 'node:child_process'
 
-import { Failed } from '../conformance-suite/processes.mjs'
+import { Failed, PATIENCE } from '../conformance-suite/processes.mjs'
 
 export class Machine {
   #name = `meridian-${process.pid}`
@@ -15,6 +15,9 @@ export class Machine {
     for (const command of [
       `netns add ${this.#name}`,
       `link add ${this.#name} type veth peer name eth0 netns ${this.#name}`,
+      // An IPv6 address would appear seconds later, and Chromium cancels its requests when the network changes.
+      `link set ${this.#name} addrgenmode none`,
+      `-netns ${this.#name} link set eth0 addrgenmode none`,
       `address add ${this.here}/24 dev ${this.#name}`,
       `link set ${this.#name} up`,
       `-netns ${this.#name} address add ${network}.2/24 dev eth0`,
@@ -23,6 +26,12 @@ export class Machine {
     ]) {
       const { status, stderr } = spawnSync('ip', command.split(' '), { encoding: 'utf8' })
       if (status !== 0) throw new Failed(`ip ${command}: ${stderr}`)
+    }
+    // The kernel reports the link as running up to a second later, which is such a change too.
+    const isUp = (...words) => spawnSync('ip', words, { encoding: 'utf8' }).stdout.includes('state UP')
+    const deadline = Date.now() + PATIENCE
+    while (!isUp('link', 'show', this.#name) || !isUp('-netns', this.#name, 'link', 'show', 'eth0')) {
+      if (Date.now() > deadline) throw new Failed(`the link ${this.#name} does not come up`)
     }
   }
 
