@@ -58,7 +58,7 @@ export function createEditor(name, stored, signal) {
   };
   const check = async () => {
     if (signal.aborted) return;
-    if (area.readOnly) return checkAfter(CHECK_DELAY); // a change is under way, which outdates the version
+    if (area.readOnly) return checkAfter(CHECK_DELAY); // a change is under way
     const own = timer, result = await call("POST", `/v1/sites/${name}/check`, getEdit()).catch((error) => error);
     if (own !== timer || signal.aborted) return;
     if (result.errors) {
