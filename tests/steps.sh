@@ -15,14 +15,20 @@ start_report() {
 
 # Runs a command, and records its output, its time and whether it failed. It is never repeated.
 record_step() { # NAME COMMAND...
-    local name=$1 start=$SECONDS code
+    local name=$1 start=$SECONDS code cpu
     shift
     # Not in a condition: there bash would ignore `set -e` inside a function.
     set +e
-    (set -e && "$@") 2>&1 | tee "$reports/$name.log"
+    {
+        (set -e && "$@") 2>&1
+        code=$?
+        times >"$reports/$name.cpu"
+        exit "$code"
+    } | tee "$reports/$name.log"
     code=${PIPESTATUS[0]}
     set -e
-    printf '%d\t%s\n' $((SECONDS - start)) "$name" >>"$reports/times.tsv"
+    cpu=$(awk -F '[ms ]+' 'END { printf "%d", ($1 + $3) * 60 + $2 + $4 }' "$reports/$name.cpu" && rm "$reports/$name.cpu")
+    printf '%d\t%s\t%d\n' $((SECONDS - start)) "$name" "$cpu" >>"$reports/times.tsv"
     if ((code == 0)); then
         printf -- '-- %s: %d s\n' "$name" $((SECONDS - start))
     else
@@ -95,7 +101,7 @@ print_summary() {
     local code=$? skipped
     [[ -z $background ]] || kill -- "-$background" 2>/dev/null || true
     printf '\n== slowest steps (all are in %s)\n' "$reports/times.tsv"
-    sort -rn "$reports/times.tsv" | awk -F '\t' 'NR <= 5 { printf "%5d s  %s\n", $1, $2 }'
+    sort -rn "$reports/times.tsv" | awk -F '\t' 'NR <= 5 { printf "%5d s  %s (%d s of CPU)\n", $1, $2, $3 }'
     skipped=$(list_skipped)
     [[ -z $skipped ]] || printf '\n%s\n' "$skipped"
     # The traces are not part of the repository, so a run that is given none cannot replay them.
