@@ -6,7 +6,6 @@ use http::{Method, Request};
 use meridian_config::edge::Edge;
 use meridian_config::edge::access_log::AccessLog;
 use meridian_tests::client::{Client, get};
-use meridian_tests::cluster::address;
 use meridian_tests::edge::EdgeProcess;
 use meridian_tests::origin::{Gate, ScriptedOrigin, ok, status};
 use meridian_tests::process::Signal;
@@ -70,7 +69,7 @@ async fn each_request_has_a_line() {
     for _ in 0..2 {
         secured.send(get("/a?secret=x")).await.unwrap();
     }
-    let mut leaving = TcpStream::connect(address(edge.url())).await.unwrap();
+    let mut leaving = TcpStream::connect(edge.address()).await.unwrap();
     leaving.write_all(b"GET /slow HTTP/1.1\r\nHost: h\r\n\r\n").await.unwrap();
     eventually("the origin is asked", PATIENCE, async || (origin.count("/slow") > 0).then_some(()))
         .await;

@@ -12,13 +12,13 @@ use meridian_config::units::HumanDuration;
 use meridian_tests::client::Client;
 use meridian_tests::edge::EdgeProcess;
 use meridian_tests::origin::{Gate, ScriptedOrigin, ok};
-use meridian_tests::wait::{PATIENCE, eventually};
+use meridian_tests::wait::{PATIENCE, eventually, scaled};
 use tokio::task::JoinSet;
 
 /// Concurrent clients, and the configured limit.
 const CROWD: u32 = 32;
-/// Duration of an answer while the origin is healthy.
-const USUAL: Duration = Duration::from_millis(40);
+/// Duration of an answer while the origin is healthy. The delays of a busy machine must be small next to it.
+const USUAL: Duration = Duration::from_millis(100);
 /// It always handles this many concurrent requests well.
 const WELL: u32 = 4;
 
@@ -39,7 +39,7 @@ impl Busy {
         ends.retain(|end| *end > now);
         let at_once = u32::try_from(ends.len()).unwrap() + 1;
         let is_ill = self.is_ill.load(Ordering::SeqCst) && at_once > WELL;
-        let delay = if is_ill { USUAL * at_once } else { USUAL };
+        let delay = scaled(if is_ill { USUAL * at_once } else { USUAL });
         ends.push(now + delay);
         self.most.fetch_max(ends.len(), Ordering::SeqCst);
         delay
@@ -70,6 +70,7 @@ async fn start(is_adaptive: bool) -> (ScriptedOrigin, EdgeProcess, Arc<Busy>) {
         let origin = &mut edge.origin[0];
         origin.max_requests = CROWD.try_into().unwrap();
         origin.queue_timeout = HumanDuration::secs(30);
+        origin.always_reuse = true; // handshakes would count as latency
         origin.adaptive_limit = is_adaptive;
     })
     .await;

@@ -4,6 +4,7 @@ use meridian_config::edge::Edge;
 use meridian_tests::client::{Client, Reply};
 use meridian_tests::edge::EdgeProcess;
 use meridian_tests::origin::{Script, ScriptedOrigin, Seen, ok, status};
+use meridian_tests::variant::keep_clients_on_http;
 use meridian_tests::wait::{PATIENCE, eventually};
 use rand::rngs::StdRng;
 use rand::seq::IndexedRandom;
@@ -150,6 +151,7 @@ async fn explains_the_computation_of_ages() {
 
 #[tokio::test]
 async fn reports_why_an_answer_was_not_stored() {
+    keep_clients_on_http();
     let origin = ScriptedOrigin::start().await;
     let edge = EdgeProcess::start(&origin, |edge| {
         edge.cache.max_body = "1KiB".parse().unwrap();

@@ -10,9 +10,14 @@ use meridian_tests::edge::{EdgeProcess, bound, port};
 use meridian_tests::origin::{ScriptedOrigin, ok, status};
 use meridian_tests::process::Signal;
 use meridian_tests::raw;
+use meridian_tests::variant::{
+    keep_clients_on_http, keep_origins_direct, keep_origins_on_http1, origin_url,
+};
 
 #[tokio::test]
 async fn the_edge_identifies_the_client_to_the_origin() {
+    keep_origins_on_http1();
+    keep_clients_on_http();
     let origin = ScriptedOrigin::start().await;
     origin.script("/a?x=%2F", ok("a"));
     let edge = EdgeProcess::start(&origin, |_| {}).await;
@@ -147,6 +152,7 @@ async fn quotes_and_angle_brackets_in_a_query_reach_the_origin_escaped() {
 
 #[tokio::test]
 async fn only_trusted_proxies_may_name_their_client_before_the_request() {
+    keep_clients_on_http();
     let origin = ScriptedOrigin::start().await;
     origin.script_fn("/a", |seen| ok(seen.header("x-forwarded-for").unwrap().to_owned()));
     let request = b"PROXY TCP4 192.0.2.7 127.0.0.1 12345 80\r\nGET /a HTTP/1.1\r\nHost: h\r\n\r\n";
@@ -341,6 +347,7 @@ async fn cuts_uploads_at_the_limit_without_blaming_the_origin() {
 
 #[tokio::test]
 async fn converts_versions_and_framing_of_answers() {
+    keep_origins_on_http1();
     let rows: [(&[u8], u16, &str); 6] = [
         (b"HTTP/1.0 200 OK\r\nContent-Length: 4\r\n\r\nbody", 200, "body"),
         (b"HTTP/1.0 200 OK\r\n\r\nbody", 200, "4\r\nbody"),
@@ -376,6 +383,7 @@ async fn converts_versions_and_framing_of_answers() {
 
 #[tokio::test]
 async fn hosts_outside_the_key_cannot_poison_the_cache() {
+    keep_clients_on_http();
     let origin = ScriptedOrigin::start().await;
     for path in ["/links", "/varies"] {
         origin.script_fn(path, move |seen| {
@@ -409,6 +417,8 @@ async fn refuses_unsupported_methods() {
 
 #[tokio::test]
 async fn links_to_the_origin_lead_to_where_the_client_came_in() {
+    keep_origins_direct();
+    keep_clients_on_http();
     let origin = ScriptedOrigin::start().await;
     let own = origin.url();
     let elsewhere = [own.replace("http:", "https:"), "http://other.example/a".to_owned()];
@@ -434,7 +444,7 @@ async fn links_to_the_origin_lead_to_where_the_client_came_in() {
 #[tokio::test]
 async fn an_origin_that_insists_on_its_own_host_sends_no_client_in_a_circle() {
     let origin = ScriptedOrigin::start().await;
-    let own = format!("{}/a?b", origin.url());
+    let own = format!("{}/a?b", origin_url(&origin));
     let answer = status(301).header("location", &own).header("cache-control", "max-age=60");
     origin.script("/a?b", answer);
     let edge = EdgeProcess::start(&origin, |_| {}).await;
@@ -450,7 +460,10 @@ async fn an_origin_that_insists_on_its_own_host_sends_no_client_in_a_circle() {
 #[tokio::test]
 async fn a_path_of_the_origin_cannot_become_another_host() {
     let origin = ScriptedOrigin::start().await;
-    origin.script("/a", status(302).header("location", &format!("{}//evil.example", origin.url())));
+    origin.script(
+        "/a",
+        status(302).header("location", &format!("{}//evil.example", origin_url(&origin))),
+    );
     let edge = EdgeProcess::start(&origin, |_| {}).await;
     assert_eq!(edge.get("/a").await.header("location"), Some("/.//evil.example"));
 }

@@ -6,6 +6,7 @@ use meridian_config::edge::Edge;
 use meridian_tests::client::{Client, Reply, get};
 use meridian_tests::edge::EdgeProcess;
 use meridian_tests::origin::{Gate, ScriptedOrigin, Seen, ok};
+use meridian_tests::variant::keep_clients_on_http;
 use meridian_tests::wait::{PATIENCE, eventually};
 use tempfile::NamedTempFile;
 
@@ -314,6 +315,7 @@ async fn purges_hold_for_the_url_of_clients_and_for_the_fetched_one() {
 
 #[tokio::test]
 async fn explain_follows_the_function() {
+    keep_clients_on_http();
     let origin = ScriptedOrigin::start().await;
     origin.script("/b", cached("b"));
     let code = "export default { fetch(request) {

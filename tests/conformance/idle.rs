@@ -3,7 +3,6 @@
 use std::time::Duration;
 
 use meridian_config::units::HumanDuration;
-use meridian_tests::cluster::address;
 use meridian_tests::edge::EdgeProcess;
 use meridian_tests::origin::{ScriptedOrigin, ok};
 use meridian_tests::process::Signal;
@@ -23,7 +22,7 @@ const GOAWAY: u8 = 7;
 
 #[expect(clippy::unwrap_used, reason = "a panic is a test's verdict")]
 async fn sending(edge: &EdgeProcess, bytes: &[u8]) -> TcpStream {
-    let mut stream = TcpStream::connect(address(edge.url())).await.unwrap();
+    let mut stream = TcpStream::connect(edge.address()).await.unwrap();
     stream.write_all(bytes).await.unwrap();
     stream
 }

@@ -7,9 +7,9 @@ use std::sync::Arc;
 
 use meridian_config::edge::Profile;
 use meridian_tests::client::Client;
-use meridian_tests::cluster::address;
 use meridian_tests::edge::EdgeProcess;
 use meridian_tests::origin::ScriptedOrigin;
+use meridian_tests::variant::keep_origins_on_http1;
 use meridian_tests::wait::{PATIENCE, scaled};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream};
@@ -104,13 +104,14 @@ async fn read_to(stream: &mut TcpStream, end: &str) -> String {
 }
 
 async fn ask(edge: &EdgeProcess, requests: &str) -> TcpStream {
-    let mut stream = TcpStream::connect(address(edge.url())).await.unwrap();
+    let mut stream = TcpStream::connect(edge.address()).await.unwrap();
     stream.write_all(requests.as_bytes()).await.unwrap();
     stream
 }
 
 #[tokio::test]
 async fn forwards_early_hints_where_configured() {
+    keep_origins_on_http1();
     let (origin, go_on, _serving) = hinting(HINT.repeat(2), 0).await;
     let edge = edge(origin, Some(true)).await;
     let mut stream = ask(&edge, "GET /a HTTP/1.1\r\nHost: h\r\n\r\n").await;
@@ -128,6 +129,7 @@ async fn forwards_early_hints_where_configured() {
 
 #[tokio::test]
 async fn forwards_early_hints_in_any_packets() {
+    keep_origins_on_http1();
     let (half, rest) = HINT.split_at(40);
     let rows = [
         (vec![format!("{HINT}{ANSWER}")], 1),

@@ -5,7 +5,6 @@ use std::time::Duration;
 use meridian_config::edge::resilience::FirstByte;
 use meridian_config::units::ByteSize;
 use meridian_tests::client::{Client, get};
-use meridian_tests::cluster::address;
 use meridian_tests::edge::EdgeProcess;
 use meridian_tests::origin::{Gate, ScriptedOrigin, ok};
 use meridian_tests::raw_h2::{Outcome, RawH2};
@@ -35,7 +34,7 @@ async fn cut(edge: &EdgeProcess, connections: f64) {
 
 #[expect(clippy::unwrap_used, reason = "a failing helper fails its test")]
 async fn says(edge: &EdgeProcess, text: &str) -> TcpStream {
-    let mut stream = TcpStream::connect(address(edge.url())).await.unwrap();
+    let mut stream = TcpStream::connect(edge.address()).await.unwrap();
     stream.write_all(text.as_bytes()).await.unwrap();
     stream
 }

@@ -5,18 +5,14 @@ use std::time::Duration;
 
 use meridian_config::units::{ByteSize, HumanDuration};
 use meridian_tests::client::{Client, get};
-use meridian_tests::cluster::address;
 use meridian_tests::edge::EdgeProcess;
 use meridian_tests::origin::{Gate, ScriptedOrigin, ok};
 use meridian_tests::process::Signal;
 use meridian_tests::raw;
+use meridian_tests::variant::keep_clients_on_http;
 use meridian_tests::wait::{PATIENCE, eventually, scaled, timer};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
-
-fn authority(edge: &EdgeProcess) -> &str {
-    address(edge.url())
-}
 
 #[tokio::test]
 async fn refuses_large_heads_and_continues() {
@@ -128,11 +124,11 @@ async fn cuts_clients_with_slow_heads() {
     .await;
     let mut slow = Vec::new();
     for start in ["P", "PRI * HTTP/2.0\r\n", "GET /a HTTP/1.1\r\nHost: "] {
-        let mut stream = TcpStream::connect(authority(&edge)).await.unwrap();
+        let mut stream = TcpStream::connect(edge.address()).await.unwrap();
         stream.write_all(start.as_bytes()).await.unwrap();
         slow.push(stream);
     }
-    let mut idle = TcpStream::connect(authority(&edge)).await.unwrap();
+    let mut idle = TcpStream::connect(edge.address()).await.unwrap();
     for mut stream in slow {
         let mut rest = Vec::new();
         let ended = tokio::time::timeout(scaled(PATIENCE), stream.read_to_end(&mut rest)).await;
@@ -147,6 +143,7 @@ async fn cuts_clients_with_slow_heads() {
 
 #[tokio::test]
 async fn connections_beyond_the_limit_wait() {
+    keep_clients_on_http(); // a handshake would wait too
     let origin = ScriptedOrigin::start().await;
     origin.script("/a", ok("a"));
     let edge = EdgeProcess::start(&origin, |edge| {
@@ -216,7 +213,7 @@ async fn shutdown_finishes_running_requests() {
     eventually("it is under way", PATIENCE, async || (origin.count("/a") == 1).then_some(())).await;
     edge.process().signal(Signal::TERM);
     eventually("no new connections", PATIENCE, async || {
-        TcpStream::connect(authority(&edge)).await.is_err().then_some(())
+        TcpStream::connect(edge.address()).await.is_err().then_some(())
     })
     .await;
     gate.open();
@@ -253,7 +250,7 @@ async fn silent_connections_do_not_delay_shutdown() {
             edge.accept.trusted_proxies = trusted.into();
         })
         .await;
-        let silent = TcpStream::connect(authority(&edge)).await.unwrap();
+        let silent = TcpStream::connect(edge.address()).await.unwrap();
         eventually("it is accepted", PATIENCE, async || {
             (edge.metric("edge_connections").await == 1.0).then_some(())
         })
@@ -293,7 +290,7 @@ async fn fetches_finish_for_readers_on_another_core() {
         in_flight(1.0).await;
         edge.process().signal(Signal::TERM);
         eventually("no new connections", PATIENCE, async || {
-            TcpStream::connect(authority(&edge)).await.is_err().then_some(())
+            TcpStream::connect(edge.address()).await.is_err().then_some(())
         })
         .await;
         gate.open();

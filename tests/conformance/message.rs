@@ -8,6 +8,7 @@ use meridian_tests::client::Client;
 use meridian_tests::edge::EdgeProcess;
 use meridian_tests::origin::{ScriptedOrigin, Seen, ok, status};
 use meridian_tests::raw;
+use meridian_tests::variant::{keep_clients_on_http, keep_origins_on_http1};
 
 /// Sends the bytes of one request, and reads until the edge closes.
 async fn reported(edge: &EdgeProcess, request: &str) -> String {
@@ -27,6 +28,7 @@ async fn telling(paths: &[&str]) -> ScriptedOrigin {
 
 #[tokio::test]
 async fn equivalent_targets_are_equal_for_store_and_origin() {
+    keep_clients_on_http();
     let origin = telling(&["/a/b", "/a/b?", "/a/b?x=%2F", "/a%2Fb", "/a//b"]).await;
     let edge = EdgeProcess::start(&origin, |_| {}).await;
     let own = edge.url().strip_prefix("http://").unwrap().to_owned();
@@ -109,6 +111,7 @@ async fn equivalent_hosts_are_equal_for_key_and_origin() {
 
 #[tokio::test]
 async fn http2_hosts_must_agree() {
+    keep_clients_on_http();
     let origin = telling(&["/a"]).await;
     let edge = EdgeProcess::start(&origin, |_| {}).await;
     let own = edge.url().strip_prefix("http://").unwrap().to_owned();
@@ -170,6 +173,7 @@ async fn sends_100_continue_before_the_origin_answers() {
 
 #[tokio::test]
 async fn via_has_the_received_version() {
+    keep_origins_on_http1();
     let origin = ScriptedOrigin::start().await;
     for path in ["/10", "/11", "/2"] {
         origin
@@ -200,6 +204,7 @@ async fn via_has_the_received_version() {
 
 #[tokio::test]
 async fn freshened_responses_list_each_node_once() {
+    keep_origins_on_http1();
     let origin = ScriptedOrigin::start().await;
     origin.script_fn("/a", |seen| {
         let answer = match seen.header("if-none-match") {
@@ -258,6 +263,7 @@ async fn max_forwards_limits_options_and_trace() {
 
 #[tokio::test]
 async fn extends_forwarding_fields_of_trusted_proxies() {
+    keep_clients_on_http();
     let origin = ScriptedOrigin::start().await;
     for path in ["/a", "/b"] {
         origin.script_fn(path, |seen| {

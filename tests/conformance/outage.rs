@@ -16,7 +16,6 @@ use meridian_config::edge::Edge;
 use meridian_config::edge::disk::Disk;
 use meridian_config::units::{ByteSize, HumanDuration};
 use meridian_tests::client::{Client, Reply};
-use meridian_tests::cluster::address;
 use meridian_tests::edge::{EdgeProcess, Way};
 use meridian_tests::origin::{Script, ScriptedOrigin, ok};
 use meridian_tests::wait::{PATIENCE, eventually};
@@ -65,7 +64,7 @@ async fn start_tiers(origin: &ScriptedOrigin, text: &'static str) -> [EdgeProces
     .await;
     let edge = EdgeProcess::reached(Way::ClearText, &origin.address(), |edge| {
         configure(text)(edge);
-        edge.peers.insert("iad-1".parse().unwrap(), address(shield.url()).parse().unwrap());
+        edge.peers.insert("iad-1".parse().unwrap(), shield.address().parse().unwrap());
         edge.origin.push(toml::from_str("name = 'iad-1'\nconnect_timeout = '1m'").unwrap());
         edge.shield = Some(toml::from_str(&format!("nodes = ['iad-1']\n{table}")).unwrap());
     })

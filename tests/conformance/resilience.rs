@@ -22,6 +22,7 @@ use meridian_config::units::{HumanDuration, Ratio};
 use meridian_tests::client::{Client, Reply};
 use meridian_tests::edge::EdgeProcess;
 use meridian_tests::origin::{Gate, ScriptedOrigin, ok, status};
+use meridian_tests::variant::keep_origins_direct;
 use meridian_tests::wait::{PATIENCE, eventually, scaled};
 use serde_json::json;
 
@@ -538,6 +539,7 @@ async fn spreading_uses_all_origins_by_load() {
 
 #[tokio::test]
 async fn repeats_cut_fetches_and_reports_dead_origins_quickly() {
+    keep_origins_direct();
     let origin = ScriptedOrigin::start().await;
     let edge = EdgeProcess::start(&origin, quick).await;
     origin.script("/cut", ok("half").header("cache-control", "max-age=60").then_cut());

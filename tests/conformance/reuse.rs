@@ -3,9 +3,11 @@
 use meridian_tests::client::{Client, get};
 use meridian_tests::edge::EdgeProcess;
 use meridian_tests::raw_origin::{RawOrigin, close, keep};
+use meridian_tests::variant::keep_origins_on_http1;
 
 #[tokio::test]
 async fn posts_reuse_connections_only_if_allowed_and_are_never_resent() {
+    keep_origins_on_http1();
     for (always_reuse, connections) in [(false, [0, 1, 2]), (true, [0, 0, 0])] {
         let origin = RawOrigin::start(|request| match request.target() {
             "/closes" => close(""),

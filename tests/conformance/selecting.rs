@@ -5,6 +5,7 @@ use http::Method;
 use meridian_tests::client::{Client, Reply};
 use meridian_tests::edge::EdgeProcess;
 use meridian_tests::origin::{ScriptedOrigin, Seen, ok, status};
+use meridian_tests::variant::keep_clients_on_http;
 
 const ALLOWED: &str = "access-control-allow-origin";
 
@@ -106,6 +107,7 @@ async fn coded_content_never_reaches_clients_that_refuse_it() {
 
 #[tokio::test]
 async fn seeded_coded_content_is_only_for_clients_that_accept_it() {
+    keep_clients_on_http();
     let origin = ScriptedOrigin::start().await;
     origin.script("/a", ok("plain").header("cache-control", "max-age=60"));
     let edge = EdgeProcess::start(&origin, |_| {}).await;

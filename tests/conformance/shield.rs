@@ -16,6 +16,7 @@ use meridian_tests::client::{Client, Reply, metric};
 use meridian_tests::edge::EdgeProcess;
 use meridian_tests::origin::{Gate, ScriptedOrigin, Seen, ok, status};
 use meridian_tests::process::Signal;
+use meridian_tests::variant::keep_origins_on_http1;
 use meridian_tests::wait::{PATIENCE, eventually};
 use tempfile::TempDir;
 use tokio::task::JoinSet;
@@ -40,7 +41,7 @@ pub(crate) async fn tiers(change: impl Fn(&mut Edge)) -> Tiers {
     let (origin, home) = (ScriptedOrigin::start().await, tempfile::tempdir().unwrap());
     let (above, below) = (Replica::start().await, Replica::start().await);
     let shield = node(&origin, &above, &home, None, &change).await;
-    let at = shield.url().trim_start_matches("http://").to_owned();
+    let at = shield.address().to_owned();
     let child = node(&origin, &below, &home, Some(&at), &change).await;
     Tiers { origin, shield, child, above, below, _home: home }
 }
@@ -113,6 +114,7 @@ async fn count(edge: &EdgeProcess, name: &str, label: &str) -> f64 {
 
 #[tokio::test]
 async fn edges_share_the_shields_responses() {
+    keep_origins_on_http1();
     let tiers = tiers(|_| {}).await;
     versioned(&tiers.origin, "/a", "red");
     let first = tiers.child.get("/a").await;

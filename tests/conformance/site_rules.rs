@@ -7,6 +7,7 @@ use meridian_config::edge::Edge;
 use meridian_tests::client::{Client, Reply};
 use meridian_tests::edge::EdgeProcess;
 use meridian_tests::origin::{ScriptedOrigin, ok, status};
+use meridian_tests::variant::keep_clients_on_http;
 use serde_json::Value;
 
 /// Sets rules of the default site, as TOML after `[[rule]]`.
@@ -239,6 +240,7 @@ async fn rules_add_to_the_key_and_change_its_query() {
 
 #[tokio::test]
 async fn cache_status_can_be_hidden_or_show_the_key() {
+    keep_clients_on_http();
     let origin = ScriptedOrigin::start().await;
     let answer = ok("a").header("cache-control", "max-age=60").header("cache-status", "up; hit");
     origin.script("/a?x=1", answer);

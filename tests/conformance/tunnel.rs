@@ -10,7 +10,6 @@ use http::{Method, Request};
 use meridian_config::edge::Edge;
 use meridian_config::units::HumanDuration;
 use meridian_tests::client::Client;
-use meridian_tests::cluster::address;
 use meridian_tests::edge::EdgeProcess;
 use meridian_tests::origin::ScriptedOrigin;
 use meridian_tests::process::Signal;
@@ -86,7 +85,7 @@ async fn read_to(stream: &mut TcpStream, end: &str) -> String {
 }
 
 async fn open(edge: &EdgeProcess) -> (TcpStream, String) {
-    let mut stream = TcpStream::connect(address(edge.url())).await.unwrap();
+    let mut stream = TcpStream::connect(edge.address()).await.unwrap();
     stream.write_all(ASK.as_bytes()).await.unwrap();
     let mut head = Vec::new();
     let reading = async {
@@ -155,7 +154,7 @@ async fn other_upgrades_are_ignored() {
     ];
     for (ask, goes_on) in rows {
         let ask = ask.replace("GET /chat", &format!("GET /{}", ask.len()));
-        let mut stream = TcpStream::connect(address(edge.url())).await.unwrap();
+        let mut stream = TcpStream::connect(edge.address()).await.unwrap();
         stream.write_all(ask.as_bytes()).await.unwrap();
         let text = read_to(&mut stream, "http").await;
         assert!(text.contains(" 200 OK\r\n"), "{ask}: {text}");
@@ -173,7 +172,7 @@ async fn unrequested_upgrades_are_origin_errors() {
     ] {
         let (origin, _heard, _serving) = echoing(answer).await;
         let edge = edge(origin, |_| {}).await;
-        let mut stream = TcpStream::connect(address(edge.url())).await.unwrap();
+        let mut stream = TcpStream::connect(edge.address()).await.unwrap();
         stream.write_all(ASK.as_bytes()).await.unwrap();
         let text = read_to(&mut stream, "}").await;
         assert!(text.starts_with("HTTP/1.1 502 "), "{text}");
@@ -254,7 +253,7 @@ async fn draining_ends_tunnels() {
 async fn refuses_connect() {
     let origin = ScriptedOrigin::start().await;
     let edge = EdgeProcess::start(&origin, |_| {}).await;
-    let mut stream = TcpStream::connect(address(edge.url())).await.unwrap();
+    let mut stream = TcpStream::connect(edge.address()).await.unwrap();
     stream.write_all(b"CONNECT h:443 HTTP/1.1\r\nHost: h:443\r\n\r\n").await.unwrap();
     let text = read_to(&mut stream, "}").await;
     assert!(text.starts_with("HTTP/1.1 501 "), "{text}");

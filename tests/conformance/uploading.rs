@@ -10,10 +10,10 @@ use std::time::Duration;
 
 use meridian_config::edge::Edge;
 use meridian_config::units::{ByteSize, HumanDuration, Ratio};
-use meridian_tests::cluster::address;
 use meridian_tests::edge::EdgeProcess;
 use meridian_tests::origin::{ScriptedOrigin, ok};
 use meridian_tests::raw_h2::{Outcome, RawH2};
+use meridian_tests::variant::keep_origins_direct;
 use meridian_tests::wait::{PATIENCE, eventually, pause, scaled, timer};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream};
@@ -43,7 +43,7 @@ async fn edge(origin: &ScriptedOrigin, change: impl FnOnce(&mut Edge)) -> EdgePr
 
 /// A client that has sent `sent` bytes of a body with this `length`.
 async fn slow(edge: &EdgeProcess, length: usize, sent: usize) -> TcpStream {
-    let mut stream = TcpStream::connect(address(edge.url())).await.unwrap();
+    let mut stream = TcpStream::connect(edge.address()).await.unwrap();
     let head = format!(
         "POST /write HTTP/1.1\r\nHost: h\r\nConnection: close\r\nContent-Length: {length}\r\n\r\n"
     );
@@ -158,6 +158,7 @@ async fn gives_up_on_origins_that_stop_reading() {
 
 #[tokio::test]
 async fn slow_origins_get_the_complete_upload() {
+    keep_origins_direct();
     let length = 12 << 20; // much more than the kernel buffers for it
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let edge = EdgeProcess::before(&listener.local_addr().unwrap().to_string(), |edge| {
@@ -233,7 +234,7 @@ async fn interrupted_uploads_look_incomplete() {
     let early = "HTTP/1.1 202 Accepted\r\nContent-Length: 6\r\n\r\nearly"; // one byte is missing
     let mut ends = Vec::new();
 
-    let mut client = TcpStream::connect(address(edge.url())).await.unwrap();
+    let mut client = TcpStream::connect(edge.address()).await.unwrap();
     let head = "POST /a HTTP/1.1\r\nHost: h\r\nTransfer-Encoding: chunked\r\n\r\n4\r\npart\r\n";
     client.write_all(head.as_bytes()).await.unwrap();
     let mut at_origin = answering(&listener, b"4\r\npart\r\n", early).await;

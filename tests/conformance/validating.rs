@@ -5,9 +5,10 @@ use http_body_util::BodyExt;
 use meridian_config::edge::resilience::FirstByte;
 use meridian_config::units::HumanDuration;
 use meridian_tests::client::{Client, get};
-use meridian_tests::edge::{EdgeProcess, has_http2_origins};
+use meridian_tests::edge::EdgeProcess;
 use meridian_tests::origin::{Gate, ScriptedOrigin, Seen, ok, status};
 use meridian_tests::raw;
+use meridian_tests::variant::{has_http2_origins, keep_origins_direct, keep_origins_on_http1};
 use meridian_tests::wait::{PATIENCE, eventually, scaled};
 
 #[tokio::test]
@@ -76,6 +77,7 @@ async fn stale_while_revalidate_answers_at_once() {
 
 #[tokio::test]
 async fn stale_responses_replace_errors() {
+    keep_origins_direct();
     let origin = ScriptedOrigin::start().await;
     let edge = EdgeProcess::start(&origin, |_| {}).await;
     let keep = ok("kept").header("cache-control", "max-age=0").header("etag", "\"1\"");
@@ -220,6 +222,7 @@ async fn an_origin_that_closes_a_kept_connection_under_a_request_fails_no_reques
 
 #[tokio::test]
 async fn closes_idle_connections_before_the_origin_does() {
+    keep_origins_on_http1();
     let origin = ScriptedOrigin::start().await;
     let edge = EdgeProcess::start(&origin, |_| {}).await;
     let idle = "edge_upstream_idle_connections";

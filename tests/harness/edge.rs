@@ -18,15 +18,10 @@ use crate::origin::ScriptedOrigin;
 use crate::process::{IS_PORTABLE, Process};
 use crate::tls;
 use crate::tls_relay::{Ending, TestAuthority, TlsRelay, with_http2};
+use crate::variant::{has_http2_origins, has_https_clients, has_tls_origins};
 use crate::wait::{PATIENCE, eventually, timer};
 
 pub use crate::ports::{bound, port};
-
-/// If this variable is set, clients of tests that name no [`Way`] use HTTPS.
-const OVER_TLS: &str = "MERIDIAN_TEST_HTTPS";
-
-/// If this variable is set, edges reach their origins over TLS; if it is `h2`, over HTTP/2.
-const ORIGINS_OVER_TLS: &str = "MERIDIAN_TEST_TLS";
 
 /// How clients reach an edge.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -45,6 +40,7 @@ pub struct EdgeProcess {
     process: Process,
     way: Way,
     url: String,
+    address: String,
     https: String,
     admin: String,
     /// Reserve the ports.
@@ -63,7 +59,7 @@ impl EdgeProcess {
 
     /// The same in front of any server at `origin`, `host:port`.
     pub async fn before(origin: &str, change: impl FnOnce(&mut Edge)) -> Self {
-        let way = if std::env::var_os(OVER_TLS).is_some() { Way::Tls } else { Way::ClearText };
+        let way = if has_https_clients() { Way::Tls } else { Way::ClearText };
         Self::reached(way, origin, change).await
     }
 
@@ -124,11 +120,7 @@ impl EdgeProcess {
         {
             shield.probe_timeout = outlast_stall();
         }
-        let origins = if std::env::var_os(ORIGINS_OVER_TLS).is_some() {
-            Some(secure(&mut config).await)
-        } else {
-            None
-        };
+        let origins = if has_tls_origins() { Some(secure(&mut config).await) } else { None };
         let file = home.path().join("edge.toml");
         std::fs::write(&file, toml::to_string(&config).unwrap()).unwrap();
 
@@ -137,8 +129,17 @@ impl EdgeProcess {
         let (url, admin) = (format!("http://{listen}"), format!("http://{admin}"));
         let https = format!("https://{tls}");
         let way = Way::ClearText;
-        let mut edge =
-            Self { process, way, url, https, admin, _ports: ports, home, _origins: origins };
+        let mut edge = Self {
+            process,
+            way,
+            url,
+            address: listen.to_string(),
+            https,
+            admin,
+            _ports: ports,
+            home,
+            _origins: origins,
+        };
         edge.ready().await;
         edge
     }
@@ -177,6 +178,11 @@ impl EdgeProcess {
         &self.url
     }
 
+    /// `host:port` of its listener without TLS, for raw sockets and for edges that use it as their shield.
+    pub fn address(&self) -> &str {
+        &self.address
+    }
+
     /// How clients reach [`Self::url`].
     pub fn way(&self) -> Way {
         self.way
@@ -211,12 +217,6 @@ impl EdgeProcess {
     pub async fn metric(&self, name: &str) -> f64 {
         metric(&self.admin, name).await
     }
-}
-
-/// Whether edges reach their origins over HTTP/2 in this run. A relay then opens a connection to the origin for each
-/// request.
-pub fn has_http2_origins() -> bool {
-    std::env::var_os(ORIGINS_OVER_TLS).is_some_and(|said| said == "h2")
 }
 
 /// Puts TLS before each origin that is not a shield.

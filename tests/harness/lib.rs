@@ -6,6 +6,7 @@
 //!   writers of purges; [`edge`] a single edge without a control plane
 //! - [`many_sites`] run-time sites in bulk, and a new edge for them
 //! - [`origin`] a scripted origin that records requests · [`tls_relay`] TLS before any server
+//! - [`variant`] runs in which single edges use TLS to clients or origins
 //! - [`collector`] what nodes tell a collector of traces
 //! - [`capture`] keeps what passes between two nodes
 //! - [`client`] requests over HTTP/1.1 and HTTP/2; [`http3`] over HTTP/3; [`raw`] arbitrary bytes
@@ -44,6 +45,7 @@ pub mod edge;
 pub mod many_sites;
 pub mod origin;
 pub mod tls_relay;
+pub mod variant;
 pub mod writers;
 
 pub mod client;

@@ -169,7 +169,9 @@ pub fn with_http2(mut server: ServerConfig) -> ServerConfig {
 async fn pass(target: String, request: Request<Incoming>) -> Result<Response<Incoming>, Failure> {
     let stream = TcpStream::connect(&target).await?;
     stream.set_nodelay(true)?;
-    let (mut sender, connection) = http1::handshake(TokioIo::new(stream)).await?;
+    // The limits of the edge are under test, not those of the relay.
+    let handshake = http1::Builder::new().max_headers(2_048).handshake(TokioIo::new(stream));
+    let (mut sender, connection) = handshake.await?;
     #[expect(clippy::disallowed_methods, reason = "ends with the response, which is polled")]
     tokio::spawn(connection);
     let (mut head, body) = request.into_parts();

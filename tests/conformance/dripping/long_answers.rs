@@ -10,9 +10,9 @@ use meridian_config::edge::Edge;
 use meridian_config::edge::resilience::FirstByte;
 use meridian_config::units::ByteSize;
 use meridian_tests::client::Client;
-use meridian_tests::cluster::address;
 use meridian_tests::edge::EdgeProcess;
 use meridian_tests::origin::{Gate, ScriptedOrigin, ok};
+use meridian_tests::variant::keep_origins_on_http1;
 use meridian_tests::wait::{PATIENCE, eventually, pause, scaled, timer};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::{TcpListener, TcpStream};
@@ -90,7 +90,7 @@ async fn only_a_body_without_a_length_that_is_not_cached_may_be_quiet() {
 async fn upload_survives(head: &str) -> bool {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let edge = EdgeProcess::before(&listener.local_addr().unwrap().to_string(), strict).await;
-    let mut client = TcpStream::connect(address(edge.url())).await.unwrap();
+    let mut client = TcpStream::connect(edge.address()).await.unwrap();
     // The type must not be enough, with an origin that cannot serve gRPC.
     let request = "POST / HTTP/1.1\r\nHost: h\r\nContent-Type: application/grpc\r\n\
                    Transfer-Encoding: chunked\r\n\r\n3\r\none\r\n";
@@ -109,6 +109,7 @@ async fn upload_survives(head: &str) -> bool {
 
 #[tokio::test]
 async fn an_upload_may_pause_only_while_its_response_is_a_stream() {
+    keep_origins_on_http1();
     let stream = "HTTP/1.1 200 OK\r\nTransfer-Encoding: chunked\r\n\r\n";
     assert_eq!(tokio::join!(upload_survives(stream), upload_survives("")), (true, false));
 }

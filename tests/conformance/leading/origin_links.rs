@@ -6,6 +6,7 @@ use meridian_config::edge::{Edge, RangeFill};
 use meridian_tests::client::Client;
 use meridian_tests::edge::EdgeProcess;
 use meridian_tests::origin::{Gate, Script, ScriptedOrigin, ok, status};
+use meridian_tests::variant::origin_url;
 use meridian_tests::wait::{PATIENCE, eventually};
 
 use crate::conformance::file::{File, bytes};
@@ -19,12 +20,6 @@ const REWRITES: &str = "[[rule]]\nname = 'a'\nrewrite = '/b/$1'\nwhen = { path =
 
 fn redirect_to(link: &str) -> Script {
     status(301).header("location", link).header("cache-control", "max-age=3600")
-}
-
-/// The origin's URL as the edge reaches it.
-fn origin_url(origin: &ScriptedOrigin) -> String {
-    let scheme = if std::env::var_os("MERIDIAN_TEST_TLS").is_some() { "https" } else { "http" };
-    format!("{scheme}://{}", origin.address())
 }
 
 fn configure(edge: &mut Edge) {

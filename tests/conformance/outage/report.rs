@@ -6,6 +6,7 @@ use meridian_config::edge::Profile;
 use meridian_tests::client::{Client, get};
 use meridian_tests::edge::EdgeProcess;
 use meridian_tests::origin::{Script, ScriptedOrigin, status};
+use meridian_tests::variant::keep_clients_on_http;
 use rand::rngs::StdRng;
 use rand::seq::IndexedRandom;
 use rand::{RngExt, SeedableRng};
@@ -80,6 +81,7 @@ async fn query(edge: &EdgeProcess, query: Value) -> Vec<Value> {
 
 #[tokio::test]
 async fn report_rehearsal_and_a_real_cut_agree() {
+    keep_clients_on_http();
     let seed = std::env::var("MERIDIAN_FUZZ_SEED").map_or(1, |seed| seed.parse().unwrap());
     let random = &mut StdRng::seed_from_u64(seed);
     for profile in [Profile::Cdn, Profile::Rfc] {
@@ -125,6 +127,7 @@ async fn report_rehearsal_and_a_real_cut_agree() {
 
 #[tokio::test]
 async fn verdicts_name_the_time_the_reason_and_the_fix() {
+    keep_clients_on_http();
     let origin = ScriptedOrigin::start().await;
     let edge = EdgeProcess::start(&origin, configure(RULES)).await;
     let rows: [(&str, Headers<'_>, &str, u64, Option<&str>); 7] = [

@@ -7,6 +7,7 @@ use meridian_config::shared::{Scope, Token};
 use meridian_tests::client::{Client, Reply};
 use meridian_tests::edge::EdgeProcess;
 use meridian_tests::origin::{ScriptedOrigin, ok};
+use meridian_tests::variant::keep_clients_on_http;
 use meridian_tests::{raw, tls};
 use serde_json::json;
 use tempfile::TempDir;
@@ -90,6 +91,7 @@ async fn the_purge_method_needs_a_token_of_the_edge() {
 
 #[tokio::test]
 async fn a_strict_edge_takes_no_token_in_clear_text_from_elsewhere() {
+    keep_clients_on_http();
     let (origin, home) = (ScriptedOrigin::start().await, tempfile::tempdir().unwrap());
     let (own, authority) = (home.path().join("fra-1"), home.path().join("ca.pem"));
     std::fs::write(&authority, tls::root()).unwrap();

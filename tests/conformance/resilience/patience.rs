@@ -12,6 +12,7 @@ use meridian_tests::client::{Client, Reply, get};
 use meridian_tests::edge::{EdgeProcess, bound, port};
 use meridian_tests::origin::{Gate, ScriptedOrigin, ok, status};
 use meridian_tests::raw_origin::{RawOrigin, close};
+use meridian_tests::variant::keep_origins_direct;
 use meridian_tests::wait::{PATIENCE, eventually, pause, scaled, timer};
 use tokio::task::JoinSet;
 
@@ -26,6 +27,7 @@ async fn send(edge: &EdgeProcess, method: Method, path: &str) -> Reply {
 
 #[tokio::test]
 async fn head_requests_get_stale_responses_on_failure() {
+    keep_origins_direct();
     let origin = ScriptedOrigin::start().await;
     let edge = EdgeProcess::start(&origin, |edge| {
         // Only the site with the hanging page has a short wait: the others must see their failure.
@@ -216,6 +218,7 @@ async fn requests_end_when_their_clients_leave() {
 
 #[tokio::test]
 async fn post_uses_another_origin_only_if_the_first_got_nothing() {
+    keep_origins_direct();
     // It reads the request, and closes the connection without an answer.
     let mute = RawOrigin::start(|_| close("")).await;
     let next = ScriptedOrigin::start().await;

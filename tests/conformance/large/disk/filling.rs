@@ -8,6 +8,7 @@ use meridian_config::units::ByteSize;
 use meridian_tests::client::Client;
 use meridian_tests::edge::EdgeProcess;
 use meridian_tests::origin::{ScriptedOrigin, status};
+use meridian_tests::variant::keep_clients_on_http;
 use meridian_tests::wait::{PATIENCE, eventually};
 use rustix::process::Signal;
 use tokio::process::Command;
@@ -106,6 +107,7 @@ async fn slices_from_before_a_crash_are_not_mixed_with_a_new_version() {
 
 #[tokio::test]
 async fn the_disk_of_a_release_still_serves_its_slices() {
+    keep_clients_on_http();
     let (origin, folder) = (ScriptedOrigin::start().await, tempfile::tempdir().unwrap());
     let archive = concat!(env!("CARGO_MANIFEST_DIR"), "/released/6eb5281c/disk.tar.gz");
     let tar = Command::new("tar").args(["-xzf", archive]).current_dir(folder.path()).status();
