@@ -320,7 +320,20 @@ mod tests {
 
     use socket2::{Domain, Socket, Type};
 
-    use super::refuse_taken;
+    use super::{Front, Node, refuse_taken, runtime};
+
+    #[test]
+    fn a_front_door_has_one_thread_per_configured_core() {
+        let example = include_str!("../../config/examples/front.toml");
+        let front: Front = toml::from_str(example).unwrap();
+        for cores in [1_u16, 2, 5] {
+            let front = Front { cores: cores.try_into().unwrap(), ..front.clone() };
+            assert_eq!(
+                runtime(front.workers()).unwrap().metrics().num_workers(),
+                usize::from(cores)
+            );
+        }
+    }
 
     #[test]
     fn refuses_addresses_where_another_node_listens() {

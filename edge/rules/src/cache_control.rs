@@ -270,6 +270,14 @@ mod tests {
     }
 
     #[test]
+    fn lines_of_one_length_keep_their_own_directives() {
+        for line in ["private", "public,", "private", "", "no-store", "no-cache"] {
+            let response = headers(&format!("Cache-Control: {line}\n"));
+            assert_eq!(CacheControl::of(&response), CacheControl::read(&response, &CACHE_CONTROL));
+        }
+    }
+
+    #[test]
     fn unreadable_lifetimes_are_zero() {
         let rows: [(&[&str], Option<u64>); 24] = [
             (&[], None),

@@ -175,7 +175,16 @@ mod tests {
             let plain = CacheStatus { cache, hit: true, ttl: Some(5), ..CacheStatus::default() };
             let (fwd, fwd_status) = (Some(Fwd::UriMiss), Some(StatusCode::OK));
             let fetched = CacheStatus { hit: false, fwd, fwd_status, stored: true, ..plain };
+            let passed = CacheStatus { stored: false, ttl: None, ..fetched };
             let rows = [
+                // These share a slot.
+                passed,
+                CacheStatus { fwd: Some(Fwd::Bypass), ..passed },
+                CacheStatus { fwd_status: StatusCode::from_u16(216).ok(), ..passed },
+                CacheStatus { detail: Some("sixteen-letters1"), ..passed },
+                CacheStatus { detail: Some("sixteen-letters2"), ..passed },
+                CacheStatus { collapsed: true, ..passed },
+                passed,
                 plain,
                 CacheStatus { ttl: Some(-5), ..plain },
                 CacheStatus { detail: Some("x"), ..plain },
