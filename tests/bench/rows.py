@@ -29,17 +29,19 @@ class Row(typing.NamedTuple):
 
 def warm(size=1024, **named):
     """Checks that the object is whole and stored, and asks for it for a second."""
-    def prepare(server, _options):
+    def prepare(server, options):
         for each in filter(None, (server.twin, server)):
             each.check(f"/{size}", size, **named)
-            clients.wrk(each, 1, f"/{size}", "same", **named)
+            if not options.smoke:
+                clients.wrk(each, 1, f"/{size}", "same", **named)
     return prepare
 
 
 def warm_decision(decision):
-    def prepare(server, _options):
+    def prepare(server, options):
         server.check(decision.path_for(server), 1024, status=decision.status)
-        clients.wrk(server, 1, decision.path_for(server), "same")
+        if not options.smoke:
+            clients.wrk(server, 1, decision.path_for(server), "same")
     return prepare
 
 
