@@ -156,7 +156,8 @@ impl<L: Listener> Server<L> {
         let tickets = Arc::clone(&self.http3.tickets);
         let keys = Arc::new(Keys { tickets, node: self.node.clone() });
         let mut own = EndpointConfig::new(Arc::clone(&keys) as Arc<_>);
-        own.cid_generator(move || Box::new(OwnIds(core)));
+        let ids = OwnIds::new(core);
+        own.cid_generator(move || Box::new(ids));
         let mut server = ServerConfig::new(Arc::clone(&self.http3.crypto) as Arc<_>, keys);
         server
             .transport_config(Arc::new(transport(&self.limits)))

@@ -20,6 +20,7 @@ use std::time::Duration;
 use parking_lot::Mutex;
 use quinn::udp::{RecvMeta, Transmit};
 use quinn::{AsyncUdpSocket, ConnectionId, ConnectionIdGenerator, UdpPoller};
+use quinn_proto::InvalidCid;
 use tokio::sync::mpsc;
 
 use crate::http3::offer::Http3;
@@ -54,15 +55,27 @@ impl fmt::Debug for Strays {
     }
 }
 
-/// Makes connection IDs that begin with their core. The other 56 bits are random.
-pub(super) struct OwnIds(pub(super) u8);
+/// Makes connection IDs of the core, a tag of this endpoint, and 40 random bits.
+#[derive(Clone, Copy)]
+pub(super) struct OwnIds([u8; 3]);
+
+impl OwnIds {
+    pub(super) fn new(core: u8) -> Self {
+        Self([core, rand::random(), rand::random()])
+    }
+}
 
 impl ConnectionIdGenerator for OwnIds {
     fn generate_cid(&mut self) -> ConnectionId {
         let mut id: [u8; ID] = rand::random();
-        let [core, ..] = &mut id;
-        *core = self.0;
+        id[..3].copy_from_slice(&self.0);
         ConnectionId::new(&id)
+    }
+
+    /// Decides whether an unknown ID gets a stateless reset. One of this endpoint does not: after a migration, a late
+    /// packet has a retired ID, and its reset would end a live connection of ngtcp2.
+    fn validate(&self, id: &ConnectionId) -> Result<(), InvalidCid> {
+        if id.starts_with(&self.0) { Err(InvalidCid) } else { Ok(()) }
     }
 
     fn cid_len(&self) -> usize {
@@ -203,5 +216,18 @@ impl AsyncUdpSocket for CoreSocket {
 
     fn may_fragment(&self) -> bool {
         self.socket.may_fragment()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_ids_of_an_earlier_process_get_a_stateless_reset() {
+        let (mut own, mut earlier) = (OwnIds([0, 1, 2]), OwnIds([0, 1, 3]));
+        let retired = own.generate_cid();
+        assert!(own.validate(&retired).is_err());
+        assert!(own.validate(&earlier.generate_cid()).is_ok());
     }
 }
