@@ -12,7 +12,7 @@ use meridian_config::units::HumanDuration;
 use meridian_tests::client::Client;
 use meridian_tests::edge::EdgeProcess;
 use meridian_tests::origin::{Gate, ScriptedOrigin, ok};
-use meridian_tests::wait::{PATIENCE, eventually, scaled};
+use meridian_tests::wait::{PATIENCE, eventually, scaled, timer};
 use tokio::task::JoinSet;
 
 /// Concurrent clients, and the configured limit.
@@ -69,7 +69,7 @@ async fn start(is_adaptive: bool) -> (ScriptedOrigin, EdgeProcess, Arc<Busy>) {
         edge.site[0].resilience = Some(false);
         let origin = &mut edge.origin[0];
         origin.max_requests = CROWD.try_into().unwrap();
-        origin.queue_timeout = HumanDuration::secs(30);
+        origin.queue_timeout = timer(5_000).max(HumanDuration::secs(30)); // longer than a slow wave
         origin.always_reuse = true; // handshakes would count as latency
         origin.adaptive_limit = is_adaptive;
     })

@@ -225,9 +225,10 @@ mod tests {
 
     #[test]
     fn only_ids_of_an_earlier_process_get_a_stateless_reset() {
-        let (mut own, mut earlier) = (OwnIds([0, 1, 2]), OwnIds([0, 1, 3]));
+        let mut own = OwnIds::new(0);
         let retired = own.generate_cid();
         assert!(own.validate(&retired).is_err());
-        assert!(own.validate(&earlier.generate_cid()).is_ok());
+        // Two tags are equal once in 65,536 starts.
+        assert!((0..4).any(|_| own.validate(&OwnIds::new(0).generate_cid()).is_ok()));
     }
 }
