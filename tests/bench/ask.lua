@@ -7,6 +7,11 @@
 --   wrk ... URL -- post          a POST of 1 KiB
 --   wrk ... URL -- sizes N       one of N objects of 1 to 16 KiB by chance, wherever the URL leads
 
+local delay_ms = tonumber(os.getenv("DELAY_MS") or "")
+if delay_ms then
+   function delay() return delay_ms end
+end
+
 function init(args)
    local path, host = wrk.path, wrk.headers["Host"]
    local function ask(name)

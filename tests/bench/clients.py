@@ -11,6 +11,7 @@ from servers import BOTH_CORES, CIPHER, CLIENT_CORE, CURVE, Failed
 
 HERE = pathlib.Path(__file__).resolve().parent
 CONNECTIONS = 64
+max_rate = None  # requests per second on each connection of wrk and h2load; None: as many as possible
 
 
 def on_client_core(*command, core=CLIENT_CORE, **more):
@@ -22,6 +23,7 @@ def on_client_core(*command, core=CLIENT_CORE, **more):
 def wrk(server, seconds, path, *mode, over_tls=False, at=None, threads=1):
     base = f"https://{server.https}" if over_tls else f"http://{at or server.address}"
     more = {"OPENSSL_CONF": str(server.certificate.settings)} if over_tls else {}
+    more |= {"DELAY_MS": str(1000 // max_rate)} if max_rate else {}
     said = on_client_core("wrk", f"-t{threads}", f"-c{CONNECTIONS}", f"-d{seconds}s", "-s", HERE / "ask.lua",
                           f"{base}{path}", "--", *mode, core=CLIENT_CORE if threads == 1 else BOTH_CORES, **more)
     found = json.loads(said.splitlines()[-1])
@@ -30,10 +32,13 @@ def wrk(server, seconds, path, *mode, over_tls=False, at=None, threads=1):
     return found
 
 
+def run_h2load(seconds, *arguments):
+    rate = [f"--rps={max_rate}"] if max_rate else []
+    return on_client_core("h2load", "-t1", f"-c{CONNECTIONS}", "-m1", f"-D{seconds}", *rate, *arguments)
+
+
 def h2load(server, seconds, path):
-    said = on_client_core("h2load", "-t1", f"-c{CONNECTIONS}", "-m1", f"-D{seconds}",
-                          f"http://{server.http2}{path}")
-    return succeeded(server, seconds, said)
+    return succeeded(server, seconds, run_h2load(seconds, f"http://{server.http2}{path}"))
 
 
 def succeeded(server, seconds, said):
@@ -44,8 +49,7 @@ def succeeded(server, seconds, said):
 
 
 def h2load_over_tls(server, seconds, path):
-    said = on_client_core("h2load", "-t1", f"-c{CONNECTIONS}", "-m1", f"-D{seconds}",
-                          f"--groups={CURVE}", f"https://{server.https}{path}")
+    said = run_h2load(seconds, f"--groups={CURVE}", f"https://{server.https}{path}")
     chosen = re.findall(r"^(?:TLS Protocol|Cipher|Server Temp Key|Application protocol): (\S+)", said, re.M)
     if chosen != ["TLSv1.3", CIPHER, CURVE, "h2"]:
         raise Failed(f"{server.name}: the handshake chose {chosen}")
