@@ -60,6 +60,10 @@ fn test_binaries_stay_within_budget() {
     // `tests/run` has no step for them, so they would never run.
     let with_doctests = targets.iter().filter(|target| target["doctest"] == true);
     assert_eq!(with_doctests.map(|target| &target["name"]).collect::<Vec<_>>(), [""; 0]);
+    // In CI, clippy sees a library through its unit tests. tests/lint/rustc names the exception.
+    let libraries = targets.iter().filter(|target| target["kind"][0] == "lib");
+    let untested = libraries.filter(|target| target["test"] == false).map(|target| &target["name"]);
+    assert_eq!(untested.collect::<Vec<_>>(), ["meridian_features"]);
 }
 
 #[test]
