@@ -3,6 +3,7 @@
 #![expect(clippy::unwrap_used, clippy::indexing_slicing, reason = "a panic is a test's verdict")]
 
 use std::alloc::System;
+use std::hint::black_box;
 use std::io::{Read, Write};
 use std::net::{SocketAddr, TcpListener, TcpStream};
 use std::path::Path;
@@ -21,8 +22,9 @@ use tokio_util::sync::CancellationToken;
 static ALLOCATOR: &StatsAlloc<System> = &INSTRUMENTED_SYSTEM;
 
 const BODY: usize = 1_024;
-const HITS: usize = 2_000;
-const MISSES: usize = 2_000;
+/// Requests for one count of allocations, and for one of its batches.
+const REQUESTS: usize = 2_000;
+const BATCH: usize = 10;
 const STORED: usize = 12_000;
 const CONNECTIONS: usize = 1_000;
 /// The most bytes that an idle connection takes.
@@ -102,6 +104,27 @@ fn held() -> usize {
     all.bytes_allocated - all.bytes_deallocated
 }
 
+/// Allocations per `request` in the cheapest batch. A mean would include the periodic tasks of the
+/// edge, which run more often per request the slower the machine is.
+fn count_allocations(mut request: impl FnMut(usize)) -> f64 {
+    let batches = (0..REQUESTS).step_by(BATCH).map(|first| {
+        let region = Region::new(ALLOCATOR);
+        (first..first + BATCH).for_each(&mut request);
+        let change = region.change();
+        change.allocations + change.reallocations
+    });
+    // One allocation is the test's own, in `is_hit`.
+    batches.min().unwrap() as f64 / BATCH as f64 - 1.0
+}
+
+#[test]
+fn counts_allocations_of_every_request_but_not_of_periodic_tasks() {
+    let _alone = alone();
+    let allocate = |count| (0..count).for_each(|n| drop(black_box(Box::new(n))));
+    let each = count_allocations(|n| allocate(if n % (3 * BATCH) == 0 { 100 } else { 3 }));
+    assert_eq!(each, 2.0);
+}
+
 #[test]
 fn a_hit_allocates_once() {
     let _alone = alone();
@@ -114,15 +137,8 @@ fn check_hits(path: &str, headers: &str) {
     let origin = origin(&format!("Cache-Control: max-age=600\r\n{headers}\r\nETag: \"a\""));
     let mut edge = TcpStream::connect(edge(origin)).unwrap();
     while !is_hit(&mut edge, path) {}
-    let counted = Region::new(ALLOCATOR);
-    for _ in 0..HITS {
-        assert!(is_hit(&mut edge, path));
-    }
-    let counted = counted.change();
-    // One of them is the request of this test.
-    let each = (counted.allocations + counted.reallocations) as f64 / HITS as f64 - 1.0;
+    let each = count_allocations(|_| assert!(is_hit(&mut edge, path)));
     println!("{each} allocations for a hit");
-    // The periodic tasks of the edge allocate little.
     assert!(each < 1.5, "{each}");
 }
 
@@ -140,14 +156,10 @@ fn check_misses(date: &str, budget: f64) {
         "Cache-Control: max-age=600\r\nContent-Type: image/png\r\nETag: \"a\"{date}"
     ));
     let mut edge = TcpStream::connect(edge(origin)).unwrap();
-    let paths: Vec<String> = (0..2 * MISSES).map(|n| format!("/{n}")).collect();
-    let (warm_up, measured) = paths.split_at(MISSES);
+    let paths: Vec<String> = (0..2 * REQUESTS).map(|n| format!("/{n}")).collect();
+    let (warm_up, measured) = paths.split_at(REQUESTS);
     assert!(!warm_up.iter().any(|path| is_hit(&mut edge, path)));
-    let counted = Region::new(ALLOCATOR);
-    assert!(!measured.iter().any(|path| is_hit(&mut edge, path)));
-    let counted = counted.change();
-    // One of them is the request of this test.
-    let each = (counted.allocations + counted.reallocations) as f64 / MISSES as f64 - 1.0;
+    let each = count_allocations(|n| assert!(!is_hit(&mut edge, &measured[n])));
     println!("{each} allocations for a miss");
     assert!(each < budget, "{each}");
 }
