@@ -167,7 +167,7 @@ fn spelled(mut bytes: &[u8]) -> Vec<u8> {
             (Some(plain), _) if plain.is_ascii_alphanumeric() || b"-._~".contains(&plain) => {
                 spelled.push(plain);
             }
-            (Some(byte), _) | (None, byte @ (b'"' | b'<' | b'>')) => {
+            (Some(byte), _) | (None, byte @ (b'"' | b'<' | b'>' | b'`' | 0x80..)) => {
                 spelled.extend(format!("%{byte:02X}").bytes());
             }
             (None, b'/') if spelled.ends_with(b"/.") => drop(spelled.pop()),
@@ -180,8 +180,19 @@ fn spelled(mut bytes: &[u8]) -> Vec<u8> {
 
 #[test]
 fn expects_targets_as_the_origin_gets_them() {
-    let said = spelled(b"/case%657/./%2f<%6 HTTP");
-    assert_eq!(String::from_utf8_lossy(&said), "/casee7/%2F%3C%6 HTTP");
+    let said = spelled(b"/case%657/./%2f<\xc3\xa9%6 HTTP");
+    assert_eq!(String::from_utf8_lossy(&said), "/casee7/%2F%3C%C3%A9%6 HTTP");
+}
+
+#[test]
+fn accepts_an_escaped_target_only_if_it_was_sent() {
+    let said = Conversation { bytes: b"GET /`a?` HTTP/1.1".to_vec(), sound: Vec::new() };
+    let check = |target: &str| {
+        let head = format!("HTTP/1.1 200 OK\r\nx-answers: {target}\r\n\r\n");
+        wrong(&said, &[RawAnswer { status: 200, head, body: Vec::new() }])
+    };
+    assert_eq!(check("/%60a?`"), None);
+    assert!(check("/%60b?`").is_some());
 }
 
 /// The first error in the answers to `said`.
@@ -198,6 +209,7 @@ fn wrong(said: &Conversation, answered: &[RawAnswer]) -> Option<String> {
     let (mut from, bytes) = (0, spelled(&said.bytes));
     for reported in reported.into_iter().flatten() {
         let rest = bytes.get(from..).unwrap_or_default();
+        let reported = reported.replace('`', "%60"); // the edge escapes it only in the path
         match rest.windows(reported.len().max(1)).position(|window| window == reported.as_bytes()) {
             Some(at) => from += at + reported.len(),
             None => return Some(format!("{reported} was answered, and not asked for (any more)")),
