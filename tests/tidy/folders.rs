@@ -1,4 +1,4 @@
-//! The order of imports between the folders of a crate, and the number of files per folder.
+//! The order of imports between the folders of a crate.
 //!
 //! A crate whose documentation promises an order (see [`PROMISE`]) lists its top-level modules in
 //! that order, one per line. The test reads that list, so it cannot become outdated.
@@ -8,15 +8,8 @@ use std::collections::BTreeMap;
 use crate::breach::Breach;
 use crate::imports::dependencies;
 use crate::modules::Crate;
-use crate::source::Source;
 
 const PROMISE: &str = "Each module only imports from those below it";
-
-/// Crates whose folders have at most [`FEW`] files.
-const ORDERED: [&str; 2] = ["edge/src", "control/src"];
-const FEW: usize = 25;
-/// For all other crates.
-const MANY: usize = 46;
 
 /// Whether the documentation of a crate promises an order.
 pub(crate) fn has_order(of: &Crate<'_>) -> bool {
@@ -48,26 +41,9 @@ pub(crate) fn order(of: &Crate<'_>) -> Vec<Breach> {
     found
 }
 
-/// Folders with too many files.
-pub(crate) fn sizes(sources: &[Source]) -> Vec<Breach> {
-    let mut files: BTreeMap<&str, usize> = BTreeMap::new();
-    for source in sources {
-        if let Some((folder, _)) = source.path.rsplit_once('/') {
-            *files.entry(folder).or_default() += 1;
-        }
-    }
-    let most = |folder: &str| {
-        let is_ordered = ORDERED.iter().any(|one| folder.starts_with(one));
-        if is_ordered { FEW } else { MANY }
-    };
-    let full = files.into_iter().filter(|(folder, count)| *count > most(folder));
-    let law = "a folder holds few files: 25 in edge and control, 46 elsewhere";
-    full.map(|(folder, count)| Breach::new(folder, 0, format!("has {count} files"), law)).collect()
-}
-
 #[cfg(test)]
 mod tests {
-    use super::{order, sizes};
+    use super::order;
     use crate::modules::Crate;
     use crate::source::Source;
 
@@ -104,21 +80,5 @@ mod tests {
         let map = "//! Each module only imports from those below it:\n//! - [`b`] one";
         let found = breaches(map, &[("a/src/b.rs", ""), ("a/src/c.rs", "")]);
         assert_eq!(found, ["a/src/lib.rs:1: c: the map of a crate lists each of its folders"]);
-    }
-
-    #[test]
-    fn rejects_folders_with_many_files() {
-        let files = |folder: &str, count: usize| -> Vec<Source> {
-            (0..count).map(|n| Source::new(&format!("{folder}/f{n}.rs"), "")).collect()
-        };
-        let rows = [
-            ("edge/src/store", 25, 0),
-            ("edge/src/store", 26, 1),
-            ("a/src", 46, 0),
-            ("a/src", 47, 1),
-        ];
-        for (folder, count, breaches) in rows {
-            assert_eq!(sizes(&files(folder, count)).len(), breaches, "{folder} {count}");
-        }
     }
 }

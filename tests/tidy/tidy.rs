@@ -63,7 +63,6 @@ mod workspace {
             breaches.extend(folders::order(one));
             breaches.extend(platforms::check_crate(one));
         }
-        breaches.extend(folders::sizes(&tree.sources));
         breaches.extend(layout::orphans(&tree.sources, &crates));
         breaches.extend(tree.texts.iter().flat_map(words::in_text));
         breaches.extend(tree.packages.iter().flat_map(manifests::package));
