@@ -33,7 +33,7 @@ pub(crate) mod signed_link;
 
 use std::sync::Arc;
 
-use http::{Request, Response};
+use http::{HeaderMap, Request, Response};
 use meridian_control_node::client_body::ClientBody;
 use meridian_edge_access::layers::Layers;
 use meridian_edge_access::respond::Respond;
@@ -42,12 +42,14 @@ use crate::access_rules::passage::{Passage, Waiting};
 use crate::access_rules::progress::{Clearance, Progress, Stage};
 use crate::downstream::body::Body;
 use crate::downstream::client_request::Peer;
+use crate::http::destination::Destination;
 use crate::http::extra_fields::Extra;
+use crate::http::unkeyed_input::remove_url_overrides;
 use crate::site::Site;
 use crate::site::access_rules::AccessRules;
+use crate::site::evaluate::list_aliases;
 use crate::site::rules::Matched;
 use crate::state::Core;
-use crate::store::key::spelled;
 
 /// The reason why a request has not passed all layers.
 #[expect(clippy::large_enum_variant, reason = "a box would cost each response an allocation")]
@@ -140,18 +142,25 @@ fn find_step<'s>(
 
 /// Whether [`pass`] would do nothing for a client's request that matches these rules. Most requests of a site with many
 /// rules meet none of its layers.
-pub(crate) fn is_unaffected(site: &Site, matched: &Matched, request: &Request<ClientBody>) -> bool {
+pub(crate) fn is_unaffected(
+    site: &Site,
+    matched: &Matched,
+    destination: &Destination<'_>,
+    headers: &HeaderMap,
+) -> bool {
     if site.access_rules.is_empty() {
         return true;
     }
-    let path = spelled(request.uri().path());
+    let path = destination.path();
     let acts = |place: usize| {
         let table = site.access_rules.get(place).and_then(|layers| layers.redirects.as_ref());
-        site.gated_rules.has(place) || table.is_some_and(|table| table.has_path(&path))
+        site.gated_rules.has(place) || table.is_some_and(|table| table.has_path(path))
     };
     site.function.is_none()
         && !matched.places().any(acts)
-        && !site.rules.may_guard(&path, request.headers())
+        && !site.rules.may_guard(path, headers)
+        && (!site.rules.has_access_rules()
+            || list_aliases(site, *matched, destination, headers).is_empty())
 }
 
 /// Takes a request through the layers that it has not passed yet. `None`: it has passed all.
@@ -176,8 +185,9 @@ fn add_guards(guards: &mut Matched, site: &Site, rules: &AccessRules, peer: Peer
     if site.function.is_none() && peer.inner.is_none() || !site.rules.has_access_rules() {
         return;
     }
+    // Signatures and auth services admit a client to one URL, whatever it has passed for another.
     let added =
-        rules.networks.and(rules.passwords).and(rules.auth).without(*guards).and(rules.signed);
+        rules.networks.and(rules.passwords).without(*guards).and(rules.auth).and(rules.signed);
     if let Some(sources) = peer.cache_sources().filter(|_| !added.is_empty()) {
         sources.forbid_puts("the function has fetched a URL with further access rules");
     }
@@ -199,7 +209,7 @@ fn check_url(
             site,
             matched,
             request.method(),
-            request.uri(),
+            &Destination::resolve(request.uri()),
             request.headers(),
             peer.visitor,
         );
@@ -207,6 +217,11 @@ fn check_url(
         // A signature is for one path, so it is checked again.
         AccessRules { signed: all.signed, ..all.without(*passed) }
     });
+    if !required.auth.and(required.miss_auth).is_empty() {
+        // The origin must serve the URL that the service is asked about. Some load balancers always add such a header,
+        // so it is not refused.
+        remove_url_overrides(request.headers_mut());
+    }
     if let Some(rule) = required.miss_auth.places().next_back() {
         progress.clearance.miss_auth = rule.try_into().ok();
     }

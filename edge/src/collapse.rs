@@ -230,6 +230,7 @@ impl Collapse {
             | Some(
                 FetchResult::Complete(_)
                 | FetchResult::Validated(_)
+                | FetchResult::ValidatedForLeader(_)
                 | FetchResult::Stored
                 | FetchResult::Sliced { .. }
                 | FetchResult::Private
@@ -261,6 +262,16 @@ impl Collapse {
         let mut shard = self.shard(key);
         if !shard.apart.is_empty() {
             shard.apart.remove(key);
+        }
+    }
+
+    /// Lets requests share the failure of `lead`, although they have not been collapsed lately.
+    pub(crate) fn share_failure(&self, lead: &Lead) {
+        let mut shard = self.shard(&lead.key);
+        shard.apart.remove(&lead.key);
+        let flights = shard.flights.entry(lead.key.clone()).or_default();
+        if !flights.iter().any(|other| Arc::ptr_eq(other, &lead.flight)) {
+            flights.push(Arc::clone(&lead.flight));
         }
     }
 

@@ -1,20 +1,25 @@
 //! A fetch: asks an origin ([`crate::fetch::attempts`]), judges the response, and receives the
 //! body.
 //!
-//! [`run`] is a fetch that clients share: [`task`] up to its head, then its [`body`]. This module does not answer clients.
+//! [`run`] is a fetch that clients share: [`task`] up to its head, [`apply`] for the verdict, then its [`body`] or a
+//! [`revalidation`]. This module does not answer clients.
 
 mod affinity;
+pub(crate) mod apply;
 pub(crate) mod attempts;
 pub(crate) mod body;
 pub(crate) mod diagnosis;
+pub(crate) mod fallback;
 mod for_function;
 pub(crate) mod last_resort;
 mod not_storable;
 mod origin_path;
 pub(crate) mod priority;
 pub(crate) mod recall;
+mod recheck;
 pub(crate) mod request_head;
 pub(crate) mod resume;
+pub(crate) mod revalidation;
 pub(crate) mod slice_run;
 mod span;
 pub(crate) mod storing;
@@ -24,38 +29,32 @@ pub(crate) mod waiting_request;
 
 use std::sync::Arc;
 
-use http::{HeaderMap, Response, StatusCode};
+use http::response::Parts;
+use http::{Response, StatusCode};
 use http_body::Body as _;
 use meridian_control_node::batch::join_batch;
 use meridian_edge_rules::age::age_value;
-use meridian_edge_rules::exchange::{Exchange, RequestView, ResponseView};
-use meridian_edge_rules::storable::NotStorable;
-use meridian_edge_rules::validate::Validators;
+use meridian_edge_rules::exchange::ResponseView;
+use meridian_edge_rules::verdict::Source;
 
 use crate::collapse::flight::FetchResult;
 use crate::error::FetchError;
+use crate::fetch::apply::{Unshared, apply_uncached};
 use crate::fetch::attempts::Answered;
-use crate::fetch::request_head::{Purpose, varies_by_edge};
+use crate::fetch::request_head::Purpose;
 use crate::fetch::slice_run::SlicedBody;
-use crate::fetch::storing::{list_surrogate_headers, prepare, set_length};
+use crate::fetch::storing::list_surrogate_headers;
 use crate::fetch::task::{Fetch, Received};
-use crate::functions::cache_options::CacheOptions;
 use crate::http::header_kinds::HeaderKinds;
-use crate::purge::epochs::Mark;
-use crate::purge::tags::labels;
-use crate::respond::negotiate::{first_forms, will_have_forms};
+use crate::purge::epochs::PurgeState;
+use crate::respond::negotiate::will_have_forms;
 use crate::respond::{forbid_caching, shield_headers};
 use crate::site::Site;
-use crate::site::evaluate;
 use crate::site::rules::Matched;
 use crate::state::Core;
 use crate::state::request_context::RequestContext;
-use crate::store::encodings::Forms;
-use crate::store::header_lines::opened;
-use crate::store::key::CacheKey;
+use crate::store::Stored;
 use crate::store::not_stored::Reason;
-use crate::store::{Fate, Stored};
-use crate::upstream::Upstream;
 use crate::upstream::body::UpstreamBody;
 use crate::upstream::peer_edges::Child;
 use crate::upstream::shield_response::Fill;
@@ -74,129 +73,74 @@ pub(crate) async fn run(task: Fetch) {
 
 /// Judges a response that is not partial, lands the flight, and receives the body.
 pub(crate) async fn receive(task: &Fetch, received: Received<'_>) {
-    let Received { answered: Answered { response, upstream }, validated, times } = received;
+    let Received { answered: Answered { mut response, upstream }, validated, times } = received;
     let Fetch { context, key, forward, lead } = task;
-    let RequestContext { core, site, .. } = context;
-    let times = &times;
-    let fill = Fill::of(&response);
-    if let Some(fill) = fill {
-        lead.flight.fill(fill.stamp());
-        if fill.is_last_resort {
-            return not_storable::leave(
-                task,
-                &upstream,
-                response,
-                Reason::LAST_RESORT,
-                times.received,
-            );
-        }
+    let (times, fill) = (&times, Fill::of(&response));
+    if fill.is_some_and(|fill| fill.is_last_resort) {
+        return not_storable::leave(task, &upstream, response, Reason::LAST_RESORT, times.received);
     }
-    let (head, mut body) = response.into_parts();
+    if response.status() == StatusCode::NOT_MODIFIED {
+        let Some(stored) = validated else {
+            let (upstream, reason) = (upstream.name.clone(), "304 to a request without conditions");
+            let error = FetchError::HttpProtocolError { upstream, reason };
+            return lead.flight.land(FetchResult::Failed(Arc::new(error)));
+        };
+        return task.apply_not_modified(stored, response.headers(), fill, times);
+    }
 
-    if head.status == StatusCode::NOT_MODIFIED {
-        let result = apply_not_modified(task, &upstream, validated, &head.headers, times, fill);
-        return lead.flight.land(result);
-    }
-    let request = context.view();
-    let view = ResponseView { status: head.status, headers: &head.headers };
+    let view = ResponseView { status: response.status(), headers: response.headers() };
+    // A shield that does not say which purges it has applied may have sent a purged response.
     let is_unknown = fill.is_some_and(|fill| !fill.may_be_stored());
-    let refuse = head.status.is_server_error() && (is_unknown || has_older_response(task));
-    let storable = context.draft_head(&view, times);
-    let sliced =
-        storable.as_ref().ok().and_then(|head| task.find_sliced_length(head, view.headers, &body));
-    let too_large = check_size(core, &body).err().filter(|_| sliced.is_none());
-    let mut storable = match storable {
-        Ok(_) if is_unknown && !refuse => {
-            let response = Response::from_parts(head, body);
-            return not_storable::leave_unknown(task, response, times.received);
-        }
-        Ok(stored) if !refuse && too_large.is_none() && !varies_by_edge(&head.headers) => {
-            stored.finish(|| head.headers)
-        }
-        unstored @ (Ok(_) | Err(_)) => {
-            if let Err(NotStorable::NoStore | NotStorable::Private) = unstored {
-                supersede(core, key, &request, &view, times);
+    let why = match task.judge(Source::Get, &view, fill, times) {
+        Err(Unshared { why, last_resort }) => {
+            if let Some(copy) = last_resort.filter(|_| !is_unknown) {
+                last_resort::take_copy(task, *copy, &mut response, times);
             }
-            let mut response = Response::from_parts(head, body);
-            if !is_unknown && let Err(NotStorable::NoLifetime | NotStorable::NoValidator) = unstored
-            {
-                last_resort::take_copy(context, key, lead, &mut response, times);
+            Reason(why.token())
+        }
+        Ok(_) if view.status.is_server_error() && (is_unknown || has_older_response(task)) => {
+            Reason::SERVER_ERROR
+        }
+        Ok(_) if is_unknown => return not_storable::leave_unknown(task, response, times.received),
+        Ok(draft) => {
+            let sliced = task.find_sliced_length(&draft, view.headers, response.body());
+            if let (None, Err(too_large)) = (sliced, check_size(&context.core, response.body())) {
+                apply_uncached(
+                    context,
+                    key,
+                    lead.flight.ticket(),
+                    Source::Pass,
+                    &view,
+                    fill,
+                    times,
+                );
+                too_large
+            } else {
+                let (Parts { status, headers, .. }, mut body) = response.into_parts();
+                let head = draft.finish(|| headers);
+                diagnosis::compare_stored(context, key, forward.why, &head, &mut body);
+                let Some(length) = sliced else {
+                    return task.store_body(&upstream, head, body, times).await;
+                };
+                let slices = 0..length.div_ceil(context.site.ranges.slice_size);
+                return task.store_sliced(head, length, SlicedBody { status, slices, body }, times);
             }
-            let why = not_storable::reason(unstored.err(), refuse, too_large);
-            diagnosis::examine_unstored(context, key, why, &mut response, times);
-            return not_storable::leave(task, &upstream, response, why, times.received);
         }
     };
-    if let Some(fill) = fill {
-        fill.limit(&mut storable);
-    }
-    diagnosis::compare_stored(context, key, forward.why, &storable, &mut body);
-    if let Some(length) = sliced {
-        let slices = 0..length.div_ceil(site.ranges.slice_size);
-        return task.store_sliced(
-            storable,
-            length,
-            SlicedBody { status: head.status, slices, body },
-            times,
-        );
-    }
-    task.store_body(&upstream, storable, body, times).await;
+    diagnosis::examine_unstored(context, key, why, &mut response, times);
+    not_storable::leave(task, &upstream, response, why, times.received);
 }
 
-/// The result of a 304 with the headers `response`.
-fn apply_not_modified(
-    task: &Fetch,
-    upstream: &Upstream,
-    validated: Option<&Stored>,
-    response: &HeaderMap,
-    times: &Exchange,
-    fill: Option<Fill>,
-) -> FetchResult {
-    let Fetch { context, key, forward, lead } = task;
-    let RequestContext { core, site, client, .. } = context;
-    let Some(stored) = validated else {
-        let (upstream, reason) = (upstream.name.clone(), "304 to a request without conditions");
-        let error = FetchError::HttpProtocolError { upstream, reason };
-        return FetchResult::Failed(Arc::new(error));
-    };
-    let update = Update {
-        request: &client.headers,
-        response,
-        times,
-        matched: client.matched,
-        stamp: lead.flight.filled(),
-        fill,
-        options: client.cache_options(),
-    };
-    let stored = confirmed(core, site, key, stored, &update);
-    diagnosis::note_unchanged(context, forward.why);
-    FetchResult::Validated(stored)
-}
-
-/// Whether caching an error could replace a good response, also one that a slow or starting disk has not delivered.
+/// Whether caching an error could hide a good response, also one that a slow or starting disk has not delivered.
 fn has_older_response(task: &Fetch) -> bool {
     let RequestContext { core, site, .. } = &task.context;
-    task.forward.stale.is_some()
-        || recall::source(core, site, task.key.as_str()).is_some()
+    let (store, key) = (&core.edge.store, task.key.as_str());
+    let is_good = |old: &Stored| {
+        !old.head().status.is_server_error() && store.purge_state(key, old) != PurgeState::Purged
+    };
+    task.forward.stale.iter().chain(&store.variants(key)).any(is_good)
+        || recall::source(core, site, key).is_some()
         || core.edge.disk.as_ref().is_some_and(|disk| disk.is_loading())
-}
-
-/// A newer response that cannot be stored makes the stored one stale, unless it is an error.
-fn supersede(
-    core: &Core,
-    key: &CacheKey,
-    request: &RequestView<'_>,
-    newer: &ResponseView<'_>,
-    times: &Exchange,
-) {
-    if !newer.status.is_success() && !newer.status.is_redirection() {
-        return;
-    }
-    core.edge.store.update(key, |old| {
-        let (head, now) = (old.head(), times.received);
-        let is_older = head.arrived <= times.sent.mono && head.vary.matches(request.headers);
-        if is_older && head.ttl(now) > 0 { Fate::Replace(old.superseded(now)) } else { Fate::Keep }
-    });
 }
 
 /// Checks that a body of the announced length may be stored, and that there is memory for it.
@@ -211,93 +155,6 @@ pub(crate) fn check_size(core: &Core, body: &UpstreamBody) -> Result<(), Reason>
         return Err(Reason::MAX_BODY);
     }
     if length > 0 && !core.edge.memory.has_room(length) { Err(Reason::NO_ROOM) } else { Ok(()) }
-}
-
-/// An update of a stored response by a 304, or by a 200 to HEAD.
-#[derive(Debug, Clone, Copy)]
-pub(crate) struct Update<'a> {
-    /// The header fields of the request.
-    pub(crate) request: &'a HeaderMap,
-    pub(crate) response: &'a HeaderMap,
-    pub(crate) times: &'a Exchange,
-    /// The rules of the site that match the request.
-    pub(crate) matched: Matched,
-    /// The purge number at the last validation. An existing higher number is kept.
-    pub(crate) stamp: u64,
-    /// Set if the response came through a shield.
-    pub(crate) fill: Option<Fill>,
-    pub(crate) options: Option<&'a CacheOptions>,
-}
-
-/// Stores the result of a 304: updates the validated response, and all others that fit the request
-/// and have the same strong validator (RFC 9111 §4.3.4).
-fn confirmed(
-    core: &Core,
-    site: &Site,
-    key: &CacheKey,
-    stored: &Stored,
-    update: &Update<'_>,
-) -> Stored {
-    let anew = freshened(core, site, key, stored, update);
-    let (before, after) = (&stored.head().vary, &anew.head().vary);
-    let strong = Validators::of(update.response).etag.filter(|tag| !tag.weak);
-    core.edge.store.update(key, |other| {
-        let head = other.head();
-        if head.vary == *before {
-            // The same variant. If other fields select it now, the old entry is removed.
-            return if before == after { Fate::Keep } else { Fate::Drop };
-        }
-        let is_same = strong.as_ref().is_some_and(|theirs| {
-            head.validators.etag.as_ref().is_some_and(|ours| ours.strong_eq(theirs))
-        });
-        if is_same && head.vary.matches(update.request) {
-            Fate::Replace(freshened(core, site, key, other, update))
-        } else {
-            Fate::Keep
-        }
-    });
-    core.edge.store.insert(&anew, update.request);
-    anew
-}
-
-/// A stored response with updated fields (RFC 9111 §3.2).
-pub(crate) fn freshened(
-    core: &Core,
-    site: &Site,
-    key: &CacheKey,
-    stored: &Stored,
-    update: &Update<'_>,
-) -> Stored {
-    let Update { request, response, times, matched, stamp, fill, options } = *update;
-    if stored.head().is_last_resort_only() {
-        return stored.clone(); // nothing shows that its body is still right
-    }
-    // The original instructions for surrogates remain valid if the 304 has none.
-    let mut before = opened(stored.head());
-    before.unamend();
-    let surrogate = stored.surrogate();
-    for name in surrogate.keys() {
-        before.headers.remove(name);
-        for value in surrogate.get_all(name) {
-            before.headers.append(name.clone(), value.clone());
-        }
-    }
-    let mut head = evaluate::freshened(site, matched, before, request, response, times, options);
-    if site.auth.has_identity(request) {
-        head.memory_only = true;
-    }
-    if let Some(fill) = fill {
-        fill.limit(&mut head);
-    }
-    let surrogate = prepare(site, &mut head, times);
-    set_length(&mut head, stored.body().len());
-    let first = first_forms(site, key, &mut head, stored.body());
-    let forms = first.map(|first| stored.forms().map_or(first, Forms::renewed));
-    let labels = labels(&core.edge.epochs, || key.resource(), &surrogate, &head.headers);
-    let max_stamp = site.retired.get().map_or(u64::MAX, |retired| retired.epoch());
-    let mark = Mark::new(stamp.max(stored.mark().stamp()).min(max_stamp), labels);
-    let anew = Stored::new(key, &head, &surrogate, stored.body().clone(), mark).with_forms(forms);
-    anew.renewing(stored, times.received)
 }
 
 /// Prepares a response for the only client that gets it.
@@ -330,11 +187,4 @@ pub(crate) fn for_client(
     let status = response.status();
     will_have_forms(site, status, response.headers_mut(), length);
     response
-}
-
-/// Stores the response to `request`.
-pub(crate) fn put(core: &Core, key: &CacheKey, request: &HeaderMap, whole: Stored) -> Stored {
-    core.edge.store.insert(&whole, request);
-    core.estimate(key.as_str(), || whole.weight());
-    whole
 }

@@ -8,6 +8,7 @@
 //! - [`header_value_cache`] formatted header values · [`header_kinds`] which headers a message has
 
 pub(crate) mod cookies;
+pub(crate) mod destination;
 pub(crate) mod digest;
 pub(crate) mod event_stream;
 pub(crate) mod extra_fields;

@@ -1,22 +1,27 @@
 //! Finds the site for the host of a request. Prepares everything that is fixed per site.
 
 pub(crate) mod access_rules;
+pub(crate) mod cache_key;
 pub(crate) mod counters;
 pub(crate) mod evaluate;
+pub(crate) mod fallback;
 pub(crate) mod forward_auth;
 pub(crate) mod function;
+pub(crate) mod identity;
 pub(crate) mod languages;
 pub(crate) mod origin_links;
 pub(crate) mod outcome;
 pub(crate) mod purge_selectors;
 pub(crate) mod resilience;
 pub(crate) mod response_counters;
+pub(crate) mod rewrite;
 pub(crate) mod routes;
 pub(crate) mod rules;
 pub(crate) mod settings;
 pub(crate) mod signatures;
 pub(crate) mod stage;
 pub(crate) mod traffic;
+pub(crate) mod verdict;
 pub(crate) mod visitor;
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
@@ -41,6 +46,7 @@ use meridian_edge_access::target::Asked;
 use meridian_edge_rules::cache_status::CacheStatus;
 use meridian_edge_rules::policy::{Negative, Policy};
 
+use crate::http::destination::normalize_path;
 use crate::http::extra_fields::{Change, FieldChange};
 use crate::purge::control_lag::{ControlLag, Limit, Plan};
 use crate::purge::epochs::Stamp;
@@ -54,7 +60,6 @@ use crate::site::rules::{Matched, SiteRules};
 use crate::site::stage::Stage;
 use crate::site::traffic::of_site::SiteTraffic;
 use crate::store::encoder::Plan as Coding;
-use crate::store::key::spelled;
 use crate::upstream::Upstream;
 
 /// A site in the form that requests use.
@@ -322,7 +327,7 @@ pub(crate) fn build_access_rules(site: &SiteConfig, before: Option<&Site>) -> Bo
     let layers = site
         .rule
         .iter()
-        .map(|rule| Layers::of(&spell_paths(rule), |path| spelled(path).into_owned()));
+        .map(|rule| Layers::of(&spell_paths(rule), |path| normalize_path(path).into_owned()));
     let mut layers: Vec<Layers> = layers.collect();
     for (rule, layers) in site.rule.iter().zip(&mut layers) {
         let same = before.and_then(|before| {
@@ -403,6 +408,7 @@ pub(crate) fn policy(site: &SiteConfig) -> Policy {
     set(&mut policy.targeted, site.obey_cdn_cache_control);
     set(&mut policy.surrogate_control, site.obey_surrogate_control);
     set(&mut policy.store_post, site.store_post);
+    set(&mut policy.store_with_identity, site.store_with_cookies);
     set(&mut policy.language.order, site.language_order);
     set(&mut policy.language.content, site.match_content_language);
     if let Some(fraction) = site.heuristic_fraction {
@@ -511,6 +517,7 @@ mod tests {
             heuristic_max,
             default_lifetime,
             store_set_cookie,
+            store_with_identity,
             store_provoked_errors,
             honour_client_directives,
             stale_if_error,
@@ -536,6 +543,7 @@ mod tests {
             heuristic_max: time(heuristic_max),
             default_ttl: default_lifetime.map(HumanDuration::from),
             store_set_cookie: Some(store_set_cookie),
+            store_with_cookies: Some(store_with_identity),
             store_provoked_errors: Some(store_provoked_errors),
             honour_client_directives: Some(honour_client_directives),
             stale_if_error: time(stale_if_error),

@@ -60,8 +60,10 @@ use crate::state::seed_queue::Pulls;
 use crate::store::Store;
 use crate::store::compressor::Compressor;
 use crate::store::hit_estimate::Ghosts;
+use crate::store::key::CacheKey;
 use crate::store::memory::Memory;
 use crate::store::not_stored::NotStored;
+use crate::store::ticket::Ticket;
 use crate::sys::clock::{self, SharedClock};
 use crate::sys::memory_file::MemoryFiles;
 use crate::sys::process_metrics::Runtimes;
@@ -350,6 +352,11 @@ impl Core {
 
     pub(crate) fn is_rehearsal(&self) -> bool {
         self.asker == Asker::Rehearsal
+    }
+
+    /// The ticket for a response under `key`. A rehearsal gets none, so it cannot change the cache.
+    pub(crate) fn issue_ticket(&self, key: &CacheKey) -> Ticket {
+        if self.is_rehearsal() { Ticket::none() } else { self.edge.store.issue_ticket(key) }
     }
 
     /// The counters of `site`, if they count its requests.

@@ -4,6 +4,7 @@
 //! and so that they are evicted together. A slower tier may be behind it ([`behind`]).
 //!
 //! # Invariants
+//! - New responses enter only through [`commit`], and [`withdrawal`] alone changes them for a newer response.
 //! - Stored bodies are complete: those still arriving are in [`crate::collapse`].
 //! - An incomplete response says so ([`StoredBody::is_whole`]). Its slices have their own keys, but
 //!   the same resource, so that one purge covers all.
@@ -14,6 +15,7 @@
 pub(crate) mod behind;
 pub(crate) mod body;
 pub(crate) mod body_copy;
+pub(crate) mod commit;
 pub(crate) mod compressor;
 pub(crate) mod deltas;
 pub(crate) mod disk_body;
@@ -37,12 +39,14 @@ mod table;
 #[cfg(test)]
 mod table_traces;
 #[cfg(test)]
-mod tests;
+pub(crate) mod tests;
+pub(crate) mod ticket;
 mod tier;
+pub(crate) mod withdrawal;
 
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
-use std::time::Instant;
+use std::sync::atomic::AtomicU64;
+use std::time::{Duration, Instant};
 
 use http::HeaderMap;
 use meridian_config::edge::Cache as CacheConfig;
@@ -61,6 +65,7 @@ use crate::store::key_history::KeyHistory;
 use crate::store::pins::Pins;
 pub(crate) use crate::store::stored::{MAX_COPY, Stored};
 use crate::store::table::{Change, Event, Table, TableValue};
+use crate::store::ticket::Tickets;
 
 /// All variants of one URL. Cheap to clone.
 #[derive(Debug, Clone)]
@@ -135,6 +140,7 @@ pub(crate) struct Store {
     pins: Pins<Slot>,
     max_variants: usize,
     epochs: Arc<Epochs>,
+    tickets: Arc<Tickets>,
     behind: Option<Arc<dyn Behind<Stored>>>,
     /// Number of uses that makes a URL worth keeping behind.
     popular_from: u8,
@@ -151,7 +157,8 @@ impl Store {
         let (pins, max_variants) = (Pins::new(pinned), usize::from(config.max_variants.get()));
         let (behind, popular_from, replaced) = (None, u8::MAX, AtomicU64::new(0));
         let history = KeyHistory::new(0);
-        Self { slots, pins, max_variants, epochs, behind, popular_from, replaced, history }
+        let tickets = Arc::default();
+        Self { slots, pins, max_variants, epochs, tickets, behind, popular_from, replaced, history }
     }
 
     /// Remembers for this many keys why they are no longer stored.
@@ -248,8 +255,24 @@ impl Store {
         self.slots.all().filter_map(|slot| slot.first().cloned())
     }
 
-    /// `stored` as a request sees it: absent after a hard purge, stale after a soft one.
+    /// `stored` as a request sees it. After a withdrawal it needs validation, and is absent if it has no validator.
     pub(crate) fn usable(&self, key: &str, stored: &Stored, now: Now) -> Option<Stored> {
+        if !stored.is_withdrawn() {
+            return self.apply_purges(key, stored, now);
+        }
+        let seen = self.apply_purges(key, stored, now)?;
+        (!seen.head().validators.is_empty()).then(|| seen.for_validation_only())
+    }
+
+    /// All variants under `key` as requests see them. It does not count as a use.
+    pub(crate) fn list_usable(&self, key: &CacheKey, now: Now) -> Vec<Stored> {
+        let key = key.as_str();
+        self.variants(key).iter().filter_map(|stored| self.usable(key, stored, now)).collect()
+    }
+
+    /// `stored` is absent after a hard purge, and stale after a soft one.
+    #[inline]
+    fn apply_purges(&self, key: &str, stored: &Stored, now: Now) -> Option<Stored> {
         if stored.body().is_gone() {
             return None;
         }
@@ -310,49 +333,15 @@ impl Store {
         slot.map(|slot| slot.variants().to_vec()).unwrap_or_default()
     }
 
-    /// Stores the response to `request`. It replaces the variant with the same selecting fields,
-    /// and those that `request` would select before it. If it was purged while it arrived, nothing
-    /// happens: the stored one may be newer.
-    pub(crate) fn insert(&self, stored: &Stored, request: &HeaderMap) {
-        self.insert_over(stored, request, |_| None);
-    }
-
-    /// Like [`Store::insert`], but `combine` may merge the response with the current variant.
-    pub(crate) fn insert_over(
-        &self,
-        stored: &Stored,
-        request: &HeaderMap,
-        combine: impl FnOnce(&Stored) -> Option<Stored>,
-    ) {
-        let key = stored.key();
-        if self.purge_state(key, stored) == PurgeState::Purged {
-            return;
+    /// Makes all responses older, for `meridian site test`.
+    pub(crate) fn add_age(&self, age: Duration) {
+        for stored in self.list() {
+            self.update(&CacheKey::from(stored.key()), |variant| Fate::Replace(variant.aged(age)));
         }
-        self.change(key, |held| {
-            let Some(held) = held else { return Change::Put(Slot::One(stored.clone())) };
-            let mut variants = held.variants().to_vec();
-            let vary = &stored.head().vary;
-            let base = variants.iter().find(|old| {
-                old.head().vary == *vary && self.purge_state(key, old) != PurgeState::Purged
-            });
-            let stored = base.and_then(combine).unwrap_or_else(|| stored.clone());
-            variants.retain(|old| {
-                let stays = old.head().vary != *vary
-                    && !reusable::hides(old.head(), stored.head(), request);
-                let is_purged = !stays && self.purge_state(key, old) == PurgeState::Purged;
-                self.replaced.fetch_add(is_purged.into(), Ordering::Relaxed);
-                stays
-            });
-            while variants.len() >= self.max_variants {
-                variants.remove(0);
-            }
-            variants.push(stored);
-            Slot::of(variants).map_or(Change::Keep, Change::Put)
-        });
     }
 
     /// Applies `change` to each variant under `key` that was not hard purged, atomically.
-    pub(crate) fn update(&self, key: &CacheKey, change: impl Fn(&Stored) -> Fate) {
+    fn update(&self, key: &CacheKey, mut change: impl FnMut(&Stored) -> Fate) {
         self.change(key.as_str(), |held| {
             let Some(held) = held else {
                 self.forget_behind(key.as_str());
@@ -381,7 +370,7 @@ impl Store {
         });
     }
 
-    /// Removes incomplete variants of `stored` after the origin has replaced them.
+    /// Removes incomplete variants of `stored` after the origin has replaced them. Withdrawn ones wait for their recheck.
     pub(crate) fn forget_parts(&self, key: &CacheKey, stored: &Stored) {
         let validators = &stored.head().validators;
         self.change(key.as_str(), |held| {
@@ -391,7 +380,9 @@ impl Store {
             };
             let mut variants = held.variants().to_vec();
             variants.retain(|old| {
-                old.body().is_whole() || !may_combine(&old.head().validators, validators)
+                old.body().is_whole()
+                    || old.is_withdrawn()
+                    || !may_combine(&old.head().validators, validators)
             });
             held.note_losses(&variants);
             Slot::of(variants).map_or(Change::Remove, Change::Put)
@@ -431,7 +422,7 @@ impl Store {
 
 /// How to change a variant.
 #[derive(Debug)]
-pub(crate) enum Fate {
+enum Fate {
     Keep,
     Replace(Stored),
     Drop,

@@ -39,11 +39,12 @@ async fn the_service_decides_each_request() {
         .map(|name| asked.header(name).unwrap());
     assert_eq!(described, ["GET", "/staff/a?b=1", "http://a.example/staff/a?b=1"]);
     assert!(get(&edge, "/staff/a?b=1", &[BEN]).await.cache_status().contains("hit"));
-    for path in ["/staff/a?b=1", "/STAFF/a", "//staff/a", "/x/..%2fstaff/a", "/staff"] {
+    for path in ["/staff/a?b=1", "/STAFF/a", "//staff/a", "/x/../staff/a", "/staff"] {
         let refused = get(&edge, path, &[]).await;
         assert_eq!((refused.status.as_u16(), refused.text()), (401, "log in"), "{path}");
         assert_eq!(refused.header("cache-control"), Some("no-store"));
     }
+    assert_eq!(get(&edge, "/x/..%2fstaff/a", &[ANNA]).await.status, 400);
     assert_eq!(get(&edge, "/open", &[]).await.text(), "page");
     assert_eq!((origin.all().len(), auth.all().len()), (2, 7));
 }

@@ -34,6 +34,7 @@ fn configure(text: &'static str) -> impl Fn(&mut Edge) {
         edge.origin[0].breaker.enabled = Some(false);
         edge.origin[0].retry.pause = HumanDuration::millis(1);
         edge.site[0].negative = Some(Default::default());
+        edge.site[0].failure_ttl = Some(HumanDuration::secs(0));
     }
 }
 

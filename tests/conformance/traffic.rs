@@ -45,7 +45,7 @@ async fn start(change: impl FnOnce(&mut Edge)) -> (ScriptedOrigin, EdgeProcess) 
     let origin = ScriptedOrigin::start().await;
     origin.script_fn("", answer);
     let edge = EdgeProcess::start(&origin, |edge| {
-        let site = "name = 'default'\ndefault = true\norigins = ['origin-1']\nnegative = {}\n\
+        let site = "name = 'default'\ndefault = true\norigins = ['origin-1']\nnegative = {}\nfailure_ttl = '0s'\n\
             [[rule]]\nwhen = { path = ['/bypass/*'] }\nbypass = true\n\
             [[rule]]\nwhen = { path = ['/old/*'] }\nrewrite = '/new/$1'";
         edge.site[0] = toml::from_str(site).unwrap();

@@ -158,7 +158,7 @@ fn beside_max_age(fields: &HeaderMap, lift_restrictions: bool) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::fixtures::{at, exchange_at, headers, secs, store};
+    use crate::fixtures::{at, headers, secs, store, update};
     use crate::policy::Policy;
 
     fn amendment(remove: &[&str], set: &str, browser: Option<u64>) -> Amendment {
@@ -227,7 +227,7 @@ mod tests {
         head.amend(&amendment); // again, as a newer set of rules would
         assert_eq!(head.original_headers(), before);
 
-        let fresh = head.freshened(&headers("X-B: 2\nDate: @70"), &policy, &exchange_at(70));
+        let fresh = update(&head, "", "X-B: 2\nDate: @70", &policy, 70).unwrap();
         assert_eq!(fresh.lifetime, secs(60), "the origin's own field governs");
         assert!(fresh.headers.contains_key("server") && !fresh.headers.contains_key("x-a"));
         assert_eq!(fresh.ttl(at(70)), 60);

@@ -60,10 +60,7 @@ pub struct Forward<S> {
     pub why: Fwd,
     /// The stored response to validate, if it has validators.
     pub validate: Option<S>,
-    /// The stored response to use if the exchange fails: then ask
-    /// [`may_serve_stale_on_error`](reusable::may_serve_stale_on_error) or
-    /// [`may_serve_when_disconnected`](reusable::may_serve_when_disconnected), and last
-    /// [`crate::last_resort`].
+    /// The stored response that [`crate::fallback`] may allow if the exchange fails.
     pub stale: Option<S>,
     /// The answer may be stored, and the exchange shared with other requests.
     pub store: bool,

@@ -3,14 +3,17 @@
 use std::sync::LazyLock;
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
+use http::StatusCode;
 use http::header::{HeaderMap, HeaderName, HeaderValue};
-use http::{Method, StatusCode};
 
-use crate::exchange::{Exchange, RequestView, ResponseView};
+use crate::exchange::{Exchange, ResponseView};
+use crate::identity::Identity;
 use crate::policy::Policy;
 use crate::storable::NotStorable;
 use crate::stored::StoredHead;
 use crate::time::Now;
+use crate::update::Update;
+use crate::verdict::{Request, Source, judge};
 
 /// Second 0 of all tests, a Sunday: 14 Nov 2027 00:00:00 GMT.
 pub(crate) const START: Duration = Duration::from_secs(1_826_150_400);
@@ -63,15 +66,46 @@ pub(crate) fn store_for(
     response: &str,
     policy: &Policy,
 ) -> Result<StoredHead, NotStorable> {
-    StoredHead::of(
-        &RequestView { method: &Method::GET, headers: &headers(request) },
-        &ResponseView {
-            status: StatusCode::from_u16(status).unwrap(),
-            headers: &headers(response),
-        },
-        policy,
-        &exchange_at(0),
-    )
+    let status = StatusCode::from_u16(status).unwrap();
+    let response = ResponseView { status, headers: &headers(response) };
+    build_head(&headers(request), Source::Get, &response, policy, &exchange_at(0))
+}
+
+/// Updates `old` with a 304 that arrives at `second`.
+pub(crate) fn update(
+    old: &StoredHead,
+    request: &str,
+    not_modified: &str,
+    policy: &Policy,
+    second: u64,
+) -> Result<StoredHead, NotStorable> {
+    update_with(old, &headers(request), &headers(not_modified), policy, &exchange_at(second))
+}
+
+pub(crate) fn update_with(
+    old: &StoredHead,
+    request: &HeaderMap,
+    not_modified: &HeaderMap,
+    policy: &Policy,
+    times: &Exchange,
+) -> Result<StoredHead, NotStorable> {
+    let update = Update::merge(old, request, not_modified, policy.language);
+    build_head(request, Source::Update(&update), &update.view(), policy, times)
+}
+
+/// The verdict by the rules of HTTP alone: the request counts as anonymous.
+pub(crate) fn build_head(
+    headers: &HeaderMap,
+    source: Source<'_>,
+    response: &ResponseView<'_>,
+    policy: &Policy,
+    times: &Exchange,
+) -> Result<StoredHead, NotStorable> {
+    let identity = &Identity::default();
+    let request =
+        Request { headers, identity, keeps_codings: false, has_site_authorization: false };
+    let draft = judge(&request, source, response, policy, times).new?;
+    Ok(draft.finish(|| response.headers.clone()).into_head())
 }
 
 /// Seconds as a duration.

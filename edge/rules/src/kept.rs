@@ -3,8 +3,7 @@
 //!
 //! # Invariants
 //! - A head that comes back selects, ages and decides like the one that was kept.
-//! - What may concern one client is never kept: responses to `Authorization`, with `Set-Cookie`, or
-//!   selected by a credential.
+//! - A head that [`crate::verdict`] has marked as `memory_only` is never kept.
 //!
 //! Absent on purpose: header fields, which callers keep as text; clocks: callers say how long ago a
 //! response arrived. This struct never changes: another format needs another struct, and the caller
@@ -14,9 +13,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant, UNIX_EPOCH};
 
 use http::StatusCode;
-use http::header::{
-    AUTHORIZATION, COOKIE, HeaderMap, HeaderName, HeaderValue, PROXY_AUTHORIZATION,
-};
+use http::header::{HeaderMap, HeaderName, HeaderValue};
 use serde::{Deserialize, Serialize};
 
 use crate::amend::{Amended, BrowserLifetime};
@@ -81,15 +78,10 @@ struct KeptAmendment {
 impl KeptHead {
     /// `None`: the response must stay in memory.
     pub fn of<F>(head: &StoredHead<F>) -> Option<Self> {
-        let of_one = [AUTHORIZATION, COOKIE, PROXY_AUTHORIZATION];
-        let (request, response) = head.vary.exchange();
-        // Applications send `Vary: Cookie` with public pages, whose last-resort copies must outlive a restart.
-        let is_personal = |name: &HeaderName| {
-            of_one.contains(name) && (!head.has_last_resort() || request.contains_key(name))
-        };
-        if head.memory_only || head.vary.names().any(is_personal) {
+        if head.memory_only {
             return None;
         }
+        let (request, response) = head.vary.exchange();
         let source = SOURCES.iter().position(|source| *source == head.lifetime_from)?;
         let Validators { etag, last_modified, date } = &head.validators;
         Some(Self {

@@ -13,7 +13,7 @@ use crate::cache_control::{CacheControl, Reach};
 use crate::cache_status::CacheStatus;
 use crate::decide::{Decision, Fwd, Lookup, decide};
 use crate::exchange::{Exchange, RequestView, ResponseView};
-use crate::fixtures::{START, at, secs, wall};
+use crate::fixtures::{START, at, build_head, secs, update_with, wall};
 use crate::freshness::LifetimeSource;
 use crate::policy::Policy;
 use crate::ranges::{Ranges, ranges};
@@ -23,6 +23,7 @@ use crate::structured::{Bare, Parser};
 use crate::time::Now;
 use crate::validate::{EntityTag, Validators, precondition, precondition_at_cache};
 use crate::vary::Vary;
+use crate::verdict::Source;
 use crate::{date, groups, hop_by_hop, invalidate};
 
 /// Every field that some rule reads.
@@ -175,12 +176,8 @@ fn stored(
     policy: &Policy,
     delay: u64,
 ) -> Result<StoredHead, NotStorable> {
-    StoredHead::of(
-        &RequestView { method: &Method::GET, headers: request },
-        &ResponseView { status, headers: response },
-        policy,
-        &Exchange { sent: at(10 - delay), received: at(10), is_age_sure: false },
-    )
+    let times = Exchange { sent: at(10 - delay), received: at(10), is_age_sure: false };
+    build_head(request, Source::Get, &ResponseView { status, headers: response }, policy, &times)
 }
 
 proptest! {
@@ -199,8 +196,8 @@ proptest! {
         let policy = Policy { honour_client_directives: true, ..Policy::cdn() };
         let request = RequestView { method: &method, headers: &fields };
         if let Ok(head) = stored(&fields, status, &fields, &policy, 1) {
-            let freshened =
-                head.freshened(&fields, &policy, &Exchange { sent: at(10), received: at(11), is_age_sure: false });
+            let times = Exchange { sent: at(10), received: at(11), is_age_sure: false };
+            let freshened = update_with(&head, &fields, &fields, &policy, &times).unwrap_or(head.clone());
             drop(head.validators.conditions().collect::<HeaderMap>());
             prop_assert!(head.current_age(at(12)) >= head.initial_age.get());
             prop_assert!(freshened.lifetime.get() <= secs(1 << 31));
@@ -242,7 +239,7 @@ proptest! {
         let Ok(mut head) = stored(&first, status, &response, &policy, 0) else { return Ok(()) };
         if freshen {
             let times = Exchange { sent: at(10), received: at(10), is_age_sure: false };
-            head = head.freshened(&not_modified, &policy, &times);
+            head = update_with(&head, &first, &not_modified, &policy, &times).unwrap_or(head);
         }
         let now = at(second);
         let view = RequestView { method: &method, headers: &request };

@@ -3,12 +3,16 @@
 //! | module | answers |
 //! | --- | --- |
 //! | [`decide`] | what to do with one request: serve, forward, refuse |
-//! | [`stored`] | what the rules keep of a stored response; its age; its freshening by a 304 |
+//! | [`verdict`] | whether a response is cached, and what becomes of older ones |
+//! | [`fallback`] | whether a cached response may replace a failure |
+//! | [`identity`] | the credentials of a request |
+//! | [`update`] | a cached head merged with a 304 |
+//! | [`stored`] | what the rules keep of a stored response; its age |
 //! | [`terms`] | what of that many responses have in common |
 //! | [`kept`] | what of it outlives a restart |
 //! | [`storable`] | may this response be stored (RFC 9111 §3), and if not, why |
 //! | [`reusable`] | may this stored response be used now, fresh or stale (§4, RFC 5861) |
-//! | [`last_resort`] | may this response be kept for an outage, although §4.2.4 forbids its use |
+//! | [`last_resort`] | responses that are kept for an outage, although §4.2.4 forbids their use |
 //! | [`freshness`], [`age`] | for how long (§4.2.1-2), how old (§4.2.3) |
 //! | [`cache_control`], [`targeted`] | directives, and which field governs (RFC 9213) |
 //! | [`vary`], [`language`], [`accept`] | which of several stored responses (§4.1) |
@@ -33,6 +37,11 @@
 #![warn(clippy::wildcard_enum_match_arm)]
 
 pub mod decide;
+pub mod fallback;
+pub mod verdict;
+
+pub mod identity;
+pub mod update;
 
 pub mod kept;
 

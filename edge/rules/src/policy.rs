@@ -25,6 +25,8 @@ pub struct Policy {
     pub default_lifetime: Option<Duration>,
     /// Stores responses with `Set-Cookie`, as §7.3 allows.
     pub store_set_cookie: bool,
+    /// Stores responses that state a TTL even if the request had credentials outside the cache key.
+    pub store_with_identity: bool,
     /// Stores errors that a single request caused, such as 400 and 431, if they state a lifetime.
     /// One client's fields then decide what all clients get.
     pub store_provoked_errors: bool,
@@ -102,10 +104,11 @@ impl Policy {
     /// Careful defaults that users expect of a CDN.
     pub fn cdn() -> Self {
         Self {
-            heuristic_fraction: 0.1,         // what §4.2.2 names as typical
+            heuristic_fraction: 0.1,    // what §4.2.2 names as typical
             heuristic_max: TWO_MINUTES, // soon an index and the files that it names match again
             default_lifetime: None,     // responses without a lifetime are always validated
             store_set_cookie: false, // sharing one user's session with others is the worst failure
+            store_with_identity: true,
             store_provoked_errors: false, // one client's bad request must not replace a page for all
             honour_client_directives: false, // a reload should not load the origin
             stale_if_error: DAY,          // covers an outage of one night
@@ -148,7 +151,7 @@ impl Policy {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::fixtures::{at, headers, secs, store, store_for};
+    use crate::fixtures::{at, secs, store, store_for, update};
     use crate::freshness::LifetimeSource;
     use crate::storable::NotStorable;
 
@@ -257,8 +260,7 @@ mod tests {
         let refused = store("Cache-Control: max-age=60", &bypass).map(drop);
         assert_eq!(refused, Err(NotStorable::Rule));
         let head = store("Cache-Control: max-age=60\nETag: \"a\"", &Policy::cdn()).unwrap();
-        let times = crate::fixtures::exchange_at(70);
-        let freshened = head.freshened(&headers("ETag: \"a\""), &bypass, &times);
-        assert!(freshened.no_cache);
+        let updated = update(&head, "", "ETag: \"a\"", &bypass, 70);
+        assert_eq!(updated.map(drop), Err(NotStorable::Rule));
     }
 }

@@ -52,30 +52,6 @@ pub fn may_serve_while_revalidate<F>(stored: &StoredHead<F>, policy: &Policy, no
     is_stale_within(stored, stored.stale_while_revalidate.get().min(policy.stale_max), now)
 }
 
-/// Whether it may replace an upstream error, a 5xx or no answer at all (RFC 5861 §4). This includes
-/// fresh responses that a client wanted to be validated.
-pub fn may_serve_stale_on_error<F>(stored: &StoredHead<F>, policy: &Policy, now: Now) -> bool {
-    may_serve_fresh(stored, now)
-        || is_stale_within(stored, stored.stale_if_error.get().min(policy.stale_max), now)
-}
-
-/// Whether it may be served because upstream cannot be reached (§4.2.4 "disconnected").
-pub fn may_serve_when_disconnected<F>(stored: &StoredHead<F>, policy: &Policy, now: Now) -> bool {
-    may_serve_stale_on_error(stored, policy, now)
-        || is_stale_within(stored, stored.stale_if_disconnected.get().min(policy.stale_max), now)
-}
-
-/// Whether the response may replace an error at all, whatever its age.
-pub fn has_grant_on_error<F>(stored: &StoredHead<F>, policy: &Policy) -> bool {
-    !stored.no_cache && !stored.stale_if_error.get().min(policy.stale_max).is_zero()
-}
-
-/// Whether it may be served without upstream at all, whatever its age.
-pub fn has_grant_when_disconnected<F>(stored: &StoredHead<F>, policy: &Policy) -> bool {
-    let limit = stored.stale_if_error.max(stored.stale_if_disconnected);
-    !stored.no_cache && !limit.get().min(policy.stale_max).is_zero()
-}
-
 /// Stale, but within the client's `max-stale` (§5.2.1.2), if nothing prohibits that.
 pub fn may_serve_max_stale<F>(
     stored: &StoredHead<F>,
@@ -94,7 +70,13 @@ fn is_stale_within<F>(stored: &StoredHead<F>, limit: Duration, now: Now) -> bool
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::fallback::{Conditions, Failure, permit_fallback};
     use crate::fixtures::{at, exchange_at, headers, secs, store, store_for};
+
+    fn covers(failure: Failure, stored: &StoredHead, policy: &Policy, now: Now) -> bool {
+        let conditions = Conditions { may_miss_purges: false, last_resort: &Duration::default };
+        permit_fallback(stored, failure, conditions, policy, now).is_some()
+    }
 
     #[test]
     fn stale_when_age_reaches_lifetime() {
@@ -109,7 +91,7 @@ mod tests {
         let stored = stored.unwrap();
         assert!(is_fresh(&stored, at(0)));
         assert!(!may_serve_fresh(&stored, at(0)));
-        assert!(!may_serve_when_disconnected(&stored, &Policy::cdn(), at(0)));
+        assert!(!covers(Failure::Disconnected, &stored, &Policy::cdn(), at(0)));
     }
 
     #[test]
@@ -129,8 +111,8 @@ mod tests {
         for (second, revalidating, on_error) in rows {
             let now = at(second);
             assert_eq!(may_serve_while_revalidate(&stored, &policy, now), revalidating, "{second}");
-            assert_eq!(may_serve_stale_on_error(&stored, &policy, now), on_error, "{second}");
-            assert_eq!(may_serve_when_disconnected(&stored, &policy, now), on_error, "{second}");
+            assert_eq!(covers(Failure::ServerError, &stored, &policy, now), on_error, "{second}");
+            assert_eq!(covers(Failure::Disconnected, &stored, &policy, now), on_error, "{second}");
         }
     }
 
@@ -147,8 +129,11 @@ mod tests {
         ];
         for (policy, response, on_error, disconnected) in rows {
             let stored = store(response, &policy).unwrap();
-            assert_eq!(has_grant_on_error(&stored, &policy), on_error, "{response}");
-            assert_eq!(has_grant_when_disconnected(&stored, &policy), disconnected, "{response}");
+            let doubted = Conditions { may_miss_purges: true, last_resort: &Duration::default };
+            let covers =
+                |failure| permit_fallback(&stored, failure, doubted, &policy, at(0)).is_some();
+            assert_eq!(covers(Failure::ServerError), on_error, "{response}");
+            assert_eq!(covers(Failure::Disconnected), disconnected, "{response}");
         }
     }
 
@@ -157,12 +142,12 @@ mod tests {
         let stored = |policy: &Policy| store("Cache-Control: max-age=60", policy).unwrap();
         let (cdn, rfc) = (Policy::cdn(), Policy::rfc());
         let hour_later = at(3_660);
-        assert!(may_serve_stale_on_error(&stored(&cdn), &cdn, hour_later));
-        assert!(!may_serve_stale_on_error(&stored(&rfc), &rfc, hour_later));
-        assert!(may_serve_when_disconnected(&stored(&cdn), &cdn, hour_later));
-        assert!(may_serve_when_disconnected(&stored(&rfc), &rfc, hour_later));
+        assert!(covers(Failure::ServerError, &stored(&cdn), &cdn, hour_later));
+        assert!(!covers(Failure::ServerError, &stored(&rfc), &rfc, hour_later));
+        assert!(covers(Failure::Disconnected, &stored(&cdn), &cdn, hour_later));
+        assert!(covers(Failure::Disconnected, &stored(&rfc), &rfc, hour_later));
         let after_stale_max = at(60 + 7 * 86_400);
-        assert!(!may_serve_when_disconnected(&stored(&rfc), &rfc, after_stale_max));
+        assert!(!covers(Failure::Disconnected, &stored(&rfc), &rfc, after_stale_max));
     }
 
     #[test]

@@ -11,10 +11,11 @@ use proptest::sample::{select, subsequence};
 
 use crate::decide::{Decision, Lookup, decide};
 use crate::exchange::{Exchange, RequestView, ResponseView};
-use crate::fixtures::at;
+use crate::fixtures::{at, build_head};
 use crate::policy::Policy;
 use crate::reusable;
 use crate::stored::StoredHead;
+use crate::verdict::Source;
 
 /// A client's request, and upstream's answer to it.
 #[derive(Clone, Debug)]
@@ -95,7 +96,7 @@ fn leaks(
         let response = received(&step.response);
         let response = ResponseView { status: step.status, headers: &response };
         let times = Exchange { sent: now, received: now, is_age_sure: false };
-        if let Ok(head) = StoredHead::of(&view, &response, policy, &times) {
+        if let Ok(head) = build_head(&request, Source::Get, &response, policy, &times) {
             stored
                 .retain(|(old, _)| old.vary != head.vary && !reusable::hides(old, &head, &request));
             stored.push((head, number));

@@ -4,11 +4,11 @@
 
 use std::fmt;
 
-use http::header::{AUTHORIZATION, SET_COOKIE};
-use http::{HeaderName, Method, StatusCode};
+use http::header::SET_COOKIE;
+use http::{HeaderMap, HeaderName, StatusCode};
 
 use crate::cache_control::{CacheControl, RequestDirectives};
-use crate::exchange::{RequestView, ResponseView};
+use crate::exchange::ResponseView;
 use crate::lookup::has_header;
 use crate::policy::Policy;
 
@@ -31,10 +31,12 @@ pub enum NotStorable {
     RequestNoStore,
     /// `private` (§5.2.2.7).
     Private,
-    /// The request had `Authorization` and the response does not allow sharing (§3.5).
+    /// The request had `Authorization`, and the response (§3.5) or the site does not allow sharing.
     Authorization,
     /// Only a default lifetime of the site applies, and the request had a cookie that may make the response personal.
     Cookie,
+    /// The same for another header with credentials, such as `X-Api-Key`.
+    IdentityHeader,
     /// A coding that the cache key does not distinguish.
     Coding,
     /// An error that a single request caused, where the site does not store these.
@@ -43,6 +45,8 @@ pub enum NotStorable {
     SetCookie,
     /// `Vary: *`: no request would ever match.
     VaryAny,
+    /// It varies by a header that the edge writes itself.
+    VaryByEdge,
     /// No lifetime, no basis for a heuristic, and no validator.
     NoLifetime,
     /// Needs validation before reuse, but has no validator.
@@ -63,10 +67,12 @@ impl NotStorable {
             Self::Private => "private",
             Self::Authorization => "authorization",
             Self::Cookie => "cookie",
+            Self::IdentityHeader => "identity-header",
             Self::Coding => "coding",
             Self::Provoked => "provoked",
             Self::SetCookie => "set-cookie",
             Self::VaryAny => "vary-any",
+            Self::VaryByEdge => "vary-by-edge",
             Self::NoLifetime => "no-lifetime",
             Self::NoValidator => "no-validator",
         }
@@ -82,9 +88,10 @@ impl fmt::Display for NotStorable {
 impl std::error::Error for NotStorable {}
 
 /// Checks what forbids storing `response`, except its lifetime. `said` holds the governing
-/// directives.
-pub fn permitted(
-    request: &RequestView<'_>,
+/// directives, and `authorized` says whether §3.5 applies.
+pub(crate) fn permitted(
+    request: &HeaderMap,
+    authorized: bool,
     response: &ResponseView<'_>,
     said: &CacheControl,
     policy: &Policy,
@@ -92,10 +99,7 @@ pub fn permitted(
     if policy.ruled.bypass {
         return Err(NotStorable::Rule);
     }
-    if *request.method != Method::GET {
-        return Err(NotStorable::Method);
-    }
-    if policy.honour_client_directives && RequestDirectives::of(request.headers).no_store {
+    if policy.honour_client_directives && RequestDirectives::of(request).no_store {
         return Err(NotStorable::RequestNoStore);
     }
     match response.status {
@@ -113,7 +117,7 @@ pub fn permitted(
         }
         _ => {}
     }
-    allowed(said, response.status, has_header(request.headers, &AUTHORIZATION))?;
+    check_directives(said, response.status, authorized)?;
     let sets_cookie = has_header(response.headers, &SET_COOKIE) && !is_withheld(&SET_COOKIE, said);
     if sets_cookie && !policy.store_set_cookie {
         return Err(NotStorable::SetCookie);
@@ -122,7 +126,7 @@ pub fn permitted(
 }
 
 /// Checks the directives; `authorized` says whether the request had `Authorization`.
-pub(crate) fn allowed(
+pub(crate) fn check_directives(
     said: &CacheControl,
     status: StatusCode,
     authorized: bool,
@@ -163,10 +167,8 @@ fn is_understood(status: StatusCode) -> bool {
 
 #[cfg(test)]
 mod tests {
-    use http::HeaderMap;
-
     use super::*;
-    use crate::fixtures::{exchange_at, headers, store, store_for};
+    use crate::fixtures::{store, store_for};
     use crate::policy::Negative;
     use crate::stored::StoredHead;
 
@@ -276,21 +278,6 @@ mod tests {
         for (response, want) in rows {
             let outcome = store_for("Authorization: Basic eA==", 200, response, &Policy::rfc());
             assert_eq!(why(outcome), want, "{response:?}");
-        }
-    }
-
-    #[test]
-    fn stores_only_answers_to_get() {
-        for method in ["HEAD", "POST", "PUT", "OPTIONS", "FOO", "get"] {
-            let method = Method::from_bytes(method.as_bytes()).unwrap();
-            let fields = headers("Cache-Control: max-age=60");
-            let outcome = StoredHead::of(
-                &RequestView { method: &method, headers: &HeaderMap::new() },
-                &ResponseView { status: StatusCode::OK, headers: &fields },
-                &Policy::rfc(),
-                &exchange_at(0),
-            );
-            assert_eq!(why(outcome), Err(NotStorable::Method), "{method}");
         }
     }
 

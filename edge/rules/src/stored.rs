@@ -9,10 +9,7 @@ use std::ops::{Deref, DerefMut};
 use std::sync::Arc;
 use std::time::{Duration, Instant, SystemTime};
 
-use http::header::{
-    AGE, AUTHORIZATION, CONTENT_ENCODING, CONTENT_LENGTH, CONTENT_RANGE, DATE, HeaderMap,
-    SET_COOKIE, VARY,
-};
+use http::header::{AGE, DATE, HeaderMap, SET_COOKIE};
 
 use crate::age;
 use crate::amend::Amendment;
@@ -25,12 +22,12 @@ use crate::list;
 use crate::lookup::has_header;
 use crate::policy::Policy;
 use crate::stale_limits::StaleLimits;
-use crate::storable::{self, NotStorable};
+use crate::storable::NotStorable;
 use crate::targeted::Governing;
 use crate::terms::Terms;
 use crate::time::{Now, Span};
 use crate::validate::{self, Precondition, Validators};
-use crate::vary::{Vary, VaryAny};
+use crate::vary::Vary;
 
 /// The head of a stored response, with everything derived from it. It reads like its [`Terms`]; they
 /// are copied when they change.
@@ -52,7 +49,7 @@ pub struct StoredHead<F = HeaderMap> {
 }
 
 /// A head that has no copy of its headers if they are stored as they were received.
-pub type DraftHead = StoredHead<Option<HeaderMap>>;
+pub(crate) type DraftHead = StoredHead<Option<HeaderMap>>;
 
 impl<F> Deref for StoredHead<F> {
     type Target = Terms;
@@ -123,7 +120,7 @@ impl<F> StoredHead<F> {
     }
 
     /// Requires validation before every use.
-    fn bind_to_validation(&mut self) {
+    pub fn bind_to_validation(&mut self) {
         self.no_cache = true;
         self.stale_while_revalidate = Span::default();
         self.stale_if_error = Span::default();
@@ -133,37 +130,12 @@ impl<F> StoredHead<F> {
 
 impl DraftHead {
     /// Completes it. `received` returns the headers that it was built from.
-    pub fn finish(self, received: impl FnOnce() -> HeaderMap) -> StoredHead {
+    pub(crate) fn finish(self, received: impl FnOnce() -> HeaderMap) -> StoredHead {
         self.map_headers(|changed| changed.unwrap_or_else(received))
     }
 
-    /// Like [`StoredHead::of`]. With `keeps_unusable`, a response that no request could reuse gets a head
-    /// that always needs validation.
-    pub fn build(
-        request: &RequestView<'_>,
-        response: &ResponseView<'_>,
-        policy: &Policy,
-        times: &Exchange,
-        keeps_unusable: bool,
-    ) -> Result<Self, NotStorable> {
-        let governing = Governing::of(response.headers, policy);
-        storable::permitted(request, response, &governing.directives, policy)?;
-        let vary = Vary::of(request.headers, response.headers, policy.language)
-            .map_err(|VaryAny| NotStorable::VaryAny)?;
-        let from = Provenance { vary, authorized: has_header(request.headers, &AUTHORIZATION) };
-
-        let mut head = Self::from_response(response, &governing, from, policy, times);
-        match head.worth_storing(&governing.directives) {
-            Err(NotStorable::NoLifetime | NotStorable::NoValidator) if keeps_unusable => {
-                head.bind_to_validation()
-            }
-            worth => worth?,
-        }
-        Ok(head)
-    }
-
     /// Computes lifetime, age and limits of a response that may be stored.
-    fn from_response(
+    pub(crate) fn from_response(
         response: &ResponseView<'_>,
         governing: &Governing,
         from: Provenance,
@@ -193,6 +165,10 @@ impl DraftHead {
         let stale = StaleLimits::of(is_failure, said, policy);
         let changed = change_headers(response.headers, said, date);
         let headers = changed.as_ref().unwrap_or(response.headers);
+        let memory_only = policy.ruled.memory_only
+            || from.authorized
+            || from.vary.has_credential()
+            || has_header(headers, &SET_COOKIE);
         let terms = Terms {
             status: response.status,
             vary: from.vary,
@@ -206,9 +182,7 @@ impl DraftHead {
             stale_if_disconnected: stale.if_disconnected.into(),
             last_resort: Span::default(),
             amended: None,
-            memory_only: policy.ruled.memory_only
-                || from.authorized
-                || has_header(headers, &SET_COOKIE),
+            memory_only,
         };
         Self {
             validators: Validators::dated(headers, Some(date)),
@@ -221,7 +195,7 @@ impl DraftHead {
     }
 
     /// Whether any later request could use it.
-    fn worth_storing(&self, said: &CacheControl) -> Result<(), NotStorable> {
+    pub(crate) fn check_reusable(&self, said: &CacheControl) -> Result<(), NotStorable> {
         let cacheable = freshness::is_heuristically_cacheable(self.status);
         let has_reason =
             self.lifetime_from.is_explicit() || self.lifetime_from == LifetimeSource::Negative;
@@ -242,89 +216,6 @@ impl DraftHead {
 }
 
 impl StoredHead {
-    /// Checks whether `response` may be stored (§3), and computes its head.
-    pub fn of(
-        request: &RequestView<'_>,
-        response: &ResponseView<'_>,
-        policy: &Policy,
-        times: &Exchange,
-    ) -> Result<Self, NotStorable> {
-        let draft = DraftHead::build(request, response, policy, times, false)?;
-        Ok(draft.finish(|| response.headers.clone()))
-    }
-
-    /// The head after a 304 that [`Validators::confirmed_by`] accepts (§3.2, §4.3.4): fields of the
-    /// 304 replace the stored ones, and the age starts anew.
-    ///
-    /// If the 304 forbids storing, the new head needs validation before each use: answer this
-    /// request with it, or drop it. `Vary` selects as before, unless [`StoredHead::reselected`]
-    /// changes that.
-    pub fn freshened(&self, not_modified: &HeaderMap, policy: &Policy, times: &Exchange) -> Self {
-        let merged = self.merged_with(not_modified, policy);
-        let governing = Governing::of(&merged, policy);
-        let said = &governing.directives;
-        let response = ResponseView { status: self.status, headers: &merged };
-        let from = Provenance { vary: self.vary.clone(), authorized: self.authorized };
-        let mut head =
-            DraftHead::from_response(&response, &governing, from, policy, times).finish(|| merged);
-        let refused = storable::allowed(said, self.status, self.authorized).is_err();
-        if refused || policy.ruled.bypass {
-            head.bind_to_validation();
-        }
-        head
-    }
-
-    /// The head after a 304 that names other selecting fields than the stored ones. These fields
-    /// now select, with the values of the validating `request`. With `Vary: *`, each later request
-    /// needs validation.
-    #[must_use]
-    pub fn reselected(
-        mut self,
-        request: &HeaderMap,
-        not_modified: &HeaderMap,
-        policy: &Policy,
-    ) -> Self {
-        if !not_modified.contains_key(VARY) {
-            return self;
-        }
-        let vary = Vary::of(request, not_modified, policy.language);
-        match vary.map(|vary| vary.by_coding(request, &self.headers)) {
-            Ok(vary) if vary.names().eq(self.vary.names()) => return self,
-            Ok(vary) => self.vary = vary,
-            Err(VaryAny) => self.bind_to_validation(),
-        }
-        self.headers.remove(VARY);
-        for line in not_modified.get_all(VARY) {
-            self.headers.append(VARY, line.clone());
-        }
-        self
-    }
-
-    /// §3.2: fields of the 304 replace the stored ones, except those that are never stored,
-    /// describe the stored body, or select.
-    fn merged_with(&self, not_modified: &HeaderMap, policy: &Policy) -> HeaderMap {
-        let mut update = not_modified.clone();
-        remove_hop_by_hop(&mut update);
-        for name in [CONTENT_LENGTH, CONTENT_ENCODING, CONTENT_RANGE, VARY] {
-            update.remove(name);
-        }
-        if !policy.store_set_cookie {
-            update.remove(SET_COOKIE);
-        }
-        let mut merged = self.original_headers();
-        merged.remove(DATE); // a 304 without a Date counts from its arrival
-        for name in update.keys() {
-            merged.remove(name);
-            for value in update.get_all(name) {
-                // Fails only if the map is full, which the limit on heads prevents.
-                if merged.try_append(name.clone(), value.clone()).is_err() {
-                    return merged;
-                }
-            }
-        }
-        merged
-    }
-
     /// Applies the changes of site rules.
     pub fn amend(&mut self, amendment: &Amendment) {
         self.unamend();
@@ -353,9 +244,9 @@ impl StoredHead {
 }
 
 /// What a stored response keeps of its request.
-struct Provenance {
-    vary: Vary,
-    authorized: bool,
+pub(crate) struct Provenance {
+    pub(crate) vary: Vary,
+    pub(crate) authorized: bool,
 }
 
 /// §4.2.4, §5.2.2.10: what prohibits stale use in a shared cache.
@@ -402,7 +293,7 @@ mod tests {
     use http::Method;
 
     use super::*;
-    use crate::fixtures::{at, exchange_at, headers, secs, store, store_for, wall};
+    use crate::fixtures::{at, headers, secs, store, store_for, update, wall};
 
     fn stored(response: &str) -> StoredHead {
         store(response, &Policy::cdn()).unwrap()
@@ -490,12 +381,11 @@ mod tests {
              Content-Length: 3\nContent-Encoding: gzip\nContent-Type: text/html\nVary: Foo
              X-Hop: kept\nAge: 500",
         );
-        let not_modified = headers(
+        let not_modified =
             "Cache-Control: max-age=60\nETag: \"a\"\nDate: @98\nX-Two: 3\nX-Two: 4\nX-New: 5
-             Content-Length: 0\nContent-Encoding: br\nContent-Type: text/plain\nVary: Bar
-             Connection: X-Hop\nX-Hop: gone\nAge: 4\nSet-Cookie: a=1",
-        );
-        let head = first.freshened(&not_modified, &Policy::cdn(), &exchange_at(100));
+             Content-Length: 0\nContent-Encoding: br\nContent-Type: text/plain\nVary: foo
+             Connection: X-Hop\nX-Hop: gone\nAge: 4";
+        let head = update(&first, "", not_modified, &Policy::cdn(), 100).unwrap();
         let want = headers(
             "Cache-Control: max-age=60\nETag: \"a\"\nDate: @98\nX-Kept: 1\nX-Two: 3\nX-Two: 4
              X-New: 5\nContent-Length: 3\nContent-Encoding: gzip\nContent-Type: text/plain
@@ -506,33 +396,33 @@ mod tests {
         assert_eq!(head.lifetime, secs(60));
         assert_eq!(head.initial_age, secs(4));
         assert_eq!(head.current_age(at(110)), secs(14));
-        let rfc = first.freshened(&not_modified, &Policy::rfc(), &exchange_at(100));
+        let rfc = update(&first, "", "Set-Cookie: a=1", &Policy::rfc(), 100).unwrap();
         assert!(rfc.headers.contains_key(SET_COOKIE));
     }
 
     #[test]
     fn a_304_without_date_restarts_the_age() {
         let first = stored("Cache-Control: max-age=10\nETag: \"a\"\nDate: @-9\nAge: 9");
-        let head = first.freshened(&HeaderMap::new(), &Policy::cdn(), &exchange_at(100));
+        let head = update(&first, "", "", &Policy::cdn(), 100).unwrap();
         assert_eq!(head.initial_age, secs(0));
         assert_eq!(head.validators.date, Some(wall(100).into()));
         assert_eq!(head.ttl(at(100)), 10);
     }
 
     #[test]
-    fn a_304_that_forbids_storing_requires_validation() {
+    fn a_304_that_forbids_storing_is_not_stored() {
         let rows = [
-            ("", "Cache-Control: no-store, max-age=60"),
-            ("", "Cache-Control: private, max-age=60"),
-            ("Authorization: x", "Cache-Control: max-age=60"),
+            ("", "Cache-Control: no-store, max-age=60", NotStorable::NoStore),
+            ("", "Cache-Control: private, max-age=60", NotStorable::Private),
+            ("", "Set-Cookie: a=1", NotStorable::SetCookie),
+            ("", "Vary: *", NotStorable::VaryAny),
+            ("Authorization: x", "Cache-Control: max-age=60", NotStorable::Authorization),
         ];
-        for (request, not_modified) in rows {
+        for (request, not_modified, why) in rows {
             let stored = "Cache-Control: public, max-age=60\nETag: \"a\"";
             let first = store_for(request, 200, stored, &Policy::cdn()).unwrap();
-            let head = first.freshened(&headers(not_modified), &Policy::cdn(), &exchange_at(1));
-            assert!(!first.no_cache && head.no_cache, "{not_modified}");
-            assert_eq!(head.stale_if_error, secs(0), "{not_modified}");
-            assert_eq!(head.stale_if_disconnected, secs(0), "{not_modified}");
+            let updated = update(&first, "", not_modified, &Policy::cdn(), 1);
+            assert_eq!(updated.map(drop), Err(why), "{not_modified}");
         }
     }
 
@@ -540,23 +430,18 @@ mod tests {
     fn a_304_can_change_the_selecting_fields() {
         let stored = "Cache-Control: max-age=60\nETag: \"a\"\nVary: Foo";
         let first = store_for("Foo: 1", 200, stored, &Policy::cdn()).unwrap();
-        let request = headers("Foo: 1\nBar: 2");
         let rows = [
-            // Vary of the 304, next request, selected, only after validation
-            ("", "Foo: 1", true, false),
-            ("Vary: foo", "Foo: 1", true, false),
-            ("Vary: Bar", "Foo: 1", false, false),
-            ("Vary: Bar", "Foo: 9\nBar: 2", true, false),
-            ("Vary: Foo, Bar", "Foo: 1\nBar: 3", false, false),
-            ("Vary: Foo\nVary: Bar", "Foo: 1\nBar: 2", true, false),
-            ("Vary: Foo\nVary: *", "Foo: 1", true, true),
+            // Vary of the 304, next request, selected
+            ("", "Foo: 1", true),
+            ("Vary: foo", "Foo: 1", true),
+            ("Vary: Bar", "Foo: 1", false),
+            ("Vary: Bar", "Foo: 9\nBar: 2", true),
+            ("Vary: Foo, Bar", "Foo: 1\nBar: 3", false),
+            ("Vary: Foo\nVary: Bar", "Foo: 1\nBar: 2", true),
         ];
-        for (not_modified, next, selected, bound) in rows {
-            let update = headers(not_modified);
-            let head = first.freshened(&update, &Policy::cdn(), &exchange_at(1));
-            let head = head.reselected(&request, &update, &Policy::cdn());
+        for (not_modified, next, selected) in rows {
+            let head = update(&first, "Foo: 1\nBar: 2", not_modified, &Policy::cdn(), 1).unwrap();
             assert_eq!(head.vary.matches(&headers(next)), selected, "{not_modified:?} {next:?}");
-            assert_eq!(head.no_cache, bound, "{not_modified:?}");
         }
     }
 

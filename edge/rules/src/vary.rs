@@ -20,6 +20,7 @@ use http::header::{
 
 use crate::coding::{Accepted, Coding, accepts, codings_of};
 use crate::dictionary::{is_delta, names_dictionary};
+use crate::identity::{Identity, is_credential_header};
 use crate::language::{Languages, Reading};
 use crate::list;
 use crate::lookup::list_lines;
@@ -108,6 +109,13 @@ impl Vary {
         self.fields.is_empty()
     }
 
+    /// Whether a credential of one client selects the response.
+    pub fn has_credential(&self) -> bool {
+        self.fields.iter().any(|(name, presented)| {
+            matches!(presented, Presented::Text(_)) && is_credential_header(name)
+        })
+    }
+
     /// The fields of a request and of its response from which [`Vary::of`] makes the same selection.
     pub(crate) fn exchange(&self) -> (HeaderMap, HeaderMap) {
         let (mut request, mut response) = (HeaderMap::new(), HeaderMap::new());
@@ -166,6 +174,11 @@ impl Vary {
                 }
         };
         size_of_val(&*self.fields) + self.fields.iter().map(heap).sum::<usize>()
+    }
+
+    /// Whether it selects by all credentials of `identity` that are not in the cache key.
+    pub(crate) fn covers(&self, identity: &Identity) -> bool {
+        identity.unkeyed().iter().all(|name| self.names().any(|selecting| selecting == name))
     }
 
     /// The names of the selecting fields.

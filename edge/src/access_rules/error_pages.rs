@@ -7,16 +7,17 @@ use std::sync::Arc;
 
 use http::header::{self, HeaderName};
 use http::{HeaderMap, Method, Response, StatusCode, Uri};
-use meridian_config::control_loss::ControlLoss;
 use meridian_config::site_rule::error_pages::page_for;
 use meridian_edge_rules::cache_status::CacheStatus;
 use meridian_edge_rules::exchange::RequestView;
 
 use crate::access_rules::progress::Progress;
 use crate::downstream::body::Body;
+use crate::http::destination::Destination;
 use crate::respond;
 use crate::seeding::error_page::PageRequest;
 use crate::site::access_rules::AccessRules;
+use crate::site::function::SiteFunction;
 use crate::site::rules::Matched;
 use crate::site::visitor::Visitor;
 use crate::site::{Site, evaluate};
@@ -97,15 +98,15 @@ impl ErrorPages {
 
     /// Whether the client has passed everything that protects the page at `target`.
     fn may_show(&self, target: &Uri, headers: &HeaderMap) -> bool {
-        let site = &self.site;
+        let (site, target) = (&self.site, &Destination::resolve(target));
         let matched = evaluate::matched(site, &Method::GET, target, headers, &self.visitor);
         let required =
             AccessRules::select(site, matched, &Method::GET, target, headers, &self.visitor);
         // An auth service decides for each URL.
         let (limits, miss_auth, auth) = (Matched::NONE, Matched::NONE, required.auth);
         let missing = AccessRules { limits, miss_auth, auth, ..required.without(self.passed) };
-        let is_guarded =
-            site.function.as_ref().is_some_and(|function| function.may_guard(target, headers));
+        let is_guarded = evaluate::find_function(site, &Method::GET, target, headers)
+            .is_some_and(SiteFunction::may_guard);
         missing == AccessRules::default() && !is_guarded
     }
 
@@ -118,13 +119,9 @@ impl ErrorPages {
         if !self.may_show(target, fields) || !self.may_show(&effective, fields) {
             return None;
         }
-        let now = core.now();
-        if site.lost(client.matched, now.mono) == Some(ControlLoss::FailClosed) {
-            return None; // it may have been purged
-        }
-        let stored = request.find_page()?;
+        let page = request.find_page()?;
         let view = RequestView { method, headers: fields };
-        let (age, status) = (stored.head().current_age(now), CacheStatus::default());
-        Some(respond::from_stored(core, site, &view, &stored, age, &status))
+        let (age, status) = (page.stored().head().current_age(core.now()), CacheStatus::default());
+        Some(respond::from_stored(core, site, &view, page.stored(), age, &status))
     }
 }

@@ -2,6 +2,7 @@
 //!
 //! # Invariants
 //! - Only a 2xx lets a request pass, or a failure with `on_error = "pass"`, which is for misses only.
+//! - The service is asked about the URL that the origin will get, and about each method that the origin may use.
 //! - Verdicts are not cached, so a logout takes effect at once.
 
 use std::net::IpAddr;
@@ -18,8 +19,9 @@ use crate::access_rules::credentials::Credentials;
 use crate::access_rules::passage::{Grant, Passage, client};
 use crate::downstream::body::Body;
 use crate::downstream::client_request::Peer;
+use crate::http::destination::Destination;
 use crate::http::extra_fields::Change;
-use crate::http::host;
+use crate::http::unkeyed_input::list_method_overrides;
 use crate::http::withheld::Withheld;
 use crate::respond;
 use crate::site::Site;
@@ -70,6 +72,8 @@ struct Check {
     service: Option<Arc<AuthService>>,
     client: IpAddr,
     method: Method,
+    /// Those to ask about, or why no answer would say what the origin does.
+    methods: Result<Vec<Method>, &'static str>,
     url: String,
     headers: Vec<(HeaderName, HeaderValue)>,
 }
@@ -83,20 +87,22 @@ impl Check {
         of_client: &HeaderMap,
         peer: Peer<'_>,
     ) -> Self {
-        let (method, target) = (request.method(), request.uri());
+        let (method, target) = (request.method(), Destination::resolve(request.uri()));
         let (scheme, client) =
             (peer.scheme(request.headers()), client(core, request.headers(), peer));
-        let host = host::authority(target, request.headers()).unwrap_or_default();
-        let path = target.path_and_query().map_or("/", |path| path.as_str());
+        let host = target.authority(request.headers()).unwrap_or_default();
+        let path = &*target.format_target();
+        let methods = match target.is_ambiguous() {
+            true => Err("the path is ambiguous, so the auth service cannot judge it"),
+            false => list_methods(method, request.headers()),
+        };
         let (url, address) = (format!("{scheme}://{host}{path}"), client.to_string());
         let described = [
-            ("x-forwarded-method", method.as_str()),
             ("x-forwarded-proto", scheme),
             ("x-forwarded-host", host),
             ("x-forwarded-uri", path),
             ("x-forwarded-for", &address),
             ("x-real-ip", &address),
-            ("x-original-method", method.as_str()),
             ("x-original-uri", path),
             ("x-original-url", &url),
         ];
@@ -114,19 +120,32 @@ impl Check {
         headers.extend(described.into_iter().flatten());
         let service = rule.and_then(|rule| site.auth.find_service(rule)).cloned();
         let (core, site, method) = (Arc::clone(core), Arc::clone(site), method.clone());
-        Self { core, site, service, client, method, url, headers }
+        Self { core, site, service, client, method, methods, url, headers }
     }
 
-    async fn run(mut self) -> Verdict {
-        let Some(service) = self.service.take() else {
-            return Err(self.fail("it is not configured"));
-        };
-        let failure = match self.send(&service).await {
+    async fn run(self) -> Verdict {
+        let service = self.service.as_ref().ok_or_else(|| self.fail("it is not configured"))?;
+        let methods = self.methods.as_ref().map_err(|why| {
+            let refusal =
+                respond::problem(&self.method, StatusCode::BAD_REQUEST, "bad_request", why);
+            Box::new(self.core.counted(&self.site, Outcome::Refused, refusal))
+        })?;
+        let mut granted = Grant::default();
+        for method in methods {
+            let Grant { identity, extra } = self.check_method(service, method).await?;
+            granted.identity = identity;
+            granted.extra.join(extra);
+        }
+        Ok(granted)
+    }
+
+    async fn check_method(&self, service: &AuthService, method: &Method) -> Verdict {
+        let failure = match self.send(service, method).await {
             Ok(response) if response.status().is_success() => {
-                return Ok(grant(&service, response.headers()));
+                return Ok(grant(service, response.headers()));
             }
             Ok(response) if (300..500).contains(&response.status().as_u16()) => {
-                return Err(Box::new(self.refuse(&service, response)));
+                return Err(Box::new(self.refuse(service, response)));
             }
             Ok(response) => format!("status {}", response.status()),
             Err(why) => why,
@@ -138,14 +157,21 @@ impl Check {
         }
     }
 
-    async fn send(&mut self, service: &AuthService) -> Result<Response<Bytes>, String> {
+    async fn send(
+        &self,
+        service: &AuthService,
+        method: &Method,
+    ) -> Result<Response<Bytes>, String> {
         let (core, AuthService { upstream, target, config, .. }) = (&self.core, service);
         let asked = upstream.guard.asked(self.client, &self.url);
         let call = upstream.guard.admit(asked, self.site.resilience.is_on, true, core.mono());
         let call = call.map_err(|error| error.to_string())?;
         let mut headers = FieldLines::default();
         headers.push(&header::HOST, &upstream.authority);
-        headers.extend(self.headers.drain(..));
+        headers.extend(self.headers.iter().cloned());
+        for name in ["x-forwarded-method", "x-original-method"] {
+            headers.push_with(name, |into| into.extend(method.as_str().as_bytes()));
+        }
         let request = OriginRequest::get(target, headers);
         send_subrequest(upstream, call, request, config.timeout.get(), core.index, &core.tasks)
             .await
@@ -184,6 +210,22 @@ impl Check {
             respond::problem(&self.method, StatusCode::SERVICE_UNAVAILABLE, "auth_failed", detail);
         Box::new(self.core.counted(&self.site, Outcome::Refused, response))
     }
+}
+
+/// The method of a request, and the one that its headers put in its place: only some origins obey those.
+fn list_methods(method: &Method, headers: &HeaderMap) -> Result<Vec<Method>, &'static str> {
+    let mut methods = vec![method.clone()];
+    for value in list_method_overrides(headers).filter(|value| !value.is_empty()) {
+        let other = Method::from_bytes(&value.as_bytes().to_ascii_uppercase())
+            .map_err(|_invalid| "a method override is not a method")?;
+        if !methods.contains(&other) {
+            methods.push(other);
+        }
+        if methods.len() > 2 {
+            return Err("the method overrides disagree");
+        }
+    }
+    Ok(methods)
 }
 
 fn grant(service: &AuthService, headers: &HeaderMap) -> Grant {

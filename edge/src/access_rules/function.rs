@@ -27,7 +27,7 @@ mod visit;
 use std::sync::atomic::Ordering;
 use std::sync::{Arc, OnceLock};
 
-use http::{HeaderMap, Method, Request, Response, StatusCode, Uri};
+use http::{HeaderMap, Method, Request, Response, StatusCode};
 use meridian_control_node::client_body::ClientBody;
 use meridian_edge_access::countries::Country;
 use meridian_edge_function::call::{Call, CallBody, Failure, FetchOptions, Outcome as Ended};
@@ -46,9 +46,10 @@ use crate::functions::cache_sources::CacheSources;
 use crate::functions::record::Ending;
 use crate::functions::request_cf::format_request_cf;
 use crate::functions::version::Version;
-use crate::http::host;
+use crate::http::destination::Destination;
 use crate::respond;
 use crate::site::Site;
+use crate::site::evaluate::find_function;
 use crate::site::function::SiteFunction;
 use crate::state::Core;
 
@@ -56,17 +57,17 @@ use crate::state::Core;
 pub(super) fn select_function<'s>(
     site: &'s Site,
     method: &Method,
-    target: &Uri,
+    target: &Destination<'_>,
     headers: &HeaderMap,
     peer: Peer<'_>,
 ) -> Option<&'s SiteFunction> {
-    let function = site.function.as_deref()?;
+    site.function.as_ref()?;
     #[cfg(test)]
     crate::access_rules::passage::LOOKS.set(crate::access_rules::passage::LOOKS.get() + 1);
     let has_begun = peer.inner.is_some_and(|inner| inner.begun.contains(&site.name));
     let has_url = target.path().starts_with('/'); // unlike OPTIONS *
     let may_run = peer.child.is_none() && !has_begun && has_url;
-    (may_run && function.is_for(method, target, headers)).then_some(function)
+    if may_run { find_function(site, method, target, headers) } else { None }
 }
 
 /// Lets the function of `site` handle the request, if it has to. `clearance`: from its access rules, if any.
@@ -78,7 +79,8 @@ pub(crate) fn handle(
     clearance: Option<&Clearance>,
     handler: SubrequestHandler,
 ) -> Option<Answering> {
-    let function = select_function(site, request.method(), request.uri(), request.headers(), peer)?;
+    let destination = Destination::resolve(request.uri());
+    let function = select_function(site, request.method(), &destination, request.headers(), peer)?;
     let begun = peer.inner.map(|inner| &*inner.begun).unwrap_or_default();
     let begun = begun.iter().chain([&site.name]).cloned().collect();
     let fetches = peer.inner.map_or_else(Arc::default, |inner| Arc::clone(&inner.fetches));
@@ -105,10 +107,10 @@ impl Begins<'_> {
         let client = client(core, request.headers(), peer);
         let country =
             clearance.credentials.find_country(core, request.headers(), peer.trusted, client);
-        let authority = host::authority(request.uri(), request.headers()).unwrap_or("localhost");
+        let destination = Destination::resolve(request.uri());
+        let authority = destination.authority(request.headers()).unwrap_or("localhost");
         let authority = if authority.is_empty() { "localhost" } else { authority }.to_owned();
-        let target =
-            request.uri().path_and_query().map_or("/", |target| target.as_str()).to_owned();
+        let target = destination.format_target();
         let sees_ranges = function.config.sees_ranges;
         let fields = Fields::take(&mut request, &authority, client, sees_ranges);
         let credentials =
@@ -138,6 +140,7 @@ impl Begins<'_> {
             scheme,
             begun,
             said: peer.said().cloned(),
+            credentials: Vec::new(),
             fetches,
             options: None,
             sources,

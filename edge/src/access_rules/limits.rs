@@ -3,8 +3,6 @@
 //! A limit that counts hits is asked before the cache. One that does not is asked where a request leaves for an
 //! origin or a shield ([`upstream`]): only there it is known that the store does not answer it.
 
-use std::borrow::Cow;
-
 use http::{HeaderValue, Request, Response, StatusCode, header};
 use meridian_control_node::client_body::ClientBody;
 use meridian_edge_access::limit::decide::{Limit, Limits, Reason, Refusal, Seen, admit};
@@ -13,15 +11,14 @@ use meridian_edge_access::limit::fields::{of_passed, of_refused, retry_after};
 use crate::access_rules::passage::client;
 use crate::downstream::body::Body;
 use crate::downstream::client_request::Peer;
+use crate::http::destination::Destination;
 use crate::http::extra_fields::{Change, Extra};
-use crate::http::unkeyed_input::is_ambiguous;
 use crate::http::withheld::Withheld;
 use crate::respond;
 use crate::site::Site;
 use crate::site::outcome::Outcome;
 use crate::site::rules::Matched;
 use crate::state::Core;
-use crate::store::key::spelled;
 
 /// Counts a request for all limits that hold for it, not only for those of the last rule.
 pub(crate) fn limits(
@@ -65,13 +62,13 @@ fn counted(
     if limits.peek().is_none() {
         return Ok(None);
     }
-    let path = request.uri().path();
-    let path = if is_ambiguous(path) { Cow::Borrowed("") } else { spelled(path) };
+    let destination = Destination::resolve(request.uri());
+    let path = if destination.is_ambiguous() { "" } else { destination.path() };
     let headers = Withheld::of(request.extensions()).restore(request.headers());
     let seen = Seen {
         address: client(core, request.headers(), peer),
         fields: &headers,
-        path: &path,
+        path,
         now: core.mono().saturating_duration_since(core.edge.began),
     };
     let passed =

@@ -12,13 +12,13 @@ use meridian_edge_access::target::Asked;
 
 use crate::access_rules::progress::Progress;
 use crate::downstream::client_request::Peer;
+use crate::http::destination::Destination;
 use crate::http::links::{LINK_HEADERS, Link, normalise_target, split_link};
 use crate::http::proxy_headers::PublicUrl;
 use crate::site::origin_links::is_site_host;
 use crate::site::rules::Matched;
 use crate::site::visitor::Visitor;
 use crate::site::{Site, evaluate};
-use crate::store::key::spelled;
 
 /// A request as it was before its rewrite.
 pub(crate) struct LinkMap {
@@ -84,8 +84,8 @@ impl LinkMap {
         if link.authority.is_some_and(|authority| !is_site_host(site, authority, Some(host))) {
             return None;
         }
-        let (rewrite, path) = (site.rewrite(self.matched)?, spelled(self.target.path()));
-        let asked = Asked { scheme: self.scheme, host, path: &path, query: self.target.query() };
+        let (rewrite, own) = (site.rewrite(self.matched)?, Destination::resolve(&self.target));
+        let asked = Asked { scheme: self.scheme, host, path: own.path(), query: own.query() };
         let prefix = self.public_url.prefix().unwrap_or_default().trim_end_matches('/');
         let at_origin = link.resolve(&format!("{prefix}{}", rewrite.target(&asked)));
         let at_client = link.resolve(&format!("{prefix}{}", self.target.path_and_query()?));
@@ -113,10 +113,10 @@ impl LinkMap {
     ) -> Option<String> {
         let host = if host.is_empty() { "localhost" } else { host };
         let url: Uri = format!("{}://{host}{target}", self.scheme).parse().ok()?;
+        let url = Destination::resolve(&url);
         let rewrite =
             site.rewrite(evaluate::matched(site, method, &url, &self.headers, &self.visitor))?;
-        let path = spelled(url.path());
-        let to = rewrite.target(&evaluate::asked(self.scheme, &url, &path, &self.headers));
+        let to = rewrite.target(&evaluate::asked(self.scheme, &url, &self.headers));
         Some(normalise_target(&to))
     }
 }

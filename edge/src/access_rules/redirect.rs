@@ -7,12 +7,12 @@ use meridian_control_node::client_body::ClientBody;
 
 use crate::access_rules::passage::Passage;
 use crate::downstream::client_request::Peer;
+use crate::http::destination::Destination;
 use crate::respond;
 use crate::site::outcome::Outcome;
 use crate::site::rules::Matched;
 use crate::site::{Site, evaluate};
 use crate::state::Core;
-use crate::store::key::spelled;
 
 pub(crate) fn redirect(
     core: &Arc<Core>,
@@ -21,10 +21,9 @@ pub(crate) fn redirect(
     request: &mut Request<ClientBody>,
     peer: Peer<'_>,
 ) -> Option<Passage> {
-    let (target, fields) = (request.uri(), request.headers());
-    let path = spelled(target.path());
+    let (target, fields) = (Destination::resolve(request.uri()), request.headers());
     let (status, location) =
-        site.find_redirect(matched, &evaluate::asked(peer.scheme(fields), target, &path, fields))?;
+        site.find_redirect(matched, &evaluate::asked(peer.scheme(fields), &target, fields))?;
     let detail = "a rule of this site redirects to another URL";
     let mut response = respond::problem(request.method(), status, "redirected", detail);
     let fields = response.headers_mut();

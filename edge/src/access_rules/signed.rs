@@ -16,13 +16,13 @@ use crate::access_rules::credentials::Credentials;
 use crate::access_rules::passage::{Passage, client};
 use crate::access_rules::progress::Progress;
 use crate::downstream::client_request::Peer;
+use crate::http::destination::Destination;
 use crate::http::unkeyed_input::{Replaced, remove_path_overrides};
 use crate::respond;
 use crate::site::Site;
 use crate::site::outcome::Outcome;
 use crate::site::signatures::replace_target;
 use crate::state::Core;
-use crate::store::key::spelled;
 
 pub(super) fn signed(
     core: &Arc<Core>,
@@ -83,10 +83,11 @@ fn check_target(
     request: &Request<ClientBody>,
     peer: Peer<'_>,
 ) -> Result<(), Refusal> {
+    let destination = Destination::resolve(target);
     let asked = Asked {
         reads: request.method().is_safe() && !Replaced::by(request.headers()).method,
         path: target.path(),
-        spelled: &spelled(target.path()),
+        spelled: destination.path(),
         address: client(core, request.headers(), peer),
         now: core.now().wall.duration_since(UNIX_EPOCH).unwrap_or_default(),
     };

@@ -30,6 +30,7 @@ use crate::admin::series_limit::{Labels, SeriesLimit};
 use crate::admin::shield_metrics;
 use crate::admin::tls_metrics;
 use crate::downstream::connection::Overdue;
+use crate::downstream::counters::RecheckResult;
 use crate::site::outcome::Outcome;
 use crate::state::Edge;
 use crate::store::deltas::DeltaStatus;
@@ -80,6 +81,7 @@ impl Collector for Reader {
             let state = self.0.disk_validity.state(self.0.clock.mono());
             disk_metrics::encode(disk, state, &mut encoder)?;
         }
+        self.encode_rechecks(&mut encoder)?;
         self.estimate(&mut encoder)?;
         self.compression(&mut encoder)?;
         self.encode_deltas(&mut encoder)?;
@@ -274,6 +276,23 @@ impl Reader {
             None,
             self.0.collapse.flights(),
         )
+    }
+
+    fn encode_rechecks(&self, encoder: &mut DescriptorEncoder<'_>) -> fmt::Result {
+        let counters = &self.0.counters;
+        let mut metric = encoder.encode_descriptor(
+            "edge_rechecks",
+            "Background requests for pages that the origin has withdrawn, by result. A rise of \
+             restored: the origin refuses some clients, such as bots",
+            None,
+            MetricType::Counter,
+        )?;
+        for (result, count) in RecheckResult::ALL.iter().zip(&counters.rechecks) {
+            let labels = [("result", result.token())];
+            ConstCounter::new(load(count)).encode(metric.encode_family(&labels)?)?;
+        }
+        let help = "Rechecks of withdrawn pages in flight. A rise: the origin is slow";
+        gauge(encoder, "edge_rechecks_running", help, None, load(&counters.rechecks_running))
     }
 
     fn compression(&self, encoder: &mut DescriptorEncoder<'_>) -> fmt::Result {

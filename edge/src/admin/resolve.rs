@@ -5,21 +5,23 @@ use std::sync::Arc;
 use http::{HeaderMap, Method, Uri};
 use meridian_control_node::forwarded::client_before;
 use meridian_control_wire::explain::ExplainedFunction;
-use meridian_edge_rules::target::write_target;
 use meridian_edge_rules::time::Now;
 
 use crate::disk::{Back, Disk};
 use crate::functions::last_fetches::Fetched;
+use crate::http::destination::Destination;
 use crate::http::host;
 use crate::http::proxy_headers::PublicUrl;
 use crate::purge::seen_as::SeenAs;
+use crate::site::cache_key::{KeyInput, write_key};
+use crate::site::rewrite::rewrite_target;
 use crate::site::rules::{Matched, Values};
 use crate::site::signatures::without_signature;
 use crate::site::visitor::Visitor;
 use crate::site::{Site, Sites, evaluate};
 use crate::state::Edge;
 use crate::store::Stored;
-use crate::store::key::{CacheKey, add_public_url, add_said, add_seen, spelled};
+use crate::store::key::CacheKey;
 use crate::upstream::Upstream;
 
 /// The URL and the header fields of the request to explain.
@@ -83,7 +85,13 @@ fn find_visitor(edge: &Edge, headers: &HeaderMap) -> Visitor {
 
 fn match_rules(edge: &Edge, site: &Site, question: &Question) -> Matched {
     let Question { target, headers, .. } = question;
-    evaluate::matched(site, &Method::GET, target, headers, &find_visitor(edge, headers))
+    evaluate::matched(
+        site,
+        &Method::GET,
+        &Destination::resolve(target),
+        headers,
+        &find_visitor(edge, headers),
+    )
 }
 
 /// Applies the matching rules to the headers of `question`, and returns them.
@@ -115,7 +123,8 @@ fn led(edge: &Edge, site: &Site, question: &mut Question) -> Led {
     let of_client = match_rules(edge, site, question);
     let scheme = edge.meant_scheme(site, target);
     let redirected_to = redirected(site, of_client, scheme, question);
-    let rewritten = evaluate::rewritten(site, of_client, scheme, target, headers, None);
+    let rewritten =
+        rewrite_target(site, of_client, scheme, &Destination::resolve(target), headers, None);
     let Some((to, seen_as)) = rewritten else {
         return Led { of_client, redirected_to, rewritten_to: None, seen_as: None };
     };
@@ -133,8 +142,8 @@ fn is_answered_by_rule(site: &Site, matched: Matched) -> bool {
 /// Where a rule sends the client.
 fn redirected(site: &Site, matched: Matched, scheme: &str, question: &Question) -> Option<String> {
     let Question { target, headers, .. } = question;
-    let path = spelled(target.path());
-    let asked = evaluate::asked(scheme, target, &path, headers);
+    let target = &Destination::resolve(target);
+    let asked = evaluate::asked(scheme, target, headers);
     let (_, location) = site.find_redirect(matched, &asked)?;
     location.to_str().ok().map(str::to_owned)
 }
@@ -164,7 +173,7 @@ fn follow_function<'s>(
         let matched = match_rules(edge, site, question);
         let (scheme, seen_as) = (edge.meant_scheme(site, target), last.seen_as.as_deref());
         if let Some((to, seen_as)) =
-            evaluate::rewritten(site, matched, scheme, target, headers, seen_as)
+            rewrite_target(site, matched, scheme, &Destination::resolve(target), headers, seen_as)
         {
             (question.target, led.seen_as) = (to, Some(seen_as));
         }
@@ -178,11 +187,9 @@ fn function(
     target: &Uri,
     headers: &HeaderMap,
 ) -> Option<(ExplainedFunction, Vec<Fetched>)> {
-    let function = site.function.as_deref()?;
-    if !function.is_for(&Method::GET, target, headers) {
-        return None;
-    }
-    let fetched = function.record.fetches.of(target.path_and_query()?.as_str());
+    let target = Destination::resolve(target);
+    let function = evaluate::find_function(site, &Method::GET, &target, headers)?;
+    let fetched = function.record.fetches.of(&target.format_target());
     let urls = fetched.as_ref().map(|all| all.iter().map(|one| one.url.clone()).collect());
     let version = function.usual().map(|version| version.name.to_string());
     Some((ExplainedFunction { version, fetched: urls }, fetched.unwrap_or_default()))
@@ -213,14 +220,22 @@ fn stored(
     let meant = evaluate::meant_host(site, named, edge.site_host.as_deref());
     let scheme = edge.meant_scheme(site, target);
     let other = if scheme == "https" { "http" } else { "https" };
+    let destination = &Destination::resolve(target);
     let at = |scheme: &str, host: Option<&str>| {
         let mut key = String::new();
-        evaluate::write_key_at(&mut key, site, scheme, host, target, headers, matched);
-        add_seen(&mut key, seen_as);
-        add_public_url(&mut key, &PublicUrl::read(headers, scheme));
-        if let Some(said) = said {
-            add_said(&mut key, said);
-        }
+        let public_url = Some(&PublicUrl::read(headers, scheme));
+        let function_part = said.as_deref();
+        let input = KeyInput {
+            scheme,
+            host,
+            destination,
+            headers,
+            matched,
+            seen_as,
+            public_url,
+            function_part,
+        };
+        write_key(&mut key, site, &input);
         let variants = edge.store.variants(&key);
         (key, variants)
     };
@@ -242,8 +257,7 @@ pub(super) fn shields(
     if !site.shielded {
         return Vec::new();
     }
-    let mut target = String::new();
-    write_target(&mut target, question.target.path(), question.target.query());
+    let target = Destination::resolve(&question.target).format_target();
     let settings = edge.settings();
     settings.shields.in_order(&site.name, &target, now.mono).into_iter().cloned().collect()
 }

@@ -13,8 +13,8 @@ use std::time::Instant;
 use http::{HeaderMap, Response, StatusCode};
 use meridian_edge_rules::decide::Forward;
 use meridian_edge_rules::partial::ContentRange;
-use meridian_edge_rules::stored::StoredHead;
 use meridian_edge_rules::vary::Vary;
+use meridian_edge_rules::verdict::Storable;
 use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::Notify;
 
@@ -24,12 +24,13 @@ use crate::purge::epochs::{Stamp, Tags};
 use crate::store::Stored;
 use crate::store::header_lines::HeaderLines;
 use crate::store::not_stored::Reason;
+use crate::store::ticket::{NO_TICKET, Ticket};
 use crate::upstream::body::UpstreamBody;
 
 /// A storable response whose body is still arriving.
 #[derive(Debug)]
 pub(crate) struct Partial {
-    pub(crate) head: StoredHead,
+    pub(crate) head: Storable,
     pub(crate) tags: Tags,
     pub(crate) surrogate: HeaderMap, // for other edges only
     pub(crate) flow: Arc<Flow>,
@@ -52,6 +53,8 @@ pub(crate) enum FetchResult {
     Shared(Arc<Partial>),
     /// The stored response, validated (304).
     Validated(Stored),
+    /// The stored body with the headers of a 304 that may not be cached.
+    ValidatedForLeader(Stored),
     /// No fetch was needed, because the response is stored by now. Waiting requests look into the
     /// store.
     Stored,
@@ -92,6 +95,10 @@ pub(crate) struct Flight {
     filled: OnceLock<u64>,
     /// `Vary` of the stored response that the leader's request selected.
     selecting: OnceLock<Vary>,
+    /// Taken before the request leaves.
+    ticket: OnceLock<Ticket>,
+    /// What only the leader gets of a shared response.
+    personal_headers: OnceLock<Box<HeaderMap>>,
 }
 
 impl Flight {
@@ -110,6 +117,8 @@ impl Flight {
             fails_until: OnceLock::new(),
             filled: OnceLock::new(),
             selecting: OnceLock::new(),
+            ticket: OnceLock::new(),
+            personal_headers: OnceLock::new(),
         })
     }
 
@@ -147,6 +156,27 @@ impl Flight {
     /// Whether the answer is known to be older than its own fetch.
     pub(crate) fn is_older(&self) -> bool {
         self.filled.get().is_some_and(|filled| (1..self.stamp()).contains(filled))
+    }
+
+    /// Only the first ticket is kept.
+    pub(crate) fn set_ticket(&self, issue: impl FnOnce() -> Ticket) {
+        self.ticket.get_or_init(issue);
+    }
+
+    pub(crate) fn ticket(&self) -> &Ticket {
+        self.ticket.get().unwrap_or(&NO_TICKET)
+    }
+
+    /// Call it before landing.
+    pub(crate) fn set_personal_headers(&self, headers: Box<HeaderMap>) {
+        drop(self.personal_headers.set(headers));
+    }
+
+    /// Completes the leader's response from the cached head.
+    pub(crate) fn add_personal_headers(&self, response: &mut HeaderMap) {
+        if let Some(personal) = self.personal_headers.get() {
+            response.extend(HeaderMap::clone(personal));
+        }
     }
 
     /// Sets what the leader asks upstream for. Call it before landing.
@@ -210,6 +240,13 @@ impl Flight {
         let _first = self.fails_until.set(until);
     }
 
+    /// A failed flight stays listed, and must not keep the connection of an error that its leader has not taken.
+    pub(crate) fn release_failed_response(&self) {
+        if self.fails_until.get().is_some() && !self.is_awaited() {
+            drop(self.take());
+        }
+    }
+
     /// Why the fetch got no response, if it has failed.
     pub(crate) fn error(&self) -> Option<Arc<FetchError>> {
         match &*self.result() {
@@ -228,6 +265,7 @@ impl Flight {
                 FetchResult::Shared(_)
                 | FetchResult::Complete(_)
                 | FetchResult::Validated(_)
+                | FetchResult::ValidatedForLeader(_)
                 | FetchResult::Stored
                 | FetchResult::Sliced { .. }
                 | FetchResult::Private,
@@ -238,6 +276,9 @@ impl Flight {
 
     /// Whether a follower with these fields may still use the result.
     pub(crate) fn suits(&self, request: &HeaderMap, now: Instant) -> bool {
+        if self.ticket().is_void() {
+            return false;
+        }
         match &*self.result() {
             None => true,
             Some(FetchResult::Shared(partial)) => partial.head.vary.matches(request),
@@ -247,6 +288,7 @@ impl Flight {
             Some(
                 FetchResult::Complete(_)
                 | FetchResult::Validated(_)
+                | FetchResult::ValidatedForLeader(_)
                 | FetchResult::Stored
                 | FetchResult::Sliced { .. }
                 | FetchResult::Private,
@@ -308,7 +350,9 @@ impl Deref for WaiterGuard {
 
 impl Drop for WaiterGuard {
     fn drop(&mut self) {
-        self.0.waiting.fetch_sub(1, Ordering::SeqCst);
+        if self.0.waiting.fetch_sub(1, Ordering::SeqCst) == 1 {
+            self.0.release_failed_response();
+        }
         self.0.left.notify_one(); // kept if no task waits for it now
     }
 }

@@ -16,6 +16,7 @@ use tracing::warn;
 
 use crate::error::RunError;
 use crate::functions::shelf::Shelf;
+use crate::http::destination::normalize_path;
 use crate::purge::control_lag::ControlLag;
 use crate::site::counters::SiteCounters;
 use crate::site::forward_auth::SiteAuth;
@@ -29,7 +30,6 @@ use crate::site::traffic::of_site::SiteTraffic;
 use crate::site::{self, RangeRules, Site, SiteControl, Sites};
 use crate::state::Edge;
 use crate::store::encoder::Plan;
-use crate::store::key::spelled;
 use crate::sys::clock::SharedClock;
 use crate::tls::{read_client_roots, since_1970};
 use crate::upstream::Upstream;
@@ -174,7 +174,7 @@ impl Builder<'_> {
         same: Option<&Arc<Site>>,
     ) -> Result<Site, RunError> {
         let Self { file: config, cores, control, shelf, .. } = *self;
-        let spelled = |text: &str| spelled(text).into_owned();
+        let spelled = |text: &str| normalize_path(text).into_owned();
         let counters = same.map_or_else(
             || (0..cores).map(|_| Arc::new(SiteCounters::of(site.name.as_str()))).collect(),
             |known| Arc::clone(&known.counters),

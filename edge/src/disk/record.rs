@@ -129,7 +129,7 @@ fn variant(
     bodies: &mut Vec<Vec<Bytes>>,
 ) -> Option<KeptVariant<'static>> {
     let head = stored.head();
-    let kept = KeptHead::of(head)?;
+    let kept = KeptHead::of(head).filter(|_| !stored.is_withdrawn())?;
     let shape = match stored.body() {
         StoredBody::Parts(parts) => {
             bodies.extend(parts.ranges().map(|range| stored.body().slice(range).into()));
@@ -310,14 +310,13 @@ async fn part(file: &FileRange, from: u64) -> Option<Bytes> {
 
 #[cfg(test)]
 pub(super) mod tests {
-    use http::{HeaderMap, Method, StatusCode};
-    use meridian_edge_rules::exchange::{Exchange, RequestView, ResponseView};
+    use http::HeaderMap;
     use meridian_edge_rules::policy::Policy;
-    use meridian_edge_rules::stored::StoredHead;
 
     use super::*;
     use crate::purge::epochs::{Limits as EpochLimits, PurgeState};
     use crate::purge::selector::{Selector, Strength};
+    use crate::store::tests::judge_page;
     use crate::sys::clock::{Clock, SystemClock};
 
     const KEY: &str = "s http  /k";
@@ -344,10 +343,7 @@ pub(super) mod tests {
         fields.insert("cache-control", "max-age=3600".parse().unwrap());
         fields.insert("etag", "\"a\"".parse().unwrap());
         surrogate.insert("surrogate-key", "red blue".parse().unwrap());
-        let request = RequestView { method: &Method::GET, headers: &HeaderMap::new() };
-        let view = ResponseView { status: StatusCode::OK, headers: &fields };
-        let times = Exchange { sent: now, received: now, is_age_sure: false };
-        let head = StoredHead::of(&request, &view, &Policy::cdn(), &times).unwrap();
+        let head = judge_page(&HeaderMap::new(), &fields, now);
         let mark = Mark::new(0, labels(epochs, || key.resource(), &surrogate, &head.headers));
         Stored::new(&key, &head, &surrogate, body, mark)
     }

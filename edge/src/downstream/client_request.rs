@@ -1,7 +1,7 @@
 //! A client's request, split into the parts that the way upstream needs.
 
-use std::net::{IpAddr, Ipv6Addr, SocketAddr};
-use std::sync::Arc;
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
+use std::sync::{Arc, OnceLock};
 use std::time::{Duration, Instant};
 
 use http::header::{HeaderName, HeaderValue};
@@ -13,7 +13,7 @@ use meridian_control_node::interim::Interims;
 use meridian_control_node::trailers::accepts_trailers;
 use meridian_edge_rules::authority::is_authority;
 use meridian_edge_rules::hop_by_hop::remove_hop_by_hop;
-use meridian_edge_rules::target::write_target;
+use meridian_edge_rules::identity::Identity;
 use parking_lot::Mutex;
 
 use crate::downstream::connection::Connection;
@@ -21,6 +21,7 @@ use crate::downstream::inner::Inner;
 use crate::downstream::login::{Login, Sender};
 use crate::functions::cache_options::CacheOptions;
 use crate::functions::cache_sources::CacheSources;
+use crate::http::destination::Destination;
 use crate::http::header_kinds::HeaderKinds;
 use crate::http::host;
 use crate::http::proxy_headers::{PublicUrl, find_real_ip};
@@ -28,10 +29,13 @@ use crate::http::signed::{has_credentials, is_signed};
 use crate::http::unkeyed_input::is_override;
 use crate::purge::seen_as::SeenAs;
 use crate::site::Site;
+use crate::site::cache_key::{KeyInput, build_key};
 use crate::site::rules::{Matched, Values};
 use crate::site::traffic::findings::Miss;
 use crate::site::traffic::shadow::Shadow;
 use crate::site::visitor::Visitor;
+use crate::store::key::CacheKey;
+use crate::store::ticket::{NO_TICKET, Ticket};
 use crate::upstream::peer_edges::Child;
 
 const X_FORWARDED_PROTO: HeaderName = HeaderName::from_static("x-forwarded-proto");
@@ -266,6 +270,10 @@ pub(crate) struct ClientRequest {
     pub(crate) miss: Mutex<Option<Miss>>,
     /// Set during a trial of its site.
     pub(crate) shadow: Option<Arc<Shadow>>,
+    /// Computed when a decision needs it.
+    pub(crate) identity: OnceLock<Identity>,
+    /// Set if it relies on a cached response, or may change one without a shared fetch.
+    pub(crate) ticket: OnceLock<Ticket>,
 }
 
 impl ClientRequest {
@@ -281,11 +289,9 @@ impl ClientRequest {
         if kinds.has(HeaderKinds::HOP_BY_HOP) {
             remove_hop_by_hop(&mut headers);
         }
-        let mut target = String::with_capacity(64);
-        write_target(&mut target, uri.path(), uri.query());
         Self {
             method,
-            target,
+            target: Destination::resolve(&uri).format_target(),
             headers,
             kinds,
             authority,
@@ -307,7 +313,80 @@ impl ClientRequest {
             login,
             miss: Mutex::default(),
             shadow: extensions.remove(),
+            identity: OnceLock::new(),
+            ticket: OnceLock::new(),
         }
+    }
+
+    /// A GET of the edge itself for the same URL and rules. It has these `headers`, and an address that no origin trusts.
+    pub(crate) fn to_anonymous(&self, headers: HeaderMap, now: Instant) -> Self {
+        let address = Ipv4Addr::UNSPECIFIED.into();
+        Self {
+            method: Method::GET,
+            target: self.target.clone(),
+            kinds: HeaderKinds::classify(&headers),
+            headers,
+            authority: self.authority.clone(),
+            version: Version::HTTP_11,
+            takes_trailers: false,
+            scheme: self.scheme,
+            public_url: self.public_url.clone(),
+            address,
+            trusted: false,
+            interims: None,
+            matched: self.matched,
+            visitor: Visitor { address: self.visitor.address.map(|_| address), ..self.visitor },
+            since: now,
+            child: None,
+            is_plain: false,
+            seen_as: self.seen_as.clone(),
+            said: None,
+            inner: None,
+            login: None,
+            miss: Mutex::default(),
+            shadow: None,
+            identity: OnceLock::new(),
+            ticket: OnceLock::new(),
+        }
+    }
+
+    /// Its URL. `None`: the target does not parse.
+    pub(crate) fn to_uri(&self) -> Option<Uri> {
+        let authority =
+            self.authority.as_deref().filter(|host| !host.is_empty()).unwrap_or("localhost");
+        Uri::builder()
+            .scheme("http")
+            .authority(authority)
+            .path_and_query(self.target.as_str())
+            .build()
+            .ok()
+    }
+
+    /// What its cache key is made of, if it is for `destination` and matches these rules.
+    pub(crate) fn describe_key<'a>(
+        &'a self,
+        destination: &'a Destination<'a>,
+        matched: Matched,
+    ) -> KeyInput<'a> {
+        KeyInput {
+            scheme: self.scheme,
+            host: self.authority.as_deref(),
+            destination,
+            headers: &self.headers,
+            matched,
+            seen_as: self.seen_as.as_deref(),
+            public_url: Some(&self.public_url),
+            function_part: self.said.as_deref(),
+        }
+    }
+
+    pub(crate) fn build_key(&self, site: &Site) -> Option<CacheKey> {
+        let uri = self.to_uri()?;
+        Some(build_key(site, &self.describe_key(&Destination::resolve(&uri), self.matched)))
+    }
+
+    pub(crate) fn ticket(&self) -> &Ticket {
+        self.ticket.get().unwrap_or(&NO_TICKET)
     }
 
     /// Forwards interim responses to the client, if `site` allows it and the client accepts them.

@@ -11,6 +11,33 @@ use crate::downstream::uncounted::Mark;
 
 const MAX_READY_DELAY: Duration = Duration::from_secs(300);
 
+/// How the recheck of a withdrawn page has ended.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum RecheckResult {
+    /// The page is still public.
+    Restored,
+    /// It is closed to everyone.
+    Confirmed,
+    /// The origin gave no usable answer.
+    Failed,
+    /// It could not run, or further refusals overtook it.
+    Skipped,
+}
+
+impl RecheckResult {
+    pub(crate) const ALL: [Self; 4] =
+        [Self::Restored, Self::Confirmed, Self::Failed, Self::Skipped];
+
+    pub(crate) const fn token(self) -> &'static str {
+        match self {
+            Self::Restored => "restored",
+            Self::Confirmed => "confirmed",
+            Self::Failed => "failed",
+            Self::Skipped => "skipped",
+        }
+    }
+}
+
 /// See the module.
 #[derive(Debug, Default)]
 pub(crate) struct EdgeCounters {
@@ -19,6 +46,9 @@ pub(crate) struct EdgeCounters {
     /// In the order of [`Overdue::ALL`].
     pub(crate) overdue: [AtomicU64; Overdue::ALL.len()],
     pub(crate) misdirected: AtomicU64,
+    /// In the order of [`RecheckResult::ALL`].
+    pub(crate) rechecks: [AtomicU64; RecheckResult::ALL.len()],
+    pub(crate) rechecks_running: AtomicU64,
     pub(crate) registrations: AtomicU64,
     /// Changes from one control replica to another.
     pub(crate) rotations: AtomicU64,
@@ -53,6 +83,12 @@ impl EdgeCounters {
     pub(crate) fn count_overdue(&self, limit: Overdue) {
         let counted = Overdue::ALL.iter().zip(&self.overdue).find(|(one, _)| **one == limit);
         if let Some((_, count)) = counted {
+            count.fetch_add(1, Ordering::Relaxed);
+        }
+    }
+
+    pub(crate) fn count_recheck(&self, result: RecheckResult) {
+        if let Some(count) = self.rechecks.get(result as usize) {
             count.fetch_add(1, Ordering::Relaxed);
         }
     }

@@ -4,6 +4,8 @@
 use std::sync::atomic::{AtomicU32, Ordering};
 use std::sync::{Arc, OnceLock};
 
+use http::HeaderName;
+
 use crate::functions::cache_options::CacheOptions;
 use crate::functions::cache_sources::CacheSources;
 use crate::functions::runtime::MAX_FETCHES;
@@ -17,6 +19,8 @@ pub(crate) struct Inner {
     pub(crate) begun: Arc<[String]>,
     /// What the key has for the fields that the function has set or changed.
     pub(crate) said: Option<Arc<str>>,
+    /// The headers with credentials that it has set or changed.
+    pub(crate) credentials: Vec<HeaderName>,
     /// Of all functions for this client.
     pub(crate) fetches: Arc<Fetches>,
     pub(crate) options: Option<Arc<CacheOptions>>,

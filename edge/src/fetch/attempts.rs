@@ -34,6 +34,7 @@ use crate::fetch::priority::{Need, Priority};
 use crate::fetch::request_head::{Purpose, Sender, request_head};
 use crate::fetch::span;
 use crate::fetch::upstream_order::{Order, explain_empty_order, order_upstreams, pin_key};
+use crate::http::destination::Destination;
 use crate::http::header_kinds::HeaderKinds;
 use crate::http::request_body::RequestBody;
 use crate::http::unkeyed_input::{is_override, vary_by_origin};
@@ -215,7 +216,7 @@ impl<'a> Attempts<'a> {
             Some(evaluate::matched(
                 site,
                 &request.method,
-                &request.target.parse().ok()?,
+                &Destination::resolve(&request.target.parse().ok()?),
                 &request.fields.to_map()?,
                 &client.visitor,
             ))

@@ -10,7 +10,7 @@ use http_body::{Body as _, Frame};
 use http_body_util::BodyExt;
 use meridian_control_node::http1::writer::has_content_length;
 use meridian_edge_rules::exchange::Exchange;
-use meridian_edge_rules::stored::StoredHead;
+use meridian_edge_rules::verdict::Storable;
 use tokio::time::timeout;
 use tracing::debug;
 
@@ -18,8 +18,7 @@ use crate::collapse::arriving_body::{Ending, Flow, Pushed};
 use crate::collapse::flight::{FetchResult, Partial};
 use crate::collapse::{Lead, Wanted};
 use crate::error::{BodyError, FetchError};
-use crate::fetch::priority::is_covered;
-use crate::fetch::put;
+use crate::fetch::fallback::is_covered;
 use crate::fetch::storing::{prepare, whole};
 use crate::fetch::task::Fetch;
 use crate::purge::epochs::Mark;
@@ -29,6 +28,7 @@ use crate::state::Core;
 use crate::state::request_context::RequestContext;
 use crate::store::Stored;
 use crate::store::body::StoredBody;
+use crate::store::commit::Entry;
 use crate::store::header_lines::HeaderLines;
 use crate::store::not_stored::Reason;
 use crate::upstream::Upstream;
@@ -42,7 +42,7 @@ impl Fetch {
     pub(crate) async fn store_body(
         &self,
         upstream: &Upstream,
-        mut head: StoredHead,
+        mut head: Storable,
         body: UpstreamBody,
         times: &Exchange,
     ) {
@@ -55,23 +55,24 @@ impl Fetch {
         let surrogate = prepare(site, &mut head, times);
         let tags = labels(&core.edge.epochs, || key.resource(), &surrogate, &head.headers);
         let mark = Mark::new(lead.flight.filled(), tags);
-        let stored = whole(site, key, head, &surrogate, StoredBody::One(bytes), mark);
+        let entry = whole(site, key, head, &surrogate, StoredBody::One(bytes), mark);
 
-        lead.flight.land(FetchResult::Complete(self.insert_whole(stored)));
+        lead.flight.land(FetchResult::Complete(self.insert_whole(entry)));
     }
 
-    fn insert_whole(&self, stored: Stored) -> Stored {
+    fn insert_whole(&self, entry: Entry) -> Stored {
         let RequestContext { core, site, client, .. } = &self.context;
         // First, so that the disk waits for the compressed copy.
-        negotiate::prepare(core, site, &client.headers, Some(&stored));
-        put(core, &self.key, &client.headers, stored)
+        negotiate::prepare(core, site, &client.headers, Some(&entry));
+        core.estimate(self.key.as_str(), || entry.weight());
+        core.edge.store.commit(self.lead.flight.ticket(), entry, &client.headers)
     }
 
     /// Receives the body while clients read it.
     pub(crate) async fn stream_body(
         &self,
         upstream: &Upstream,
-        mut head: StoredHead,
+        mut head: Storable,
         mut body: UpstreamBody,
         times: &Exchange,
     ) {
@@ -135,14 +136,15 @@ impl Fetch {
     /// If a stale response may replace an incomplete one, requests get that for a while, since the next fetch would
     /// probably fail, too.
     fn record_incomplete(&self, upstream: &Upstream, source: BodyError) {
-        let Self { context: RequestContext { core, site, .. }, key, forward, lead } = self;
+        let Self { context, key, forward, lead } = self;
+        let RequestContext { core, site, .. } = context;
         core.edge.not_stored.note(key, Reason::INCOMPLETE, core.mono());
         debug!(error = %source, %key, "incomplete response body");
-        let ttl = site.resilience.failure_ttl;
-        if source.is_of_upstream() && is_covered(core, site, forward) && !ttl.is_zero() {
+        let is_remembered = !site.resilience.failure_ttl.is_zero();
+        if source.is_of_upstream() && is_remembered && is_covered(context, key, forward) {
             let upstream = upstream.name.clone();
             let error = FetchError::HttpResponseIncomplete { upstream, source };
-            lead.flight.fail_until(core.mono() + ttl);
+            self.remember_failure();
             lead.flight.land(FetchResult::Failed(Arc::new(error)));
         }
     }

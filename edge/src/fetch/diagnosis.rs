@@ -13,10 +13,10 @@ use meridian_edge_rules::stored::StoredHead;
 
 use crate::http::digest::{Digest, HeadDigest};
 use crate::purge::epochs::PurgeState;
-use crate::site::evaluate;
 use crate::site::traffic::findings::Miss;
 use crate::site::traffic::inputs::{Inputs, filter_name};
 use crate::site::traffic::recent_paths::Entry;
+use crate::site::verdict::predict_head;
 use crate::state::miss_count::strip_query;
 use crate::state::request_context::RequestContext;
 use crate::store::Stored;
@@ -101,7 +101,7 @@ pub(super) fn examine_unstored(
     times: &Exchange,
 ) {
     let RequestContext { site, client, .. } = context;
-    let is_anonymous = || !client.has_credentials() && !client.headers.contains_key(header::COOKIE);
+    let is_anonymous = || context.identity().is_empty();
     if why.0 != NotStorable::SetCookie.token() {
         if client.query().is_some() && response.status().is_success() && is_anonymous() {
             blame_parameters(context, key, response);
@@ -116,7 +116,7 @@ pub(super) fn examine_unstored(
     let mut headers = response.headers().clone();
     headers.remove(header::SET_COOKIE);
     let view = ResponseView { status: response.status(), headers: &headers };
-    let head = evaluate::stored_head(site, client.matched, &context.view(), &view, times);
+    let head = predict_head(site, client.matched, &client.headers, &view, times);
     let Some(head) = head.ok().filter(|head| head.ttl(times.received) > 0) else { return };
     let digest = HeadDigest::new(head.status, &head.headers);
     let Some((entry, before)) = record_fetch(context, key, &head, digest) else { return };
@@ -162,10 +162,10 @@ fn record_fetch(
     head: &StoredHead,
     digest: HeadDigest,
 ) -> Option<(Entry, Option<Entry>)> {
-    let RequestContext { core, site, client, .. } = context;
+    let RequestContext { core, client, .. } = context;
     let paths = &core.edge.traffic.recent_paths;
     // Responses for a signed-in user are no evidence for what everyone may share.
-    if paths.is_off() || client.has_credentials() || site.auth.has_identity(&client.headers) {
+    if paths.is_off() || client.has_credentials() || context.identity().has_auth_user() {
         return None;
     }
     let (path, mut inputs) = Inputs::split_key(key.as_str());

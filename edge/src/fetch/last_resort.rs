@@ -1,10 +1,10 @@
-//! Takes, withdraws and serves last-resort copies ([`meridian_edge_rules::last_resort`]).
+//! Takes and serves last-resort copies ([`meridian_edge_rules::last_resort`]).
 //!
 //! A cacheable response is its own copy. Any other is copied while its only client reads it, so requests never
 //! collapse on it.
 //!
 //! # Invariants
-//! - A copy has the stamp of its fetch, so a purge during the transfer removes it.
+//! - A copy has the stamp and ticket of its fetch, so a purge or withdrawal during the transfer keeps it out.
 //! - A copy is served only after upstream has failed, and no other cache may keep it.
 
 use std::time::Duration;
@@ -12,71 +12,50 @@ use std::time::Duration;
 use http::{HeaderValue, Response, header};
 use http_body::Body as _;
 use meridian_edge_rules::cache_status::CacheStatus;
-use meridian_edge_rules::decide::Forward;
-use meridian_edge_rules::exchange::{Exchange, RequestView, ResponseView};
-use meridian_edge_rules::last_resort::withdraws;
-use meridian_edge_rules::stored::StoredHead;
+use meridian_edge_rules::exchange::{Exchange, RequestView};
+use meridian_edge_rules::verdict::Storable;
 
 use crate::collapse::{Lead, Wanted};
 use crate::downstream::body::Body;
-use crate::fetch::request_head::varies_by_edge;
 use crate::fetch::storing::{prepare, whole};
+use crate::fetch::task::Fetch;
 use crate::http::event_stream::is_event_stream;
 use crate::purge::epochs::{Mark, PurgeState};
 use crate::purge::tags::labels;
 use crate::respond;
-use crate::site::evaluate;
 use crate::state::request_context::RequestContext;
 use crate::store::body_copy::BodyCopy;
+use crate::store::commit::Merge;
 use crate::store::key::CacheKey;
-use crate::store::not_stored::Reason;
-use crate::store::{Fate, MAX_COPY, Stored};
+use crate::store::{MAX_COPY, Stored};
 use crate::upstream::body::UpstreamBody;
 use crate::upstream::peer_edges::{LAST_RESORT, LIFETIME};
-use crate::upstream::shield_response::Fill;
 
 /// A copy is replaced at most this often, so that a busy page costs little CPU time and few disk writes.
 const REFRESH_INTERVAL: Duration = Duration::from_secs(60);
-/// The name, within the key of a URL, under which its last withdrawal is remembered.
-const WITHDRAWN: &str = "withdrawn";
 
-/// Copies a response that has neither TTL nor validator, if the rules want that.
+/// Copies a response that has neither TTL nor validator.
 pub(super) fn take_copy(
-    context: &RequestContext,
-    key: &CacheKey,
-    lead: &Lead,
+    task: &Fetch,
+    head: Storable,
     response: &mut Response<UpstreamBody>,
     times: &Exchange,
 ) {
-    let RequestContext { core, site, client, .. } = context;
+    let Fetch { context, key, lead, .. } = task;
+    let RequestContext { core, client, .. } = context;
     let store = &core.edge.store;
     let is_recent = |old: &Stored| {
         let (head, interval) =
             (old.head(), REFRESH_INTERVAL.min(old.head().last_resort.get() / 10));
         head.is_last_resort_only()
+            && !old.is_withdrawn()
             && head.vary.matches(&client.headers)
             && times.received.mono.saturating_duration_since(head.arrived) < interval
             && store.purge_state(key.as_str(), old) == PurgeState::Current
     };
-    if !site.rules.has_last_resort(client.matched)
-        || (lead.wanted == Wanted::ByClients && store.variants(key.as_str()).iter().any(is_recent))
-        || is_event_stream(response.headers())
-        || varies_by_edge(response.headers())
-    {
-        return;
-    }
-    let view = ResponseView { status: response.status(), headers: response.headers() };
-    let head = evaluate::build_head(
-        site,
-        client.matched,
-        &context.view(),
-        &view,
-        times,
-        client.cache_options(),
-        true,
-    );
-    let head = head.map(|draft| draft.finish(|| view.headers.clone()));
-    if let Some(head) = head.ok().filter(StoredHead::is_last_resort_only) {
+    let has_recent_copy =
+        lead.wanted == Wanted::ByClients && store.variants(key.as_str()).iter().any(is_recent);
+    if !has_recent_copy && !is_event_stream(response.headers()) {
         store_when_read(context, key, lead, head, response.body_mut(), times);
     }
 }
@@ -86,7 +65,7 @@ pub(crate) fn store_when_read(
     context: &RequestContext,
     key: &CacheKey,
     lead: &Lead,
-    mut head: StoredHead,
+    mut head: Storable,
     body: &mut UpstreamBody,
     times: &Exchange,
 ) {
@@ -100,55 +79,18 @@ pub(crate) fn store_when_read(
     let mark = Mark::new(lead.flight.filled(), tags);
     // The body outlives its flight, and purges since its start must not be forgotten.
     let stamp = edge.epochs.hold(lead.flight.stamp());
-    let (context, key, sent) = (context.clone(), key.clone(), times.sent.mono);
+    let ticket = lead.flight.ticket().clone();
+    let (context, key) = (context.clone(), key.clone());
     body.copy_to(BodyCopy::new(&edge.memory, max, move |body| {
-        // A slow client may finish long after the page has become private.
-        let withdrawal = context.core.edge.not_stored.last(&key.within(WITHDRAWN));
-        if withdrawal.is_some_and(|withdrawal| withdrawal.at > sent) {
-            return;
-        }
         let copy = whole(&context.site, &key, head, &surrogate, body, mark);
+        let arrived = copy.head().arrived;
         let keep_newer = |old: &Stored| {
-            let is_newer = old.head().arrived > copy.head().arrived;
-            (is_newer && !old.head().status.is_server_error()).then(|| old.clone())
+            let is_better = old.head().arrived > arrived && !old.head().status.is_server_error();
+            if is_better { Merge::KeepOld } else { Merge::Replace }
         };
-        context.core.edge.store.insert_over(&copy, &context.client.headers, keep_newer);
+        context.core.edge.store.commit_with(&ticket, copy, &context.client.headers, keep_newer);
         drop(stamp);
     }));
-}
-
-/// Removes the copies of all variants if `response` shows that the page is gone or no longer public.
-pub(crate) fn withdraw_copies<B>(context: &RequestContext, key: &CacheKey, response: &Response<B>) {
-    let RequestContext { core, site, client, .. } = context;
-    if client.matched.is_empty()
-        || !site.rules.has_last_resort(client.matched)
-        || core.is_rehearsal()
-        || Fill::of(response).is_some_and(|fill| fill.is_last_resort)
-    {
-        return;
-    }
-    let view = ResponseView { status: response.status(), headers: response.headers() };
-    if withdraws(evaluate::is_anonymous(site, client.matched, &client.headers), &view) {
-        core.edge.not_stored.note(&key.within(WITHDRAWN), Reason(WITHDRAWN), core.mono());
-        core.edge.store.update(key, |old| match old.head() {
-            head if head.is_last_resort_only() => Fate::Drop,
-            head if head.has_last_resort() => Fate::Replace(old.without_last_resort()),
-            _ => Fate::Keep,
-        });
-    }
-}
-
-/// The copy that may replace a failure now.
-pub(super) fn find_copy<'f>(
-    context: &RequestContext,
-    key: &CacheKey,
-    forward: &'f Forward<Stored>,
-) -> Option<&'f Stored> {
-    let RequestContext { core, site, client, .. } = context;
-    forward.stale.as_ref().filter(|copy| {
-        !evaluate::find_last_resort_time(site, client.matched, copy, core.now()).is_zero()
-            && core.edge.store.purge_state(key.as_str(), copy) != PurgeState::Purged
-    })
 }
 
 pub(super) fn serve_copy(

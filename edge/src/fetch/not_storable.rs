@@ -2,26 +2,16 @@
 
 use std::sync::Arc;
 
-use http::Response;
-use meridian_edge_rules::storable::NotStorable;
+use http::{Response, StatusCode};
 use meridian_edge_rules::time::Now;
 
 use crate::collapse::flight::FetchResult;
 use crate::fetch::diagnosis::note_not_stored;
 use crate::fetch::task::Fetch;
+use crate::store::Stored;
 use crate::store::not_stored::{Reason, Refusal};
 use crate::upstream::Upstream;
 use crate::upstream::body::UpstreamBody;
-
-/// Why a response is not stored: HTTP or a rule forbids it, a stale response replaces it, it does
-/// not fit, or it varies by a field that only the edge sets.
-pub(crate) fn reason(by: Option<NotStorable>, refused: bool, too_large: Option<Reason>) -> Reason {
-    match by {
-        Some(why) => Reason(why.token()),
-        None if refused => Reason::SERVER_ERROR,
-        None => too_large.unwrap_or(Reason::VARY_BY_EDGE),
-    }
-}
 
 /// Gives a response of unknown age at the shield to the leader only. The next one may have a known
 /// age, so later requests still share fetches.
@@ -43,16 +33,31 @@ pub(crate) fn leave(
     received: Now,
 ) {
     let Fetch { context, key, lead, .. } = task;
-    let edge = &context.core.edge;
-    let _first = lead.flight.not_stored.set(why);
     let status = response.status();
-    edge.not_stored.record(key, Refusal { why, at: received.mono, status: Some(status) });
+    record_refusal(task, why, status, received);
     lead.flight.leave(response);
     if status.is_server_error() {
+        task.remember_server_error();
         let upstream = Arc::from(upstream.name.as_str());
         lead.flight.land(FetchResult::Refused { upstream, status });
+        lead.flight.release_failed_response();
     } else {
-        edge.collapse.keep_apart(key, received.mono);
+        context.core.edge.collapse.keep_apart(key, received.mono);
         lead.flight.land(FetchResult::Private);
     }
+}
+
+/// The same for a cached body with the headers of a 304.
+pub(super) fn leave_confirmed(task: &Fetch, personal: Stored, why: Reason, received: Now) {
+    let Fetch { context, key, lead, .. } = task;
+    record_refusal(task, why, personal.head().status, received);
+    note_not_stored(context, why);
+    context.core.edge.collapse.keep_apart(key, received.mono);
+    lead.flight.land(FetchResult::ValidatedForLeader(personal));
+}
+
+fn record_refusal(task: &Fetch, why: Reason, status: StatusCode, received: Now) {
+    let _first = task.lead.flight.not_stored.set(why);
+    let refusal = Refusal { why, at: received.mono, status: Some(status) };
+    task.context.core.edge.not_stored.record(&task.key, refusal);
 }

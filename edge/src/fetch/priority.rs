@@ -10,14 +10,8 @@
 use std::future::pending;
 use std::time::{Duration, Instant};
 
-use meridian_edge_rules::decide::Forward;
-use meridian_edge_rules::reusable::{may_serve_stale_on_error, may_serve_when_disconnected};
-
 use crate::collapse::{Lead, Wanted};
 use crate::downstream::client_request::ClientRequest;
-use crate::site::Site;
-use crate::state::Core;
-use crate::store::Stored;
 use crate::upstream::Upstream;
 
 /// The purpose of the response.
@@ -51,15 +45,10 @@ impl<'a> Priority<'a> {
     }
 
     /// For all requests that wait for a flight.
-    pub(crate) fn of_flight(
-        core: &Core,
-        site: &Site,
-        lead: &'a Lead,
-        forward: &Forward<Stored>,
-    ) -> Self {
+    pub(crate) fn of_flight(lead: &'a Lead, is_covered: bool) -> Self {
         let need = match lead.wanted {
             Wanted::ByStore => Need::Background,
-            Wanted::ByClients if is_covered(core, site, forward) => Need::Covered,
+            Wanted::ByClients if is_covered => Need::Covered,
             Wanted::ByClients => Need::Client,
         };
         let lead_ = (need == Need::Client).then_some(lead);
@@ -80,13 +69,4 @@ impl<'a> Priority<'a> {
             }
         }
     }
-}
-
-/// Whether a stale response may replace a failure now.
-pub(crate) fn is_covered(core: &Core, site: &Site, forward: &Forward<Stored>) -> bool {
-    forward.stale.as_ref().is_some_and(|stored| {
-        let (policy, now) = (&site.policy, core.now());
-        may_serve_stale_on_error(stored.head(), policy, now)
-            || may_serve_when_disconnected(stored.head(), policy, now)
-    })
 }

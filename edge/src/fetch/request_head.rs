@@ -9,15 +9,12 @@ use std::borrow::Cow;
 
 use http::header::{self, HeaderName};
 use http::{HeaderMap, HeaderValue, Method};
-use meridian_control_node::trace_context::{TRACEPARENT, TRACESTATE};
 use meridian_control_node::trailers::TE_PACKED;
-use meridian_edge_rules::cdn_loop::CDN_LOOP;
 use meridian_edge_rules::derived::{in_own_tags, names_derived};
 use meridian_edge_rules::dictionary::names_dictionary;
 use meridian_edge_rules::forwarded::{Hop, write_list};
 use meridian_edge_rules::hop_by_hop::max_forwards;
 use meridian_edge_rules::lookup::has_header;
-use meridian_edge_rules::lookup::list_lines;
 use meridian_edge_rules::partial::if_range;
 use meridian_edge_rules::validate::{Validators, has_range_condition};
 use meridian_edge_rules::vary::Codings;
@@ -38,34 +35,9 @@ use crate::upstream::request::OriginRequest;
 
 const FORWARDED: HeaderName = HeaderName::from_static("forwarded");
 const X_FORWARDED_FOR: HeaderName = HeaderName::from_static("x-forwarded-for");
-const X_FORWARDED_PROTO: HeaderName = HeaderName::from_static("x-forwarded-proto");
-const X_FORWARDED_HOST: HeaderName = HeaderName::from_static("x-forwarded-host");
-
-/// Request fields that the edge itself writes. Fields of clients cannot select a response that
-/// varies by one of these.
-const EDGE_MADE: [HeaderName; 11] = [
-    header::HOST,
-    header::TE,
-    header::VIA,
-    CDN_LOOP,
-    FORWARDED,
-    X_FORWARDED_FOR,
-    X_FORWARDED_PROTO,
-    X_FORWARDED_HOST,
-    X_REAL_IP,
-    TRACEPARENT,
-    TRACESTATE,
-];
 
 /// The headers of most requests fit into this many bytes.
 const USUAL_SIZE: usize = 1024;
-
-/// Whether a response varies by a field that only the edge sets.
-pub(crate) fn varies_by_edge(answer: &HeaderMap) -> bool {
-    let lines = list_lines(answer, &header::VARY).filter_map(|line| line.to_str().ok());
-    let mut names = lines.flat_map(|line| line.split(','));
-    names.any(|name| EDGE_MADE.iter().any(|made| made.as_str().eq_ignore_ascii_case(name.trim())))
-}
 
 /// The identity of the edge in requests.
 #[derive(Debug, Clone, Copy)]

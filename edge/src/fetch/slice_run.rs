@@ -14,7 +14,8 @@ use http_body_util::BodyExt as _;
 use meridian_edge_rules::exchange::Exchange;
 use meridian_edge_rules::groups::CACHE_GROUPS;
 use meridian_edge_rules::partial::if_range;
-use meridian_edge_rules::stored::{DraftHead, StoredHead};
+use meridian_edge_rules::stored::StoredHead;
+use meridian_edge_rules::verdict::{Draft, Storable};
 use tracing::debug;
 
 use crate::collapse::arriving_body::{Ending, Flow, Pushed};
@@ -28,19 +29,20 @@ use crate::purge::tags::labels;
 use crate::state::request_context::RequestContext;
 use crate::store::Stored;
 use crate::store::body::StoredBody;
+use crate::store::commit::Entry;
 use crate::store::key::CacheKey;
 use crate::upstream::body::UpstreamBody;
 
 /// What all slices of one response are stored with.
 pub(crate) struct SliceHead {
-    head: StoredHead,
+    head: Storable,
     surrogate: HeaderMap,
     tags: Tags,
 }
 
 impl SliceHead {
     /// Keeps validators, `Vary` and the headers with purge tags, from which the disk restores the tags.
-    pub(crate) fn new(fetch: &Fetch, mut head: StoredHead, surrogate: HeaderMap) -> Self {
+    pub(crate) fn new(fetch: &Fetch, mut head: Storable, surrogate: HeaderMap) -> Self {
         let epochs = &fetch.context.core.edge.epochs;
         let tags = labels(epochs, || fetch.key.resource(), &surrogate, &head.headers);
         let groups = head.headers.get_all(CACHE_GROUPS).iter();
@@ -69,7 +71,7 @@ impl Fetch {
     /// The length of a complete response, if it is to be cut into slices.
     pub(super) fn find_sliced_length(
         &self,
-        head: &DraftHead,
+        head: &Draft,
         received: &HeaderMap,
         body: &UpstreamBody,
     ) -> Option<u64> {
@@ -87,7 +89,7 @@ impl Fetch {
     /// Stores the head of a file of `length` bytes, lands the flight, and starts a run for the slices in `first`.
     pub(crate) fn store_sliced(
         &self,
-        mut head: StoredHead,
+        mut head: Storable,
         length: u64,
         first: SlicedBody,
         times: &Exchange,
@@ -101,13 +103,13 @@ impl Fetch {
         let slice_head = SliceHead::new(self, head.clone(), surrogate.clone());
         let (size, mark) =
             (site.ranges.slice_size, Mark::new(lead.flight.filled(), slice_head.tags.clone()));
-        let object =
-            Stored::new(key, &head, &surrogate, StoredBody::Sliced { len: length, size }, mark);
-        let run = Run::new(object.clone(), size, first.slices, &lead.flight);
+        let entry =
+            Entry::new(key, head, &surrogate, StoredBody::Sliced { len: length, size }, mark);
+        let run = Run::new(Stored::clone(&entry), size, first.slices, &lead.flight);
         // Before the head is visible, so that no client starts a second run.
         core.edge.collapse.runs.update(key, |runs| runs.push(Arc::clone(&run)));
         let task = RunTask { context: context.clone(), key: key.clone(), run };
-        core.edge.store.insert(&object, &client.headers);
+        let object = core.edge.store.commit(lead.flight.ticket(), entry, &client.headers);
         core.edge.collapse.bring_together(key);
         lead.flight.land(FetchResult::Sliced { object, status: first.status });
         drop(core.tasks.spawn(task.receive_slices(slice_head, RunBody::new(first.body, 0), true)));
@@ -224,11 +226,11 @@ impl RunTask {
         flow.hand_over(body.pieces());
         let key = self.key.for_slice(self.run.slice_size, index);
         let mark = Mark::new(self.run.flight.filled(), head.tags.clone());
-        let slice = Stored::new(&key, &head.head, &head.surrogate, body, mark);
+        let slice = Entry::new(&key, head.head.clone(), &head.surrogate, body, mark);
         if let Some(disk) = core.edge.disk.as_ref().filter(|_| !head.head.memory_only) {
             // A file that arrives faster than the disk writes would be evicted before a retry.
             disk.wait_for_writer(|| disk.has_short_queue()).await;
         }
-        core.edge.store.insert(&slice, &client.headers);
+        core.edge.store.commit(self.run.flight.ticket(), slice, &client.headers);
     }
 }

@@ -1,20 +1,19 @@
 //! Turns a received head and body into a cached response.
 
 use http::{HeaderMap, HeaderName, HeaderValue, StatusCode, header};
-use meridian_control_node::header_pool::recycle_map;
 use meridian_control_node::http1::writer::set_content_length;
 use meridian_edge_rules::exchange::Exchange;
 use meridian_edge_rules::lookup::has_header;
 use meridian_edge_rules::stored::StoredHead;
 use meridian_edge_rules::targeted::SURROGATE_CONTROL;
+use meridian_edge_rules::verdict::Storable;
 
 use crate::http::header_kinds::HeaderKinds;
 use crate::purge::epochs::Mark;
 use crate::respond::negotiate::first_forms;
 use crate::site::Site;
-use crate::store::Stored;
 use crate::store::body::StoredBody;
-use crate::store::header_lines::HeaderLines;
+use crate::store::commit::Entry;
 use crate::store::key::CacheKey;
 
 /// Labels for purges, and instructions for surrogates: these are for the edge, not for clients.
@@ -58,7 +57,7 @@ pub(crate) fn prepare(site: &Site, head: &mut StoredHead, times: &Exchange) -> H
 }
 
 /// A status without a body must not have a length (RFC 9110 §8.6).
-pub(super) fn set_length(head: &mut StoredHead, length: u64) {
+pub(crate) fn set_length(head: &mut StoredHead, length: u64) {
     if head.status == StatusCode::NO_CONTENT {
         head.headers.remove(header::CONTENT_LENGTH);
     } else {
@@ -70,20 +69,15 @@ pub(super) fn set_length(head: &mut StoredHead, length: u64) {
 pub(crate) fn whole(
     site: &Site,
     key: &CacheKey,
-    mut head: StoredHead,
+    mut head: Storable,
     surrogate: &HeaderMap,
     body: StoredBody,
     mark: Mark,
-) -> Stored {
+) -> Entry {
     set_length(&mut head, body.len());
     if has_header(&head.headers, &header::TRAILER) {
         head.headers.remove(header::TRAILER); // stored responses have no trailers
     }
     let forms = first_forms(site, key, &mut head, &body);
-    let head = head.map_headers(|mut headers| {
-        let lines = HeaderLines::stored(key.as_str(), &headers, surrogate);
-        recycle_map(&mut headers);
-        lines
-    });
-    Stored::of(head, body, mark).with_forms(forms)
+    Entry::new(key, head, surrogate, body, mark).with_forms(forms)
 }

@@ -6,13 +6,14 @@
 use http::{Method, StatusCode};
 use meridian_edge_rules::decide::Forward;
 use meridian_edge_rules::exchange::Exchange;
+use meridian_edge_rules::fallback::Failure;
 
 use crate::collapse::Lead;
 use crate::collapse::flight::FetchResult;
 use crate::error::FetchError;
 use crate::fetch::attempts::Answered;
 use crate::fetch::diagnosis::note_loss;
-use crate::fetch::last_resort::withdraw_copies;
+use crate::fetch::fallback::{find_fallback, is_covered};
 use crate::fetch::priority::Priority;
 use crate::fetch::request_head::Purpose;
 use crate::fetch::resume::send_upstream;
@@ -57,7 +58,8 @@ impl Fetch {
         &'t self,
         purpose: impl Fn(Option<&'t Stored>) -> Purpose<'t> + Send + Sync,
     ) -> Option<Received<'t>> {
-        let RequestContext { core, site, client, .. } = &self.context;
+        let RequestContext { core, client, .. } = &self.context;
+        self.lead.flight.set_ticket(|| core.issue_ticket(&self.key));
         self.lead.flight.leads_with(&self.forward);
         note_loss(&self.context, &self.key, &self.forward);
         // Read after the flight has taken its stamp.
@@ -66,9 +68,10 @@ impl Fetch {
             let takes_conditions = client.method == Method::GET && !client.is_signed();
             // A 304 would restore a response that was purged since the lookup.
             let standing = core.edge.store.purge_state(self.key.as_str(), stored);
-            takes_conditions && standing != PurgeState::Purged
+            takes_conditions && standing != PurgeState::Purged && may_confirm(&self.context, stored)
         });
-        let priority = Priority::of_flight(core, site, &self.lead, &self.forward);
+        let priority =
+            Priority::of_flight(&self.lead, is_covered(&self.context, &self.key, &self.forward));
         let ask = |purpose| send_upstream(&self.context, RequestBody::Empty, purpose, priority);
         let mut answered = ask(purpose(validated)).await;
         if let (Ok(Answered { response, .. }), Some(stored)) = (&answered, validated)
@@ -80,7 +83,6 @@ impl Fetch {
         }
         match answered {
             Ok(answered) => {
-                withdraw_copies(&self.context, &self.key, &answered.response);
                 let times = answered.times(sent, core.now());
                 Some(Received { answered, validated, times })
             }
@@ -92,16 +94,45 @@ impl Fetch {
     }
 
     fn fail(&self, error: FetchError) {
-        let RequestContext { core, site, .. } = &self.context;
         let flight = &self.lead.flight;
         if let FetchError::ProxyInternalError = error {
             // Cancelled because no client was waiting. New requests start a new flight.
             return flight.land(FetchResult::Stored);
         }
-        // How long requests get this error, from the response itself or from the site's lifetimes.
-        if error.is_lasting() && !site.resilience.failure_ttl.is_zero() {
-            flight.fail_until(core.mono() + site.resilience.failure_ttl);
+        if error.is_lasting() {
+            self.remember_failure();
         }
         flight.land(FetchResult::Failed(error.into()));
     }
+
+    /// Lets requests within `failure_ttl` share the failure that the flight is about to land with.
+    pub(super) fn remember_failure(&self) {
+        let Self { context, key, forward, lead } = self;
+        let RequestContext { core, site, .. } = context;
+        if site.resilience.failure_ttl.is_zero() {
+            return;
+        }
+        let (collapse, now) = (&core.edge.collapse, core.mono());
+        lead.flight.fail_until(now + site.resilience.failure_ttl);
+        // On an uncacheable page with nothing to serve instead, that would multiply each sporadic error.
+        if collapse.is_apart(lead.key(), now)
+            && find_fallback(context, key, forward, Failure::Disconnected).is_some()
+        {
+            collapse.share_failure(lead);
+        }
+    }
+
+    /// The same for a 5xx, unless it may concern only one user.
+    pub(crate) fn remember_server_error(&self) {
+        if self.context.identity().is_anonymous() {
+            self.remember_failure();
+        }
+    }
+}
+
+/// Whether this request may confirm `stored`. After a withdrawal, a 304 to a logged-in client says nothing about others.
+pub(super) fn may_confirm(context: &RequestContext, stored: &Stored) -> bool {
+    !stored.is_withdrawn()
+        || context.identity().is_anonymous()
+        || stored.head().vary.has_credential()
 }

@@ -8,10 +8,7 @@ use std::time::{Duration, Instant};
 use http::{Response, StatusCode, header};
 use meridian_edge_rules::cache_status::CacheStatus;
 use meridian_edge_rules::decide::Forward;
-use meridian_edge_rules::reusable::{
-    has_grant_on_error, has_grant_when_disconnected, may_serve_stale_on_error,
-    may_serve_when_disconnected,
-};
+use meridian_edge_rules::fallback::Failure;
 use meridian_edge_rules::time::Now;
 use meridian_edge_rules::validate::has_range_condition;
 use tokio::time::{timeout, timeout_at};
@@ -21,12 +18,15 @@ use crate::collapse::own_fetch::OwnFetch;
 use crate::downstream::body::Body;
 use crate::error::FetchError;
 use crate::fetch;
+use crate::fetch::fallback::find_fallback;
 use crate::fetch::last_resort;
-use crate::purge::epochs::{Demand, PurgeState, Tags};
+use crate::functions::cache_sources::STALE;
+use crate::purge::epochs::{Demand, Tags};
 use crate::respond;
 use crate::respond::control_lag_policy::ControlLagPolicy;
 use crate::respond::from_store::stored_meanwhile;
 use crate::respond::shield_headers;
+use crate::site::fallback::Fallback;
 use crate::site::outcome::Outcome;
 use crate::state::request_context::RequestContext;
 use crate::store::Stored;
@@ -49,15 +49,6 @@ const ENOUGH: u64 = 8 << 10;
 
 /// Additional time for a fetch that ends with its client's deadline to report the reason.
 const GRACE: Duration = Duration::from_millis(100);
-
-/// How upstream failed.
-#[derive(Debug, Clone, Copy)]
-enum Failure {
-    /// With a 5xx status.
-    ServerError,
-    /// Without a response.
-    Disconnected,
-}
 
 /// The result of `flight`, after enough of the body has arrived; `None`: the body failed before
 /// that.
@@ -114,7 +105,7 @@ impl Waiter<'_> {
     /// The result of `flight`. If the client's patience ends first, returns a stale response
     /// instead of a slow one, or a timeout. The fetch continues.
     pub(crate) async fn landed(&self, flight: &Flight) -> Result<FetchResult, Response<Body>> {
-        let has_stale = || self.stale_for(Failure::ServerError, self.context.core.now()).is_some();
+        let has_stale = || self.find_fallback(Failure::Slow).is_some();
         if let Some(patience) =
             self.context.site.resilience.serve_stale_after.filter(|_| has_stale())
         {
@@ -125,7 +116,7 @@ impl Waiter<'_> {
                 Some(None) => BROKE_OFF,
                 None => SLOW,
             };
-            if let Some(stale) = self.stale(Failure::ServerError, None, Some(why)) {
+            if let Some(stale) = self.serve_fallback(Failure::Slow, None, Some(why)) {
                 return Err(stale);
             }
         }
@@ -181,7 +172,7 @@ impl Waiter<'_> {
             if let Some(answered) = self.patiently(patience, since, asking.as_mut()).await {
                 return Ok(answered);
             }
-            if let Some(stale) = self.stale(Failure::ServerError, None, Some(SLOW)) {
+            if let Some(stale) = self.serve_fallback(Failure::Slow, None, Some(SLOW)) {
                 return Err(stale);
             }
         }
@@ -192,8 +183,7 @@ impl Waiter<'_> {
     pub(crate) fn instead_of(&self, error: &FetchError) -> Option<Response<Body>> {
         let is_open = matches!(*error, FetchError::DestinationUnavailable { .. });
         let detail = if is_open { BREAKER_OPEN } else { error.token() };
-        self.stale(Failure::Disconnected, None, Some(detail))
-            .or_else(|| self.serve_last_resort(None))
+        self.serve_fallback(Failure::Disconnected, None, Some(detail))
     }
 
     /// The stale response that may replace a response with this status.
@@ -201,55 +191,67 @@ impl Waiter<'_> {
         if !status.is_server_error() {
             return None;
         }
-        self.stale(Failure::ServerError, Some(status), None)
-            .or_else(|| self.serve_last_resort(Some(status)))
-    }
-
-    fn serve_last_resort(&self, fwd_status: Option<StatusCode>) -> Option<Response<Body>> {
-        let RequestContext { core, site, .. } = self.context;
-        let copy = last_resort::find_copy(self.context, self.key, self.forward)?;
-        let (ttl, detail) = (Some(copy.head().ttl(core.now()).min(0)), Some(Reason::LAST_RESORT.0));
-        let status = CacheStatus { fwd_status, ttl, detail, ..self.status() };
-        core.count_stale(site);
-        Some(self.counted(last_resort::serve_copy(self.context, copy, &status)))
+        self.serve_fallback(Failure::ServerError, Some(status), None)
     }
 
     /// The response for this request; `None` if the result is not for it.
     pub(crate) fn land(&self, flight: &Flight, result: FetchResult) -> Option<Response<Body>> {
-        match result {
+        let mut response = match result {
             FetchResult::Complete(stored) => self.serve_complete(flight, &stored),
             FetchResult::Shared(partial) => self.serve_arriving(flight, &partial),
-            FetchResult::Validated(stored) => {
-                if !flight.answers(&stored.head().vary, &self.context.client.headers, self.forward)
-                    || !respond::suffices(&self.context.view(), &stored)
-                    || !self.may_share(flight, stored.mark().tags())
-                {
-                    return None;
-                }
-                let now = self.context.core.now();
-                let status = CacheStatus {
-                    fwd_status: Some(StatusCode::NOT_MODIFIED),
-                    ttl: Some(stored.head().ttl(now)),
-                    stored: true, // also for followers: they got this response
-                    ..self.status()
-                };
-                Some(self.counted(self.reused(&stored, now, &status)))
+            FetchResult::Validated(stored)
+                if flight.answers(
+                    &stored.head().vary,
+                    &self.context.client.headers,
+                    self.forward,
+                ) =>
+            {
+                self.serve_validated(flight, &stored, true)
             }
-            FetchResult::Stored | FetchResult::Sliced { .. } => None,
-            FetchResult::Private => self.own(flight),
+            FetchResult::ValidatedForLeader(stored) if self.leads => {
+                self.serve_validated(flight, &stored, false)
+            }
+            FetchResult::Validated(_)
+            | FetchResult::ValidatedForLeader(_)
+            | FetchResult::Stored
+            | FetchResult::Sliced { .. } => None,
+            FetchResult::Private => return self.own(flight),
             FetchResult::Refused { upstream, status } => {
-                if let Some(stale) = self.instead_of_answer(status) {
-                    return Some(stale);
-                }
-                self.own(flight).or_else(|| {
+                return self.instead_of_answer(status).or_else(|| self.own(flight)).or_else(|| {
                     let upstream = upstream.to_string();
                     Some(self.failed(&FetchError::SharedFailure { upstream, status }))
-                })
+                });
             }
             FetchResult::Failed(error) => {
-                self.instead_of(&error).or_else(|| Some(self.failed(&error)))
+                return self.instead_of(&error).or_else(|| Some(self.failed(&error)));
             }
+        }?;
+        if self.leads {
+            flight.add_personal_headers(response.headers_mut());
         }
+        Some(response)
+    }
+
+    fn serve_validated(
+        &self,
+        flight: &Flight,
+        stored: &Stored,
+        is_stored: bool,
+    ) -> Option<Response<Body>> {
+        if !respond::suffices(&self.context.view(), stored)
+            || !self.may_share(flight, stored.mark().tags())
+        {
+            return None;
+        }
+        let now = self.context.core.now();
+        let status = CacheStatus {
+            fwd_status: Some(StatusCode::NOT_MODIFIED),
+            ttl: is_stored.then(|| stored.head().ttl(now)),
+            stored: is_stored, // also for followers: they got this response
+            detail: flight.not_stored.get().map(|why| why.0).or(self.lag_policy.detail()),
+            ..self.status()
+        };
+        Some(self.counted(self.reused(stored, now, &status)))
     }
 
     fn serve_arriving(&self, flight: &Flight, partial: &Partial) -> Option<Response<Body>> {
@@ -310,7 +312,7 @@ impl Waiter<'_> {
     }
 
     /// Whether the fetch started after every matching purge that was applied before this request
-    /// arrived. The tags of the response are known now.
+    /// arrived, and after every withdrawal. The tags of the response are known now.
     pub(crate) fn may_share(&self, flight: &Flight, tags: &Tags) -> bool {
         let epochs = &self.context.core.edge.epochs;
         let place = || self.key.resource();
@@ -319,7 +321,11 @@ impl Waiter<'_> {
         }
         // A response through a shield may be older than a fetch of this edge. It may still be
         // served if only a soft purge has made it stale.
-        (self.leads || epochs.may_share(self.demand, flight.stamp(), &place(), tags))
+        let may_follow = || {
+            epochs.may_share(self.demand, flight.stamp(), &place(), tags)
+                && !flight.ticket().is_void()
+        };
+        (self.leads || may_follow())
             && (!flight.is_older() || flight.filled() >= epochs.newest(&place(), tags).hard)
     }
 
@@ -369,40 +375,31 @@ impl Waiter<'_> {
         Some(self.counted(respond::from_upstream(site, client, response, &status)))
     }
 
-    /// The stored response that may replace an error (RFC 5861 §4).
-    fn stale_for(&self, failure: Failure, now: Now) -> Option<&Stored> {
-        let stored = self.forward.stale.as_ref()?;
-        if self.context.core.edge.store.purge_state(self.key.as_str(), stored) == PurgeState::Purged
-        {
-            return None;
-        }
-        if !respond::suffices(&self.context.view(), stored) {
-            return None;
-        }
-        let policy = &self.context.site.policy;
-        let may = match failure {
-            Failure::ServerError => may_serve_stale_on_error(stored.head(), policy, now),
-            Failure::Disconnected => may_serve_when_disconnected(stored.head(), policy, now),
-        };
-        // Responses that may miss purges do not count as fresh.
-        let is_granted = || match failure {
-            Failure::ServerError => has_grant_on_error(stored.head(), policy),
-            Failure::Disconnected => has_grant_when_disconnected(stored.head(), policy),
-        };
-        (may && (self.lag_policy.detail().is_none() || is_granted())).then_some(stored)
+    /// The cached response that may replace `failure`, if it has all that the request needs.
+    fn find_fallback(&self, failure: Failure) -> Option<Fallback> {
+        let fallback = find_fallback(self.context, self.key, self.forward, failure)?;
+        respond::suffices(&self.context.view(), fallback.stored()).then_some(fallback)
     }
 
-    /// An answer with that response, if there is one.
-    fn stale(
+    fn serve_fallback(
         &self,
         failure: Failure,
         code: Option<StatusCode>,
         detail: Option<&str>,
     ) -> Option<Response<Body>> {
-        let now = self.context.core.now();
-        let stored = self.stale_for(failure, now)?;
-        let (core, site) = (&self.context.core, &self.context.site);
+        let fallback = self.find_fallback(failure)?;
+        let RequestContext { core, site, client, .. } = self.context;
+        let (stored, now) = (fallback.stored(), core.now());
         let ttl = Some(stored.head().ttl(now));
+        if let Some(sources) = client.cache_sources() {
+            sources.forbid_puts(STALE);
+        }
+        if fallback.is_last_resort() {
+            let (ttl, detail) = (ttl.min(Some(0)), Some(Reason::LAST_RESORT.0));
+            let status = CacheStatus { fwd_status: code, ttl, detail, ..self.status() };
+            core.count_stale(site);
+            return Some(self.counted(last_resort::serve_copy(self.context, stored, &status)));
+        }
         if detail == Some(BREAKER_OPEN) {
             // No request was forwarded.
             let status = site.cache_status(&core.edge.name, Some(self.key.as_str()));

@@ -1,15 +1,11 @@
-//! Which responses the Cache API accepts, and for how long.
+//! What the Cache API takes of a response, and how it explains a refusal.
 
 use std::time::Duration;
 
-use http::Method;
 use http::header::{ACCEPT_ENCODING, AGE, HeaderMap};
-use meridian_edge_function::call::Reply;
-use meridian_edge_rules::exchange::{Exchange, RequestView, ResponseView};
 use meridian_edge_rules::hop_by_hop::remove_hop_by_hop;
-use meridian_edge_rules::policy::Policy;
-use meridian_edge_rules::stored::StoredHead;
-use meridian_edge_rules::time::Now;
+use meridian_edge_rules::policy::{Policy, Ruled};
+use meridian_edge_rules::storable::NotStorable;
 
 use crate::upstream::peer_edges::remove_internal;
 
@@ -23,20 +19,13 @@ pub(crate) fn remove_encodings(mut request: HeaderMap) -> HeaderMap {
     request
 }
 
-/// The head that `cache.put()` stores under the `policy` of a site.
+/// The response headers that `cache.put()` may store.
 ///
 /// # Errors
-/// Why it stores nothing.
-pub(crate) fn build_entry_head(
-    request: &HeaderMap,
-    reply: &Reply,
-    policy: &Policy,
-    now: Now,
-) -> Result<StoredHead, &'static str> {
-    let mut headers = reply.headers.clone();
-    if headers.iter().map(|(name, value)| name.as_str().len() + value.len()).sum::<usize>()
-        > MAX_HEADER_SIZE
-    {
+/// If they are too large.
+pub(crate) fn filter_entry_headers(mut headers: HeaderMap) -> Result<HeaderMap, &'static str> {
+    let size: usize = headers.iter().map(|(name, value)| name.as_str().len() + value.len()).sum();
+    if size > MAX_HEADER_SIZE {
         return Err("its headers exceed 32KiB");
     }
     remove_hop_by_hop(&mut headers);
@@ -44,16 +33,33 @@ pub(crate) fn build_entry_head(
     for name in [AGE.as_str(), "date", "cache-status"] {
         headers.remove(name); // these describe an earlier fetch
     }
-    let mut policy = policy.clone();
-    policy.default_lifetime.get_or_insert(DEFAULT_TTL);
-    policy.store_set_cookie = false;
-    // The disk does not keep the tags that an entry inherits.
-    policy.ruled.memory_only = true;
-    let request = RequestView { method: &Method::GET, headers: request };
-    let response = ResponseView { status: reply.status, headers: &headers };
-    let times = Exchange { sent: now, received: now, is_age_sure: false };
-    let head = StoredHead::of(&request, &response, &policy, &times).map_err(|why| why.token())?;
-    if head.no_cache || head.ttl(now) <= 0 { Err("it is not fresh") } else { Ok(head) }
+    Ok(headers)
+}
+
+/// The policy for entries at a site. Of its rules, only `bypass` applies.
+pub(crate) fn build_entry_policy(of_site: &Policy, bypass: bool) -> Policy {
+    Policy {
+        default_lifetime: of_site.default_lifetime.or(Some(DEFAULT_TTL)),
+        store_set_cookie: false,
+        // The disk does not keep the tags that an entry inherits.
+        ruled: Ruled { bypass, memory_only: true, ..Ruled::default() },
+        ..of_site.clone()
+    }
+}
+
+/// The reason for the function's log.
+pub(crate) fn explain_refusal(why: NotStorable, policy: &Policy) -> &'static str {
+    match why {
+        NotStorable::Rule => "a rule bypasses the cache",
+        NotStorable::NoLifetime | NotStorable::NoValidator => "it is not fresh",
+        NotStorable::Cookie | NotStorable::IdentityHeader if policy.store_with_identity => {
+            "the client has cookies or credentials, and the response has no max-age"
+        }
+        NotStorable::Cookie | NotStorable::IdentityHeader => {
+            "the client has cookies or credentials, and store_with_cookies is false"
+        }
+        why => why.token(),
+    }
 }
 
 /// The warning for a `cache.put()` without effect.

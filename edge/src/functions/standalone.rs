@@ -4,13 +4,19 @@ use std::collections::BTreeMap;
 use std::time::UNIX_EPOCH;
 
 use bytes::Bytes;
+use http::HeaderMap;
 use meridian_control_node::sys;
 use meridian_edge_function::call::{CacheAction, CacheCall, Call, CallBody, Reply};
+use meridian_edge_rules::exchange::{Exchange, ResponseView};
+use meridian_edge_rules::identity::Identity;
 use meridian_edge_rules::policy::Policy;
 use meridian_edge_rules::stored::StoredHead;
 use meridian_edge_rules::time::Now;
+use meridian_edge_rules::verdict::{Request, Source, judge};
 
-use crate::functions::cache_entry::{build_entry_head, describe_refusal, remove_encodings};
+use crate::functions::cache_entry::{
+    build_entry_policy, describe_refusal, explain_refusal, filter_entry_headers, remove_encodings,
+};
 use crate::functions::cache_options::CacheOptions;
 pub use crate::functions::external::{is_at_origin, remove_client_headers};
 pub use crate::functions::request_cf::format_request_cf;
@@ -48,7 +54,7 @@ impl LocalCache {
                 } else {
                     Bytes::new()
                 };
-                match build_entry_head(&request, &reply, &Policy::cdn(), now) {
+                match build_entry_head(&request, reply, now) {
                     Ok(head) => variants.push((head, body)),
                     Err(reason) => warn(&describe_refusal(reason)),
                 }
@@ -59,6 +65,23 @@ impl LocalCache {
             }
         }
     }
+}
+
+/// As at a site without rules, for an anonymous client.
+fn build_entry_head(
+    request: &HeaderMap,
+    reply: Reply,
+    now: Now,
+) -> Result<StoredHead, &'static str> {
+    let (identity, policy) = (&Identity::default(), build_entry_policy(&Policy::cdn(), false));
+    let request =
+        Request { headers: request, identity, keeps_codings: false, has_site_authorization: false };
+    let headers = filter_entry_headers(reply.headers)?;
+    let response = ResponseView { status: reply.status, headers: &headers };
+    let times = Exchange { sent: now, received: now, is_age_sure: false };
+    let verdict = judge(&request, Source::CacheApi, &response, &policy, &times);
+    let draft = verdict.new.map_err(|why| explain_refusal(why, &policy))?;
+    Ok(draft.finish(|| headers).into_head())
 }
 
 fn build_reply(head: &StoredHead, body: &Bytes) -> Reply {

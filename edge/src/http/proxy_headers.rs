@@ -21,7 +21,7 @@ const TRUSTED_PROXY: HeaderName = HeaderName::from_static("meridian-trusted-prox
 const MAX_PREFIX: usize = 256;
 
 /// The URL under which the proxy's client reaches the site, apart from scheme and host.
-#[derive(Debug, Default)]
+#[derive(Debug, Default, Clone)]
 pub(crate) struct PublicUrl {
     port: Option<NonZeroU16>,
     /// The port is 80 for `http`, or 443 for `https`. It stays out of the key, so that seeds work

@@ -103,6 +103,26 @@ pub(crate) fn remove_path_overrides(headers: &mut HeaderMap) {
     }
 }
 
+/// Whether an origin may serve another path or host because of this header.
+pub(crate) fn overrides_url(name: &str) -> bool {
+    is_override(name) && !name.contains("method")
+}
+
+/// Removes all such headers.
+pub(crate) fn remove_url_overrides(headers: &mut HeaderMap) {
+    while let Some(name) = headers.keys().find(|name| overrides_url(name.as_str())).cloned() {
+        headers.remove(name);
+    }
+}
+
+/// The values of the headers by which an origin may use another method.
+pub(crate) fn list_method_overrides(headers: &HeaderMap) -> impl Iterator<Item = &HeaderValue> {
+    let overrides = headers
+        .iter()
+        .filter(|(name, _)| is_override(name.as_str()) && !overrides_url(name.as_str()));
+    overrides.map(|(_, value)| value)
+}
+
 fn is_among(names: &[&str], name: &str) -> bool {
     names
         .iter()

@@ -17,21 +17,23 @@ use meridian_edge_rules::exchange::{Exchange, ResponseView};
 use meridian_edge_rules::groups;
 use meridian_edge_rules::partial::{ContentRange, Limits, may_combine, whole_fields};
 use meridian_edge_rules::ranges::Spec;
-use meridian_edge_rules::stored::StoredHead;
 use meridian_edge_rules::validate::has_range_condition;
+use meridian_edge_rules::verdict::{Source, Storable};
 use tracing::debug;
 
 use crate::collapse::arriving_body::{Ending, Flow};
 use crate::collapse::flight::{FetchResult, Partial, WaiterGuard};
 use crate::collapse::shared_fetch::{Found, SharedFetch, join_or_lead};
 use crate::collapse::{Lead, Role};
+use crate::fetch;
 use crate::fetch::attempts::Answered;
 use crate::fetch::body::pump;
-use crate::fetch::request_head::{Condition, Purpose, varies_by_edge};
+use crate::fetch::request_head::{Condition, Purpose};
+use crate::fetch::revalidation::merge_headers;
 use crate::fetch::slice_run::SlicedBody;
+use crate::fetch::storing::{prepare, set_length};
 use crate::fetch::task::Fetch;
 use crate::fetch::waiting_request::Waiter;
-use crate::fetch::{self, Update};
 use crate::purge::epochs::{Demand, Mark};
 use crate::purge::tags::{self, labels};
 use crate::range::slices::serve_fetched;
@@ -43,7 +45,8 @@ use crate::state::Core;
 use crate::state::request_context::RequestContext;
 use crate::store::Stored;
 use crate::store::body::{Rope, StoredBody};
-use crate::store::header_lines::{Fields as _, opened};
+use crate::store::commit::{Entry, Merge};
+use crate::store::header_lines::Fields as _;
 use crate::store::key::CacheKey;
 use crate::upstream::Upstream;
 use crate::upstream::body::UpstreamBody;
@@ -143,27 +146,19 @@ impl RangeFetch {
     }
 
     async fn receive_and_store(&self, answered: Answered, times: &Exchange) {
-        let Fetch { context, key, lead, .. } = &self.0;
+        let Fetch { context, key, .. } = &self.0;
         let RequestContext { core, .. } = context;
         let Answered { response, upstream } = answered;
         let fill = Fill::of(&response);
-        if let Some(fill) = fill {
-            lead.flight.fill(fill.stamp());
-        }
         let Some(of) = ContentRange::of(response.headers()) else { return self.leave(response) };
         let fields = whole_fields(response.headers(), of.complete_length);
         let view = ResponseView { status: StatusCode::OK, headers: &fields };
-        let head = match context.build_head(&view, times) {
+        let head = match self.0.judge(Source::Get, &view, fill, times) {
             Ok(_) if fill.is_some_and(|fill| !fill.may_be_stored()) => {
                 return self.leave(response);
             }
-            Ok(mut head) if !varies_by_edge(&fields) => {
-                if let Some(fill) = fill {
-                    fill.limit(&mut head);
-                }
-                head
-            }
-            Ok(_) | Err(_) => {
+            Ok(draft) => draft.finish(|| fields.clone()),
+            Err(_) => {
                 core.edge.collapse.keep_apart(key, times.received.mono);
                 return self.leave(response);
             }
@@ -189,7 +184,7 @@ impl RangeFetch {
     async fn receive_part(
         &self,
         of: ContentRange,
-        mut head: StoredHead,
+        mut head: Storable,
         fields: &HeaderMap,
         body: UpstreamBody,
         times: &Exchange,
@@ -198,7 +193,7 @@ impl RangeFetch {
         let Fetch { context, key, lead, .. } = &self.0;
         let RequestContext { core, site, client, .. } = context;
         let edge = &core.edge;
-        let surrogate = fetch::storing::prepare(site, &mut head, times);
+        let surrogate = prepare(site, &mut head, times);
         let (length, max_body) = (body.size_hint().exact(), edge.settings().cache.max_body.get());
         let flow = Flow::new(&edge.memory, max_body, length);
         let _ending = Ending(&flow);
@@ -226,10 +221,12 @@ impl RangeFetch {
                 let content = compacted(core, &flow, &chunks).await;
                 let mark = Mark::new(lead.flight.filled(), partial.tags.clone());
                 let part = StoredBody::part(of, content.clone());
-                let stored = Stored::new(key, &partial.head, &surrogate, part, mark);
-                edge.store.insert_over(&stored, &client.headers, |old| {
-                    self.combined(old, &stored, fields, of, content, times)
-                });
+                let entry = Entry::new(key, partial.head.clone(), &surrogate, part, mark);
+                let new = Stored::clone(&entry);
+                let merge = |old: &Stored| {
+                    self.combine(old, &new, fields, of, content, times).unwrap_or(Merge::Replace)
+                };
+                edge.store.commit_with(lead.flight.ticket(), entry, &client.headers, merge);
             }
             (Ok(()), _, _) => {}
             (Err(error), _, _) => debug!(%error, %key, "part incomplete"),
@@ -251,7 +248,7 @@ impl RangeFetch {
     }
 
     /// Combines `new` with the stored parts. `None` if `new` remains separate.
-    fn combined(
+    fn combine(
         &self,
         old: &Stored,
         new: &Stored,
@@ -259,15 +256,15 @@ impl RangeFetch {
         of: ContentRange,
         content: Rope,
         times: &Exchange,
-    ) -> Option<Stored> {
+    ) -> Option<Merge> {
         let Fetch { context, key, .. } = &self.0;
-        let RequestContext { core, site, client, .. } = context;
+        let RequestContext { core, site, .. } = context;
         let edge = &core.edge;
         if !may_combine(&old.head().validators, &new.head().validators) {
             return None;
         }
         if !matches!(old.body(), StoredBody::Parts(_)) {
-            return (old.body().len() == of.complete_length).then(|| old.clone());
+            return (old.body().len() == of.complete_length).then_some(Merge::KeepOld);
         }
         let settings = core.edge.settings();
         let limits = Limits {
@@ -276,26 +273,22 @@ impl RangeFetch {
         };
         let body = old.body().with(of, content, limits)?;
         let stamp = old.mark().stamp().min(new.mark().stamp());
-        let (request, matched) = (&client.headers, client.matched);
-        let update = Update {
-            request,
-            response: fields,
-            times,
-            matched,
-            stamp,
-            fill: None,
-            options: client.cache_options(),
-        };
-        let fresh = fetch::freshened(core, site, key, old, &update);
+        let update = merge_headers(context, old, fields);
+        let draft = context
+            .site_request()
+            .judge(Source::Update(&update), &update.view(), times)
+            .new
+            .ok()?;
+        let mut head = draft.finish(|| update.view().headers.clone());
         // Keeps the tags and groups of all parts, for later parts and for other edges.
-        let surrogate = tags::combined(&fresh.surrogate(), &old.surrogate())?;
-        let mut head = opened(fresh.head());
+        let surrogate = tags::combined(&prepare(site, &mut head, times), &old.surrogate())?;
+        set_length(&mut head, of.complete_length);
         groups::combine(&mut head.headers, &old.head().headers.to_map())?;
         let mark =
             Mark::new(stamp, labels(&edge.epochs, || key.resource(), &surrogate, &head.headers));
         head.lifetime = head.lifetime.min(new.head().lifetime); // a shield may have shortened it
         let forms = first_forms(site, key, &mut head, &body);
-        Some(Stored::new(key, &head, &surrogate, body, mark).with_forms(forms))
+        Some(Merge::Combine(Entry::new(key, head, &surrogate, body, mark).with_forms(forms)))
     }
 }
 

@@ -8,13 +8,14 @@ use http_body::Body as _;
 use meridian_edge_rules::exchange::ResponseView;
 use meridian_edge_rules::partial::{ContentRange, if_range, may_combine, whole_fields};
 use meridian_edge_rules::ranges::ByteRange;
-use meridian_edge_rules::stored::StoredHead;
+use meridian_edge_rules::verdict::{Source, Storable};
 
 use crate::collapse::flight::FetchResult;
 use crate::collapse::runs::SliceError;
 use crate::error::FetchError;
 use crate::fetch;
-use crate::fetch::request_head::{Condition, Purpose, varies_by_edge};
+use crate::fetch::apply::apply_uncached;
+use crate::fetch::request_head::{Condition, Purpose};
 use crate::fetch::slice_run::{RunBody, RunTask, SliceHead, SlicedBody};
 use crate::fetch::storing::prepare;
 use crate::fetch::task::{Fetch, Received};
@@ -25,7 +26,7 @@ use crate::upstream::shield_response::Fill;
 /// A cacheable response with at least the first requested slice.
 struct Part {
     /// The head of the file.
-    head: StoredHead,
+    head: Storable,
     content: ContentRange,
     /// The slice after its last complete one.
     end: u64,
@@ -128,7 +129,10 @@ fn check_failure<'a>(
     let status = received.answered.response.status();
     if status.is_server_error() {
         let upstream = received.answered.upstream.name.clone();
-        return Err(Some(Arc::new(FetchError::SharedFailure { upstream, status })));
+        let error = Arc::new(FetchError::SharedFailure { upstream, status });
+        fetch.remember_server_error();
+        fetch.lead.flight.land(FetchResult::Failed(Arc::clone(&error)));
+        return Err(Some(error));
     }
     Ok(received)
 }
@@ -136,7 +140,7 @@ fn check_failure<'a>(
 /// `None` if the response is not cacheable, or lacks slice number `first`. Origins may shorten or ignore a range.
 fn check_part(fetch: &Fetch, received: &mut Received<'_>, first: u64, size: u64) -> Option<Part> {
     let response = &mut received.answered.response;
-    let length = response.body().size_hint().exact();
+    let (length, fill) = (response.body().size_hint().exact(), Fill::of(response));
     let content = match response.status() {
         StatusCode::PARTIAL_CONTENT => ContentRange::of(response.headers()).filter(|content| {
             content.range.first == first.saturating_mul(size)
@@ -146,21 +150,23 @@ fn check_part(fetch: &Fetch, received: &mut Received<'_>, first: u64, size: u64)
             let range = ByteRange { first: 0, last: length?.checked_sub(1)? };
             ContentRange { range, complete_length: length? }
         }
-        _ => return None,
+        status => {
+            let Fetch { context, key, lead, .. } = fetch;
+            let view = ResponseView { status, headers: response.headers() };
+            let ticket = lead.flight.ticket();
+            apply_uncached(context, key, ticket, Source::Pass, &view, fill, &received.times);
+            return None;
+        }
     };
     let after = content.range.last + 1;
     let end = if after == content.complete_length { after.div_ceil(size) } else { after / size };
     let headers = whole_fields(response.headers(), content.complete_length);
-    if end <= first || varies_by_edge(&headers) {
+    if end <= first {
         return None;
     }
     let view = ResponseView { status: StatusCode::OK, headers: &headers };
-    let mut head = fetch.context.build_head(&view, &received.times).ok()?;
-    let fill = Fill::of(response);
-    if let Some(fill) = fill {
-        fetch.lead.flight.fill(fill.stamp());
-        fill.limit(&mut head);
-    }
+    let head =
+        fetch.judge(Source::Get, &view, fill, &received.times).ok()?.finish(|| headers.clone());
     if let UpstreamBody::Arriving(transfer) = response.body_mut() {
         transfer.expect_end(&received.answered.upstream, &headers);
     }

@@ -16,12 +16,9 @@ use http::{Response, StatusCode};
 use meridian_edge_rules::cache_status::CacheStatus;
 use meridian_edge_rules::decide::{Decision, Forward, Fwd, Lookup};
 use meridian_edge_rules::exchange::RequestView;
+use meridian_edge_rules::fallback::Failure;
 use meridian_edge_rules::partial::may_combine;
-use meridian_edge_rules::policy::Policy;
 use meridian_edge_rules::ranges::{ByteRange, Piece, Ranges, Spec, asked as asked_for};
-use meridian_edge_rules::reusable::{may_serve_stale_on_error, may_serve_when_disconnected};
-use meridian_edge_rules::stored::StoredHead;
-use meridian_edge_rules::time::Now;
 use meridian_edge_rules::validate::Precondition;
 
 use crate::collapse::flight::{FetchResult, WaiterGuard};
@@ -31,6 +28,7 @@ use crate::collapse::{Lead, Role};
 use crate::downstream::body::Body;
 use crate::downstream::client_request::ClientRequest;
 use crate::error::FetchError;
+use crate::fetch::fallback::find_fallback;
 use crate::fetch::task::Fetch;
 use crate::fetch::waiting_request::{Waiter, in_time};
 use crate::purge::epochs::{Demand, PurgeState};
@@ -43,12 +41,12 @@ use crate::respond::from_store::{missing, outcome, serve_late_hit};
 use crate::respond::range_outcome::RangeOutcome;
 use crate::respond::shield_headers;
 use crate::site::evaluate;
+use crate::site::fallback::Fallback;
 use crate::site::outcome::Outcome;
 use crate::state::request_context::RequestContext;
 use crate::state::{Core, Edge};
 use crate::store::Stored;
 use crate::store::body::StoredBody;
-use crate::store::header_lines::HeaderLines;
 use crate::store::key::CacheKey;
 
 /// How many slices are looked up to decide whether a response is a hit.
@@ -84,16 +82,26 @@ pub(crate) async fn serve_fetched(
     let (object, status) = match guard.result().as_ref()? {
         FetchResult::Sliced { object, status } => (object.clone(), *status),
         FetchResult::Validated(stored) => (stored.clone(), StatusCode::NOT_MODIFIED),
+        FetchResult::ValidatedForLeader(stored) if leads => {
+            (stored.clone(), StatusCode::NOT_MODIFIED)
+        }
         _ => return None,
     };
+    // The head of a 304 for the leader alone has no `Vary`.
+    let is_own = guard.not_stored.get().is_some();
     if context.client.is_signed()
-        || !guard.answers(&object.head().vary, &context.client.headers, forward)
+        || !is_own && !guard.answers(&object.head().vary, &context.client.headers, forward)
         || !waiter.may_share(guard, object.mark().tags())
     {
         return None;
     }
     let fetched = Fetched { why: forward.why, status: Some(status), leads };
-    SlicedRequest { context, key, demand }.respond(&object, Some(fetched)).await
+    let mut response =
+        SlicedRequest { context, key, demand }.respond(&object, Some(fetched)).await?;
+    if leads {
+        guard.add_personal_headers(response.headers_mut());
+    }
+    Some(response)
 }
 
 /// The head of a sliced file in memory for this client, fresh or not. It does not count as a use.
@@ -167,7 +175,7 @@ struct HeadFetch<'a> {
 enum Waited {
     Landed(FetchResult),
     /// The head of a stale object, because upstream takes too long.
-    Stale(Stored),
+    Stale(Fallback),
     Answer(Response<Body>),
 }
 
@@ -188,6 +196,7 @@ impl SharedFetch for HeadFetch<'_> {
             Stock::Forward(forward) => forward,
             Stock::Nothing => self.given.clone(),
         };
+        self.request.context.watch_stale(key, &self.forward);
         let validated = self.forward.validate.as_ref();
         if validated.is_some_and(|stored| stored.body().is_whole())
             || core.edge.collapse.is_apart(key, core.mono())
@@ -221,12 +230,14 @@ impl SharedFetch for HeadFetch<'_> {
         let SlicedRequest { context, key, demand } = self.request;
         let (core, forward) = (&context.core, &self.forward);
         let waiter = Waiter { context, key, forward, demand, leads, lag_policy: &UNRESTRICTED };
-        let object = match self.request.landed(&waiter, &guard).await {
+        let fallback = match self.request.landed(&waiter, &guard).await {
             Waited::Answer(response) => return Some(RangeOutcome::done(response)),
-            Waited::Stale(object) => object,
+            Waited::Stale(fallback) => fallback,
             Waited::Landed(result) => {
-                match stale_check(&result).and_then(|may| self.request.stale(forward, may)) {
-                    Some(object) => object,
+                match find_failure(&result)
+                    .and_then(|failure| self.request.find_fallback(forward, failure))
+                {
+                    Some(fallback) => fallback,
                     None => {
                         let is_private = matches!(result, FetchResult::Private);
                         let response = match waiter.land(&guard, result) {
@@ -243,7 +254,7 @@ impl SharedFetch for HeadFetch<'_> {
             }
         };
         let fetched = Fetched { why: forward.why, status: None, leads };
-        self.request.respond(&object, Some(fetched)).await.map(RangeOutcome::done)
+        self.request.respond(fallback.stored(), Some(fetched)).await.map(RangeOutcome::done)
     }
 }
 
@@ -276,22 +287,25 @@ impl<'a> SlicedRequest<'a> {
             return waiter.landed(guard).await.map_or_else(Waited::Answer, Waited::Landed);
         }
         let patience = self.context.site.resilience.serve_stale_after;
-        let stale = self.stale(waiter.forward, may_serve_stale_on_error);
-        if let (Some(patience), Some(stale)) = (patience, stale) {
-            let result = waiter.patiently(patience, guard.began(), guard.landed()).await;
-            return result.map_or(Waited::Stale(stale), Waited::Landed);
+        if let Some(patience) = patience
+            && self.find_fallback(waiter.forward, Failure::Slow).is_some()
+        {
+            if let Some(result) = waiter.patiently(patience, guard.began(), guard.landed()).await {
+                return Waited::Landed(result);
+            }
+            // Checked again: a purge or withdrawal may have come meanwhile.
+            if let Some(fallback) = self.find_fallback(waiter.forward, Failure::Slow) {
+                return Waited::Stale(fallback);
+            }
         }
         let landed = waiter.in_time(guard.landed()).await;
         Waited::Landed(landed.unwrap_or_else(|error| FetchResult::Failed(Arc::new(error))))
     }
 
     /// The head of a stale object that may replace an error (RFC 5861 §4).
-    fn stale(&self, forward: &Forward<Stored>, may: MayServe) -> Option<Stored> {
-        let stale = forward.stale.as_ref()?;
-        let RequestContext { core, site, .. } = self.context;
-        let standing = core.edge.store.purge_state(self.key.as_str(), stale);
-        let is_allowed = may(stale.head(), &site.policy, core.now());
-        (is_sliced(stale) && standing != PurgeState::Purged && is_allowed).then(|| stale.clone())
+    fn find_fallback(&self, forward: &Forward<Stored>, failure: Failure) -> Option<Fallback> {
+        find_fallback(self.context, self.key, forward, failure)
+            .filter(|fallback| is_sliced(fallback.stored()))
     }
 
     /// Answers from slices. `None` if `stored` has none, or the origin has another version by now.
@@ -369,15 +383,12 @@ impl<'a> SlicedRequest<'a> {
     }
 }
 
-/// Whether a stale response may be served now.
-type MayServe = fn(&StoredHead<HeaderLines>, &Policy, Now) -> bool;
-
-/// Which stale responses may replace this result, if it is a failure.
-fn stale_check(result: &FetchResult) -> Option<MayServe> {
+fn find_failure(result: &FetchResult) -> Option<Failure> {
     match result {
-        FetchResult::Refused { .. } => Some(may_serve_stale_on_error),
-        FetchResult::Failed(_) => Some(may_serve_when_disconnected),
-        FetchResult::Shared(_)
+        FetchResult::Refused { .. } => Some(Failure::ServerError),
+        FetchResult::Failed(_) => Some(Failure::Disconnected),
+        FetchResult::ValidatedForLeader(_)
+        | FetchResult::Shared(_)
         | FetchResult::Complete(_)
         | FetchResult::Validated(_)
         | FetchResult::Stored

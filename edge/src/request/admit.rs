@@ -41,15 +41,16 @@ use crate::downstream::client_request::Peer;
 use crate::downstream::tunnel::wanted;
 use crate::fetch::recall::{self, Recalled};
 use crate::functions::cache_sources::{CacheSources, STALE};
+use crate::http::destination::Destination;
 use crate::http::extra_fields::{ExtraFields, FieldChange};
 use crate::http::host;
 use crate::http::signed::is_signed;
-use crate::http::unkeyed_input::is_ambiguous;
 use crate::http::withheld::{Withheld, remove_connection_options};
 use crate::request::serve::{self, Admitted, Answer, Answered};
 use crate::request::upgrade::{self, Obstacle};
 use crate::request::{delta, https, marks, purge_method, reject, trial};
 use crate::respond;
+use crate::site::cache_key::{self, KeyInput};
 use crate::site::outcome::Outcome;
 use crate::site::rules::{Matched, Values};
 use crate::site::settings::Settings;
@@ -159,8 +160,14 @@ fn at_site<R: Answered>(
     let needs_visitor = site.rules.uses_visitor() || site.function.is_some();
     let visitor = needs_visitor.then(|| find_visitor(core, request.headers(), peer));
     let visitor = visitor.as_ref().unwrap_or(&Visitor::UNKNOWN);
-    let matched =
-        evaluate::matched(site, request.method(), request.uri(), request.headers(), visitor);
+    // Most sites have neither rules nor guards, and their hits resolve the URL only for the key.
+    let (matched, is_unaffected) = if site.rules.is_empty() {
+        (Matched::NONE, true)
+    } else {
+        let (destination, headers) = (Destination::resolve(request.uri()), request.headers());
+        let matched = evaluate::matched(site, request.method(), &destination, headers, visitor);
+        (matched, access_rules::is_unaffected(site, &matched, &destination, headers))
+    };
     let peer = Peer { matched: &matched, limited_by: &Matched::NONE, visitor, ..peer };
     if let Some(link) = link
         && !purge_method::is_order(&core.edge, site, request)
@@ -169,7 +176,7 @@ fn at_site<R: Answered>(
         return at_gate(core, site, request, peer, of_site, progress, answer)
             .sign_redirect(site, *link);
     }
-    let is_checked = peer.child.is_some() || access_rules::is_unaffected(site, &matched, request);
+    let is_checked = peer.child.is_some() || is_unaffected;
     if is_checked || purge_method::is_order(&core.edge, site, request) {
         let extra = ExtraFields { of_site, ..ExtraFields::default() };
         return behind_gate(core, site, request, peer, extra, None, answer).with(extra);
@@ -315,9 +322,7 @@ fn at_cache<R: Answered>(
         }
     }
     if !may_use_store(request, peer) {
-        let why = if is_cacheable(request.method()) { Fwd::Bypass } else { Fwd::Method };
-        withheld.attach(request.extensions_mut());
-        return serve::pass(core, site, mem::take(request), why, peer).into();
+        return bypass(core, site, request, withheld, peer).into();
     }
     if !peer.is_plain && has_more_ranges(request.headers(), core.edge.settings().accept.max_ranges)
     {
@@ -325,16 +330,10 @@ fn at_cache<R: Answered>(
         core.edge.log_limit("accept.max_ranges", Some(site), "Range ignored: too many ranges");
     }
     key::with_room(|key| {
-        let (target, fields) = (request.uri(), request.headers());
-        evaluate::write_key(key, site, peer.scheme(fields), target, fields, matched);
-        key::add_seen(key, peer.seen_as.map(|seen| &**seen));
-        // Other edges are trusted, so a direct client skips both.
-        if peer.trusted || peer.inner.is_some() {
-            key::add_public_url(key, &peer.read_public_url(fields));
-            if let Some(said) = peer.said() {
-                key::add_said(key, said);
-            }
+        if !write_key(key, site, request, peer) {
+            return bypass(core, site, request, withheld, peer).into();
         }
+        let fields = request.headers();
         let view = RequestView { method: request.method(), headers: fields };
         let now = core.now();
         let decide = |found| evaluate::decision(site, matched, &view, found, now);
@@ -355,6 +354,43 @@ fn at_cache<R: Answered>(
         delta::select_delta(core, &mut admitted);
         answer(admitted)
     })
+}
+
+/// `false`: no key says what the response depends on, as the origin may read the path differently.
+#[inline]
+fn write_key(
+    into: &mut String,
+    site: &Site,
+    request: &Request<ClientBody>,
+    peer: Peer<'_>,
+) -> bool {
+    let (destination, headers) = (Destination::resolve(request.uri()), request.headers());
+    if destination.is_ambiguous() {
+        return false;
+    }
+    let mut input = KeyInput::new(site, peer.scheme(headers), &destination, headers, *peer.matched);
+    input.seen_as = peer.seen_as.map(|seen_as| &**seen_as);
+    // Other edges are trusted, so a direct client skips both.
+    let public_url;
+    if peer.trusted || peer.inner.is_some() {
+        public_url = peer.read_public_url(headers);
+        input.public_url = Some(&public_url);
+        input.function_part = peer.said().map(|said| &**said);
+    }
+    cache_key::write_key(into, site, &input);
+    true
+}
+
+fn bypass(
+    core: &Arc<Core>,
+    site: &Arc<Site>,
+    request: &mut Request<ClientBody>,
+    withheld: Withheld,
+    peer: Peer<'_>,
+) -> Answer {
+    let why = if is_cacheable(request.method()) { Fwd::Bypass } else { Fwd::Method };
+    withheld.attach(request.extensions_mut());
+    serve::pass(core, site, mem::take(request), why, peer)
 }
 
 fn record_source(sources: &CacheSources, key: &str, decision: &Decision<Stored>) {
@@ -396,8 +432,9 @@ fn handle_subrequest(
         site.auth.remove_identity(request.headers_mut());
         site.languages.negotiate(request.headers_mut());
     }
+    let destination = Destination::resolve(request.uri());
     let matched =
-        evaluate::matched(site, request.method(), request.uri(), request.headers(), peer.visitor);
+        evaluate::matched(site, request.method(), &destination, request.headers(), peer.visitor);
     let progress = if is_own_site {
         Progress::of_subrequest(matched, clearance, peer.seen_as.cloned())
     } else {
@@ -419,10 +456,9 @@ fn is_absent(decision: &Decision<Stored>) -> bool {
 }
 
 /// Whether the key contains everything that the response depends on. It does not if there is a body
-/// (a "fat GET"), or if the origin may read the path differently.
+/// (a "fat GET").
 fn may_use_store(request: &Request<ClientBody>, peer: Peer<'_>) -> bool {
     request.body().is_end_stream()
-        && !is_ambiguous(request.uri().path())
         && !peer.is_logged_in(request.headers())
         && !peer.child.is_some_and(|child| child.bypasses_cache())
         && !peer

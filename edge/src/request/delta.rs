@@ -13,7 +13,7 @@ use std::sync::atomic::Ordering;
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
-use http::{HeaderMap, HeaderName, HeaderValue, Method, Uri, header};
+use http::{HeaderMap, HeaderName, HeaderValue, Method, header};
 use meridian_edge_rules::coding::Accepted;
 use meridian_edge_rules::decide::{Decision, Lookup};
 use meridian_edge_rules::derived::{client_copy, derive_delta, forbids_transformation};
@@ -23,21 +23,24 @@ use meridian_edge_rules::dictionary::{
 use meridian_edge_rules::validate::Precondition;
 
 use crate::fetch::recall::{self, Recalled};
+use crate::http::destination::Destination;
 use crate::http::{extra_fields, host};
 use crate::purge::epochs::Mark;
 use crate::request::serve::Admitted;
 use crate::site::access_rules::AccessRules;
+use crate::site::cache_key::{KeyInput, write_key};
 use crate::site::outcome::Outcome;
+use crate::site::rewrite::rewrite_target;
 use crate::site::rules::Matched;
 use crate::site::visitor::Visitor;
 use crate::site::{Site, evaluate};
 use crate::state::Core;
+use crate::store::Stored;
 use crate::store::body::StoredBody;
 use crate::store::deltas::{BodyHash, DeltaStatus};
 use crate::store::encoder::Plan;
 use crate::store::encodings::{Bodies, Coded};
 use crate::store::header_lines::{Fields as _, opened};
-use crate::store::{Stored, key};
 
 /// Why a request with a dictionary did or did not get a delta.
 const DELTA_STATUS: HeaderName = HeaderName::from_static("delta-status");
@@ -164,44 +167,39 @@ fn find_dictionary(core: &Arc<Core>, admitted: &Admitted<'_>) -> Result<Stored, 
 /// The key of a request for the dictionary with the `anonymous` headers; `None` if its URL is protected.
 fn build_key(admitted: &Admitted<'_>, anonymous: &HeaderMap) -> Option<String> {
     let Admitted { site, request, peer, .. } = admitted;
-    let mut parts = request.uri().clone().into_parts();
-    parts.path_and_query =
-        Some(read_id(request.headers()).filter(|id| id.starts_with('/'))?.parse().ok()?);
-    let target = Uri::from_parts(parts).ok()?;
+    let id = read_id(request.headers()).filter(|id| id.starts_with('/'))?;
+    let target = Destination::resolve(request.uri()).replace_target(&id)?;
+    let target = Destination::resolve(&target);
     // The delta is shared, so it is not enough that this client is let in.
-    let match_rules = |target: &Uri| {
+    let match_rules = |target: &Destination<'_>| {
         match_public(site, target, anonymous, &Visitor::UNKNOWN)?;
         match_public(site, target, request.headers(), peer.visitor)?;
         match_public(site, target, anonymous, peer.visitor)
     };
     let (scheme, matched) = (peer.scheme(request.headers()), match_rules(&target)?);
+    let rewritten = rewrite_target(site, matched, scheme, &target, anonymous, None);
+    let target = rewritten.as_ref().map_or(target, |(to, _)| Destination::resolve(to));
+    let matched = if rewritten.is_some() { match_rules(&target)? } else { matched };
+    let input = KeyInput {
+        seen_as: rewritten.as_ref().map(|(_, seen_as)| &**seen_as),
+        public_url: Some(&peer.read_public_url(request.headers())),
+        ..KeyInput::new(site, scheme, &target, anonymous, matched)
+    };
     let mut key = String::new();
-    match evaluate::rewritten(site, matched, scheme, &target, anonymous, None) {
-        Some((to, seen_as)) => {
-            evaluate::write_key(&mut key, site, scheme, &to, anonymous, match_rules(&to)?);
-            key::add_seen(&mut key, Some(&seen_as));
-        }
-        None => evaluate::write_key(&mut key, site, scheme, &target, anonymous, matched),
-    }
-    if peer.trusted {
-        key::add_public_url(&mut key, &peer.read_public_url(request.headers()));
-    }
+    write_key(&mut key, site, &input);
     Some(key)
 }
 
 /// The rules that match a GET; `None` if a function or an access rule other than a rate limit applies to it.
 fn match_public(
     site: &Site,
-    target: &Uri,
+    target: &Destination<'_>,
     headers: &HeaderMap,
     visitor: &Visitor,
 ) -> Option<Matched> {
     let matched = evaluate::matched(site, &Method::GET, target, headers, visitor);
     let required = AccessRules::select(site, matched, &Method::GET, target, headers, visitor);
-    let has_function = site
-        .function
-        .as_ref()
-        .is_some_and(|function| function.is_for(&Method::GET, target, headers));
+    let has_function = evaluate::find_function(site, &Method::GET, target, headers).is_some();
     let is_open = AccessRules { limits: Matched::NONE, ..required } == AccessRules::default();
     (is_open && !has_function).then_some(matched)
 }

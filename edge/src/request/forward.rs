@@ -6,6 +6,7 @@ use http::{Method, Response, StatusCode, header};
 use meridian_control_node::boxed::pin_in_place;
 use meridian_edge_rules::cache_status::CacheStatus;
 use meridian_edge_rules::decide::{Forward, Fwd};
+use meridian_edge_rules::fallback::Failure;
 use meridian_edge_rules::invalidate::invalidates;
 use meridian_edge_rules::storable::NotStorable;
 use parking_lot::Mutex;
@@ -18,8 +19,8 @@ use crate::downstream::body::Body;
 use crate::error::FetchError;
 use crate::fetch;
 use crate::fetch::diagnosis::note_not_stored;
-use crate::fetch::last_resort::withdraw_copies;
-use crate::fetch::priority::{Priority, is_covered};
+use crate::fetch::fallback::{find_fallback, is_covered};
+use crate::fetch::priority::Priority;
 use crate::fetch::request_head::Purpose;
 use crate::fetch::resume::send_upstream;
 use crate::fetch::task::Fetch;
@@ -69,14 +70,14 @@ pub(super) async fn forward_to(
     let by_rule = why == Fwd::Bypass && site.rules.bypasses(client.matched);
     let passing = client.child.as_ref().filter(|child| child.passes);
     let closed = Closed::of(core, site, client, why);
-    let covered = stale.filter(|waiter| is_covered(core, site, waiter.forward));
+    let covered = stale.filter(|waiter| is_covered(context, waiter.key, waiter.forward));
     let lag = covered.and_then(|waiter| waiter.lag_policy.detail());
     let behind =
         passing.map(|child| if child.has_other_site { "rollout" } else { "purges-behind" });
     let detail = by_rule.then_some("rule").or(behind).or(closed.detail()).or(lag);
     let status = site.cache_status(&core.edge.name, None);
     let mut status = CacheStatus { fwd: Some(why), detail, ..status };
-    let before = Before::of(core, site, client);
+    let before = Before::of(context, stale.map(|waiter| waiter.key));
     let priority = Priority::of_client(client, covered.is_some());
     let mut sending = pin!(send_upstream(context, body, purpose, priority));
     let answered = match covered {
@@ -96,9 +97,6 @@ pub(super) async fn forward_to(
     let mut response = match answered {
         Ok(answered) => {
             status.fwd_status = Some(answered.response.status());
-            if let Some(waiter) = stale {
-                withdraw_copies(context, waiter.key, &answered.response);
-            }
             let keep = side_effects::apply(context, before, &answered);
             if invalidates(&client.method, answered.response.status()) {
                 core.edge.journal.keep_own().await;
@@ -193,6 +191,7 @@ impl<'a> WholeFetch<'a> {
     ) -> Self {
         let RequestContext { core, site, client, .. } = context;
         let demand = core.edge.epochs.demand();
+        context.watch_stale(key, &forward);
         let lag_policy = ControlLagPolicy::of(core, site, client, &forward, core.mono());
         Self {
             context,
@@ -215,7 +214,7 @@ impl<'a> WholeFetch<'a> {
     /// and few need this.
     pub(super) async fn pass(&self) -> Response<Body> {
         let RequestContext { core, client, .. } = self.context;
-        if client.method == Method::GET {
+        if client.method == Method::GET && (self.forward.store || self.forward.stale.is_some()) {
             let last = || core.edge.not_stored.last(self.key).map(|refusal| refusal.why);
             let why = if client.has_credentials() {
                 Reason(NotStorable::Authorization.token())
@@ -272,8 +271,8 @@ impl SharedFetch for WholeFetch<'_> {
         let RequestContext { core, site, .. } = self.context;
         let fetch = pin_in_place(|| fetch::run(task));
         // A client with a stale alternative also waits for the first bytes of the body.
-        let may_serve_stale = self.forward.stale.as_ref().is_some_and(|old| !old.head().no_cache)
-            && site.resilience.serve_stale_after.is_some();
+        let may_serve_stale = site.resilience.serve_stale_after.is_some()
+            && find_fallback(self.context, self.key, &self.forward, Failure::Slow).is_some();
         if self.may_own && !may_serve_stale {
             *self.own.get_mut() = Some(OwnFetch::new(fetch, &core.tasks));
         } else {

@@ -10,6 +10,7 @@ use crate::collapse::{Role, Wanted};
 use crate::downstream::client_request::{ClientRequest, Peer};
 use crate::fetch;
 use crate::fetch::task::Fetch;
+use crate::http::destination::Destination;
 use crate::http::withheld::Withheld;
 use crate::request::unchanged_request::says_more;
 use crate::site::Site;
@@ -33,7 +34,7 @@ pub(crate) fn in_background(
     let (target, withheld) = (head.uri.clone(), Withheld::of(&head.extensions));
     let context = RequestContext::new(core, site, ClientRequest::new(head, peer), withheld);
     let client = &*context.client;
-    if !is_get && context.match_get(&target) != client.matched {
+    if !is_get && context.match_get(&Destination::resolve(&target)) != client.matched {
         return; // the GET would go upstream without the rules for a GET
     }
     let is_changed = !is_get || client.is_particular() || says_more(site, client);
@@ -41,7 +42,10 @@ pub(crate) fn in_background(
         return; // a changed request would not match its signature
     }
     let demand = core.edge.epochs.demand();
-    let role = core.edge.collapse.join(&key, &client.headers, &[], demand, core.mono());
+    // Private responses to logged-in clients turn collapsing off, but must not stop the refresh of the public page.
+    let is_apart = core.edge.collapse.is_apart(&key, core.mono());
+    let flight_key = if is_apart { key.within("refresh") } else { key.clone() };
+    let role = context.join_fetch(&flight_key, &[], demand);
     let Role::Leader(mut lead) = role else { return };
     // Another fetch may have refreshed it since the last lookup.
     let now = core.now();

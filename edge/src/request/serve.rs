@@ -321,13 +321,22 @@ fn decided(core: &Arc<Core>, admitted: Admitted<'_>) -> Answer {
             } else if is_get {
                 share(core, site, key, request, missing(revalidate), peer)
             } else {
-                pass(core, site, request, Fwd::Partial, peer)
+                pass_or_stale(
+                    core,
+                    site,
+                    key,
+                    request,
+                    Forward { store: false, ..missing(None) },
+                    peer,
+                )
             }
         }
         Decision::Forward(forward) if forward.store && *request.method() == Method::GET => {
             share(core, site, CacheKey::from(key), request, forward, peer)
         }
-        Decision::Forward(forward) if forward.stale.is_some() => {
+        Decision::Forward(forward)
+            if forward.why != Fwd::Method && !site.rules.bypasses(*peer.matched) =>
+        {
             pass_or_stale(core, site, CacheKey::from(key), request, forward, peer)
         }
         Decision::Forward(forward) => pass(core, site, request, forward.why, peer),
@@ -438,7 +447,8 @@ pub(crate) fn pass(
     Answer::Later(pin_in_place(forward)).within(extra)
 }
 
-/// The same for a request, such as a HEAD, whose client gets a stale response on failure.
+/// The same for a request with a cache key, such as a HEAD. Its response may change what is cached, and its client gets a
+/// stale response on failure.
 fn pass_or_stale(
     core: &Arc<Core>,
     site: &Arc<Site>,

@@ -1,5 +1,5 @@
 //! Applies the effects of uncached responses to the store. An unsafe method invalidates (RFC 9111
-//! §4.4, RFC 9875), a HEAD updates or outdates (§4.3.5), and the response to a POST may be stored
+//! §4.4, RFC 9875), a HEAD updates (§4.3.5), a refusal withdraws, and the response to a POST may be stored
 //! for later GETs (RFC 9110 §9.3.3).
 //!
 //! # Invariants
@@ -13,59 +13,75 @@ use meridian_edge_rules::coding::is_told_apart;
 use meridian_edge_rules::exchange::{Exchange, RequestView, ResponseView};
 use meridian_edge_rules::groups::{CACHE_GROUP_INVALIDATION, groups};
 use meridian_edge_rules::invalidate::{invalidated, invalidates, stands_for_get};
-use meridian_edge_rules::stored::StoredHead;
 use meridian_edge_rules::time::Now;
+use meridian_edge_rules::verdict::{Source, Storable};
 
 use crate::collapse::flight::FetchResult;
 use crate::downstream::body::Body;
 use crate::downstream::client_request::ClientRequest;
 use crate::error::FetchError;
 use crate::fetch;
+use crate::fetch::apply::apply_uncached;
 use crate::fetch::attempts::Answered;
-use crate::fetch::request_head::varies_by_edge;
+use crate::fetch::revalidation::refresh_by_head;
 use crate::fetch::task::Fetch;
+use crate::http::destination::Destination;
 use crate::purge::epochs::{Mark, PurgeState, Stamp};
+use crate::purge::seen_as::SeenAs;
 use crate::purge::selector::{Group, Selector, Strength};
 use crate::purge::tags::labels;
 use crate::request::unchanged_request::says_more;
 use crate::respond;
 use crate::respond::from_store::missing;
 use crate::site::Site;
-use crate::site::evaluate as rules;
+use crate::site::cache_key::{KeyInput, build_key};
 use crate::site::rules::Matched;
+use crate::site::verdict::SiteRequest;
 use crate::state::Core;
 use crate::state::request_context::RequestContext;
-use crate::store::Fate;
-use crate::store::key::{CacheKey, add_public_url, add_said, add_seen, widen_to_path};
+use crate::store::key::{CacheKey, widen_to_path};
 use crate::upstream::body::UpstreamBody;
 use crate::upstream::shield_response::Fill;
 
 /// Taken before the request is sent.
-pub(crate) struct Before {
+pub(crate) struct Before<'a> {
     sent: Now,
-    /// Only if the response may be stored.
+    /// Set for a GET or HEAD that was looked up.
+    key: Option<&'a CacheKey>,
+    /// Only if the response to a POST may be stored.
     stamp: Option<Stamp>,
 }
 
-impl Before {
-    pub(crate) fn of(core: &Core, site: &Site, client: &ClientRequest) -> Self {
-        let may_be_stored = client.method == Method::POST && site.policy.store_post;
-        let stamp =
-            (may_be_stored && is_shareable(core, site, client)).then(|| core.edge.epochs.stamp());
-        Self { sent: core.now(), stamp }
+impl<'a> Before<'a> {
+    pub(crate) fn of(context: &RequestContext, key: Option<&'a CacheKey>) -> Self {
+        let RequestContext { core, site, client, .. } = context;
+        let may_be_stored = client.method == Method::POST
+            && site.policy.store_post
+            && is_shareable(core, site, client);
+        if may_be_stored {
+            context.take_ticket(&own_key(context).0);
+        } else if let Some(key) = key.filter(|_| client.method == Method::HEAD) {
+            context.take_ticket(key);
+        }
+        Self { stamp: may_be_stored.then(|| core.edge.epochs.stamp()), sent: core.now(), key }
     }
 }
 
 /// Applies the effects of a response before its client gets it. `None`: the response is not stored.
 pub(crate) fn apply(
     context: &RequestContext,
-    before: Before,
+    before: Before<'_>,
     answered: &Answered,
 ) -> Option<Cacheable> {
     let RequestContext { core, site, client, .. } = context;
     let status = answered.response.status();
-    if client.method == Method::HEAD && !core.is_rehearsal() {
-        head(context, &answered.times(before.sent, core.now()), &answered.response);
+    if let Some(key) = before.key {
+        apply_to_variants(
+            context,
+            key,
+            &answered.response,
+            &answered.times(before.sent, core.now()),
+        );
     }
     if !invalidates(&client.method, status) {
         return None;
@@ -79,6 +95,7 @@ pub(crate) fn apply(
     let epoch = invalidate(context, &targets, answered.response.headers());
     let Posted { key, head, .. } = posted.filter(|_| epoch == seen + 1)?;
     let lead = core.edge.collapse.lead_alone(&key, core.mono());
+    lead.flight.set_ticket(|| client.ticket().clone());
     lead.flight.backdate(site.retired.get());
     (lead.flight.stamp() == epoch).then_some(())?;
     let fetch = Fetch { context: context.clone(), key, forward: missing(None), lead };
@@ -120,30 +137,21 @@ fn targets(site: &Site, client: &ClientRequest, answered: &Answered) -> Vec<Uri>
     targets.collect()
 }
 
-/// The key of a GET for `target` with the fields of this request, and the matching rules.
-fn key(context: &RequestContext, target: &Uri) -> (CacheKey, Matched) {
-    let RequestContext { site, client, .. } = context;
-    let matched = context.match_get(target);
-    let (scheme, host) = (client.scheme, client.authority.as_deref());
-    let mut key = String::new();
-    rules::write_key_at(&mut key, site, scheme, host, target, &client.headers, matched);
-    add_public_url(&mut key, &client.public_url);
-    if let Some(said) = &client.said {
-        add_said(&mut key, said);
-    }
-    (CacheKey::from(key.as_str()), matched)
+/// The key of a GET for `target` with the headers of this request, and the matching rules.
+fn build_get_key(
+    context: &RequestContext,
+    target: &Uri,
+    seen_as: Option<&SeenAs>,
+) -> (CacheKey, Matched) {
+    let destination = Destination::resolve(target);
+    let matched = context.match_get(&destination);
+    let input = KeyInput { seen_as, ..context.client.describe_key(&destination, matched) };
+    (build_key(&context.site, &input), matched)
 }
 
 fn own_key(context: &RequestContext) -> (CacheKey, Matched) {
     let client = &context.client;
-    let target = Uri::builder().scheme("http").path_and_query(client.target.as_str());
-    let host = client.authority.as_deref().unwrap_or("localhost");
-    let target = target.authority(host).build().unwrap_or_default();
-    let (key, matched) = key(context, &target);
-    let Some(seen_as) = &client.seen_as else { return (key, matched) };
-    let mut key = key.as_str().to_owned();
-    add_seen(&mut key, Some(seen_as));
-    (CacheKey::from(key.as_str()), matched)
+    build_get_key(context, &client.to_uri().unwrap_or_default(), client.seen_as.as_deref())
 }
 
 /// Invalidates what an unsafe request has changed, and returns the number of that purge.
@@ -151,7 +159,7 @@ fn invalidate(context: &RequestContext, targets: &[Uri], answer: &HeaderMap) -> 
     let RequestContext { core, site, .. } = context;
     let mut keys = vec![own_key(context).0];
     for uri in targets.iter().flat_map(|target| invalidated(target, answer)) {
-        let (key, _) = key(context, &uri);
+        let (key, _) = build_get_key(context, &uri, None);
         if !keys.contains(&key) {
             keys.push(key);
         }
@@ -173,7 +181,7 @@ fn invalidate(context: &RequestContext, targets: &[Uri], answer: &HeaderMap) -> 
 /// The response to a POST, stored for later GETs.
 struct Posted {
     key: CacheKey,
-    head: StoredHead,
+    head: Storable,
     mark: Mark,
     /// Keeps newer purges in the table.
     _stamp: Stamp,
@@ -198,26 +206,26 @@ fn posted(
     let fields = response.headers();
     let view = ResponseView { status: response.status(), headers: fields };
     if !targets.iter().any(|target| stands_for_get(target, &view))
-        || varies_by_edge(fields)
         || !is_told_apart(&client.headers, fields)
     {
         return None;
     }
     // Stored like the response to a GET.
-    let request = RequestView { method: &Method::GET, headers: &client.headers };
     let (key, matched) = own_key(context);
     if !site.rules.shape_alike(matched, client.matched) {
         return None;
     }
-    let mut head = rules::stored_head(site, matched, &request, &view, times).ok()?;
+    let request = SiteRequest { matched, ..context.site_request() };
+    let verdict = request.judge(Source::Post, &view, times);
+    if verdict.personal_headers.is_some() {
+        return None; // its client would not get them
+    }
+    let mut head = verdict.new.ok()?.finish(|| fields.clone());
     if let Some(fill) = Fill::of(response) {
         fill.may_be_stored().then_some(())?;
         fill.limit(&mut head);
     }
-    let is_fresh = !site.rules.bypasses(matched)
-        && head.lifetime_from.is_explicit()
-        && head.ttl(times.received) > 0;
-    if !is_fresh || fetch::check_size(core, response.body()).is_err() {
+    if site.rules.bypasses(matched) || fetch::check_size(core, response.body()).is_err() {
         return None;
     }
     let labels = labels(&core.edge.epochs, || key.resource(), fields, fields);
@@ -227,7 +235,7 @@ fn posted(
 /// The response to a POST that may be cached.
 pub(crate) struct Cacheable {
     fetch: Fetch,
-    head: StoredHead,
+    head: Storable,
     times: Exchange,
 }
 
@@ -262,42 +270,30 @@ pub(crate) async fn serve_and_store(
     respond::from_partial(&whole, &partial, reader, age, &status)
 }
 
-/// Compares a HEAD response with the stored one (RFC 9111 §4.3.5): it confirms or outdates it.
-fn head(context: &RequestContext, times: &Exchange, response: &Response<UpstreamBody>) {
+/// Lets the response to a GET or HEAD refresh, outdate or withdraw what is cached under `key`.
+fn apply_to_variants(
+    context: &RequestContext,
+    key: &CacheKey,
+    response: &Response<UpstreamBody>,
+    times: &Exchange,
+) {
     let RequestContext { core, site, client, .. } = context;
-    let is_gone = [StatusCode::NOT_FOUND, StatusCode::GONE].contains(&response.status());
-    if !is_gone && response.status() != StatusCode::OK
-        || client.headers.contains_key(header::AUTHORIZATION)
-        || !is_shareable(core, site, client)
-    {
-        return;
+    if client.has_override() {
+        return; // the origin may have answered for another URL
     }
-    let (key, matched) = own_key(context);
-    if !site.rules.shape_alike(matched, client.matched) {
-        return;
+    if client.method == Method::HEAD {
+        let (of_get, matched) = own_key(context);
+        if !site.rules.shape_alike(matched, client.matched) {
+            return;
+        }
+        let may_refresh = response.status() == StatusCode::OK
+            && of_get == *key
+            && is_shareable(core, site, client);
+        if may_refresh && refresh_by_head(context, key, matched, response, times) {
+            return;
+        }
     }
-    core.edge.store.update(&key, |stored| {
-        let about = stored.head();
-        if about.arrived > times.sent.mono || !about.vary.matches(&client.headers) {
-            return Fate::Keep; // newer than the HEAD response, or another variant
-        }
-        let length = stored.body().len();
-        if is_gone || !about.validators.matches_head(response.headers(), length) {
-            return Fate::Replace(stored.superseded(times.received));
-        }
-        // The HEAD has not validated the body, so the purge stamp stays.
-        let stamp = stored.mark().stamp();
-        let request = &client.headers;
-        let (fill, response, times) = (Fill::of(response), response.headers(), times);
-        let update = fetch::Update {
-            request,
-            response,
-            times,
-            matched,
-            stamp,
-            fill,
-            options: client.cache_options(),
-        };
-        Fate::Replace(fetch::freshened(core, site, &key, stored, &update))
-    });
+    let view = ResponseView { status: response.status(), headers: response.headers() };
+    let source = if client.method == Method::GET { Source::Get } else { Source::Pass };
+    apply_uncached(context, key, client.ticket(), source, &view, Fill::of(response), times);
 }

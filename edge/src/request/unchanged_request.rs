@@ -9,10 +9,12 @@
 //! - If a request contains more than the cache key, its response is neither stored nor shared.
 //! - A request that may be signed is never changed.
 
-use http::{HeaderMap, Method, StatusCode};
+use http::header::{IF_MATCH, IF_UNMODIFIED_SINCE, RANGE};
+use http::{HeaderMap, StatusCode};
 use meridian_edge_rules::coding::is_usual;
 use meridian_edge_rules::decide::{Forward, Fwd};
-use meridian_edge_rules::exchange::{Exchange, RequestView, ResponseView};
+use meridian_edge_rules::exchange::{Exchange, ResponseView};
+use meridian_edge_rules::verdict::Source;
 
 use crate::downstream::client_request::ClientRequest;
 use crate::range::slices::is_here;
@@ -37,6 +39,12 @@ pub(crate) fn goes_alone(
     forward: &Forward<Stored>,
 ) -> bool {
     let RequestContext { core, site, client, .. } = context;
+    // Only the origin can evaluate these (RFC 9111 §4.3.2). With a range they are about cached bytes.
+    let has_precondition =
+        client.headers.keys().any(|name| matches!(*name, IF_MATCH | IF_UNMODIFIED_SINCE));
+    if has_precondition && forward.why != Fwd::Partial && !client.headers.contains_key(RANGE) {
+        return true;
+    }
     if !client.has_credentials() || !(client.is_particular() || says_more(site, client)) {
         return false;
     }
@@ -56,15 +64,14 @@ pub(crate) fn learn(
     status: StatusCode,
     answer: &HeaderMap,
 ) {
-    let RequestContext { core, site, client, .. } = context;
+    let core = &context.core;
     let now = core.now();
     let times = Exchange { sent: now, received: now, is_age_sure: false };
-    let request = RequestView { method: &Method::GET, headers: &client.headers };
     // A 206 and a 304 say the same as the whole response would.
     let is_of_whole = [StatusCode::PARTIAL_CONTENT, StatusCode::NOT_MODIFIED].contains(&status);
     let status = if is_of_whole { StatusCode::OK } else { status };
     let response = ResponseView { status, headers: answer };
-    if evaluate::stored_head(site, client.matched, &request, &response, &times).is_ok() {
+    if context.site_request().judge(Source::Get, &response, &times).new.is_ok() {
         core.edge.collapse.share(key, now.mono);
     }
 }

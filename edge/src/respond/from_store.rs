@@ -136,5 +136,6 @@ pub(crate) fn find_again(
         Err(Some(again)) => *forward = again,
         Err(None) => {}
     }
+    context.watch_stale(key, forward);
     Found::Nothing
 }

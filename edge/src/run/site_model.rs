@@ -7,17 +7,19 @@ use std::time::Duration;
 use http::header::{CACHE_CONTROL, ETAG, HOST};
 use http::{HeaderMap, HeaderValue, Method, StatusCode, Uri};
 use meridian_config::edge::Site as SiteConfig;
-use meridian_edge_rules::exchange::{Exchange, RequestView, ResponseView};
+use meridian_edge_rules::exchange::{Exchange, ResponseView};
 use meridian_edge_rules::time::Now;
 
-use crate::http::unkeyed_input::is_ambiguous;
+use crate::http::destination::{Destination, normalize_path};
+use crate::site::cache_key::{KeyInput, write_key};
 use crate::site::forward_auth::SiteAuth;
 use crate::site::languages::SiteLanguages;
 use crate::site::resilience::Resilience;
+use crate::site::rewrite::rewrite_target;
 use crate::site::rules::SiteRules;
+use crate::site::verdict::predict_head;
 use crate::site::visitor::Visitor;
 use crate::site::{self, RangeRules, Site, evaluate};
-use crate::store::key::{add_seen, spelled};
 use crate::sys::clock::{Clock as _, SystemClock};
 
 /// Logs do not tell HTTP from HTTPS, so all requests get one scheme.
@@ -55,21 +57,31 @@ impl SiteModel {
     /// this `max-age` if there is one.
     pub fn predict(&self, uri: &Uri, max_age: Option<Duration>) -> CachePrediction {
         let (site, headers) = (&self.site, &self.request_headers);
-        let find_rules =
-            |uri: &Uri| evaluate::matched(site, &Method::GET, uri, headers, &Visitor::UNKNOWN);
+        let find_rules = |uri: &Uri| {
+            evaluate::matched(
+                site,
+                &Method::GET,
+                &Destination::resolve(uri),
+                headers,
+                &Visitor::UNKNOWN,
+            )
+        };
         let of_client = find_rules(uri);
-        let rewritten = evaluate::rewritten(site, of_client, SCHEME, uri, headers, None);
+        let rewritten =
+            rewrite_target(site, of_client, SCHEME, &Destination::resolve(uri), headers, None);
         let (uri, matched) =
             rewritten.as_ref().map_or((uri, of_client), |(to, _)| (to, find_rules(to)));
+        let destination = Destination::resolve(uri);
+        let seen_as = rewritten.as_ref().map(|(_, seen_as)| &**seen_as);
+        let input =
+            KeyInput { seen_as, ..KeyInput::new(site, SCHEME, &destination, headers, matched) };
         let mut key = String::new();
-        evaluate::write_key(&mut key, site, SCHEME, uri, headers, matched);
-        add_seen(&mut key, rewritten.as_ref().map(|(_, seen_as)| &**seen_as));
+        write_key(&mut key, site, &input);
 
-        let request = RequestView { method: &Method::GET, headers };
         let response = ResponseView { status: StatusCode::OK, headers: &build_headers(max_age) };
         let times = Exchange { sent: self.now, received: self.now, is_age_sure: true };
-        let is_bypassed = site.rules.bypasses(matched) || is_ambiguous(uri.path());
-        let head = evaluate::stored_head(site, matched, &request, &response, &times);
+        let is_bypassed = site.rules.bypasses(matched) || destination.is_ambiguous();
+        let head = predict_head(site, matched, headers, &response, &times);
         let head = head.ok().filter(|_| !is_bypassed);
         let stale = head.as_ref().map(|head| head.stale_while_revalidate.get());
         CachePrediction {
@@ -88,7 +100,7 @@ fn build_headers(max_age: Option<Duration>) -> HeaderMap {
 
 /// A site with what decides keys and TTLs, and without origins, certificates and functions.
 fn build_offline_site(config: &SiteConfig) -> Site {
-    let spelled = |text: &str| spelled(text).into_owned();
+    let spelled = |text: &str| normalize_path(text).into_owned();
     let access_rules = site::build_access_rules(config, None);
     Site {
         name: config.name.to_string(),

@@ -9,8 +9,6 @@ use meridian_control_wire::purge::PurgeOrder;
 
 use crate::site::outcome::Outcome;
 use crate::state::Edge;
-use crate::store::Fate;
-use crate::store::key::CacheKey;
 use crate::upstream::Upstream;
 use crate::upstream::resilience::breaker::Forced;
 
@@ -49,11 +47,7 @@ impl TestBench {
 
     /// Makes all cached responses older.
     pub fn add_age(&self, age: Duration) {
-        for stored in self.edge.store.list() {
-            self.edge
-                .store
-                .update(&CacheKey::from(stored.key()), |variant| Fate::Replace(variant.aged(age)));
-        }
+        self.edge.store.add_age(age);
     }
 
     /// Holds the circuit breakers of all origins open, or closed. Auth services stay up.

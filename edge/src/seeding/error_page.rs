@@ -10,8 +10,9 @@ use http::{HeaderMap, HeaderValue, StatusCode, Uri, header};
 use meridian_control_wire::seed::{SeedOutcome, SeedUrl};
 use meridian_edge_rules::decide::Lookup;
 use meridian_edge_rules::exchange::ResponseView;
-use meridian_edge_rules::reusable::{has_grant_when_disconnected, may_serve_fresh};
-use meridian_edge_rules::stored::DraftHead;
+use meridian_edge_rules::fallback::Failure;
+use meridian_edge_rules::reusable::may_serve_fresh;
+use meridian_edge_rules::verdict::Source;
 
 use crate::downstream::client_request::ClientRequest;
 use crate::fetch::last_resort::store_when_read;
@@ -22,7 +23,8 @@ use crate::fetch::resume::send_upstream;
 use crate::http::request_body::RequestBody;
 use crate::purge::epochs::PurgeState;
 use crate::seeding::pull::{Puller, aimed, digest, later, never};
-use crate::site::{Site, evaluate};
+use crate::site::Site;
+use crate::site::fallback::Fallback;
 use crate::state::Core;
 use crate::store::Stored;
 use crate::store::key::CacheKey;
@@ -61,15 +63,25 @@ impl PageRequest {
     }
 
     /// The page. Uploads, and the disks of earlier releases, have it under its public key.
-    pub(crate) fn find_page(&self) -> Option<Stored> {
+    pub(crate) fn find_page(&self) -> Option<Fallback> {
+        let Self { core, site, client, .. } = self;
         // One that always needs validation may have been made for one client.
         let is_shared = |page: &Stored| {
             let head = page.head();
-            !head.no_cache
-                && (!head.lifetime.get().is_zero()
-                    || has_grant_when_disconnected(head, &self.site.policy))
+            let longest_use =
+                head.lifetime.max(head.stale_if_error).max(head.stale_if_disconnected);
+            !head.no_cache && !longest_use.get().is_zero()
         };
-        self.look_up(&self.key).or_else(|| self.look_up(&self.public_key).filter(is_shared))
+        let page =
+            self.look_up(&self.key).or_else(|| self.look_up(&self.public_key).filter(is_shared))?;
+        Fallback::check(
+            site,
+            client.matched,
+            &core.edge.store,
+            &page,
+            Failure::NeedsErrorPage,
+            core.now(),
+        )
     }
 
     fn look_up(&self, key: &CacheKey) -> Option<Stored> {
@@ -116,6 +128,7 @@ impl PageRequest {
         let puller = Puller { core, site, target, pin: None, anew: false };
         let (context, sent) = (puller.build_context(client), core.now());
         let lead = core.edge.collapse.lead_alone(key, sent.mono);
+        lead.flight.set_ticket(|| core.issue_ticket(key));
         lead.flight.backdate(site.retired.get());
         // Not in the background: after a purge of everything, the origin has no free slot for that.
         let priority = Priority::of_client(client, true);
@@ -136,13 +149,10 @@ impl PageRequest {
         response.headers.remove(header::SET_COOKIE);
         response.headers.remove(header::VARY);
         let view = ResponseView { status: response.status, headers: &response.headers };
-        let mut rules =
-            site.rules.of_response(client.matched, &site.policy, view.status, view.headers);
-        rules.policy.ruled.bypass = false;
-        let head = DraftHead::build(&context.view(), &view, &rules.policy, &times, true);
-        let draft = head.map_err(|why| never(format!("the response was not cached: {why}")))?;
-        let mut head = draft.finish(|| view.headers.clone());
-        evaluate::amend(&mut head, &rules);
+        let verdict = context.site_request().judge(Source::ErrorPage, &view, &times);
+        let draft =
+            verdict.new.map_err(|why| never(format!("the response was not cached: {why}")))?;
+        let head = draft.finish(|| view.headers.clone());
         store_when_read(&context, key, &lead, head, &mut body, &times);
         let is_stored = puller.finish_copy(key, body, sent.mono).await;
         is_stored

@@ -27,20 +27,21 @@ use crate::downstream::client_request::{ClientRequest, Peer};
 use crate::downstream::connection::Connection;
 use crate::fetch;
 use crate::fetch::task::Fetch;
+use crate::http::destination::Destination;
 use crate::http::host;
-use crate::http::unkeyed_input::is_ambiguous;
 use crate::http::withheld::Withheld;
 use crate::range::{is_sliced, slices};
 use crate::respond::negotiate::prepare;
 use crate::respond::range_outcome::RangeOutcome;
 use crate::site::Site;
 use crate::site::evaluate;
+use crate::site::rewrite::rewrite_target;
 use crate::site::signatures::without_signature;
 use crate::state::request_context::RequestContext;
 use crate::state::{Asker, Core};
 use crate::store::Stored;
 use crate::store::body::StoredBody;
-use crate::store::key::{CacheKey, add_public_url, add_seen};
+use crate::store::key::CacheKey;
 use crate::store::not_stored::Reason;
 use crate::upstream::body::UpstreamBody;
 
@@ -70,7 +71,7 @@ pub(crate) fn aimed(
     url: &SeedUrl,
 ) -> Result<(Uri, HeaderMap, Arc<Site>), SeedOutcome> {
     let Ok(target) = url.url.parse::<Uri>() else { return Err(never("invalid URL")) };
-    if is_ambiguous(target.path()) {
+    if Destination::resolve(&target).is_ambiguous() {
         return Err(never("ambiguous path: never cached"));
     }
     let mut fields = HeaderMap::new();
@@ -271,8 +272,8 @@ impl Puller<'_> {
         &self,
         fields: &HeaderMap,
     ) -> Result<(Arc<ClientRequest>, CacheKey), SeedOutcome> {
-        let (client, target) = self.request(fields)?;
-        let key = self.key(&client, &target);
+        let client = self.request(fields)?;
+        let key = client.build_key(self.site).ok_or_else(|| never("invalid URL"))?;
         let client = Arc::new(client);
         if let Some(until) = self.pin
             && !self.core.edge.store.pin(&key, until)
@@ -322,7 +323,7 @@ impl Puller<'_> {
                 Err(later(format!("the origin answered {status}")))
             }
             FetchResult::Failed(error) => Err(later(error.to_string())),
-            FetchResult::Private => {
+            FetchResult::Private | FetchResult::ValidatedForLeader(_) => {
                 if let Some(response) = guard.take()
                     && self.finish_copy(key, response.into_body(), now).await
                 {
@@ -384,19 +385,23 @@ impl Puller<'_> {
         Some(if passes.contains(&reason) { later(why) } else { never(why) })
     }
 
-    /// The request of a client with these fields, and its target after the rules.
-    fn request(&self, fields: &HeaderMap) -> Result<(ClientRequest, Uri), SeedOutcome> {
+    /// The request of a client with these fields, after the rules.
+    fn request(&self, fields: &HeaderMap) -> Result<ClientRequest, SeedOutcome> {
         let Self { core, site, target, .. } = *self;
         let connection = Connection::new(Arc::clone(&core.edge.clock), Arc::default(), u32::MAX);
         let peer = Peer::new(&connection, ([127, 0, 0, 1], 0).into());
         let peer = Peer { trusted: true, ..peer };
-        let matched = evaluate::matched(site, &Method::GET, target, fields, peer.visitor);
+        let match_rules = |target: &Destination<'_>| {
+            evaluate::matched(site, &Method::GET, target, fields, peer.visitor)
+        };
+        let destination = Destination::resolve(target);
+        let matched = match_rules(&destination);
         let scheme = peer.scheme(fields);
-        let rewritten = evaluate::rewritten(site, matched, scheme, target, fields, None);
+        let rewritten = rewrite_target(site, matched, scheme, &destination, fields, None);
         let (target, matched, seen_as) = match rewritten {
             None => (target.clone(), matched, None),
             Some((to, seen_as)) => {
-                let matched = evaluate::matched(site, &Method::GET, &to, fields, peer.visitor);
+                let matched = match_rules(&Destination::resolve(&to));
                 (to, matched, Some(seen_as))
             }
         };
@@ -410,25 +415,7 @@ impl Puller<'_> {
             Some(&peer.values(&target, fields)),
         );
         let peer = Peer { matched: &matched, seen_as: seen_as.as_ref(), ..peer };
-        Ok((ClientRequest::new(head, peer), target))
-    }
-
-    fn key(&self, client: &ClientRequest, target: &Uri) -> CacheKey {
-        let site = self.site;
-        let mut key = String::new();
-        let (scheme, host) = (client.scheme, client.authority.as_deref());
-        evaluate::write_key_at(
-            &mut key,
-            site,
-            scheme,
-            host,
-            target,
-            &client.headers,
-            client.matched,
-        );
-        add_seen(&mut key, client.seen_as.as_deref());
-        add_public_url(&mut key, &client.public_url);
-        CacheKey::from(key.as_str())
+        Ok(ClientRequest::new(head, peer))
     }
 }
 
@@ -437,6 +424,9 @@ fn usable(stored: Stored, fetched: bool) -> Result<(Stored, bool), SeedOutcome> 
     let status = stored.head().status;
     if status.is_client_error() || status.is_server_error() {
         return Err(never(format!("the origin answered {status}")));
+    }
+    if stored.is_withdrawn() {
+        return Err(later("the origin has refused it to another client meanwhile"));
     }
     Ok((stored, fetched))
 }

@@ -21,15 +21,14 @@ use http::header::{ACCEPT_ENCODING, CONTENT_ENCODING, HeaderMap, HeaderName, Hea
 use meridian_control_wire::cursor::Cursor;
 use meridian_control_wire::seed::{Digest, Moment, SeedOutcome, SeedUrl};
 use meridian_edge_rules::decide::Lookup;
-use meridian_edge_rules::exchange::{Exchange, RequestView, ResponseView};
+use meridian_edge_rules::exchange::{Exchange, ResponseView};
+use meridian_edge_rules::verdict::Source;
 
 use crate::fetch;
-use crate::fetch::request_head::varies_by_edge;
 use crate::purge::epochs::Mark;
 use crate::purge::tags::labels;
 use crate::respond::negotiate;
 use crate::seeding::pull::{CODINGS, Puller, aimed, digest, later, never};
-use crate::site::evaluate;
 use crate::state::seed_queue::Push;
 use crate::state::{Core, Edge};
 use crate::store::body::StoredBody;
@@ -148,19 +147,18 @@ async fn kept_by(core: &Arc<Core>, push: Push) -> Result<SeedOutcome, SeedOutcom
     let pin = pin.map(|span| core.mono() + span);
     let puller = Puller { core, site: &site, target: &target, pin, anew: true };
     let (client, key) = puller.placed(&request)?;
-    let view = RequestView { method: &client.method, headers: &client.headers };
     let response = ResponseView { status: StatusCode::OK, headers: &fields };
     let times = Exchange { sent: began, received: core.now(), is_age_sure: false };
-    let head = evaluate::stored_head(&site, client.matched, &view, &response, &times);
-    let mut head = head.map_err(|why| never(format!("it may not be cached: {}", why.token())))?;
-    if varies_by_edge(&fields) {
-        return Err(never("it varies by a header that only the edge sets"));
-    }
+    let verdict =
+        puller.build_context(&client).site_request().judge(Source::Get, &response, &times);
+    let draft = verdict.new.map_err(|why| never(format!("it may not be cached: {why}")))?;
+    let mut head = draft.finish(|| fields.clone());
     let surrogate = fetch::storing::prepare(&site, &mut head, &times);
     let labels = labels(&core.edge.epochs, || key.resource(), &surrogate, &head.headers);
     let mark = Mark::new(made.min(stamp.epoch()), labels);
     let whole = fetch::storing::whole(&site, &key, head, &surrogate, body, mark);
-    let stored = fetch::put(core, &key, &client.headers, whole);
+    core.estimate(key.as_str(), || whole.weight());
+    let stored = core.edge.store.commit(&core.issue_ticket(&key), whole, &client.headers);
     if !matches!(
         core.edge.store.lookup(key.as_str(), &client.headers, core.now()),
         Lookup::Found(_)

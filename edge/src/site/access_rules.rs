@@ -1,14 +1,14 @@
 //! Which access rules apply to a URL: `networks`, `limits`, `signed`, `passwords`, `forward_auth`, and
 //! `respond` with an error.
 
-use http::{HeaderMap, Method, Uri};
+use http::{HeaderMap, Method};
 use meridian_edge_access::layers::Layers;
 
+use crate::http::destination::Destination;
 use crate::site::rules::Matched;
 use crate::site::rules::guards::Guards;
 use crate::site::visitor::Visitor;
 use crate::site::{Site, evaluate};
-use crate::store::key::spelled;
 
 /// A set of rules for each kind of check.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
@@ -29,35 +29,26 @@ impl AccessRules {
         site: &Site,
         matched: Matched,
         method: &Method,
-        target: &Uri,
+        target: &Destination<'_>,
         headers: &HeaderMap,
         visitor: &Visitor,
     ) -> Self {
         if !site.rules.has_access_rules() {
             return Self::default();
         }
-        let own = Self::of_guards(
-            site,
-            &evaluate::guards(site, matched, method, target, headers, visitor),
-        );
-        // A route must not lead around the rules for the same path at the same server.
-        let Some(route) = site.find_route(matched).filter(|route| route.shares_server) else {
-            return own;
+        let select_for = |target: &Destination<'_>, matched| {
+            Self::of_guards(
+                site,
+                &evaluate::guards(site, matched, method, target, headers, visitor),
+            )
         };
-        let to = route.rewrite.target(&evaluate::asked(
-            "http",
-            target,
-            &spelled(target.path()),
-            headers,
-        ));
-        let mut parts = target.clone().into_parts();
-        parts.path_and_query = to.parse().ok();
-        let Ok(to) = Uri::from_parts(parts) else { return own }; // it is not sent either
-        let matched = evaluate::matched(site, method, &to, headers, visitor);
-        own.and(Self::of_guards(
-            site,
-            &evaluate::guards(site, matched, method, &to, headers, visitor),
-        ))
+        let mut rules = select_for(target, matched);
+        for alias in evaluate::list_aliases(site, matched, target, headers) {
+            let alias = Destination::resolve(&alias);
+            rules = rules
+                .and(select_for(&alias, evaluate::matched(site, method, &alias, headers, visitor)));
+        }
+        rules
     }
 
     fn of_guards(site: &Site, guards: &Guards) -> Self {

@@ -101,9 +101,9 @@ impl SiteAuth {
         }
     }
 
-    /// Whether the response to a request is for one user.
-    pub(crate) fn has_identity(&self, headers: &HeaderMap) -> bool {
-        self.identity.iter().any(|name| headers.contains_key(name))
+    /// Whether an auth service names the user in this header.
+    pub(super) fn is_identity_header(&self, name: &HeaderName) -> bool {
+        self.identity.contains(name)
     }
 
     /// Adds the identity to a cache key.

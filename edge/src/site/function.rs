@@ -4,7 +4,6 @@ use std::net::IpAddr;
 use std::sync::{Arc, OnceLock};
 
 use arc_swap::ArcSwapOption;
-use http::{HeaderMap, Method, Uri};
 use meridian_config::site_function::{Function, OnError};
 use meridian_config::units::{CodeName, Ratio, Region};
 use meridian_edge_rules::time::Now;
@@ -14,11 +13,8 @@ use xxhash_rust::xxh3::xxh3_64;
 use crate::functions::record::{Record, masked};
 use crate::functions::shelf::{Saved, Shelf};
 use crate::functions::version::Version;
-use crate::http::host;
 use crate::http::unkeyed_input::Replaced;
 use crate::site::rules::{Seen, When};
-use crate::site::visitor::Visitor;
-use crate::store::key::spelled;
 
 /// Warnings quote names that a script chooses.
 const MAX_WARNING: usize = 512;
@@ -88,23 +84,13 @@ impl SiteFunction {
     }
 
     /// Whether a request is for it: also if only some origins read it so, as the function may guard what it is for.
-    pub(crate) fn is_for(&self, method: &Method, target: &Uri, headers: &HeaderMap) -> bool {
-        let path = spelled(target.path());
-        let host = host::host(target, headers);
-        let seen = Seen {
-            method,
-            host,
-            path: &path,
-            query: target.query(),
-            headers,
-            visitor: &Visitor::UNKNOWN,
-        };
-        self.when.may_match(&seen, Replaced::by(headers))
+    pub(super) fn is_for(&self, request: &Seen<'_>) -> bool {
+        self.when.may_match(request, Replaced::by(request.headers))
     }
 
-    /// Whether it is for `target` but not for the whole site, as a function that guards some paths is.
-    pub(crate) fn may_guard(&self, target: &Uri, headers: &HeaderMap) -> bool {
-        !self.when.matches_reading(b"/") && self.is_for(&Method::GET, target, headers)
+    /// Whether it is for some paths only, as a function that guards them is.
+    pub(crate) fn may_guard(&self) -> bool {
+        !self.when.matches_reading(b"/")
     }
 
     /// Adds a line to its log, and to the terminal of `up`.

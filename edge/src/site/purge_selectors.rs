@@ -26,6 +26,7 @@ use crate::http::host;
 use crate::purge::epochs::Epochs;
 use crate::purge::selector::{Selector, Strength};
 use crate::site::Sites;
+use crate::site::cache_key::list_purge_keys;
 use crate::site::evaluate;
 use crate::site::signatures::without_signature;
 use crate::store::key;
@@ -246,7 +247,7 @@ fn named(sites: &Sites, selector: &WireSelector) -> Result<Option<Named>, http::
                 // An address is only one of those that lead to a site: the URL is meant at all of them.
                 let authority = authority.filter(|host| !is_address(host));
                 let uri = &without_signature(site, &uri).unwrap_or_else(|| uri.clone());
-                Named::Url(evaluate::list_purge_keys(site, authority, uri))
+                Named::Url(list_purge_keys(site, authority, uri))
             })
         }
     })

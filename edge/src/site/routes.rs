@@ -6,7 +6,7 @@ use meridian_config::edge::Site as SiteConfig;
 use meridian_config::site_rule::SiteRule;
 use meridian_edge_access::rewrite::Rewrite;
 
-use crate::store::key::spelled;
+use crate::http::destination::normalize_path;
 use crate::upstream::Upstream;
 
 /// The route of one rule.
@@ -45,7 +45,7 @@ pub(crate) fn build_routes(site: &SiteConfig, origins: &[Arc<Upstream>]) -> Box<
 pub(super) fn spell_paths(rule: &SiteRule) -> SiteRule {
     let mut rule = rule.clone();
     for path in &mut rule.when.path {
-        let known = spelled(path.as_str()).parse();
+        let known = normalize_path(path.as_str()).parse();
         *path = known.unwrap_or_else(|_unlike| path.clone());
     }
     rule

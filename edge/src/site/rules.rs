@@ -35,7 +35,7 @@ use meridian_config::site_rule::condition::Condition;
 use meridian_edge_rules::policy::Policy;
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, percent_encode};
 
-use crate::http::cookies::{find_cookies, list_cookies};
+use crate::http::cookies::find_cookies;
 use crate::http::extra_fields::{Change, Extra};
 use crate::purge::control_lag::Plan;
 use crate::purge::selector::BETWEEN;
@@ -275,20 +275,21 @@ impl SiteRules {
         self.rules.iter().any(|rule| rule.affects_key && rule.shapes_request())
     }
 
-    /// The names of the request's cookies whose values are not in the key.
-    pub(crate) fn unkeyed_cookies<'a>(
-        &'a self,
-        matched: Matched,
-        headers: &'a HeaderMap,
-    ) -> impl Iterator<Item = &'a [u8]> {
-        let is_keyed = move |name: &[u8]| {
-            self.of(matched)
-                .flat_map(|rule| &rule.key_cookies)
-                .any(|keyed| keyed.as_bytes() == name)
-        };
-        let unkeyed =
-            list_cookies(headers).filter(move |one| one.value.is_none() || !is_keyed(one.name));
-        unkeyed.map(|cookie| cookie.name)
+    /// Whether the cache key has the value of this header.
+    pub(crate) fn is_key_header(&self, matched: Matched, name: &HeaderName) -> bool {
+        self.of(matched).any(|rule| rule.key_headers.contains(name))
+    }
+
+    /// Whether the cache key has the value of this cookie.
+    pub(super) fn is_key_cookie(&self, matched: Matched, name: &[u8]) -> bool {
+        self.of(matched).flat_map(|rule| &rule.key_cookies).any(|keyed| keyed.as_bytes() == name)
+    }
+
+    /// Whether a rule fills this request header from variables.
+    pub(super) fn sets_header(&self, matched: Matched, name: &HeaderName) -> bool {
+        self.of_request(matched)
+            .flat_map(|rule| &rule.request_templates)
+            .any(|(own, _)| own == name)
     }
 
     /// The effects on a response to a request that matched these rules.

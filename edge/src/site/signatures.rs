@@ -6,7 +6,9 @@ use http::{HeaderMap, Method, Uri};
 use meridian_config::signed_path::split_token;
 use meridian_edge_access::signature::{Signed, taken_from_query};
 
+use crate::http::destination::Destination;
 use crate::site::access_rules::AccessRules;
+use crate::site::rewrite::rewrite_target;
 use crate::site::visitor::Visitor;
 use crate::site::{Site, evaluate};
 
@@ -17,6 +19,7 @@ pub(crate) fn demanded<'s>(site: &'s Site, target: &Uri) -> Option<&'s Signed> {
     }
     let headers = &HeaderMap::new();
     let find_rule = |target: &Uri| {
+        let target = &Destination::resolve(target);
         let matched = evaluate::matched_by_url(site, target);
         let rules =
             AccessRules::select(site, matched, &Method::GET, target, headers, &Visitor::UNKNOWN)
@@ -24,8 +27,9 @@ pub(crate) fn demanded<'s>(site: &'s Site, target: &Uri) -> Option<&'s Signed> {
         site.access_rules.get(rules.places().next_back()?)?.signed.as_ref()?.as_ref()
     };
     find_rule(target).or_else(|| {
+        let target = &Destination::resolve(target);
         let matched = evaluate::matched_by_url(site, target);
-        find_rule(&evaluate::rewritten(site, matched, "http", target, headers, None)?.0)
+        find_rule(&rewrite_target(site, matched, "http", target, headers, None)?.0)
     })
 }
 

@@ -1,25 +1,28 @@
 //! The context of a request that needs an upstream.
 
-use std::borrow::Cow;
 use std::sync::Arc;
 
-use http::header::AUTHORIZATION;
-use http::{Method, Response, Uri};
-use meridian_edge_rules::exchange::{Exchange, RequestView, ResponseView};
-use meridian_edge_rules::storable::NotStorable;
-use meridian_edge_rules::stored::{DraftHead, StoredHead};
+use http::header::{AUTHORIZATION, COOKIE};
+use http::{Method, Response};
+use meridian_edge_rules::decide::Forward;
+use meridian_edge_rules::exchange::RequestView;
+use meridian_edge_rules::identity::{Credential, Identity, is_credential_header};
 
 use crate::collapse::Role;
 use crate::downstream::body::Body;
 use crate::downstream::client_request::ClientRequest;
+use crate::http::destination::Destination;
 use crate::http::withheld::Withheld;
 use crate::purge::epochs::Demand;
+use crate::site::identity::identify;
 use crate::site::origin_links::{lead_back, restore_query};
 use crate::site::outcome::Outcome;
 use crate::site::rules::Matched;
+use crate::site::verdict::SiteRequest;
 use crate::site::{Site, evaluate};
 use crate::state::Core;
 use crate::state::miss_count::count_miss;
+use crate::store::Stored;
 use crate::store::key::{CacheKey, counted};
 
 /// Cheap to clone: a fetch keeps one, and may run longer than its client stays.
@@ -103,46 +106,53 @@ impl RequestContext {
     }
 
     /// The rules that would match the client's request if it were a GET for `target`.
-    pub(crate) fn match_get(&self, target: &Uri) -> Matched {
+    pub(crate) fn match_get(&self, target: &Destination<'_>) -> Matched {
         let headers = self.withheld.restore(&self.client.headers);
         evaluate::matched(&self.site, &Method::GET, target, &headers, &self.client.visitor)
     }
 
-    /// [`evaluate::stored_head`] with the cache options of a function.
-    pub(crate) fn build_head(
-        &self,
-        response: &ResponseView<'_>,
-        times: &Exchange,
-    ) -> Result<StoredHead, NotStorable> {
-        Ok(self.draft_head(response, times)?.finish(|| response.headers.clone()))
+    /// Who sends the request.
+    pub(crate) fn identity(&self) -> &Identity {
+        let Self { site, client, .. } = self;
+        client.identity.get_or_init(|| {
+            let of_function = client.inner.as_ref().map_or(&[][..], |inner| &inner.credentials);
+            let mut identity = identify(site, client.matched, &client.headers, of_function);
+            // NTLM and Negotiate authenticate the connection, so later requests have no header.
+            identity.extend(client.login.as_ref().map(|_| Credential::Unkeyed(AUTHORIZATION)));
+            // A shield knows that the other edge's function has set headers, but not which.
+            let may_be_of_function = |name| is_credential_header(name) && *name != COOKIE;
+            if client.child.is_some()
+                && client.said.is_some()
+                && client.headers.keys().any(may_be_of_function)
+            {
+                identity.extend([Credential::Keyed]);
+            }
+            identity
+        })
     }
 
-    /// The same for a caller that can give the headers away.
-    pub(crate) fn draft_head(
-        &self,
-        response: &ResponseView<'_>,
-        times: &Exchange,
-    ) -> Result<DraftHead, NotStorable> {
+    /// The request as the verdict on its response sees it.
+    pub(crate) fn site_request(&self) -> SiteRequest<'_> {
         let Self { site, client, .. } = self;
-        let options = client.cache_options();
-        let build = |headers| {
-            let request = RequestView { method: &client.method, headers };
-            evaluate::build_head(site, client.matched, &request, response, times, options, false)
-        };
-        let Some(options) = options else { return build(&client.headers) };
-        let mut headers = Cow::Borrowed(&client.headers);
-        if options.has_own_credentials {
-            headers.to_mut().remove(AUTHORIZATION);
+        SiteRequest {
+            site,
+            matched: client.matched,
+            headers: &client.headers,
+            identity: self.identity(),
+            options: client.cache_options(),
         }
-        let head = match build(&headers) {
-            Ok(head) if head.vary.names().any(|name| *name == AUTHORIZATION) => {
-                build(&client.headers)
-            }
-            head => head,
-        };
-        head.inspect_err(|why| {
-            options.refusal.get_or_init(|| *why);
-        })
+    }
+
+    /// Gives the request a ticket, so that it learns of a withdrawal of `key` from now on.
+    pub(crate) fn take_ticket(&self, key: &CacheKey) {
+        self.client.ticket.get_or_init(|| self.core.issue_ticket(key));
+    }
+
+    /// Call it after each lookup: the stale response that it has found may be withdrawn while the request waits.
+    pub(crate) fn watch_stale(&self, key: &CacheKey, forward: &Forward<Stored>) {
+        if forward.stale.is_some() {
+            self.take_ticket(key);
+        }
     }
 
     pub(crate) fn view(&self) -> RequestView<'_> {

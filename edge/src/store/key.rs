@@ -16,7 +16,7 @@ use std::sync::Arc;
 
 use memchr::memchr;
 use meridian_config::query::Query;
-use meridian_edge_rules::target::{normalise, write_path};
+use meridian_edge_rules::target::normalise;
 use percent_encoding::percent_decode_str;
 
 use crate::http::host::folded;
@@ -117,6 +117,7 @@ pub(crate) struct Parts<'a> {
     pub(crate) scheme: &'a str,
     /// Only if the site forwards the client's host upstream.
     pub(crate) host: Option<&'a str>,
+    /// Normalised.
     pub(crate) path: &'a str,
     pub(crate) query: Option<&'a str>,
 }
@@ -135,7 +136,8 @@ pub(crate) fn with_room<T>(look: impl FnOnce(&mut String) -> T) -> T {
 /// The key names no method: only answers to GET and HEAD are stored, and they share one.
 #[cfg(test)]
 pub(crate) fn write_key(into: &mut String, parts: &Parts<'_>, rules: &Query) {
-    write_key_with(into, parts, rules, |_| {});
+    let path = &crate::http::destination::normalize_path(parts.path);
+    write_key_with(into, &Parts { path, ..*parts }, rules, |_| {});
 }
 
 /// Like `write_key`. `more` may write text without spaces next to the scheme, which purges
@@ -156,7 +158,7 @@ pub(crate) fn write_key_with(
         into.push_str(&folded(host));
     }
     into.push(' ');
-    write_path(into, parts.path);
+    into.push_str(parts.path);
     if let Some(query) = parts.query {
         write_query(into, query, rules);
     }
@@ -202,19 +204,6 @@ fn add_to_scheme(key: &mut String, label: &str, value: &str) {
         key.insert_str(at, value);
         key.insert_str(at, label);
     }
-}
-
-/// Normalises a path.
-pub(crate) fn spelled(path: &str) -> Cow<'_, str> {
-    let mut before = 0;
-    if !path.bytes().any(|byte| {
-        matches!((std::mem::replace(&mut before, byte), byte), (_, b'%') | (b'/', b'.'))
-    }) {
-        return Cow::Borrowed(path);
-    }
-    let mut into = String::with_capacity(path.len());
-    write_path(&mut into, path);
-    Cow::Owned(into)
 }
 
 fn write_query(into: &mut String, query: &str, rules: &Query) {

@@ -24,8 +24,6 @@ impl Reason {
     pub(crate) const MAX_BODY: Self = Self("max-body");
     /// There is no memory for it now (`cache.in_flight`, `memory.limit`).
     pub(crate) const NO_ROOM: Self = Self("no-room");
-    /// It varies by a field that only the edge sets.
-    pub(crate) const VARY_BY_EDGE: Self = Self("vary-by-edge");
     /// An error, while a stored response can replace it.
     pub(crate) const SERVER_ERROR: Self = Self("server-error");
     /// It came through a shield that did not say which purges it had applied.

@@ -1,13 +1,13 @@
 //! One stored response: its head, body, coded forms and purge mark.
 
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU8, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU8, Ordering};
 use std::time::{Duration, UNIX_EPOCH};
 
 use http::HeaderMap;
 use meridian_edge_rules::dictionary::USE_AS_DICTIONARY;
 use meridian_edge_rules::stored::StoredHead;
-use meridian_edge_rules::time::Now;
+use meridian_edge_rules::time::{Now, Span};
 
 use crate::purge::epochs::Mark;
 use crate::store::behind::Copied;
@@ -41,6 +41,8 @@ struct Parts {
     is_dictionary: bool,
     /// A [`Copied`].
     copied: AtomicU8,
+    /// See [`crate::store::withdrawal`].
+    is_withdrawn: AtomicBool,
     weight: u32,
 }
 
@@ -51,6 +53,8 @@ impl AsRef<StoredHead<HeaderLines>> for Stored {
 }
 
 impl Stored {
+    /// A response that is not for the cache: [`crate::store::commit::Entry`] makes those.
+    ///
     /// `surrogate` holds the fields `Surrogate-Key`, `Cache-Tag` and `Surrogate-Control`, which
     /// clients do not get.
     pub(crate) fn new(
@@ -76,6 +80,7 @@ impl Stored {
             forms: None,
             is_dictionary: false,
             copied,
+            is_withdrawn: AtomicBool::new(false),
             weight,
         }))
     }
@@ -89,31 +94,60 @@ impl Stored {
         self
     }
 
+    /// The same response with another head.
+    fn with_head(&self, change: impl FnOnce(&mut StoredHead<HeaderLines>)) -> Self {
+        let mut head = self.head().clone();
+        change(&mut head);
+        let mark = Mark::new(self.mark().stamp(), self.mark().tags().clone());
+        let changed = Self::of(head, self.body().clone(), mark);
+        changed.0.is_withdrawn.store(self.is_withdrawn(), Ordering::Relaxed);
+        changed.with_forms(self.forms().map(Forms::renewed))
+    }
+
     /// The response as if it had arrived `by` earlier.
     pub(crate) fn aged(&self, by: Duration) -> Self {
-        let mut head = self.head().clone();
-        head.initial_age = head.initial_age.get().saturating_add(by).into();
-        let mark = Mark::new(self.mark().stamp(), self.mark().tags().clone());
-        Self::of(head, self.body().clone(), mark).with_forms(self.forms().map(Forms::renewed))
+        self.with_head(|head| head.initial_age = head.initial_age.get().saturating_add(by).into())
     }
 
     /// The response after a soft purge: its lifetime is over, but stale use is still allowed.
     pub(crate) fn outdated(&self, now: Now) -> Self {
-        let mut head = self.head().clone();
-        head.lifetime = head.lifetime.min(head.current_age(now).into());
-        let mark = Mark::new(self.mark().stamp(), self.mark().tags().clone());
-        let outdated = Self::of(head, self.body().clone(), mark);
+        let outdated = self.with_head(|head| end_lifetime(head, now));
         if self.copied() != Copied::No {
             outdated.set_copied(Copied::Older);
         }
-        outdated.with_forms(self.forms().map(Forms::renewed))
+        outdated
     }
 
-    /// The response after a newer one that is not stored: stale. Copies elsewhere would be fresh, so they go.
-    pub(crate) fn superseded(&self, now: Now) -> Self {
-        let superseded = self.outdated(now);
-        superseded.set_copied(Copied::No);
-        superseded
+    /// The response after a newer one that is not cached: it only covers failures. `None`: that is so already.
+    pub(super) fn superseded(&self, now: Now) -> Option<Self> {
+        let head = self.head();
+        let is_served = head.ttl(now) > 0 || !head.stale_while_revalidate.get().is_zero();
+        // The new value is not marked as copied, so the disk replaces or drops its record.
+        is_served.then(|| {
+            self.with_head(|head| {
+                end_lifetime(head, now);
+                head.stale_while_revalidate = Span::default();
+            })
+        })
+    }
+
+    /// How a request sees a withdrawn response.
+    #[cold]
+    pub(super) fn for_validation_only(&self) -> Self {
+        self.with_head(|head| {
+            head.bind_to_validation();
+            head.last_resort = Span::default();
+        })
+    }
+
+    pub(crate) fn is_withdrawn(&self) -> bool {
+        self.0.is_withdrawn.load(Ordering::Relaxed)
+    }
+
+    /// Requests that hold it already see the change, too.
+    pub(super) fn set_withdrawn(&self, is_withdrawn: bool) {
+        self.0.is_withdrawn.store(is_withdrawn, Ordering::Relaxed);
+        self.set_copied(Copied::No);
     }
 
     /// The same response as `before`, with a new head. A copy of the old one can stay where it is if it is
@@ -143,14 +177,6 @@ impl Stored {
 
     fn is_small_copy(&self) -> bool {
         self.head().has_last_resort() && self.body().len() <= MAX_COPY
-    }
-
-    /// The same response, but no longer a last-resort copy.
-    pub(crate) fn without_last_resort(&self) -> Self {
-        let mut head = self.head().clone();
-        head.last_resort = Duration::ZERO.into();
-        let mark = Mark::new(self.mark().stamp(), self.mark().tags().clone());
-        Self::of(head, self.body().clone(), mark).with_forms(self.forms().map(Forms::renewed))
     }
 
     /// What the tier behind the store has of it.
@@ -221,4 +247,8 @@ impl Stored {
     pub(super) fn has(&self, bodies: &Arc<Bodies<StoredBody>>) -> bool {
         self.forms().is_some_and(|forms| Arc::ptr_eq(forms.bodies(), bodies))
     }
+}
+
+fn end_lifetime(head: &mut StoredHead<HeaderLines>, now: Now) {
+    head.lifetime = head.lifetime.min(head.current_age(now).into());
 }

@@ -3,13 +3,15 @@
 use std::sync::Mutex;
 
 use bytes::Bytes;
-use meridian_edge_rules::exchange::{Exchange, RequestView, ResponseView};
+use meridian_edge_rules::exchange::{Exchange, ResponseView};
+use meridian_edge_rules::identity::Identity;
 use meridian_edge_rules::policy::Policy;
-use meridian_edge_rules::stored::StoredHead;
+use meridian_edge_rules::verdict::{Request, Source, Storable, Verdict, judge};
 
 use super::*;
 use crate::purge::epochs::{Limits, Mark};
 use crate::purge::selector::{Selector, Strength};
+use crate::store::commit::Entry;
 use crate::sys::clock::{Clock, SystemClock};
 
 /// A tier behind the store that has one URL.
@@ -50,22 +52,39 @@ fn store() -> (Store, Arc<Epochs>) {
 
 /// A response with a lifetime of one hour, a `tag`, and `Vary: Plan`, for a request with `Plan:
 /// plan`.
-fn response(epochs: &Arc<Epochs>, plan: &str, tag: &str, now: Now) -> Stored {
+fn response(epochs: &Arc<Epochs>, plan: &str, tag: &str, now: Now) -> Entry {
     selecting("plan", epochs, plan, tag, now)
 }
 
-fn selecting(vary: &str, epochs: &Arc<Epochs>, plan: &str, tag: &str, now: Now) -> Stored {
+fn selecting(vary: &str, epochs: &Arc<Epochs>, plan: &str, tag: &str, now: Now) -> Entry {
     let (request, mut fields) = (fields(plan), HeaderMap::new());
     for (name, value) in [("cache-control", "max-age=3600"), ("vary", vary)] {
         fields.insert(name, value.parse().unwrap());
     }
-    let request = RequestView { method: &http::Method::GET, headers: &request };
-    let view = ResponseView { status: http::StatusCode::OK, headers: &fields };
-    let times = Exchange { sent: now, received: now, is_age_sure: false };
-    let head = StoredHead::of(&request, &view, &Policy::cdn(), &times).unwrap();
+    let head = judge_page(&request, &fields, now);
     let mark = Mark::new(epochs.stamp().epoch(), epochs.tags([tag].into_iter()));
     let key = CacheKey::from("s http  /k");
-    Stored::new(&key, &head, &HeaderMap::new(), StoredBody::One(Bytes::new()), mark)
+    Entry::new(&key, head, &HeaderMap::new(), StoredBody::One(Bytes::new()), mark)
+}
+
+fn judge_response(request: &HeaderMap, status: u16, response: &HeaderMap, now: Now) -> Verdict {
+    let identity = &Identity::default();
+    let request =
+        Request { headers: request, identity, keeps_codings: false, has_site_authorization: false };
+    let response = ResponseView { status: status.try_into().unwrap(), headers: response };
+    let times = Exchange { sent: now, received: now, is_age_sure: false };
+    judge(&request, Source::Get, &response, &Policy::cdn(), &times)
+}
+
+/// The head of a cacheable 200.
+pub(crate) fn judge_page(request: &HeaderMap, response: &HeaderMap, now: Now) -> Storable {
+    judge_response(request, 200, response, now).new.unwrap().finish(|| response.clone())
+}
+
+impl Store {
+    fn insert(&self, entry: Entry, request: &HeaderMap) {
+        self.commit(&self.issue_ticket(&CacheKey::from(entry.key())), entry, request);
+    }
 }
 
 fn fields(plan: &str) -> HeaderMap {
@@ -89,10 +108,10 @@ fn a_response_without_vary_replaces_only_the_selected_one() {
         Lookup::VaryMiss | Lookup::UriMiss => panic!("{plan}: nothing is stored for it"),
     };
     for plan in ["free", "paid"] {
-        store.insert(&response(&epochs, plan, "t", now), &fields(plan));
+        store.insert(response(&epochs, plan, "t", now), &fields(plan));
     }
     for (plan, left) in [("team", 3), ("free", 2), ("free", 2)] {
-        store.insert(&selecting("", &epochs, plan, "t", now), &fields(plan));
+        store.insert(selecting("", &epochs, plan, "t", now), &fields(plan));
         assert_eq!(store.variants("s http  /k").len(), left, "{plan}");
         assert!(!varies(plan) && varies("paid"), "{plan}");
     }
@@ -103,12 +122,12 @@ fn purges_apply_to_variants_until_a_sweep_drops_them() {
     let ((store, epochs), now) = (store(), SystemClock.now());
     let key = CacheKey::from("s http  /k");
     for (plan, tag) in [("free", "red"), ("paid", "blue"), ("team", "green")] {
-        store.insert(&response(&epochs, plan, tag, now), &fields(plan));
+        store.insert(response(&epochs, plan, tag, now), &fields(plan));
     }
     let late = response(&epochs, "free", "red", now);
     epochs.apply([Selector::Tag("red")], Strength::Hard);
     epochs.apply([Selector::Tag("blue")], Strength::Soft);
-    store.insert(&late, &fields("free")); // purged while it arrived
+    store.insert(late, &fields("free")); // purged while it arrived
     for round in 0..2 {
         assert_eq!(found(&store, "free", now), "vary-miss", "{round}");
         assert_eq!(found(&store, "paid", now), "ttl=0", "{round}");
@@ -133,7 +152,7 @@ fn invalidation_also_blocks_responses_in_flight() {
             epochs.apply([Selector::Url(key.resource())], Strength::Hard);
         }
         store.invalidate(key.as_str());
-        store.insert(&under_way, &fields("a"));
+        store.insert(under_way, &fields("a"));
         assert_eq!(found(&store, "a", now), want);
     }
 }
@@ -143,7 +162,7 @@ fn updates_see_each_variant_once() {
     let (store, epochs) = store();
     let (now, key) = (SystemClock.now(), CacheKey::from("s http  /k"));
     for (plan, tag) in [("a", "red"), ("b", "blue"), ("c", "blue")] {
-        store.insert(&response(&epochs, plan, tag, now), &fields(plan));
+        store.insert(response(&epochs, plan, tag, now), &fields(plan));
     }
     epochs.apply([Selector::Tag("red")], Strength::Hard);
     let seen = std::cell::Cell::new(0);
@@ -168,11 +187,11 @@ fn what_was_superseded_is_fresh_nowhere() {
     let copied = || -> Vec<i64> {
         behind.0.lock().unwrap().iter().map(|stored| stored.head().ttl(now)).collect()
     };
-    store.insert(&response(&epochs, "free", "t", now), &fields("free"));
+    store.insert(response(&epochs, "free", "t", now), &fields("free"));
     assert_eq!(found(&store, "free", now), "ttl=3600");
     assert_eq!(copied(), [3_600]);
     let key = CacheKey::from("s http  /k");
-    store.update(&key, |stored| Fate::Replace(stored.superseded(now)));
+    store.update(&key, |stored| Fate::Replace(stored.superseded(now).unwrap()));
     assert_eq!(found(&store, "free", now), "ttl=0");
     assert!(copied().iter().all(|ttl| *ttl == 0), "{:?}", copied());
 }
@@ -183,7 +202,7 @@ fn copies_of_stale_responses_stay_if_they_are_alike() {
     let fresh = response(&epochs, "free", "t", now);
     fresh.set_copied(Copied::Yes);
     let stale = fresh.outdated(now);
-    let copied = |new: Stored, before: &Stored| new.renewing(before, now).copied();
+    let copied = |new: Entry, before: &Stored| new.renewing(before, now).copied();
     assert_eq!(copied(response(&epochs, "free", "t", now), &stale), Copied::Older);
     assert_eq!(copied(response(&epochs, "free", "t", now), &fresh), Copied::No, "it is fresh");
     assert_eq!(copied(response(&epochs, "free", "u", now), &stale), Copied::No, "other purges");
@@ -197,11 +216,38 @@ fn dropped_variants_are_dropped_from_copies() {
     let behind = Arc::new(Copies::default());
     let store = Store::new(&CacheConfig::default(), 0, Arc::clone(&epochs)).before(Some(&behind));
     for plan in ["free", "paid"] {
-        store.insert(&response(&epochs, plan, "t", now), &fields(plan));
+        store.insert(response(&epochs, plan, "t", now), &fields(plan));
     }
     assert_eq!(behind.0.lock().unwrap().len(), 2);
     store.update(&CacheKey::from("s http  /k"), |stored| {
         if stored.head().vary.matches(&fields("free")) { Fate::Drop } else { Fate::Keep }
     });
     assert_eq!(behind.0.lock().unwrap().len(), 1);
+}
+
+#[test]
+fn a_withdrawal_hides_all_variants_and_voids_running_fetches() {
+    let (epochs, now) = (Epochs::new(LIMITS, 1), SystemClock.now());
+    let behind = Arc::new(Copies::default());
+    let store = Store::new(&CacheConfig::default(), 0, Arc::clone(&epochs)).before(Some(&behind));
+    let key = CacheKey::from("s http  /k");
+    for plan in ["free", "paid"] {
+        store.insert(response(&epochs, plan, "t", now), &fields(plan));
+    }
+    let refuse = || {
+        let finding = judge_response(&fields("free"), 403, &HeaderMap::new(), now).old;
+        let ticket = store.issue_ticket(&key);
+        store.apply_finding(&key, &ticket, &finding, &fields("free"), &Identity::default(), now)
+    };
+    let slow_fetch = store.issue_ticket(&key);
+    assert_eq!(refuse().len(), 2);
+    store.commit(&slow_fetch, response(&epochs, "team", "t", now), &fields("team"));
+    assert_eq!(["free", "paid", "team"].map(|plan| found(&store, plan, now)), ["uri-miss"; 3]);
+    assert!(behind.0.lock().unwrap().iter().all(Stored::is_withdrawn), "the disk skips those");
+
+    let overtaken = store.issue_ticket(&key);
+    refuse();
+    assert_eq!(store.reinstate(&key, &overtaken, http::StatusCode::OK), None);
+    assert_eq!(store.reinstate(&key, &store.issue_ticket(&key), http::StatusCode::OK), Some(2));
+    assert_eq!(found(&store, "paid", now), "ttl=3600");
 }

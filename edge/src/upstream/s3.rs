@@ -110,6 +110,11 @@ impl Bucket {
         Ok(format!("{}{}", self.root, encode_name(&name)))
     }
 
+    /// What a path that ends with a slash is completed with.
+    pub(crate) fn encode_index(&self) -> Option<String> {
+        Some(encode_name(self.config.index.as_deref()?).to_string())
+    }
+
     /// The edge's own response, if the request reads no object.
     pub(crate) fn refuse_request(&self, method: &Method, target: &str) -> Option<Response<()>> {
         let status = self.find_object(method, target).err()?;

@@ -76,7 +76,7 @@ impl Fill {
     }
 
     /// Limits the lifetime to that at the shield.
-    pub(crate) fn limit(self, head: &mut StoredHead) {
+    pub(crate) fn limit<F>(self, head: &mut StoredHead<F>) {
         if let Some(lifetime) = self.lifetime {
             head.lifetime = head.lifetime.min(lifetime.into());
         }

@@ -23,6 +23,7 @@ use crate::access_rules::function::bodies::Taken;
 use crate::access_rules::function::visit::Visit;
 use crate::downstream::body::Body;
 use crate::respond::{self, uncached_gzip};
+use crate::site::identity::identify;
 use crate::upstream::peer_edges::{is_internal, remove_internal};
 
 const SERVER_TIMING: HeaderName = HeaderName::from_static("server-timing");
@@ -104,15 +105,15 @@ fn may_compress(visit: &Visit, response: &Response<Body>) -> bool {
     let (headers, length) = (response.headers(), response.body().size_hint().exact());
     let plan = visit.site.compression.as_ref();
     plan.is_some_and(|plan| plan.concerns(response.status(), headers, length))
-        && (visit.site.config.compression.uncacheable || !is_private(&visit.fields.shown, headers))
+        && (visit.site.config.compression.uncacheable || !is_private(visit, headers))
 }
 
 /// Whether a response may contain a secret, which its compressed length could reveal (BREACH).
-fn is_private(request: &HeaderMap, response: &HeaderMap) -> bool {
+fn is_private(visit: &Visit, response: &HeaderMap) -> bool {
     let lines = response.get_all(header::CACHE_CONTROL).iter();
     let directives = lines.flat_map(|line| line.to_str().unwrap_or("private").split(','));
     let mut is_shared =
-        !request.contains_key(header::COOKIE) && !request.contains_key(header::AUTHORIZATION);
+        identify(&visit.site, *visit.peer.peer().matched, &visit.fields.shown, &[]).is_empty();
     for directive in directives.map(|directive| directive.trim().to_ascii_lowercase()) {
         match directive.split_once('=').unwrap_or((&directive, "")) {
             ("private" | "no-store", _) => return true,

@@ -3,8 +3,8 @@
 //! # Invariants
 //! - A key has the site, and a part that no request has: entries and ordinary responses never replace each other.
 //! - Purges see an entry at the path and query of its URL.
-//! - Clients share an entry only if they have the same identity, have passed the same access rules, and the site's
-//!   rules give them the same cache key for its URL.
+//! - Clients share an entry only if they have the same identity, have passed the same access rules for the same
+//!   URL, and the site's rules give them the same cache key for its URL.
 
 use bytes::Bytes;
 use http::header::{ACCEPT_ENCODING, CONTENT_ENCODING, HeaderMap};
@@ -13,23 +13,28 @@ use meridian_config::control_loss::ControlLoss;
 use meridian_edge_function::call::{CallBody, Reply};
 use meridian_edge_rules::cache_status::CacheStatus;
 use meridian_edge_rules::decide::Lookup;
-use meridian_edge_rules::exchange::{Exchange, RequestView};
+use meridian_edge_rules::exchange::{Exchange, RequestView, ResponseView};
+use meridian_edge_rules::verdict::Source;
 
 use crate::access_rules::function::decoded::decoded;
 use crate::access_rules::function::fields::hash_parts;
 use crate::downstream::body::Body;
 use crate::fetch::storing::{prepare, whole};
-use crate::functions::cache_entry::{build_entry_head, remove_encodings};
+use crate::functions::cache_entry::{explain_refusal, filter_entry_headers, remove_encodings};
 use crate::functions::cache_sources::CacheSources;
+use crate::http::destination::Destination;
 use crate::purge::seen_as::SeenAs;
 use crate::purge::tags::labels;
 use crate::respond;
+use crate::site::cache_key::{KeyInput, build_key};
+use crate::site::identity::identify;
 use crate::site::rules::Matched;
+use crate::site::verdict::SiteRequest;
 use crate::site::visitor::Visitor;
 use crate::site::{Site, evaluate};
 use crate::state::Core;
 use crate::store::body::StoredBody;
-use crate::store::key::{CacheKey, add_said, add_seen};
+use crate::store::key::CacheKey;
 
 /// One URL in one cache, for one client.
 pub(super) struct CacheSlot<'a> {
@@ -45,12 +50,13 @@ pub(super) struct CacheSlot<'a> {
 }
 
 /// What separates the entries of different clients.
-#[derive(Clone, Copy)]
 pub(super) struct CacheClient<'a> {
     pub(super) headers: &'a HeaderMap,
     pub(super) visitor: &'a Visitor,
     /// The access rules that it has passed.
     pub(super) guards: Matched,
+    /// The URL that it has passed them for, if they decide by that.
+    pub(super) admitted_to: Option<String>,
     /// Its URL before a rewrite to this one.
     pub(super) seen_as: Option<&'a SeenAs>,
 }
@@ -59,26 +65,20 @@ impl CacheSlot<'_> {
     /// The key for `client`, and the rules that match.
     fn build_key(&self, client: &CacheClient<'_>) -> (CacheKey, Matched) {
         let Self { site, url, .. } = *self;
-        let (mut key, scheme) = (String::new(), url.scheme_str().unwrap_or("http"));
-        let matched = evaluate::matched(site, &Method::GET, url, client.headers, client.visitor);
-        evaluate::write_key_at(
-            &mut key,
-            site,
-            scheme,
-            Some(self.host),
-            url,
-            client.headers,
-            matched,
-        );
-        add_seen(&mut key, client.seen_as);
+        let (destination, scheme) = (Destination::resolve(url), url.scheme_str().unwrap_or("http"));
+        let matched =
+            evaluate::matched(site, &Method::GET, &destination, client.headers, client.visitor);
         // The whole URL, as the site may leave the host or parameters out of its keys.
-        let entry = format!("{:?} {url}", self.name);
+        let entry = format!("{:?} {:?} {url}", self.name, client.admitted_to);
         let guards = site.rules.names(client.guards).map(|(name, _)| name);
-        add_said(
-            &mut key,
-            &format!("cache-{}", hash_parts([entry.as_str()].into_iter().chain(guards))),
-        );
-        (CacheKey::from(key.as_str()), matched)
+        let part = format!("cache-{}", hash_parts([entry.as_str()].into_iter().chain(guards)));
+        let input = KeyInput {
+            host: Some(self.host),
+            seen_as: client.seen_as,
+            function_part: Some(&part),
+            ..KeyInput::new(site, scheme, &destination, client.headers, matched)
+        };
+        (build_key(site, &input), matched)
     }
 
     /// `cache.match()`. An entry cannot be revalidated, so only a fresh one is used.
@@ -125,40 +125,33 @@ impl CacheSlot<'_> {
         let Self { core, site, .. } = *self;
         let (edge, now, request) = (&core.edge, core.now(), remove_encodings(request));
         let (key, matched) = self.build_key(&self.client);
-        if site
-            .rules
-            .of_response(matched, &site.policy, reply.status, &reply.headers)
-            .policy
-            .ruled
-            .bypass
-        {
-            return Err("a rule bypasses the cache");
+        if core.is_rehearsal() {
+            return Err("the request is an outage rehearsal");
         }
+        let ticket = core.issue_ticket(&key);
         let bytes = if let CallBody::Bytes(bytes) = &reply.body { bytes } else { &Bytes::new() };
         // The next client may not accept the encoding that the function chose.
         let bytes = decoded(bytes, &reply.headers, edge.functions.max_body)
             .map_err(|_why| "its body cannot be decoded within functions.body")?;
         reply.headers.remove(CONTENT_ENCODING);
-        let mut head = build_entry_head(&request, &reply, &site.policy, now)?;
-        if !evaluate::is_anonymous(site, matched, self.client.headers) {
-            if site.config.store_with_cookies == Some(false) {
-                return Err("the client has cookies, and store_with_cookies is false");
-            } else if !head.lifetime_from.is_explicit() {
-                return Err(
-                    "the client has cookies or credentials, and the response has no max-age",
-                );
-            }
-        }
+        let headers = filter_entry_headers(reply.headers)?;
+        let response = ResponseView { status: reply.status, headers: &headers };
+        let times = Exchange { sent: now, received: now, is_age_sure: false };
+        // `Vary` compares the headers of the key, but the body was made for the client.
+        let identity = &identify(site, matched, self.client.headers, &[]);
+        let judged = SiteRequest { site, matched, headers: &request, identity, options: None };
+        let verdict = judged.judge(Source::CacheApi, &response, &times);
+        let mut head =
+            verdict.new.map_err(|why| explain_refusal(why, &site.policy))?.finish(|| headers);
         if bytes.len() as u64 > edge.settings().cache.max_body.get() {
             return Err("its body exceeds cache.max_body");
         }
-        let surrogate =
-            prepare(site, &mut head, &Exchange { sent: now, received: now, is_age_sure: false });
+        let surrogate = prepare(site, &mut head, &times);
         let own = labels(&edge.epochs, || key.resource(), &surrogate, &head.headers);
         let mark =
             self.sources.build_mark(&edge.epochs, &edge.store, &key, &own, self.client.headers)?;
         let body = StoredBody::kept(&[bytes], &edge.memory_files, &edge.memory).await;
-        edge.store.insert(&whole(site, &key, head, &surrogate, body, mark), &request);
+        edge.store.commit(&ticket, whole(site, &key, head, &surrogate, body, mark), &request);
         Ok(())
     }
 
@@ -169,6 +162,7 @@ impl CacheSlot<'_> {
             headers: &HeaderMap::new(),
             visitor: &Visitor::UNKNOWN,
             guards: Matched::NONE,
+            admitted_to: None,
             seen_as: None,
         };
         let mut existed = false;
@@ -176,7 +170,9 @@ impl CacheSlot<'_> {
             let key = key.as_str();
             existed |=
                 store.variants(key).iter().any(|stored| store.usable(key, stored, now).is_some());
-            store.invalidate(key);
+            if !self.core.is_rehearsal() {
+                store.invalidate(key);
+            }
         }
         existed
     }

@@ -2,9 +2,10 @@
 
 use std::sync::Arc;
 
-use http::header::{AUTHORIZATION, HeaderMap};
+use http::header::{AUTHORIZATION, HeaderMap, HeaderName};
 use http::{Method, Uri};
 use meridian_edge_function::call::Call;
+use meridian_edge_rules::identity::is_credential_header;
 use url::Url;
 
 use crate::access_rules::function::fields::{Fields, hash_parts};
@@ -24,6 +25,8 @@ pub(super) struct FetchPlan {
     pub(super) is_external: bool,
     pub(super) headers: HeaderMap,
     pub(super) said: Option<Arc<str>>,
+    /// The credentials among `headers` that are not the client's.
+    pub(super) credentials: Vec<HeaderName>,
     pub(super) options: Option<Arc<CacheOptions>>,
 }
 
@@ -94,14 +97,9 @@ impl Caller<'_> {
         if is_external {
             fields.remove_fixed(&mut headers);
         }
+        let credentials = list_own_credentials(&headers, &fields.shown);
         if let Some(options) = options.as_mut().filter(|options| options.wants_caching()) {
-            // Scripts join several lines into one.
-            options.has_own_credentials = headers.get(AUTHORIZATION).is_some_and(|own| {
-                fields
-                    .shown
-                    .get(AUTHORIZATION)
-                    .is_none_or(|sent| !own.as_bytes().starts_with(sent.as_bytes()))
-            });
+            options.has_own_credentials = credentials.contains(&AUTHORIZATION);
             if options.has_own_credentials && options.key.is_none() && is_signed(&headers) {
                 warn("fetch(): the signature is in the cache key: set cf.cacheKey to get hits");
             }
@@ -109,8 +107,24 @@ impl Caller<'_> {
         if is_external || options.is_some() {
             said = Some(format_key_part(url, said.as_deref(), options.as_ref(), is_external));
         }
-        Ok(FetchPlan { site, is_external, headers, said, options: options.map(Arc::new) })
+        Ok(FetchPlan {
+            site,
+            is_external,
+            headers,
+            said,
+            credentials,
+            options: options.map(Arc::new),
+        })
     }
+}
+
+fn list_own_credentials(sent: &HeaderMap, of_client: &HeaderMap) -> Vec<HeaderName> {
+    let is_of_client = |name: &HeaderName| {
+        // Scripts join several lines into one.
+        let values = sent.get(name).zip(of_client.get(name));
+        values.is_some_and(|(sent, received)| sent.as_bytes().starts_with(received.as_bytes()))
+    };
+    sent.keys().filter(|name| is_credential_header(name) && !is_of_client(name)).cloned().collect()
 }
 
 /// `headers` is the hash of those that the function has set.

@@ -16,7 +16,7 @@ use meridian_edge_rules::cdn_loop::CDN_LOOP;
 use sha2::{Digest, Sha256};
 
 use crate::downstream::client_request::is_own;
-use crate::http::unkeyed_input::{is_claim, is_underscore_twin};
+use crate::http::unkeyed_input::{is_claim, is_underscore_twin, overrides_url};
 use crate::upstream::peer_edges::is_internal;
 
 const FORWARDED: HeaderName = HeaderName::from_static("forwarded");
@@ -133,6 +133,8 @@ impl Fields {
                 || joined(left, name, b", ") == joined(&self.shown, name, b", ");
             if is_assigned || !is_same {
                 changed.push(name);
+            } else if overrides_url(name.as_str()) {
+                continue; // the client's: the origin must serve the URL that the function has checked
             }
             for value in left.get_all(name) {
                 fields.append(name.clone(), value.clone());

@@ -7,6 +7,7 @@ use http::header::{HOST, HeaderMap, HeaderValue};
 use http::{Method, Request, Response, StatusCode, Uri};
 use meridian_config::site_function::KeyUrl;
 use meridian_control_node::client_body::ClientBody;
+use meridian_edge_access::target::split_query;
 use meridian_edge_function::call::{
     CacheAction, CacheCall, Call, CallBody, Host, Later, Level, Reply,
 };
@@ -28,10 +29,12 @@ use crate::functions::cache_entry::describe_refusal;
 use crate::functions::last_fetches::Fetched;
 use crate::functions::runtime::MAX_FETCHES;
 use crate::functions::version::Version;
+use crate::http::destination::Destination;
 use crate::http::host::folded;
 use crate::purge::seen_as::SeenAs;
+use crate::site::Site;
+use crate::site::cache_key::format_purge_target;
 use crate::site::outcome::Outcome;
-use crate::site::{Site, evaluate};
 use crate::state::Core;
 use crate::upstream::peer_edges::remove_internal;
 
@@ -162,19 +165,18 @@ impl Visit {
     }
 
     /// Where the client sees what is fetched from `target`, if that is another place of the same site.
-    fn seen_as(&self, site: &Site, target: &Uri, scheme: &str) -> Option<Arc<SeenAs>> {
+    fn seen_as(&self, site: &Site, target: &Destination<'_>) -> Option<Arc<SeenAs>> {
         if site.name != self.site.name {
             return None; // purges of this site are none of that one
         }
         let known = self.peer.peer().seen_as;
         let function = self.site.function.as_ref()?;
-        let is_same = target.path_and_query().is_some_and(|target| target.as_str() == self.target);
-        if is_same || function.config.key_url == KeyUrl::Fetched {
+        if target.format_target() == self.target || function.config.key_url == KeyUrl::Fetched {
             return known.cloned();
         }
         let of_client: Uri = self.target.parse().ok()?;
-        let place = |target| evaluate::place(site, scheme, target, &self.fields.shown);
-        let (here, there) = (place(&of_client), place(target));
+        let here = format_purge_target(site, &Destination::resolve(&of_client));
+        let there = format_purge_target(site, target);
         if here == there {
             known.cloned()
         } else {
@@ -189,12 +191,12 @@ impl Visit {
         authority: &str,
         skips_access_rules: bool,
     ) -> Clearance {
-        let (mut clearance, target) = (self.clearance.clone(), request.uri());
+        let (mut clearance, target) = (self.clearance.clone(), Destination::resolve(request.uri()));
         if self.target.split('?').next() != Some(target.path()) {
             clearance.credentials.rewritten_from = None; // its signature is not for other paths
         }
         let is_same = *request.method() == self.method
-            && target.path_and_query().is_some_and(|target| target.as_str() == self.target)
+            && target.format_target() == self.target
             && (authority == self.authority || folded(authority) == folded(&self.authority));
         clearance.check = match (skips_access_rules, is_same) {
             (true, _) => AccessCheck::Skipped,
@@ -211,7 +213,7 @@ impl Visit {
         }
         let (scheme, url) = self.parse_url(&call.url)?;
         let target = url.path_and_query().map_or("/", |target| target.as_str());
-        let FetchPlan { site, is_external, headers: mut fields, said, options } = {
+        let FetchPlan { site, is_external, headers: mut fields, said, credentials, options } = {
             let Self { core, site, authority, fields, .. } = self;
             let warn = &|text: &str| self.warn(text);
             let caller = Caller { edge: &core.edge, site, authority, fields, warn };
@@ -227,7 +229,7 @@ impl Visit {
         request.headers_mut().extend(fields);
         let (mut clearance, mut seen_as) = (
             self.clear_subrequest(&request, authority, call.options.skips_access_rules),
-            self.seen_as(&site, request.uri(), scheme),
+            self.seen_as(&site, &Destination::resolve(request.uri())),
         );
         if is_external {
             clearance = Clearance::default();
@@ -240,7 +242,7 @@ impl Visit {
                 seen_as: seen_as.clone(),
             });
         }
-        let inner = Arc::new(Inner { scheme, said, options, ..self.inner.clone() });
+        let inner = Arc::new(Inner { scheme, said, credentials, options, ..self.inner.clone() });
         let answering = {
             let (inner, seen_as) = (Some(&inner), seen_as.as_ref());
             let mut peer = Peer { inner, seen_as, ..self.peer.peer() };
@@ -267,6 +269,20 @@ impl Visit {
         }
     }
 
+    /// The URL to which an auth service or a signature has admitted the client. Another client may have been admitted
+    /// by the same rule, but to another URL.
+    fn find_admitted_url(&self) -> Option<String> {
+        let Clearance { guards, passed, .. } = &self.clearance;
+        let target = if guards.places().any(|rule| self.site.auth.find_service(rule).is_some()) {
+            &self.target
+        } else if !passed.signed.is_empty() {
+            split_query(&self.target).0
+        } else {
+            return None;
+        };
+        Some(format!("{}{target}", folded(&self.authority)))
+    }
+
     async fn run_cache_call(&self, call: CacheCall) -> Result<Option<Reply>, String> {
         let Self { core, site, .. } = self;
         let sources = self
@@ -281,11 +297,12 @@ impl Visit {
         let ((_, url), peer) = (self.parse_url(&call.url)?, self.peer.peer());
         let named = url.authority().map(|authority| authority.as_str());
         let host = named.filter(|named| core.edge.knows(site, named)).unwrap_or(&self.authority);
-        let is_own_path = self.target.split('?').next() == Some(url.path());
+        let is_own_path = self.target.split('?').next() == Some(Destination::resolve(&url).path());
         let client = CacheClient {
             headers: &self.fields.shown,
             visitor: peer.visitor,
             guards: self.clearance.guards,
+            admitted_to: self.find_admitted_url(),
             seen_as: peer.seen_as.filter(|_| is_own_path).map(|seen_as| &**seen_as),
         };
         let slot =

@@ -7,12 +7,13 @@ use http::Uri;
 use meridian_control_node::sys;
 
 use crate::admin::handlers::target;
+use crate::http::destination::Destination;
 use crate::http::host::without_port;
 use crate::purge::epochs::PurgeState;
 use crate::state::Edge;
 use crate::state::miss_count::strip_query;
 use crate::store::Stored;
-use crate::store::key::{is_within, resource, spelled};
+use crate::store::key::{is_within, resource};
 
 /// By path, then by site and host: the newest response in memory, preferably without a query.
 #[derive(Default)]
@@ -22,7 +23,8 @@ impl CachedPaths {
     /// Reads the whole cache once, on a thread that serves no clients.
     pub(super) async fn find(edge: &Arc<Edge>, urls: &[String]) -> Self {
         let targets = urls.iter().filter_map(|url| target(url).ok());
-        let wanted = targets.map(|target| (spelled(target.path()).into_owned(), HashMap::new()));
+        let wanted =
+            targets.map(|target| (Destination::resolve(&target).path().to_owned(), HashMap::new()));
         let (mut paths, edge) = (Self(wanted.collect()), Arc::clone(edge));
         let scan = move || {
             edge.store.list().for_each(|stored| paths.add_response(&edge, &stored));
@@ -47,7 +49,8 @@ impl CachedPaths {
     }
 
     pub(super) fn find_key(&self, site: &str, target: &Uri) -> Option<&str> {
-        let found = self.0.get(&*spelled(target.path())).filter(|_| target.query().is_none())?;
+        let found =
+            self.0.get(Destination::resolve(target).path()).filter(|_| target.query().is_none())?;
         let find = |host: &str| found.get(&(site.to_owned(), host.to_ascii_lowercase()));
         target.host().and_then(find).or_else(|| find("")).map(Stored::key)
     }

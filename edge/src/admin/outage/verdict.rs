@@ -7,15 +7,15 @@ use meridian_config::control_loss::ControlLoss;
 use meridian_control_wire::outage::{Fix, Verdict};
 use meridian_edge_rules::decide::{Decision, Lookup};
 use meridian_edge_rules::exchange::RequestView;
+use meridian_edge_rules::fallback::Failure;
 use meridian_edge_rules::last_resort::is_kept_status;
-use meridian_edge_rules::reusable::{has_grant_when_disconnected, may_serve_when_disconnected};
 use meridian_edge_rules::time::Now;
 
 use crate::admin::resolve::{Question, Resolved};
-use crate::http::unkeyed_input::is_ambiguous;
+use crate::http::destination::Destination;
 use crate::range::slices::has_all_slices;
-use crate::respond::control_lag_policy::doubts;
 use crate::site::evaluate;
+use crate::site::fallback::{Fallback, find_last_resort_time};
 use crate::state::Edge;
 use crate::store::Stored;
 use crate::store::header_lines::Fields as _;
@@ -65,7 +65,8 @@ fn judge_rules(resolved: &Resolved<'_>, question: &Question, now: Now) -> Option
         Some(Verdict { survives: true, reason: "rule".to_owned(), ..Verdict::default() })
     } else if fetches.is_some_and(|count| count != Some(1)) {
         Some(fail("function", None))
-    } else if site.rules.bypasses(*matched) || is_ambiguous(question.target.path()) {
+    } else if site.rules.bypasses(*matched) || Destination::resolve(&question.target).is_ambiguous()
+    {
         Some(fail("bypass", None))
     } else {
         (site.lost(*matched, now.mono) == Some(ControlLoss::FailClosed))
@@ -84,12 +85,16 @@ fn judge_response(
     if head.status.is_server_error() {
         return fail("error-status", None);
     }
+    if stored.is_withdrawn() {
+        return fail("withdrawn", None);
+    }
     if !stored.body().is_whole() && !has_all_slices(edge, stored) {
         return fail("partial", Some(Fix::Seed));
     }
-    let as_copy = evaluate::find_last_resort_time(site, *matched, stored, now);
-    let may_be_stale = may_serve_when_disconnected(head, &site.policy, now)
-        && (!doubts(site, *matched, now.mono) || has_grant_when_disconnected(head, &site.policy));
+    let as_copy = find_last_resort_time(site, *matched, stored, now);
+    let check = |stale: &Stored| {
+        Fallback::check(site, *matched, &edge.store, stale, Failure::Disconnected, now)
+    };
     let grant =
         head.stale_while_revalidate.max(head.stale_if_error).max(head.stale_if_disconnected);
     let as_stale = head.time_left(grant.get().min(site.policy.stale_max), now);
@@ -98,11 +103,12 @@ fn judge_response(
             Decision::Serve { ttl, .. } => {
                 (if ttl > 0 { "fresh" } else { "stale" }, as_stale.max(as_copy))
             }
-            Decision::Forward(forward) if forward.stale.is_some() && may_be_stale => {
-                ("stale", as_stale.max(as_copy))
-            }
-            Decision::Forward(forward) if forward.stale.is_some() => ("last-resort", as_copy),
-            Decision::Forward(_) | Decision::Unsatisfiable => ("", Duration::ZERO),
+            Decision::Forward(forward) => match forward.stale.as_ref().and_then(check) {
+                Some(fallback) if fallback.is_last_resort() => ("last-resort", as_copy),
+                Some(_) => ("stale", as_stale.max(as_copy)),
+                None => ("", Duration::ZERO),
+            },
+            Decision::Unsatisfiable => ("", Duration::ZERO),
         };
     let fix = suggest_fix(resolved, stored);
     if left.is_zero() {
@@ -147,7 +153,9 @@ fn explain_absence(edge: &Edge, resolved: &Resolved<'_>) -> Verdict {
             fail(loss.unwrap_or(reason), Some(suggest_copy(resolved)))
         }
         Some(reason @ "set-cookie") => fail(reason, Some(Fix::StripCookie)),
-        Some(reason @ ("cookie" | "no-room" | "incomplete")) => fail(reason, Some(Fix::Seed)),
+        Some(reason @ ("cookie" | "identity-header" | "no-room" | "incomplete")) => {
+            fail(reason, Some(Fix::Seed))
+        }
         None | Some("last-resort" | "server-error" | "unknown-fill") => {
             fail(loss.unwrap_or("not-cached"), Some(Fix::Seed))
         }

@@ -20,7 +20,7 @@ pub(crate) struct OfResponse {
 
 impl OfResponse {
     /// Without a matching rule.
-    pub(super) fn none(policy: &Policy) -> Self {
+    pub(crate) fn none(policy: &Policy) -> Self {
         let (policy, amendment) = (policy.clone(), Amendment::default());
         Self { policy, amendment, strips_cookie: false }
     }

@@ -16,14 +16,18 @@ use meridian_edge_rules::stored::StoredHead;
 use meridian_edge_rules::time::Now;
 use meridian_edge_rules::validate::Validators;
 
+use crate::http::destination::Destination;
 use crate::http::digest::Digest;
 use crate::http::host;
+use crate::site::cache_key::{KeyInput, build_key};
+use crate::site::rewrite::rewrite_target;
 use crate::site::rules::{Matched, Values};
 use crate::site::signatures::without_signature;
 use crate::site::traffic::inputs::Inputs;
 use crate::site::traffic::shadow::{Request, Response};
+use crate::site::verdict::predict_head;
 use crate::site::{Site, evaluate};
-use crate::store::key::{add_seen, spelled};
+use crate::store::key::CacheKey;
 
 /// Responses that a simulated cache holds. Beyond that it drops half of them.
 const MAX_RESPONSES: usize = 50_000;
@@ -69,7 +73,7 @@ pub(super) struct Cached {
 
 /// A request after rewrites and header rules.
 struct Effective {
-    key: String,
+    key: CacheKey,
     headers: HeaderMap,
     matched: Matched,
 }
@@ -129,8 +133,7 @@ impl Simulation {
             Decision::Forward(forward) => (None, forward.store),
             Decision::Unsatisfiable => (None, false),
         };
-        let get = RequestView { method: &Method::GET, headers };
-        let head = build_head(&self.site, *matched, &get, response, request.at);
+        let head = build_head(&self.site, *matched, headers, response, request.at);
         let id = head.as_ref().map(|head| {
             let values = head.vary.names().filter(|name| **name != header::ACCEPT_ENCODING);
             let values: Vec<_> = values.flat_map(|name| headers.get_all(name)).collect();
@@ -161,7 +164,13 @@ impl Simulation {
 }
 
 fn match_rules(site: &Site, request: &Request, target: &Uri, headers: &HeaderMap) -> Matched {
-    evaluate::matched(site, &request.method, target, headers, &request.visitor)
+    evaluate::matched(
+        site,
+        &request.method,
+        &Destination::resolve(target),
+        headers,
+        &request.visitor,
+    )
 }
 
 /// The setting of the last matching rule that has one.
@@ -208,8 +217,8 @@ fn apply_access_rules(
     if is_denied || needs_more || find_layer(site, matched, |layers| &layers.block).is_some() {
         return Some(Handling::Refused);
     }
-    let path = spelled(target.path());
-    if site.find_redirect(matched, &evaluate::asked(scheme, target, &path, headers)).is_some() {
+    let target = &Destination::resolve(target);
+    if site.find_redirect(matched, &evaluate::asked(scheme, target, headers)).is_some() {
         return Some(Handling::Redirected);
     }
     find_layer(site, matched, |layers| &layers.respond).map(|_| Handling::Uncached)
@@ -224,16 +233,20 @@ fn make_effective(
     let Request { scheme, visitor, .. } = request;
     let unsigned = without_signature(site, &request.target);
     let target = unsigned.as_ref().unwrap_or(&request.target);
-    let rewritten = evaluate::rewritten(site, matched, scheme, target, &headers, None);
+    let rewritten =
+        rewrite_target(site, matched, scheme, &Destination::resolve(target), &headers, None);
     let (target, matched) = match &rewritten {
         Some((target, _)) => (target, match_rules(site, request, target, &headers)),
         None => (target, matched),
     };
     let values = Values { visitor, scheme, host: host::authority(target, &request.headers) };
     site.rules.withhold_headers(matched, &mut headers, Some(&values));
-    let mut key = String::new();
-    evaluate::write_key(&mut key, site, scheme, target, &headers, matched);
-    add_seen(&mut key, rewritten.as_ref().map(|(_, seen)| &**seen));
+    let destination = Destination::resolve(target);
+    let seen_as = rewritten.as_ref().map(|(_, seen_as)| &**seen_as);
+    let key = build_key(
+        site,
+        &KeyInput { seen_as, ..KeyInput::new(site, scheme, &destination, &headers, matched) },
+    );
     Effective { key, headers, matched }
 }
 
@@ -241,7 +254,7 @@ fn make_effective(
 fn build_head(
     site: &Site,
     matched: Matched,
-    request: &RequestView<'_>,
+    request: &HeaderMap,
     response: &Response,
     at: Now,
 ) -> Option<StoredHead<()>> {
@@ -250,7 +263,7 @@ fn build_head(
     let now = Now { wall: date.map_or(at.wall, |date| date.get()), mono: at.mono };
     let times = Exchange { sent: now, received: now, is_age_sure: true };
     let view = ResponseView { status: response.status, headers: &response.headers };
-    let head = evaluate::stored_head(site, matched, request, &view, &times).ok()?;
+    let head = predict_head(site, matched, request, &view, &times).ok()?;
     Some(head.keeping(|_| ()))
 }
 

@@ -29,6 +29,11 @@ pub(super) fn decode_path(path: &str) -> Option<Cow<'_, str>> {
     (!has_dots && !is_ambiguous(path)).then_some(decoded)
 }
 
+/// Whether a normalised path ends with a slash once it is decoded.
+pub(crate) fn is_directory(path: &str) -> bool {
+    path.ends_with('/') || path.ends_with("%2F")
+}
+
 pub(super) fn encode_name(name: &str) -> PercentEncode<'_> {
     utf8_percent_encode(name, IN_REQUESTS)
 }

@@ -1,0 +1,108 @@
+//! The one decision whether a cached response may replace a failure (RFC 5861 §4, RFC 9111 §4.2.4).
+
+use std::time::Duration;
+
+use crate::policy::Policy;
+use crate::reusable::may_serve_fresh;
+use crate::stored::StoredHead;
+use crate::time::{Now, Span};
+
+/// Why a client gets no response from upstream.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Failure {
+    /// It takes longer than a client with an alternative waits. It has not failed, so no last resort applies.
+    Slow,
+    /// It answered with a 5xx.
+    ServerError,
+    /// It did not answer.
+    Disconnected,
+    /// It has failed, and the cached response is a public variant that the request does not select.
+    OfOtherVariant,
+    /// The response would be an error, and the cached one is the site's page for that, which has no max age.
+    NeedsErrorPage,
+}
+
+/// What the site allows for one request at this moment.
+#[derive(Clone, Copy)]
+pub struct Conditions<'a> {
+    /// Purges may be missing, so being fresh is not enough: the response must allow stale use.
+    pub may_miss_purges: bool,
+    /// Returns the `last_resort` of the current rules.
+    pub last_resort: &'a dyn Fn() -> Duration,
+}
+
+/// Why a cached response may be served in place of a failure.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Permit {
+    /// HTTP allows it.
+    Stale,
+    /// Only [`crate::last_resort`] does, so no other cache may keep it.
+    LastResort,
+}
+
+/// Decides whether `head` may be served in place of `failure`.
+pub fn permit_fallback<F>(
+    head: &StoredHead<F>,
+    failure: Failure,
+    conditions: Conditions<'_>,
+    policy: &Policy,
+    now: Now,
+) -> Option<Permit> {
+    let is_within = |limit: Duration| !limit.is_zero() && !head.time_left(limit, now).is_zero();
+    let may_be_stale = |limit: Span| {
+        // A client may have asked for the revalidation of a fresh response.
+        let is_fresh = may_serve_fresh(head, now) && !conditions.may_miss_purges;
+        is_fresh || !head.no_cache && is_within(limit.get().min(policy.stale_max))
+    };
+    let is_allowed = match failure {
+        Failure::Slow | Failure::ServerError => may_be_stale(head.stale_if_error),
+        Failure::Disconnected => may_be_stale(head.stale_if_error.max(head.stale_if_disconnected)),
+        Failure::OfOtherVariant => false,
+        Failure::NeedsErrorPage => true,
+    };
+    if is_allowed {
+        return Some(Permit::Stale);
+    }
+    let is_copy = failure != Failure::Slow && head.has_last_resort();
+    (is_copy && is_within((conditions.last_resort)())).then_some(Permit::LastResort)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::fixtures::{at, secs, store};
+
+    #[test]
+    fn responses_cover_failures_within_their_limits() {
+        use Failure::{Disconnected, OfOtherVariant, ServerError, Slow};
+        let (stale, copy) = (Some(Permit::Stale), Some(Permit::LastResort));
+        let rows = [
+            // Cache-Control, failure, purges may be missing, last_resort, second; permit
+            ("max-age=10, stale-if-error=5", ServerError, false, 0, 14, stale),
+            ("max-age=10, stale-if-error=5", Slow, true, 0, 14, stale),
+            ("max-age=10, stale-if-error=5", Disconnected, false, 0, 15, None),
+            ("max-age=10", ServerError, false, 0, 10, None), // profile rfc
+            ("max-age=10", Disconnected, false, 0, 10, stale),
+            ("max-age=10, must-revalidate", Disconnected, false, 0, 9, stale),
+            ("max-age=10, must-revalidate", Disconnected, true, 0, 9, None),
+            ("max-age=10, must-revalidate", Disconnected, false, 0, 10, None),
+            ("max-age=10, must-revalidate", Disconnected, false, 5, 14, copy),
+            ("max-age=10, must-revalidate", Disconnected, false, 5, 15, None),
+            ("max-age=10, must-revalidate", Slow, false, 5, 14, None),
+            ("max-age=10", OfOtherVariant, false, 0, 1, None),
+            ("max-age=10", OfOtherVariant, false, 5, 1, copy),
+            ("no-cache, max-age=10, stale-if-error=5", ServerError, false, 0, 1, None),
+            ("no-cache, max-age=10", ServerError, false, 5, 4, copy),
+            ("no-cache, max-age=10", ServerError, false, 5, 5, None),
+        ];
+        let policy = Policy::rfc();
+        for row @ (directives, failure, may_miss_purges, last_resort, second, want) in rows {
+            let response = format!("Cache-Control: {directives}\nETag: \"a\"");
+            let mut head = store(&response, &policy).unwrap();
+            head.last_resort = secs(1).into();
+            let conditions = Conditions { may_miss_purges, last_resort: &|| secs(last_resort) };
+            let permit = permit_fallback(&head, failure, conditions, &policy, at(second));
+            assert_eq!(permit, want, "{row:?}");
+        }
+    }
+}

@@ -1,0 +1,111 @@
+//! What identifies the client of a request, and whether the cache key separates clients by it.
+
+use http::HeaderName;
+use http::header::{
+    ACCEPT, ACCEPT_ENCODING, ACCEPT_LANGUAGE, AUTHORIZATION, COOKIE, HOST, REFERER, USER_AGENT,
+};
+
+use crate::storable::NotStorable;
+
+/// Parts of header names that carry credentials, as in `X-Api-Key` and `Remote-User`.
+const CREDENTIAL_WORDS: [&str; 12] = [
+    "auth",
+    "cert",
+    "cookie",
+    "email",
+    "jwt",
+    "key",
+    "password",
+    "secret",
+    "session",
+    "signature",
+    "token",
+    "user",
+];
+
+/// Whether a request header may identify its client.
+pub fn is_credential_header(name: &HeaderName) -> bool {
+    match *name {
+        AUTHORIZATION | COOKIE => true,
+        HOST | ACCEPT | ACCEPT_ENCODING | ACCEPT_LANGUAGE | REFERER | USER_AGENT => false,
+        _ => {
+            let name = name.as_str();
+            !name.starts_with("sec-")
+                && !name.starts_with("meridian-")
+                && CREDENTIAL_WORDS.iter().any(|word| name.contains(word))
+        }
+    }
+}
+
+/// One thing in a request that identifies its client.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Credential {
+    /// A header that is not in the cache key: the response may be personal, and others would get it.
+    Unkeyed(HeaderName),
+    /// A cookie or header in the cache key: the entry belongs to one client.
+    Keyed,
+    /// The user that an auth service has named, which is always in the cache key.
+    AuthUser,
+}
+
+/// The credentials of a request. The default has none.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Identity {
+    unkeyed: Vec<HeaderName>,
+    is_in_key: bool,
+    has_auth_user: bool,
+}
+
+impl Extend<Credential> for Identity {
+    fn extend<I: IntoIterator<Item = Credential>>(&mut self, credentials: I) {
+        for credential in credentials {
+            match credential {
+                Credential::Unkeyed(name) if self.unkeyed.contains(&name) => {}
+                Credential::Unkeyed(name) => self.unkeyed.push(name),
+                Credential::Keyed => self.is_in_key = true,
+                Credential::AuthUser => {
+                    self.is_in_key = true;
+                    self.has_auth_user = true;
+                }
+            }
+        }
+    }
+}
+
+impl Identity {
+    /// Whether every client with the same cache key presents the same credentials.
+    pub fn is_anonymous(&self) -> bool {
+        self.unkeyed.is_empty()
+    }
+
+    /// Whether the request has no credentials at all, in the cache key or outside it.
+    pub fn is_empty(&self) -> bool {
+        self.is_anonymous() && !self.is_in_key
+    }
+
+    /// Whether the cache key contains a credential.
+    pub(crate) fn is_in_key(&self) -> bool {
+        self.is_in_key
+    }
+
+    /// Whether an auth service has named the user.
+    pub fn has_auth_user(&self) -> bool {
+        self.has_auth_user
+    }
+
+    /// The headers with credentials that are not in the cache key.
+    pub(crate) fn unkeyed(&self) -> &[HeaderName] {
+        &self.unkeyed
+    }
+
+    /// Why a response that may be personal is not cached. `None`: the request is anonymous.
+    pub(crate) fn find_refusal(&self) -> Option<NotStorable> {
+        if self.unkeyed.contains(&COOKIE) {
+            Some(NotStorable::Cookie)
+        } else if self.unkeyed.contains(&AUTHORIZATION) {
+            Some(NotStorable::Authorization)
+        } else {
+            (!self.is_anonymous()).then_some(NotStorable::IdentityHeader)
+        }
+    }
+}

@@ -1,0 +1,88 @@
+//! Merges a 304, a matching response to HEAD, or another part of a body into a cached head (§3.2).
+//!
+//! The result is only a candidate: [`crate::verdict::judge`] treats it like a full response.
+
+use http::StatusCode;
+use http::header::{
+    CACHE_CONTROL, CONTENT_ENCODING, CONTENT_LENGTH, CONTENT_RANGE, DATE, EXPIRES, HeaderMap, VARY,
+};
+
+use crate::exchange::{Exchange, ResponseView};
+use crate::hop_by_hop::remove_hop_by_hop;
+use crate::language::Reading;
+use crate::policy::Policy;
+use crate::stored::{DraftHead, Provenance, StoredHead};
+use crate::targeted::{CDN_CACHE_CONTROL, Governing, SURROGATE_CONTROL};
+use crate::vary::{Vary, VaryAny};
+
+/// A cached head with the headers of a newer response.
+#[derive(Debug)]
+pub struct Update {
+    status: StatusCode,
+    headers: HeaderMap,
+    pub(crate) vary: Result<Vary, VaryAny>,
+    pub(crate) was_authorized: bool,
+    pub(crate) was_last_resort: bool,
+    /// The newer response has no caching headers, so only the cached ones give it a TTL.
+    pub(crate) inherits_ttl: bool,
+}
+
+impl Update {
+    /// `old` must have the origin's own headers. `newer` replaces them, except those that describe the cached body.
+    pub fn merge(
+        old: &StoredHead,
+        request: &HeaderMap,
+        newer: &HeaderMap,
+        language: Reading,
+    ) -> Self {
+        let mut changes = newer.clone();
+        remove_hop_by_hop(&mut changes);
+        for name in [CONTENT_LENGTH, CONTENT_ENCODING, CONTENT_RANGE] {
+            changes.remove(name);
+        }
+        let mut vary = Ok(old.vary.clone());
+        if changes.contains_key(VARY) {
+            let selection = Vary::of(request, &changes, language);
+            match selection.map(|selection| selection.by_coding(request, &old.headers)) {
+                // The cached header may also name what the edge has added.
+                Ok(same) if same.names().eq(old.vary.names()) => drop(changes.remove(VARY)),
+                other => vary = other,
+            }
+        }
+        let caching = [CACHE_CONTROL, EXPIRES, CDN_CACHE_CONTROL, SURROGATE_CONTROL];
+        let inherits_ttl = !caching.iter().any(|name| changes.contains_key(name));
+
+        let mut headers = old.original_headers();
+        headers.remove(DATE); // without a new one, the age starts at the arrival
+        for name in changes.keys() {
+            headers.remove(name);
+        }
+        for (name, value) in &changes {
+            // Fails only if the map is full, which the limit on heads prevents.
+            drop(headers.try_append(name, value.clone()));
+        }
+        Self {
+            status: old.status,
+            headers,
+            vary,
+            was_authorized: old.authorized,
+            was_last_resort: old.has_last_resort(),
+            inherits_ttl,
+        }
+    }
+
+    /// The merged response.
+    pub fn view(&self) -> ResponseView<'_> {
+        ResponseView { status: self.status, headers: &self.headers }
+    }
+}
+
+impl StoredHead {
+    /// The head for the one client whose [`Update`] may not be cached. The origin has confirmed the old body to it.
+    pub fn for_one_client(response: &ResponseView<'_>, policy: &Policy, times: &Exchange) -> Self {
+        let governing = Governing::of(response.headers, policy);
+        let from = Provenance { vary: Vary::default(), authorized: false };
+        let draft = DraftHead::from_response(response, &governing, from, policy, times);
+        draft.finish(|| response.headers.clone())
+    }
+}

@@ -1,0 +1,306 @@
+//! The one verdict on a response: whether it may be cached, and what it means for older responses of its URL.
+//!
+//! Only [`judge`] makes a [`Storable`], and the cache accepts nothing else.
+
+mod effect;
+#[cfg(test)]
+mod tests;
+
+use std::ops::{Deref, DerefMut};
+
+use http::HeaderMap;
+use http::header::{AUTHORIZATION, SET_COOKIE, VARY};
+
+use crate::cache_control::CacheControl;
+use crate::coding::is_told_apart;
+use crate::exchange::{Exchange, ResponseView};
+use crate::freshness::LifetimeSource;
+use crate::identity::Identity;
+use crate::last_resort;
+use crate::lookup::{has_header, list_lines};
+use crate::policy::Policy;
+use crate::storable::{self, NotStorable};
+use crate::stored::{DraftHead, Provenance, StoredHead};
+use crate::targeted::Governing;
+use crate::update::Update;
+use crate::vary::{Vary, VaryAny};
+
+pub use self::effect::{Effect, Finding};
+
+/// Request headers that the edge writes itself, so a client's values cannot select a response that varies by them.
+const WRITTEN_BY_EDGE: [&str; 11] = [
+    "cdn-loop",
+    "forwarded",
+    "host",
+    "te",
+    "traceparent",
+    "tracestate",
+    "via",
+    "x-forwarded-for",
+    "x-forwarded-host",
+    "x-forwarded-proto",
+    "x-real-ip",
+];
+
+/// The request that a response answers.
+#[derive(Clone, Copy, Debug)]
+pub struct Request<'a> {
+    /// Its headers after the site's rules.
+    pub headers: &'a HeaderMap,
+    /// Who sent it.
+    pub identity: &'a Identity,
+    /// The origin got the client's own `Accept-Encoding`, not the normalised one.
+    pub keeps_codings: bool,
+    /// Its `Authorization` is that of the site's function, so §3.5 does not apply.
+    pub has_site_authorization: bool,
+}
+
+/// Where a response comes from.
+#[derive(Clone, Copy, Debug)]
+pub enum Source<'a> {
+    /// A GET for the cache, or an upload. Pass a part of a body as a 200 with the headers of the whole.
+    Get,
+    /// A 304, a matching response to HEAD or a further part, merged into a cached head.
+    Update(&'a Update),
+    /// A POST whose response stands for a GET (RFC 9110 §9.3.3).
+    Post,
+    /// A GET or HEAD that was forwarded unchanged for one client. It creates no entry.
+    Pass,
+    /// `cache.put()` of a function.
+    CacheApi,
+    /// The edge's own fetch of an error page, which is used whatever its TTL.
+    ErrorPage,
+}
+
+/// A head that may be cached. `F` holds its headers.
+#[derive(Clone, Debug)]
+pub struct Storable<F = HeaderMap>(StoredHead<F>);
+
+/// A [`Storable`] that has no copy of its headers if they are cached as they were received.
+pub type Draft = Storable<Option<HeaderMap>>;
+
+impl<F> Deref for Storable<F> {
+    type Target = StoredHead<F>;
+
+    fn deref(&self) -> &StoredHead<F> {
+        &self.0
+    }
+}
+
+impl<F> DerefMut for Storable<F> {
+    fn deref_mut(&mut self) -> &mut StoredHead<F> {
+        &mut self.0
+    }
+}
+
+impl<F> Storable<F> {
+    /// The same head with its headers in another form.
+    pub fn map_headers<G>(self, convert: impl FnOnce(F) -> G) -> Storable<G> {
+        Storable(self.0.map_headers(convert))
+    }
+
+    /// The head alone.
+    pub fn into_head(self) -> StoredHead<F> {
+        self.0
+    }
+}
+
+impl Draft {
+    /// Completes it. `received` returns the headers that were judged.
+    pub fn finish(self, received: impl FnOnce() -> HeaderMap) -> Storable {
+        Storable(self.0.finish(received))
+    }
+}
+
+/// The result of [`judge`].
+#[derive(Debug)]
+pub struct Verdict {
+    /// The head to cache and to share with waiting requests, or why the response is for its own client only.
+    pub new: Result<Draft, NotStorable>,
+    /// A response that no request could reuse may still be kept for an outage.
+    pub last_resort: Option<Box<Storable>>,
+    /// What it means for the responses that are cached already.
+    pub old: Finding,
+    /// The headers that `private="..."` and `no-cache="..."` name. Only the client of the request gets them.
+    pub personal_headers: Option<Box<HeaderMap>>,
+}
+
+/// Judges a response under the `policy` that the site's rules give it.
+pub fn judge(
+    request: &Request<'_>,
+    source: Source<'_>,
+    response: &ResponseView<'_>,
+    policy: &Policy,
+    times: &Exchange,
+) -> Verdict {
+    let governing = Governing::of(response.headers, policy);
+    let candidate = Candidate { request, source, response, governing: &governing, policy, times };
+    let mut last_resort = None;
+    let new = candidate.build_head().and_then(|mut head| {
+        let Err(why) = head.check_reusable(&governing.directives) else {
+            return candidate.check_sharing(head);
+        };
+        if matches!(why, NotStorable::NoLifetime | NotStorable::NoValidator) {
+            head.bind_to_validation();
+            match source {
+                Source::ErrorPage => return candidate.check_sharing(head),
+                Source::Get if policy.ruled.last_resort.is_some() => {
+                    let copy = candidate.check_sharing(head).ok();
+                    let copy = copy.filter(|copy| copy.has_last_resort());
+                    last_resort =
+                        copy.map(|copy| Box::new(copy.finish(|| response.headers.clone())));
+                }
+                Source::Get
+                | Source::Update(_)
+                | Source::Post
+                | Source::Pass
+                | Source::CacheApi => {}
+            }
+        }
+        Err(why)
+    });
+    Verdict {
+        old: Finding::classify(response, &governing.directives, new.is_ok(), times),
+        new,
+        last_resort,
+        personal_headers: collect_personal_headers(response.headers, &governing.directives),
+    }
+}
+
+struct Candidate<'a> {
+    request: &'a Request<'a>,
+    source: Source<'a>,
+    response: &'a ResponseView<'a>,
+    governing: &'a Governing,
+    policy: &'a Policy,
+    times: &'a Exchange,
+}
+
+impl Candidate<'_> {
+    /// Applies the rules of HTTP (§3).
+    fn build_head(&self) -> Result<DraftHead, NotStorable> {
+        let Self { request, response, governing, policy, times, .. } = *self;
+        let update = match self.source {
+            Source::Pass => return Err(NotStorable::Method),
+            Source::Update(update) => Some(update),
+            Source::Get | Source::Post | Source::CacheApi | Source::ErrorPage => None,
+        };
+        // An update keeps the encoding of the cached body.
+        if request.keeps_codings
+            && update.is_none()
+            && !is_told_apart(request.headers, response.headers)
+        {
+            return Err(NotStorable::Coding);
+        }
+        let authorized = update.is_some_and(|update| update.was_authorized)
+            || has_header(request.headers, &AUTHORIZATION) && !request.has_site_authorization;
+        storable::permitted(request.headers, authorized, response, &governing.directives, policy)?;
+        let vary = match update {
+            Some(update) => update.vary.clone(),
+            None => Vary::of(request.headers, response.headers, policy.language),
+        };
+        let vary = vary.map_err(|VaryAny| NotStorable::VaryAny)?;
+        let from = Provenance { vary, authorized };
+        Ok(DraftHead::from_response(response, governing, from, policy, times))
+    }
+
+    /// Applies what HTTP leaves open: applications send personal pages without any caching header.
+    fn check_sharing(&self, mut head: DraftHead) -> Result<Draft, NotStorable> {
+        let Self { request, source, response, policy, times, .. } = *self;
+        if let Some(refusal) = request.identity.find_refusal()
+            && (!policy.store_with_identity || self.is_shared_by_default(&head))
+        {
+            return Err(refusal);
+        }
+        let is_fresh = || !head.no_cache && head.ttl(times.received) > 0;
+        let is_useful = match source {
+            Source::Post => head.lifetime_from.is_explicit() && is_fresh(),
+            Source::CacheApi => is_fresh(), // it cannot be revalidated
+            Source::Get | Source::Update(_) | Source::Pass | Source::ErrorPage => true,
+        };
+        if !is_useful {
+            return Err(NotStorable::NoLifetime);
+        }
+        if !head.vary.is_empty() && varies_by_edge(response.headers) {
+            return Err(NotStorable::VaryByEdge);
+        }
+        self.allow_last_resort(&mut head)?;
+        if request.identity.is_in_key() {
+            head.memory_only = true; // a record on disk contains its key
+        }
+        Ok(Storable(head))
+    }
+
+    /// Whether other clients would get the response although nothing in it says that they may.
+    fn is_shared_by_default(&self, head: &DraftHead) -> bool {
+        match head.lifetime_from {
+            LifetimeSource::Rule => false,
+            LifetimeSource::Default | LifetimeSource::Negative => true,
+            LifetimeSource::Heuristic => matches!(self.source, Source::CacheApi),
+            // It is revalidated for each request, but may still replace an error.
+            LifetimeSource::Unsaid => {
+                !head.stale_if_error.max(head.stale_if_disconnected).get().is_zero()
+                    && !head.vary.covers(self.request.identity)
+            }
+            // A 304 has the caching headers that a 200 would have (RFC 9110 §15.4.5). The cached ones were for
+            // another client, unless this one has its own variant.
+            LifetimeSource::Targeted
+            | LifetimeSource::Surrogate
+            | LifetimeSource::SMaxage
+            | LifetimeSource::MaxAge
+            | LifetimeSource::Expires => {
+                matches!(self.source, Source::Update(update) if update.inherits_ttl)
+                    && !head.vary.covers(self.request.identity)
+            }
+        }
+    }
+
+    /// Marks a public response as a last-resort copy, if a rule wants those.
+    fn allow_last_resort(&self, head: &mut DraftHead) -> Result<(), NotStorable> {
+        let Self { request: Request { identity, .. }, response, policy, .. } = *self;
+        let Some(limit) = policy.ruled.last_resort.filter(|limit| !limit.is_zero()) else {
+            return Ok(());
+        };
+        // `Cache-Control` applies here even if a rule or `CDN-Cache-Control` overrides it for caching.
+        let directives = CacheControl::of(response.headers);
+        if matches!(self.source, Source::ErrorPage)
+            || !last_resort::is_kept_status(response.status)
+            || directives.no_store
+            || directives.private.is_everything()
+            || has_header(response.headers, &SET_COOKIE)
+            || head.authorized
+            || identity.has_auth_user()
+        {
+            return Ok(());
+        }
+        let is_public = directives.public
+            || directives.s_maxage.is_some()
+            || matches!(self.source, Source::Update(update) if update.was_last_resort);
+        match identity.find_refusal().filter(|_| !is_public) {
+            None => head.last_resort = limit.into(),
+            // It would replace the public copy, and never be a hit.
+            Some(refusal) if head.no_cache || head.lifetime.get().is_zero() => return Err(refusal),
+            Some(_) => {}
+        }
+        Ok(())
+    }
+}
+
+fn varies_by_edge(response: &HeaderMap) -> bool {
+    let lines = list_lines(response, &VARY).filter_map(|line| line.to_str().ok());
+    let mut names = lines.flat_map(|line| line.split(','));
+    names.any(|name| WRITTEN_BY_EDGE.iter().any(|own| own.eq_ignore_ascii_case(name.trim())))
+}
+
+fn collect_personal_headers(
+    response: &HeaderMap,
+    directives: &CacheControl,
+) -> Option<Box<HeaderMap>> {
+    let named = [directives.no_cache.fields(), directives.private.fields()];
+    if named.iter().all(|names| names.is_empty()) {
+        return None;
+    }
+    let personal =
+        response.iter().filter(|(name, _)| named.iter().any(|names| names.contains(name)));
+    Some(Box::new(personal.map(|(name, value)| (name.clone(), value.clone())).collect()))
+}

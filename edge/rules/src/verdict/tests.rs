@@ -1,0 +1,162 @@
+//! The state table, and the checks that depend on who asks.
+
+use http::StatusCode;
+
+use super::*;
+use crate::fixtures::{at, exchange_at, headers, secs, store, store_for};
+use crate::identity::{Credential, is_credential_header};
+use crate::policy::Ruled;
+
+const PAGE: &str = "Cache-Control: max-age=10\nETag: \"a\"";
+
+/// No credential is in the cache key.
+fn identify(request: &HeaderMap) -> Identity {
+    let mut identity = Identity::default();
+    let names = request.keys().filter(|name| is_credential_header(name));
+    identity.extend(names.cloned().map(Credential::Unkeyed));
+    identity
+}
+
+fn judge_at(
+    second: u64,
+    request: &HeaderMap,
+    source: Source<'_>,
+    response: &ResponseView<'_>,
+    policy: &Policy,
+) -> Verdict {
+    let identity = &identify(request);
+    let request =
+        Request { headers: request, identity, keeps_codings: false, has_site_authorization: false };
+    judge(&request, source, response, policy, &exchange_at(second))
+}
+
+fn judge_get(request: &str, response: &str, policy: &Policy) -> Verdict {
+    let response = ResponseView { status: StatusCode::OK, headers: &headers(response) };
+    judge_at(0, &headers(request), Source::Get, &response, policy)
+}
+
+fn find_effect(
+    old: &StoredHead,
+    second: u64,
+    request: &str,
+    status: u16,
+    response: &str,
+) -> Effect {
+    let request = headers(request);
+    let status = StatusCode::from_u16(status).unwrap();
+    let response = ResponseView { status, headers: &headers(response) };
+    let verdict = judge_at(second, &request, Source::Get, &response, &Policy::cdn());
+    verdict.old.decide_effect(old, &request, &identify(&request), at(second))
+}
+
+#[test]
+fn responses_change_older_ones_as_the_table_says() {
+    use Effect::{Keep, Outdate, Withdraw};
+    let rows = [
+        // status, headers; anonymous: fresh, stale; with credentials: fresh, stale
+        (500, "", [Keep, Keep, Keep, Keep]),
+        (503, "Cache-Control: no-store", [Keep, Keep, Keep, Keep]),
+        (200, "Cache-Control: public, max-age=5", [Keep, Keep, Keep, Keep]),
+        (200, "Cache-Control: private", [Withdraw, Withdraw, Keep, Keep]),
+        (200, "Cache-Control: no-store", [Withdraw, Withdraw, Keep, Keep]),
+        (304, "Cache-Control: private", [Withdraw, Withdraw, Keep, Keep]),
+        (200, "Cache-Control: max-age=5\nSet-Cookie: a=1", [Keep, Outdate, Keep, Keep]),
+        (200, "", [Outdate, Outdate, Keep, Keep]),
+        (206, "", [Keep, Keep, Keep, Keep]),
+        (301, "", [Withdraw, Withdraw, Keep, Keep]),
+        (302, "", [Withdraw, Withdraw, Keep, Keep]),
+        (307, "Cache-Control: public, max-age=5", [Withdraw, Withdraw, Keep, Keep]),
+        (401, "", [Withdraw, Withdraw, Keep, Withdraw]),
+        (403, "", [Withdraw, Withdraw, Keep, Withdraw]),
+        (404, "", [Withdraw, Withdraw, Keep, Withdraw]),
+        (410, "Cache-Control: no-store", [Withdraw, Withdraw, Keep, Withdraw]),
+        (451, "", [Withdraw, Withdraw, Keep, Withdraw]),
+        (429, "Cache-Control: no-store", [Keep, Keep, Keep, Keep]),
+        (400, "", [Keep, Keep, Keep, Keep]),
+    ];
+    let old = store(PAGE, &Policy::cdn()).unwrap();
+    for credential in ["Cookie: a=1", "Authorization: Bearer a", "X-Api-Key: a"] {
+        for (status, response, want) in rows {
+            let cases = [("", 5), ("", 15), (credential, 5), (credential, 15)];
+            let got =
+                cases.map(|(request, second)| find_effect(&old, second, request, status, response));
+            assert_eq!(got, want, "{credential}: {status} {response}");
+        }
+    }
+}
+
+#[test]
+fn a_client_identified_by_vary_withdraws_only_its_own_variant() {
+    let varying = format!("{PAGE}\nVary: Cookie");
+    let variant = |request| store_for(request, 200, &varying, &Policy::cdn()).unwrap();
+    let variants = ["Cookie: u=anna", "Cookie: u=ben", ""].map(variant);
+    let effects = |status, response| {
+        variants.each_ref().map(|old| find_effect(old, 5, "Cookie: u=anna", status, response))
+    };
+    let own = [Effect::Withdraw, Effect::Keep, Effect::Keep];
+    assert_eq!(effects(200, "Cache-Control: private"), own);
+    assert_eq!(effects(403, ""), own);
+}
+
+#[test]
+fn every_credential_keeps_pages_without_caching_headers_out_of_the_cache() {
+    let by_default = Policy { default_lifetime: Some(secs(60)), ..Policy::cdn() };
+    let strict = Policy { store_with_identity: false, ..Policy::cdn() };
+    let rows = [
+        ("Cookie: a=1", Err(NotStorable::Cookie)),
+        ("Authorization: Bearer a", Err(NotStorable::Authorization)),
+        ("X-Api-Key: a", Err(NotStorable::IdentityHeader)),
+        ("X-Auth-Token: a", Err(NotStorable::IdentityHeader)),
+        ("User-Agent: a\nSec-Fetch-User: ?1", Ok(())),
+    ];
+    let public = "Cache-Control: s-maxage=60";
+    for (request, want) in rows {
+        assert_eq!(judge_get(request, "", &by_default).new.map(drop), want, "{request}");
+        assert_eq!(judge_get(request, public, &strict).new.map(drop), want, "{request}");
+        assert!(judge_get(request, public, &by_default).new.is_ok(), "{request}");
+    }
+}
+
+#[test]
+fn a_304_to_a_logged_in_client_needs_caching_headers_of_its_own() {
+    let old = store(PAGE, &Policy::cdn()).unwrap();
+    let rows = [
+        ("", "X-Token: 1", true),
+        ("Cookie: a=1", "X-Token: 1", false),
+        ("Cookie: a=1", "Cache-Control: max-age=10", true),
+    ];
+    for (request, not_modified, is_stored) in rows {
+        let (request, policy) = (headers(request), Policy::cdn());
+        let update = Update::merge(&old, &request, &headers(not_modified), policy.language);
+        let verdict = judge_at(20, &request, Source::Update(&update), &update.view(), &policy);
+        assert_eq!(verdict.new.is_ok(), is_stored, "{request:?} {not_modified}");
+    }
+}
+
+#[test]
+fn only_public_pages_become_last_resort_copies() {
+    let ruled = Ruled { last_resort: Some(secs(60)), ..Ruled::default() };
+    let policy = Policy { ruled, ..Policy::cdn() };
+    let rows = [
+        ("", "", true),
+        ("", "Cache-Control: private", false),
+        ("", "Set-Cookie: a=1", false),
+        ("Cookie: a=1", "", false),
+        ("X-Api-Key: a", "Cache-Control: no-cache", false),
+        ("Cookie: a=1", "Cache-Control: public, no-cache", true),
+    ];
+    for (request, response, is_kept) in rows {
+        let verdict = judge_get(request, response, &policy);
+        assert!(verdict.new.is_err());
+        assert_eq!(verdict.last_resort.is_some(), is_kept, "{request} {response}");
+    }
+}
+
+#[test]
+fn credentials_in_vary_stay_off_the_disk() {
+    let response = format!("{PAGE}\nVary: X-Api-Key");
+    for (request, memory_only) in [("", false), ("X-Api-Key: a", true)] {
+        let head = judge_get(request, &response, &Policy::cdn()).new.unwrap();
+        assert_eq!(head.memory_only, memory_only, "{request}");
+    }
+}

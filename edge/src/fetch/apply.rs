@@ -1,0 +1,97 @@
+//! Judges an upstream response, and applies the verdict to what is cached already.
+
+use http::HeaderMap;
+use meridian_edge_rules::exchange::{Exchange, ResponseView};
+use meridian_edge_rules::storable::NotStorable;
+use meridian_edge_rules::verdict::{Draft, Finding, Source, Storable};
+
+use crate::fetch::recheck::start_recheck;
+use crate::fetch::task::Fetch;
+use crate::state::request_context::RequestContext;
+use crate::store::Stored;
+use crate::store::key::CacheKey;
+use crate::store::ticket::Ticket;
+use crate::store::withdrawal::is_withdrawn_public;
+use crate::upstream::shield_response::Fill;
+
+/// Why a response is for its own client only, and the copy that may be kept for an outage.
+pub(crate) struct Unshared {
+    pub(crate) why: NotStorable,
+    pub(crate) last_resort: Option<Box<Storable>>,
+}
+
+impl Fetch {
+    /// The head to cache for a response of this fetch. `fill`: set if it came through a shield.
+    pub(crate) fn judge(
+        &self,
+        source: Source<'_>,
+        response: &ResponseView<'_>,
+        fill: Option<Fill>,
+        times: &Exchange,
+    ) -> Result<Draft, Unshared> {
+        let Self { context, key, lead, .. } = self;
+        let verdict = context.site_request().judge(source, response, times);
+        if let Some(fill) = fill {
+            lead.flight.fill(fill.stamp());
+        }
+        let replaced_for = verdict.new.is_ok().then_some(&context.client.headers);
+        apply_finding(context, key, lead.flight.ticket(), &verdict.old, fill, replaced_for);
+        if let Some(headers) = verdict.personal_headers {
+            lead.flight.set_personal_headers(headers);
+        }
+        match verdict.new {
+            Ok(mut head) => {
+                fill.inspect(|fill| fill.limit(&mut head));
+                Ok(head)
+            }
+            Err(why) => {
+                if let Some(options) = context.client.cache_options() {
+                    options.refusal.get_or_init(|| why);
+                }
+                Err(Unshared { why, last_resort: verdict.last_resort })
+            }
+        }
+    }
+}
+
+/// Applies a response that will not be cached. With [`Source::Get`], a cacheable one outdates nothing.
+pub(crate) fn apply_uncached(
+    context: &RequestContext,
+    key: &CacheKey,
+    ticket: &Ticket,
+    source: Source<'_>,
+    response: &ResponseView<'_>,
+    fill: Option<Fill>,
+    times: &Exchange,
+) {
+    let verdict = context.site_request().judge(source, response, times);
+    apply_finding(context, key, ticket, &verdict.old, fill, None);
+}
+
+/// Outdates or withdraws the cached responses of `key`. `replaced_for`: the request, if the new response is about to
+/// replace the variant that it selects.
+pub(super) fn apply_finding(
+    context: &RequestContext,
+    key: &CacheKey,
+    ticket: &Ticket,
+    finding: &Finding,
+    fill: Option<Fill>,
+    replaced_for: Option<&HeaderMap>,
+) {
+    let RequestContext { core, client, .. } = context;
+    // A shield's last-resort copy says `no-store`, which is not the origin's word.
+    if finding.is_empty() || core.is_rehearsal() || fill.is_some_and(|fill| fill.is_last_resort) {
+        return;
+    }
+    let (store, identity) = (&core.edge.store, context.identity());
+    let withdrawn =
+        store.apply_finding(key, ticket, finding, &client.headers, identity, core.now());
+    let is_worth_a_recheck = |old: &Stored| {
+        is_withdrawn_public(old)
+            && old.head().status.as_u16() < 400
+            && !replaced_for.is_some_and(|request| old.head().vary.matches(request))
+    };
+    if withdrawn.iter().any(is_worth_a_recheck) {
+        start_recheck(context, key);
+    }
+}

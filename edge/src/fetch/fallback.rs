@@ -1,0 +1,75 @@
+//! Finds the cached response that a waiting request gets if upstream fails.
+
+use http::HeaderMap;
+use http::header::COOKIE;
+use meridian_edge_rules::decide::{Decision, Forward};
+use meridian_edge_rules::exchange::RequestView;
+use meridian_edge_rules::fallback::Failure;
+
+use crate::site::evaluate;
+use crate::site::fallback::Fallback;
+use crate::state::request_context::RequestContext;
+use crate::store::Stored;
+use crate::store::key::CacheKey;
+
+/// The response that may replace `failure` now: the client's own variant, or else the copy that anonymous clients get.
+pub(crate) fn find_fallback(
+    context: &RequestContext,
+    key: &CacheKey,
+    forward: &Forward<Stored>,
+    failure: Failure,
+) -> Option<Fallback> {
+    let RequestContext { site, client, .. } = context;
+    find_own_variant(context, key, forward, failure).or_else(|| {
+        if failure == Failure::Slow
+            || !site.rules.has_last_resort(client.matched)
+            || !client.headers.contains_key(COOKIE)
+        {
+            return None;
+        }
+        let mut anonymous = client.headers.clone();
+        anonymous.remove(COOKIE);
+        check(context, &look_up(context, key, &anonymous)?, Failure::OfOtherVariant)
+    })
+}
+
+/// Whether a stale response would replace a failure, so that the fetch needs no retries.
+pub(crate) fn is_covered(
+    context: &RequestContext,
+    key: &CacheKey,
+    forward: &Forward<Stored>,
+) -> bool {
+    let fallback = find_own_variant(context, key, forward, Failure::Disconnected);
+    fallback.is_some_and(|fallback| !fallback.is_last_resort())
+}
+
+fn find_own_variant(
+    context: &RequestContext,
+    key: &CacheKey,
+    forward: &Forward<Stored>,
+    failure: Failure,
+) -> Option<Fallback> {
+    let found_before = forward.stale.as_ref()?;
+    if context.client.ticket().is_void() {
+        // It was withdrawn while the request waited, even if it has left the cache since.
+        return check(context, &look_up(context, key, &context.client.headers)?, failure);
+    }
+    check(context, found_before, failure)
+}
+
+fn look_up(context: &RequestContext, key: &CacheKey, headers: &HeaderMap) -> Option<Stored> {
+    let RequestContext { core, site, client, .. } = context;
+    let now = core.now();
+    let found = core.edge.store.lookup(key.as_str(), headers, now);
+    let request = RequestView { method: &client.method, headers };
+    match evaluate::decision(site, client.matched, &request, found, now) {
+        Decision::Serve { stored, .. } => Some(stored),
+        Decision::Forward(forward) => forward.stale,
+        Decision::Unsatisfiable => None,
+    }
+}
+
+fn check(context: &RequestContext, stored: &Stored, failure: Failure) -> Option<Fallback> {
+    let RequestContext { core, site, client, .. } = context;
+    Fallback::check(site, client.matched, &core.edge.store, stored, failure, core.now())
+}

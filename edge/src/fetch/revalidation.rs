@@ -1,0 +1,194 @@
+//! Refreshes cached responses with a 304, or with the response to a HEAD. Both are merged with the cached head, and
+//! then judged like a full response.
+
+use http::{HeaderMap, Response};
+use meridian_edge_rules::exchange::Exchange;
+use meridian_edge_rules::stored::StoredHead;
+use meridian_edge_rules::update::Update;
+use meridian_edge_rules::validate::Validators;
+use meridian_edge_rules::verdict::{Source, Storable};
+
+use crate::collapse::flight::FetchResult;
+use crate::fetch::apply::apply_finding;
+use crate::fetch::storing::{prepare, set_length};
+use crate::fetch::task::{Fetch, may_confirm};
+use crate::fetch::{diagnosis, not_storable};
+use crate::purge::epochs::Mark;
+use crate::purge::tags::labels;
+use crate::respond::negotiate::first_forms;
+use crate::site::rules::Matched;
+use crate::site::verdict::SiteRequest;
+use crate::state::request_context::RequestContext;
+use crate::store::Stored;
+use crate::store::body::StoredBody;
+use crate::store::commit::{Entry, Merge};
+use crate::store::encodings::Forms;
+use crate::store::header_lines::opened;
+use crate::store::key::CacheKey;
+use crate::store::not_stored::Reason;
+use crate::upstream::shield_response::Fill;
+
+/// The origin's own headers of `stored`, merged with `newer` ones.
+pub(crate) fn merge_headers(
+    context: &RequestContext,
+    stored: &Stored,
+    newer: &HeaderMap,
+) -> Update {
+    let mut old = opened(stored.head());
+    old.unamend();
+    old.headers.extend(stored.surrogate());
+    Update::merge(&old, &context.client.headers, newer, context.site.policy.language)
+}
+
+impl Fetch {
+    /// Applies a 304 that has confirmed `stored`, and lands the flight.
+    pub(super) fn apply_not_modified(
+        &self,
+        stored: &Stored,
+        headers: &HeaderMap,
+        fill: Option<Fill>,
+        times: &Exchange,
+    ) {
+        let Self { context, key, forward, lead } = self;
+        let RequestContext { core, client, .. } = context;
+        let update = merge_headers(context, stored, headers);
+        let head = match self.judge(Source::Update(&update), &update.view(), fill, times) {
+            Ok(draft) => draft.finish(|| update.view().headers.clone()),
+            Err(unshared) => {
+                let mut head = context.site_request().build_personal_head(&update.view(), times);
+                let parts = Renewal::prepare(
+                    context,
+                    key,
+                    &mut head,
+                    stored,
+                    self.lead.flight.filled(),
+                    times,
+                );
+                let personal =
+                    Stored::new(key, &head, &parts.surrogate, stored.body().clone(), parts.mark);
+                let why = Reason(unshared.why.token());
+                return not_storable::leave_confirmed(
+                    self,
+                    personal.with_forms(parts.forms),
+                    why,
+                    times.received,
+                );
+            }
+        };
+        self.refresh_equal_variants(stored, headers, fill, times);
+        let entry = renew_entry(context, key, head, stored, lead.flight.filled(), times);
+        let renewed = core.edge.store.commit(lead.flight.ticket(), entry, &client.headers);
+        core.edge.collapse.bring_together(key);
+        diagnosis::note_unchanged(context, forward.why);
+        lead.flight.land(FetchResult::Validated(renewed));
+    }
+
+    /// A 304 also confirms the other variants that fit the request and have its strong validator (RFC 9111 §4.3.4).
+    fn refresh_equal_variants(
+        &self,
+        confirmed: &Stored,
+        headers: &HeaderMap,
+        fill: Option<Fill>,
+        times: &Exchange,
+    ) {
+        let Self { context, key, lead, .. } = self;
+        let (store, request) = (&context.core.edge.store, &context.client.headers);
+        let Some(tag) = Validators::of(headers).etag else { return };
+        for other in store.list_usable(key, times.received) {
+            let head = other.head();
+            if head.vary == confirmed.head().vary
+                || !head.vary.matches(request)
+                || !head.validators.etag.as_ref().is_some_and(|own| own.strong_eq(&tag))
+                || !may_confirm(context, &other)
+            {
+                continue;
+            }
+            let update = merge_headers(context, &other, headers);
+            if let Ok(draft) = self.judge(Source::Update(&update), &update.view(), fill, times) {
+                let head = draft.finish(|| update.view().headers.clone());
+                let entry = renew_entry(context, key, head, &other, lead.flight.filled(), times);
+                store.commit(lead.flight.ticket(), entry, request);
+            }
+        }
+    }
+}
+
+/// Treats a 200 to HEAD as a 304 for the variants that it describes (RFC 9111 §4.3.5), and returns whether there are
+/// any. `matched`: the rules for a GET.
+pub(crate) fn refresh_by_head<B>(
+    context: &RequestContext,
+    key: &CacheKey,
+    matched: Matched,
+    response: &Response<B>,
+    times: &Exchange,
+) -> bool {
+    let RequestContext { core, client, .. } = context;
+    let (store, fill) = (&core.edge.store, Fill::of(response));
+    let is_newer = |stored: &Stored| stored.head().arrived > times.sent.mono;
+    let mut described = store.list_usable(key, times.received);
+    described.retain(|stored| {
+        let head = stored.head();
+        !is_newer(stored)
+            && head.vary.matches(&client.headers)
+            && head.validators.matches_head(response.headers(), stored.body().len())
+            && !head.is_last_resort_only() // nothing shows that its body is still right
+            && may_confirm(context, stored)
+    });
+    for stored in &described {
+        let update = merge_headers(context, stored, response.headers());
+        let request = SiteRequest { matched, ..context.site_request() };
+        let verdict = request.judge(Source::Update(&update), &update.view(), times);
+        apply_finding(context, key, client.ticket(), &verdict.old, fill, None);
+        let Ok(draft) = verdict.new else { continue };
+        let mut head = draft.finish(|| update.view().headers.clone());
+        fill.inspect(|fill| fill.limit(&mut head));
+        // The HEAD has not validated the body, so the purge stamp stays.
+        let entry = renew_entry(context, key, head, stored, stored.mark().stamp(), times);
+        let keep_newer = |old: &Stored| if is_newer(old) { Merge::KeepOld } else { Merge::Replace };
+        store.commit_with(client.ticket(), entry, &client.headers, keep_newer);
+    }
+    !described.is_empty()
+}
+
+/// The body of `old` under a new `head`. `stamp`: the purges that the origin's confirmation includes.
+fn renew_entry(
+    context: &RequestContext,
+    key: &CacheKey,
+    mut head: Storable,
+    old: &Stored,
+    stamp: u64,
+    times: &Exchange,
+) -> Entry {
+    let Renewal { surrogate, forms, mark } =
+        Renewal::prepare(context, key, &mut head, old, stamp, times);
+    let entry = Entry::new(key, head, &surrogate, old.body().clone(), mark);
+    entry.with_forms(forms).renewing(old, times.received)
+}
+
+/// What an old body needs under a new head.
+struct Renewal {
+    surrogate: HeaderMap,
+    forms: Option<Forms<StoredBody>>,
+    mark: Mark,
+}
+
+impl Renewal {
+    fn prepare(
+        context: &RequestContext,
+        key: &CacheKey,
+        head: &mut StoredHead,
+        old: &Stored,
+        stamp: u64,
+        times: &Exchange,
+    ) -> Self {
+        let RequestContext { core, site, .. } = context;
+        let surrogate = prepare(site, head, times);
+        set_length(head, old.body().len());
+        let empty_forms = first_forms(site, key, head, old.body());
+        let forms = empty_forms.map(|empty| old.forms().map_or(empty, Forms::renewed));
+        let labels = labels(&core.edge.epochs, || key.resource(), &surrogate, &head.headers);
+        let max_stamp = site.retired.get().map_or(u64::MAX, |retired| retired.epoch());
+        let mark = Mark::new(stamp.max(old.mark().stamp()).min(max_stamp), labels);
+        Self { surrogate, forms, mark }
+    }
+}

@@ -1,0 +1,78 @@
+//! Gives [`meridian_edge_rules::fallback`] what only the edge knows: purges, withdrawals, control lag and the current
+//! rules. A cached response replaces a failure only as a [`Fallback`].
+
+use std::time::Duration;
+
+use meridian_config::control_loss::ControlLoss;
+use meridian_edge_rules::fallback::{Conditions, Failure, Permit, permit_fallback};
+use meridian_edge_rules::time::Now;
+
+use crate::purge::epochs::PurgeState;
+use crate::site::Site;
+use crate::site::rules::Matched;
+use crate::store::header_lines::opened;
+use crate::store::{Store, Stored};
+
+/// A cached response that may be served in place of a failure.
+#[derive(Debug)]
+pub(crate) struct Fallback {
+    stored: Stored,
+    permit: Permit,
+}
+
+impl Fallback {
+    /// `None`: `stored` must not replace this failure now.
+    pub(crate) fn check(
+        site: &Site,
+        matched: Matched,
+        store: &Store,
+        stored: &Stored,
+        failure: Failure,
+        now: Now,
+    ) -> Option<Self> {
+        let loss = site.lost(matched, now.mono);
+        if stored.is_withdrawn()
+            || loss == Some(ControlLoss::FailClosed)
+            || store.purge_state(stored.key(), stored) == PurgeState::Purged
+        {
+            return None;
+        }
+        let conditions = Conditions {
+            may_miss_purges: loss == Some(ControlLoss::Revalidate),
+            last_resort: &|| find_last_resort_limit(site, matched, stored),
+        };
+        let permit = permit_fallback(stored.head(), failure, conditions, &site.policy, now)?;
+        Some(Self { stored: stored.clone(), permit })
+    }
+
+    pub(crate) fn stored(&self) -> &Stored {
+        &self.stored
+    }
+
+    pub(crate) fn is_last_resort(&self) -> bool {
+        self.permit == Permit::LastResort
+    }
+}
+
+/// For how much longer `stored` is a last-resort copy.
+pub(crate) fn find_last_resort_time(
+    site: &Site,
+    matched: Matched,
+    stored: &Stored,
+    now: Now,
+) -> Duration {
+    let limit = find_last_resort_limit(site, matched, stored);
+    if limit.is_zero() { limit } else { stored.head().time_left(limit, now) }
+}
+
+/// The current rules decide, so that an operator can extend or end it during an outage.
+fn find_last_resort_limit(site: &Site, matched: Matched, stored: &Stored) -> Duration {
+    let head = stored.head();
+    if !head.has_last_resort() || !stored.body().is_whole() || stored.is_withdrawn() {
+        return Duration::ZERO;
+    }
+    let mut headers = opened(head).original_headers();
+    headers.extend(stored.surrogate());
+    let rules = site.rules.of_response(matched, &site.policy, head.status, &headers);
+    rules.policy.ruled.last_resort.unwrap_or_default()
+}

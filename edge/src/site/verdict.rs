@@ -1,0 +1,115 @@
+//! Gives [`meridian_edge_rules::verdict::judge`] the policy that a site's rules and function set for one response.
+
+use http::HeaderMap;
+use meridian_edge_rules::exchange::{Exchange, ResponseView};
+use meridian_edge_rules::identity::Identity;
+use meridian_edge_rules::storable::NotStorable;
+use meridian_edge_rules::stored::StoredHead;
+use meridian_edge_rules::verdict::{self, Request, Source, Verdict};
+
+use crate::functions::cache_entry::build_entry_policy;
+use crate::functions::cache_options::CacheOptions;
+use crate::http::signed::keeps_codings;
+use crate::site::Site;
+use crate::site::identity::identify;
+use crate::site::rules::{Matched, OfResponse};
+use crate::store::header_lines::{Fields as _, HeaderLines};
+
+/// The request that a response answers, at its site.
+#[derive(Clone, Copy)]
+pub(crate) struct SiteRequest<'a> {
+    pub(crate) site: &'a Site,
+    pub(crate) matched: Matched,
+    /// After the site's rules.
+    pub(crate) headers: &'a HeaderMap,
+    pub(crate) identity: &'a Identity,
+    /// Those of a function's `fetch()`.
+    pub(crate) options: Option<&'a CacheOptions>,
+}
+
+impl SiteRequest<'_> {
+    /// Whether `response` may be cached, and what it means for older ones. Its heads have the changes of the rules.
+    pub(crate) fn judge(
+        &self,
+        source: Source<'_>,
+        response: &ResponseView<'_>,
+        times: &Exchange,
+    ) -> Verdict {
+        let request = Request {
+            headers: self.headers,
+            identity: self.identity,
+            keeps_codings: keeps_codings(self.headers),
+            has_site_authorization: self.options.is_some_and(|options| options.has_own_credentials),
+        };
+        if self.matched.is_empty() && self.options.is_none() && !matches!(source, Source::CacheApi)
+        {
+            return verdict::judge(&request, source, response, &self.site.policy, times);
+        }
+        let mut rules = self.apply_rules(response);
+        if let Source::ErrorPage = source {
+            rules.policy.ruled.bypass = false;
+        } else if let Source::CacheApi = source {
+            rules =
+                OfResponse::none(&build_entry_policy(&self.site.policy, rules.policy.ruled.bypass));
+        }
+        let headers = rules.kept(response.headers);
+        let response = ResponseView { status: response.status, headers: &headers };
+        let mut verdict = verdict::judge(&request, source, &response, &rules.policy, times);
+        verdict.new = verdict.new.map(|draft| {
+            let mut head = draft.finish(|| response.headers.clone());
+            amend(&mut head, &rules);
+            head.map_headers(Some)
+        });
+        if let Some(copy) = &mut verdict.last_resort {
+            amend(copy, &rules);
+        }
+        if let Some(personal) = &mut verdict.personal_headers {
+            rules.amendment.changes.iter().for_each(|(name, _)| drop(personal.remove(name)));
+        }
+        verdict
+    }
+
+    /// The head for this client alone, from a merged response that may not be cached.
+    pub(crate) fn build_personal_head(
+        &self,
+        response: &ResponseView<'_>,
+        times: &Exchange,
+    ) -> StoredHead {
+        let rules = self.apply_rules(response);
+        let response =
+            ResponseView { status: response.status, headers: &rules.kept(response.headers) };
+        let mut head = StoredHead::for_one_client(&response, &rules.policy, times);
+        amend(&mut head, &rules);
+        head
+    }
+
+    fn apply_rules(&self, response: &ResponseView<'_>) -> OfResponse {
+        let Self { site, matched, options, .. } = *self;
+        let mut rules =
+            site.rules.of_response(matched, &site.policy, response.status, response.headers);
+        options.inspect(|options| options.apply(response.status, &mut rules.policy.ruled));
+        rules
+    }
+}
+
+/// The head that the site would cache for a GET with these `headers`. For reports, which cache nothing.
+pub(crate) fn predict_head(
+    site: &Site,
+    matched: Matched,
+    headers: &HeaderMap,
+    response: &ResponseView<'_>,
+    times: &Exchange,
+) -> Result<StoredHead, NotStorable> {
+    let identity = &identify(site, matched, headers, &[]);
+    let request = SiteRequest { site, matched, headers, identity, options: None };
+    let draft = request.judge(Source::Get, response, times).new?;
+    Ok(draft.finish(|| response.headers.clone()).into_head())
+}
+
+fn amend(head: &mut StoredHead, rules: &OfResponse) {
+    if !rules.amendment.rules.is_empty() {
+        // The originals are kept, and must not hold on to the buffer that they arrived in.
+        head.headers = HeaderLines::of(&head.headers).to_map();
+        head.amend(&rules.amendment);
+    }
+}

@@ -1,0 +1,98 @@
+//! Applies what a newer response shows to the cached ones: outdates them, withdraws them, and reinstates them.
+//!
+//! # Invariants
+//! - A withdrawn response keeps its body and validators, but is served only after the origin has confirmed it.
+//! - It is not on disk, so a restart does not bring it back.
+
+use http::{HeaderMap, StatusCode};
+use meridian_edge_rules::identity::Identity;
+use meridian_edge_rules::time::Now;
+use meridian_edge_rules::verdict::{Effect, Finding};
+
+use crate::store::behind::Copied;
+use crate::store::key::CacheKey;
+use crate::store::table::Change;
+use crate::store::ticket::Ticket;
+use crate::store::{Fate, Store, Stored};
+
+impl Store {
+    /// Changes the variants of `key` as `finding` demands. `ticket`, `request` and `identity` belong to its response.
+    /// Returns the variants that it withdraws, also if they were withdrawn before.
+    pub(crate) fn apply_finding(
+        &self,
+        key: &CacheKey,
+        ticket: &Ticket,
+        finding: &Finding,
+        request: &HeaderMap,
+        identity: &Identity,
+        now: Now,
+    ) -> Vec<Stored> {
+        let decide = |old: &Stored| match self.apply_purges(key.as_str(), old, now) {
+            Some(seen) => finding.decide_effect(seen.head(), request, identity, now),
+            None => Effect::Keep,
+        };
+        let mut withdraws = finding.closes_page(identity);
+        if !withdraws {
+            let effects: Vec<_> = self.variants(key.as_str()).iter().map(decide).collect();
+            if effects.iter().all(|effect| *effect == Effect::Keep) {
+                return Vec::new();
+            }
+            withdraws = effects.contains(&Effect::Withdraw);
+        }
+        if withdraws {
+            self.tickets.void_others(key.as_str(), ticket);
+        }
+        let mut withdrawn = Vec::new();
+        self.update(key, |old| match decide(old) {
+            Effect::Keep => Fate::Keep,
+            Effect::Outdate => old.superseded(now).map_or(Fate::Keep, Fate::Replace),
+            Effect::Withdraw => {
+                withdrawn.push(old.clone());
+                if old.is_withdrawn() {
+                    return Fate::Keep;
+                }
+                self.forget_behind(key.as_str());
+                old.set_withdrawn(true);
+                Fate::Replace(old.clone())
+            }
+        });
+        withdrawn
+    }
+
+    /// Ends the withdrawal of the public variants with this `status`. Returns how many with that status are usable now;
+    /// `None`: the ticket is void.
+    pub(crate) fn reinstate(
+        &self,
+        key: &CacheKey,
+        ticket: &Ticket,
+        status: StatusCode,
+    ) -> Option<usize> {
+        let mut count = None;
+        self.change(key.as_str(), |held| {
+            if !ticket.allows_write() {
+                return Change::Keep;
+            }
+            let count = count.insert(0);
+            let Some(held) = held else { return Change::Keep };
+            for stored in held.variants() {
+                if stored.head().status == status && !stored.head().vary.has_credential() {
+                    stored.set_withdrawn(false);
+                    *count += 1;
+                }
+                stored.set_copied(Copied::No); // the disk gets all variants again
+            }
+            Change::Put(held.clone())
+        });
+        count
+    }
+
+    /// Frees the withdrawn public variants of a page that the origin has closed to everyone.
+    pub(crate) fn drop_withdrawn(&self, key: &CacheKey) {
+        self.update(key, |old| if is_withdrawn_public(old) { Fate::Drop } else { Fate::Keep });
+    }
+}
+
+/// Whether a request without credentials can show that `stored` may be used again.
+pub(crate) fn is_withdrawn_public(stored: &Stored) -> bool {
+    stored.is_withdrawn() && !stored.head().vary.has_credential()
+}
