@@ -9,6 +9,8 @@
 //! - [`rule_origins`] the origin of a rule is no failover · [`failing_closed`] settings that protect nothing
 //! - [`conditions`] and [`actions`] of rules · [`origin_urls`] origins as URLs, routes, pools
 //! - [`forward_auth`] auth services · [`plugin_purges`] who may purge a site, and what
+//! - [`guarded_url`] guards and origins read one URL · [`personal_data`] stays out of shared responses
+//! - [`mismatches`] how table tests report
 //! - [`deltas`] who gets a delta, and from which dictionaries
 //! - [`run_time`] rules that change while edges run; front doors, seeds
 
@@ -23,9 +25,12 @@ mod effective_request;
 mod failing_closed;
 mod fixtures;
 mod forward_auth;
+mod guarded_url;
 mod image_types;
+pub(crate) mod mismatches;
 mod origin_urls;
 mod passwords;
+mod personal_data;
 mod plugin_purges;
 mod rewrites;
 mod rule_origins;

@@ -1,4 +1,5 @@
 //! What survives an origin outage: [`copies`] of last resort, the [`report`], a [`rehearsal`], and [`error_pages`].
+//! Also the [`states`] of a cached response, its [`withdrawal`], and the [`fallback`] after a failure.
 
 #![expect(
     clippy::unwrap_used,
@@ -8,8 +9,11 @@
 
 mod copies;
 mod error_pages;
+mod fallback;
 mod rehearsal;
 mod report;
+mod states;
+mod withdrawal;
 
 use http::Method;
 use meridian_config::edge::Edge;

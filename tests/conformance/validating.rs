@@ -1,5 +1,7 @@
 //! Validation (RFC 9111 §4.3), and stale responses instead of errors (RFC 5861).
 
+mod own_response;
+
 use http::Method;
 use http_body_util::BodyExt;
 use meridian_config::edge::resilience::FirstByte;
