@@ -8,6 +8,7 @@ FILES = {
     "app/page.js": "export default () => <p>Home</p>",
     "app/other/page.js": "export default () => <p>Other</p>",
     "app/members/page.js": "export default () => <p>For members</p>",
+    "app/staff/page.js": "export default () => <p>For staff</p>",
     "app/news/page.js": """
         import { readFileSync } from 'node:fs'
         export default () => <p>{readFileSync('news.txt', 'utf8')}</p>""",
@@ -25,8 +26,11 @@ FILES = {
         }""",
     # The page itself is prerendered, and has `s-maxage`.
     "middleware.js": """
-        export const config = { matcher: '/members' }
-        export default request => request.cookies.has('member') ? undefined : new Response('no', { status: 401 })""",
+        export const config = { matcher: ['/members', '/staff'] }
+        const isAllowed = request => request.nextUrl.pathname === '/staff'
+          ? request.headers.get('authorization') === 'Bearer staff'
+          : request.cookies.has('member')
+        export default request => isAllowed(request) ? undefined : new Response('no', { status: 401 })""",
     "news.txt": "First edition",
 }
 
@@ -42,6 +46,15 @@ def check_images(stage):
         pages = Visitor(stage).visit_all(target, {"Accept": accept})
         holds = all((page.headers["content-type"], page.is_hit) == (want, is_hit) for page in pages)
         claim(f"{accept} gets {want}, as a {'hit' if is_hit else 'miss'}", holds, pages)
+
+
+def check_authorization(stage):
+    before = Visitor(stage).visit_all("/staff")
+    claim("/staff needs Authorization", all(page.status == 401 for page in before), before)
+    own = Visitor(stage).visit_all("/staff", {"Authorization": "Bearer staff"})
+    claim("with it, staff get the page", all("For staff" in page.text for page in own), own)
+    others = Visitor(stage).visit_all("/staff") + Visitor(stage).visit_all("/staff", {"Authorization": "Bearer no"})
+    claim("and others still get 401", all(page.status == 401 for page in others), others)
 
 
 def check(stage):
@@ -66,6 +79,7 @@ def check(stage):
         own, others = Visitor(stage, member="anna").visit_all(target), Visitor(stage).visit_all(target)
         claim(f"members get {target}", all(text in page.text for page in own), own)
         claim("and no one else does", all(text not in page.text for page in others), others)
+    check_authorization(stage)
 
     (stage.folder / "news.txt").write_text("Second edition")
     Visitor(stage).send("/api/publish", {})

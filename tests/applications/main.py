@@ -3,13 +3,22 @@
 import pathlib
 import sys
 
+import check_flask
 import check_nextjs
+import check_oauth2_proxy
 import check_video
 import check_wagtail
 import check_wordpress
 from stage import Stage
 
-CHECKS = {"wordpress": check_wordpress, "wagtail": check_wagtail, "nextjs": check_nextjs, "video": check_video}
+CHECKS = {
+    "wordpress": check_wordpress,
+    "wagtail": check_wagtail,
+    "nextjs": check_nextjs,
+    "flask": check_flask,
+    "oauth2-proxy": check_oauth2_proxy,
+    "video": check_video,
+}
 
 meridian, packages, *names = sys.argv[1:]
 for name in names or CHECKS:
