@@ -1,17 +1,26 @@
 //! The body of a client's request, in every HTTP version.
 
+use std::mem::take;
 use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Context, Poll};
+use std::time::Duration;
 
 use bytes::Bytes;
-use http::{HeaderMap, header};
+use http::{HeaderMap, Method, Request, header};
 use http_body::{Body, Frame, SizeHint};
 use http_body_util::combinators::BoxBody;
 use http_body_util::{BodyExt as _, Full};
 use hyper::body::Incoming;
+use tokio::task::coop::consume_budget;
+use tokio::time::timeout;
 
+use crate::ambiguous_request::find_ambiguity;
 use crate::interim::Interims;
+
+/// Max wait for the end of a request, or the first byte of its body. It covers a retransmission. The wait ends without
+/// an error, because a client may keep a GET open until it has the response.
+const BODY_START_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// The client closed the connection within its request, or sent something other than it announced.
 #[derive(Debug, thiserror::Error)]
@@ -61,6 +70,70 @@ pub fn expects_continue(headers: &HeaderMap) -> bool {
     headers
         .get(header::EXPECT)
         .is_some_and(|value| value.as_bytes().eq_ignore_ascii_case(b"100-continue"))
+}
+
+/// Whether [`detect_body`] must run before the request is handled: its method rarely has a body, but its headers
+/// leave that open. Other methods never wait, since they may stream in both directions.
+#[inline]
+pub fn needs_body_detection(request: &Request<ClientBody>) -> bool {
+    !matches!(request.body(), ClientBody::None)
+        && matches!(*request.method(), Method::GET | Method::HEAD | Method::TRACE)
+        && request.body().size_hint().lower() == 0
+        // Reading would send `100 Continue` before the access rules have run.
+        && !expects_continue(request.headers())
+        // A request with invalid framing must keep the headers that get it refused.
+        && find_ambiguity(request, false).is_none()
+}
+
+/// Waits until it is known whether `request` has a body, and makes it a request without one if it ends empty. Its
+/// trailers are then dropped (RFC 9110 §6.5.1). Only such a request can use the cache.
+pub async fn detect_body(request: &mut Request<ClientBody>) {
+    let mut rest = take(request.body_mut());
+    let first = match timeout(BODY_START_TIMEOUT, read_first_bytes(&mut rest)).await {
+        Ok(Some(first)) => Some(first),
+        Err(_elapsed) if rest.size_hint().exact() != Some(0) => None,
+        Ok(None) | Err(_) => {
+            request.headers_mut().remove(header::TRANSFER_ENCODING);
+            request.headers_mut().remove(header::TRAILER);
+            return;
+        }
+    };
+    *request.body_mut() = ClientBody::Streamed(BoxBody::new(Peeked { first, rest }));
+}
+
+/// `None`: the body has ended without any.
+async fn read_first_bytes(body: &mut ClientBody) -> Option<Result<Bytes, ClientGone>> {
+    loop {
+        match body.frame().await?.map(|frame| frame.into_data().unwrap_or_default()) {
+            Ok(bytes) if bytes.is_empty() => consume_budget().await, // lets the timeout fire
+            first => return Some(first),
+        }
+    }
+}
+
+/// A body without an announced length, whose start may have been read.
+struct Peeked {
+    first: Option<Result<Bytes, ClientGone>>,
+    rest: ClientBody,
+}
+
+impl Body for Peeked {
+    type Data = Bytes;
+    type Error = ClientGone;
+
+    fn poll_frame(
+        mut self: Pin<&mut Self>,
+        context: &mut Context<'_>,
+    ) -> Poll<Option<Result<Frame<Bytes>, ClientGone>>> {
+        match self.first.take() {
+            Some(first) => Poll::Ready(Some(first.map(Frame::data))),
+            None => Pin::new(&mut self.rest).poll_frame(context),
+        }
+    }
+
+    fn is_end_stream(&self) -> bool {
+        self.first.is_none() && self.rest.is_end_stream()
+    }
 }
 
 impl Body for ClientBody {

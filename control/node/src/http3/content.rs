@@ -7,7 +7,7 @@ use std::task::{Context, Poll, ready};
 
 use bytes::{Buf as _, Bytes};
 use h3::server::RequestStream;
-use http::{Method, Request};
+use http::Request;
 use http_body::{Body, Frame, SizeHint};
 use meridian_edge_http2::request::{HeaderLimits, Invalid, check_request};
 
@@ -25,13 +25,9 @@ pub(super) async fn request<C: Connection>(
 ) -> Result<Request<ClientBody>, Invalid> {
     let left = check_request(&mut head, limits)?;
     let mut content = Content { stream, left, ahead: None, part: Part::Content };
-    // Whether there is any content shows only when the stream goes on or ends. A GET has hardly ever some, and has
-    // to wait for that: the store answers only requests without content.
-    let is_read = matches!(*head.method(), Method::GET | Method::HEAD);
-    let has_ended = poll_fn(|context| match content.poll_ahead(context) {
-        Poll::Pending if !is_read => Poll::Ready(false),
-        ended => ended,
-    });
+    // The end of the stream usually arrives with the headers. If not, `client_body::detect_body` waits for it.
+    let has_ended =
+        poll_fn(|context| Poll::Ready(content.poll_ahead(context) == Poll::Ready(true)));
     let body = if !has_ended.await {
         ClientBody::of_stream(content, head.headers(), interims)
     } else if left.is_some_and(|left| left > 0) {

@@ -12,7 +12,7 @@ use meridian_edge_http2::request::TooManyHeaders;
 
 use crate::ambiguous_request::find_ambiguity;
 use crate::boxed::pin_in_place;
-use crate::client_body::ClientBody;
+use crate::client_body::{ClientBody, detect_body, needs_body_detection};
 use crate::interim::Interims;
 use crate::listener::answers::Answers;
 use crate::listener::connection::Connection;
@@ -44,6 +44,9 @@ pub(super) fn answer<S: Answers>(
     }
     let (service, connection) = (service.clone(), Arc::clone(connection));
     pin_in_place(|| async move {
+        if S::IS_PUBLIC && needs_body_detection(&request) {
+            Box::pin(detect_body(&mut request)).await; // boxed, as few requests need its timer
+        }
         // Created here: a captured future would be in the box twice.
         let mut response = service.answer(request, connection).await;
         if closes {
