@@ -8,7 +8,7 @@ use http::{Method, Request, Response};
 use http_body::Body as _;
 use meridian_control_node::batch::join_batch;
 use meridian_control_node::boxed::pin_in_place;
-use meridian_control_node::client_body::ClientBody;
+use meridian_control_node::client_body::{ClientBody, detect_body, needs_body_detection};
 use meridian_control_node::interim::Interims;
 use meridian_control_node::traces::span::Span;
 use meridian_control_tls::node_role::NodeRole;
@@ -65,6 +65,23 @@ impl Clients {
     /// Takes the place of this core for a request of the console or a rehearsal, which is in no figure.
     fn take_mark(&self, request: &mut Request<ClientBody>) -> Option<Arc<Core>> {
         marks::take_mark(&self.0.edge, request).map(|asker| self.0.asked_by(asker))
+    }
+
+    /// Starts to answer a request, once it is known whether it has a body.
+    #[inline]
+    fn start_request(
+        &self,
+        request: &mut Request<ClientBody>,
+        connection: &Arc<Connection>,
+        address: SocketAddr,
+        interims: Option<&Arc<Interims>>,
+        busy: Busy,
+    ) -> Answer {
+        let peer = Peer { interims, ..self.client(request, connection, address) };
+        let span = span::begin(&self.0.edge, request, &peer);
+        let marked = self.take_mark(request);
+        let core = marked.as_ref().unwrap_or(&self.0);
+        Self::admitted(core, &self.0.edge.settings(), request, peer, busy, span)
     }
 
     /// Takes a request through all steps. `span`: set if its trace is recorded.
@@ -125,11 +142,15 @@ impl Handler for Clients {
         interims: Option<&Arc<Interims>>,
     ) -> Answer {
         let busy = connection.begin();
-        let peer = Peer { interims, ..self.client(&mut request, connection, address) };
-        let span = span::begin(&self.0.edge, &mut request, &peer);
-        let marked = self.take_mark(&mut request);
-        let core = marked.as_ref().unwrap_or(&self.0);
-        Self::admitted(core, &self.0.edge.settings(), &mut request, peer, busy, span)
+        if !needs_body_detection(&request) {
+            return self.start_request(&mut request, connection, address, interims, busy);
+        }
+        let (this, connection, interims) =
+            (self.clone(), Arc::clone(connection), interims.cloned());
+        Answer::Later(Box::pin(async move {
+            detect_body(&mut request).await;
+            this.start_request(&mut request, &connection, address, interims.as_ref(), busy).await
+        }))
     }
 
     fn at_once(&self, message: &[u8], connection: &Arc<Connection>, address: SocketAddr) -> Reply {
