@@ -8,7 +8,12 @@ use meridian_tests::client::Client;
 use meridian_tests::edge::EdgeProcess;
 use meridian_tests::origin::{ScriptedOrigin, Seen, ok, status};
 use meridian_tests::raw;
+use meridian_tests::raw_client::RawClient;
 use meridian_tests::variant::{keep_clients_on_http, keep_origins_on_http1};
+use meridian_tests::wait::{PATIENCE, scaled};
+use tokio::io::AsyncReadExt;
+use tokio::net::TcpListener;
+use tokio::time::timeout;
 
 /// Sends the bytes of one request, and reads until the edge closes.
 async fn reported(edge: &EdgeProcess, request: &str) -> String {
@@ -473,4 +478,41 @@ async fn content_length_is_absent_without_a_body_and_equal_for_head() {
         }
     }
     assert_eq!(origin.count("/none"), 1);
+}
+
+#[tokio::test]
+async fn a_get_that_never_ends_is_not_held() {
+    keep_clients_on_http();
+    keep_origins_on_http1();
+    let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let (address, unused) = (listener.local_addr().unwrap(), ScriptedOrigin::start().await);
+    let edge = EdgeProcess::start(&unused, |edge| {
+        edge.peers.insert("origin-1".parse().unwrap(), address.to_string().parse().unwrap());
+    })
+    .await;
+    let mut client = RawClient::connect(edge.url()).await;
+    client.send(b"GET /open HTTP/1.1\r\nHost: h\r\nTransfer-Encoding: chunked\r\n\r\n").await;
+    let (mut upstream, _) = timeout(scaled(PATIENCE), listener.accept()).await.unwrap().unwrap();
+    let mut head = Vec::new();
+    while !head.ends_with(b"\r\n\r\n") {
+        head.push(upstream.read_u8().await.unwrap());
+    }
+    let head = String::from_utf8(head).unwrap();
+    assert!(head.starts_with("GET /open ") && head.contains("chunked"), "{head}");
+}
+
+#[tokio::test]
+async fn an_empty_body_does_not_hide_invalid_framing() {
+    let origin = telling(&["/a"]).await;
+    let edge = EdgeProcess::start(&origin, |_| {}).await;
+    for (coding, body, want) in [
+        ("chunked", "0\r\n\r\n", 200),
+        ("gzip, chunked", "0\r\n\r\n", 501),
+        ("chunked, chunked", "0\r\n\r\n", 400),
+        ("chunked", "x\r\n\r\n", 400),
+    ] {
+        let head = format!("GET /a HTTP/1.1\r\nHost: h\r\nTransfer-Encoding: {coding}\r\n\r\n");
+        let text = reported(&edge, &format!("{head}{body}")).await;
+        assert_eq!(raw::status(&text), want, "{coding} {body:?}: {text}");
+    }
 }

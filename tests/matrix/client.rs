@@ -1,7 +1,10 @@
 //! The client's side of an exchange, over any protocol.
 
+use std::time::Duration;
+
 use meridian_control_tls::config::HTTP11;
 use meridian_tests::tls;
+use meridian_tests::wait::pause;
 
 use crate::matrix::exchange::{Event, Exchange, Failure, HOST, Headers, Message, Timing};
 use crate::matrix::http1::Http1;
@@ -139,10 +142,17 @@ impl Connection {
     ) -> Result<(), Failure> {
         if let Self::Http1(http1) = self {
             // In one write, a small POST takes the fast path.
-            http1.holds_head =
-                request.find_header("expect").is_none() && (1..=2048).contains(&request.body.len());
+            http1.holds_head = request.find_header("expect").is_none()
+                && !request.is_late
+                && (1..=2048).contains(&request.body.len());
         }
         self.write_head(request).await?;
+        if request.is_late {
+            pause(Duration::from_millis(50)).await;
+            if request.body.is_empty() {
+                self.write_data(&[]).await?; // an empty DATA frame over HTTP/3
+            }
+        }
         if request.find_header("expect").is_some() {
             self.read_part(received).await?;
         }

@@ -18,6 +18,8 @@ pub(super) struct Message {
     pub(super) headers: Headers,
     pub(super) body: Bytes,
     pub(super) trailers: Headers,
+    /// The client pauses after the headers, which do not end the request even if it has no body.
+    pub(super) is_late: bool,
 }
 
 /// A part of a message, as it arrives.
@@ -61,12 +63,16 @@ impl Message {
         Self { body: body.into(), ..self }
     }
 
+    pub(super) fn late(self) -> Self {
+        Self { is_late: true, ..self }
+    }
+
     pub(super) fn find_header(&self, name: &str) -> Option<&str> {
         self.headers.iter().find(|header| header.0 == name).map(|header| header.1.as_str())
     }
 
     pub(super) fn has_content(&self) -> bool {
-        !self.body.is_empty() || !self.trailers.is_empty()
+        !self.body.is_empty() || !self.trailers.is_empty() || self.is_late
     }
 
     /// The headers for HTTP/2 and HTTP/3, which have no hop-by-hop headers (RFC 9113 §8.2.2).

@@ -174,7 +174,8 @@ async fn serve_stream(
             let data = data?;
             from.flow_control().release_capacity(data.len())?;
             body.extend_from_slice(&data);
-            if let Some(to) = &mut echo {
+            // The edge's h2 closes a connection after 100 empty frames that do not end a stream.
+            if let Some(to) = echo.as_mut().filter(|_| !data.is_empty()) {
                 to.send_data(data, false)?;
             }
         }

@@ -7,7 +7,7 @@ use flate2::Compression;
 use flate2::write::GzEncoder;
 
 use crate::access::deltas::{make_bundle, name_dictionary};
-use crate::matrix::exchange::{Exchange, Message, Row, Timing, make_body};
+use crate::matrix::exchange::{Exchange, HOST, Message, Row, Timing, make_body};
 
 pub(super) fn list_rows() -> Vec<Row> {
     let groups = [
@@ -16,6 +16,7 @@ pub(super) fn list_rows() -> Vec<Row> {
         list_applications(),
         list_headers(),
         list_bodies(),
+        list_late_ends(),
         list_streams(),
         list_cached(),
         list_outages(),
@@ -283,6 +284,42 @@ fn list_bodies() -> Vec<Row> {
             "Expect, accepted",
             [Exchange { interim: Some(Message::new("100")), ..expecting }],
         ),
+    ]
+}
+
+/// Over HTTP/1.1, a late request without a length is chunked.
+fn list_late_ends() -> Vec<Row> {
+    let page = || cached("200").sized("page");
+    let empty = [
+        Exchange::forward(get().late(), page()),
+        Exchange::hit(get(), page()),
+        Exchange::hit(get().late(), page()),
+        Exchange::hit(get().sized(""), page()),
+        Exchange::hit(get().sized("").late(), page()),
+        Exchange::hit(get().header("trailer", "x-sum").trailer("x-sum", "0").late(), page()),
+        Exchange::hit(Message::new("HEAD /$ID/x").late(), page().streamed("")),
+    ];
+    // The edge adds no headers to a request that bypasses the cache.
+    let bypass = |request: Message| Exchange {
+        origin_gets: Some(request.clone().header("host", HOST)),
+        ..Exchange::forward(request, cached("200").sized("result"))
+    };
+    let with_body = [
+        Exchange::forward(get(), page()),
+        bypass(get().streamed(make_body(100_000)).late()),
+        bypass(get().sized("query").late()),
+        Exchange::hit(get(), page()),
+    ];
+    let open = Exchange {
+        timing: Timing::Lockstep,
+        response: uncached("200").streamed("ping"),
+        client_gets: uncached("200").streamed("ping"),
+        ..bypass(get().streamed("ping"))
+    };
+    vec![
+        Row::new("GET that ends late", empty),
+        Row::new("GET with a late body", with_body),
+        Row::new("GET in lockstep", [open]),
     ]
 }
 
