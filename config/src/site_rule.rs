@@ -36,6 +36,7 @@ mod delta;
 pub mod error_pages;
 mod field_test;
 pub mod forward_auth;
+pub mod guard;
 pub(crate) mod habits;
 pub mod header_template;
 pub mod image_types;
@@ -51,7 +52,7 @@ pub mod template;
 pub(crate) mod when;
 
 pub use crate::site_rule::field_test::FieldTest;
-pub use crate::site_rule::when::{When, status_range};
+pub use crate::site_rule::when::{Form, When, status_range};
 
 /// Max rules of a site: edges keep those that match a request in a bit set of this size.
 pub const MAX_RULES: usize = 512;
@@ -299,6 +300,7 @@ pub(crate) fn read_rules<'de, D: Deserializer<'de>>(from: D) -> Result<Vec<SiteR
         if rule.name.as_str() == UNNAMED {
             rule.name = format!("rule-{number}").parse().expect("it is a label");
         }
+        mark_exceptions(rule);
         // Older edges refuse this key. Without it they would send the variables literally.
         let mut lines = rule.request_set.iter().chain(&rule.response_set);
         if rule.variables.is_none() && lines.any(|line| header_template::has_variable(line)) {
@@ -306,6 +308,21 @@ pub(crate) fn read_rules<'de, D: Deserializer<'de>>(from: D) -> Result<Vec<SiteR
         }
     }
     Ok(rules)
+}
+
+/// Marks the conditions of `rule` that exempt requests from an access rule.
+fn mark_exceptions(rule: &mut SiteRule) {
+    let is_open = [
+        rule.basic_auth.as_ref().map(BasicAuth::is_open),
+        rule.signed.as_ref().map(Signed::is_open),
+        rule.networks.as_ref().map(Networks::is_open),
+        rule.forward_auth.as_ref().map(|guard| *guard == ForwardAuth::default()),
+        rule.respond.as_ref().map(|guard| *guard == Respond::default()),
+    ];
+    rule.when.form.is_exception = is_open.contains(&Some(true));
+    if let Some(unless) = &mut rule.unless {
+        unless.form.is_exception = is_open.iter().any(Option::is_some);
+    }
 }
 
 impl SiteRule {

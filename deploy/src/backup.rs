@@ -7,14 +7,17 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
+use std::slice;
 use std::time::SystemTime;
 
 use http::StatusCode;
 use meridian_config::control::consistency::Engine;
+use meridian_config::site_rule::guard::shorten_long_forms;
 use meridian_config::site_secrets::hidden;
 use meridian_config::text::text_in;
 use meridian_config::units::Region;
 use meridian_control_tls::redacted_sites::is_redacted;
+use meridian_control_tls::seal::is_sealed_empty;
 use meridian_control_wire::register::{Register, Registers};
 use meridian_control_wire::replica_status::ReplicaStatus;
 use meridian_control_wire::site_history::HISTORY_PREFIX;
@@ -27,6 +30,7 @@ use crate::client::error::ClientError;
 use crate::client::{Client, query_value};
 use crate::cluster::write_atomically;
 use crate::config::path;
+use crate::config::site::KEY;
 use crate::error::{CommandError, chain};
 use crate::output::{Format, notice, write_result};
 use crate::run::runtime;
@@ -119,6 +123,24 @@ impl Backup {
             None => return Err("was not made by `meridian backup`".to_owned()),
         }
         serde_json::from_value(content).map_err(|error| error.to_string())
+    }
+
+    /// Rewrites the sites of earlier releases into a form that replicas accept.
+    fn upgrade_sites(mut self) -> Self {
+        let several = self.conflicts.iter_mut().map(|(key, all)| (key, all.as_mut_slice()));
+        let single = self.config.iter_mut().map(|(key, value)| (key, slice::from_mut(value)));
+        let sites = several.chain(single).filter(|(key, _)| key.starts_with(KEY));
+        for site in sites.flat_map(|(_, values)| values) {
+            for rule in site.get_mut("rule").and_then(Value::as_array_mut).into_iter().flatten() {
+                if let Some(Value::String(text)) = rule.pointer_mut("/passwords/htpasswd")
+                    && is_sealed_empty(text)
+                {
+                    text.clear();
+                }
+            }
+            shorten_long_forms(site);
+        }
+        self
     }
 
     /// All values of each register, except histories: a restore adds to them, and replaces none.
@@ -235,10 +257,10 @@ pub(crate) fn backup(args: &BackupArgs) -> Result<(), CommandError> {
 /// Gives the control plane the content of a file.
 pub(crate) fn restore(args: &RestoreArgs) -> Result<(), CommandError> {
     let text = text_in(&args.file, LONGEST).map_err(|why| failed(&args.file, &why.to_string()))?;
-    let copy = Backup::read(&text).map_err(|why| failed(&args.file, &why))?;
+    let copy = Backup::read(&text).map_err(|why| failed(&args.file, &why))?.upgrade_sites();
     let target = Target::find(&args.target)?;
     let runtime = runtime(1)?;
-    let now = runtime.block_on(Backup::of(&target.control))?;
+    let now = runtime.block_on(Backup::of(&target.control))?.upgrade_sites();
     let changes = Changes::between(&now, &copy);
     if !args.replace && !changes.lost.is_empty() {
         let why = format!(

@@ -10,9 +10,7 @@ use std::collections::BTreeMap;
 use std::path::Path;
 
 use meridian_config::edge::Site;
-use meridian_config::edge::site_value::{
-    format_site_file, shorten_access_rules, site_from_json, without_defaults,
-};
+use meridian_config::edge::site_value::{format_site_file, site_from_json, without_defaults};
 use meridian_config::load::{load_site, parse_site};
 use meridian_config::units::SiteName;
 use meridian_config::violation::KeyPath;
@@ -113,8 +111,7 @@ async fn write_site(
     check_origins(target, &key, &value).await?;
     let before = current_in(&target.control, &key).await?.map(|(before, _)| before);
     let confirmation = Confirmation::begin(target, &site.name).await?;
-    let stored = shorten_access_rules(value.clone());
-    write(&target.control, &key, &stored, seen(&target.control, &key).await?.as_deref()).await?;
+    write(&target.control, &key, &value, seen(&target.control, &key).await?.as_deref()).await?;
     let edges = confirmation.wait(&value, args.timeout.get()).await?;
     if purges {
         purge_site(&target.control, site).await?;

@@ -24,6 +24,11 @@ async fn only_an_empty_table_cancels_a_rule() {
         ("signed = { keys = [] }", false),
         ("networks = { allow = [] }", false),
         ("networks = { deny_countries = [] }", false),
+        ("forward_auth = {}", true),
+        ("forward_auth = { timeout = '2s' }", false),
+        ("basic_auth = { realm = 'restricted', users = {}, htpasswd = '' }", false),
+        ("signed = { keys = [], parameter = 'signature', leeway = '30s' }", false),
+        ("networks = { allow = [], deny = [], allow_countries = [], deny_countries = [] }", false),
     ];
     for (setting, is_valid) in rows {
         let text = format!("{SITE}[[site.rule]]\nname = 'r'\n{setting}");
@@ -45,6 +50,8 @@ async fn a_stored_rule_that_protects_nothing_refuses_all() {
         ("allow", json!({"networks": {"allow": []}}), 403),
         // `{}` as earlier releases wrote it
         ("open", json!({"passwords": {"realm": "restricted", "users": {}, "htpasswd": ""}}), 200),
+        // a deny list as they wrote it
+        ("deny", json!({"networks": {"allow": [], "deny": ["192.0.2.0/24"]}}), 200),
     ];
     let rules = rows.clone().map(|(name, mut rule, _)| {
         rule["name"] = json!(name);

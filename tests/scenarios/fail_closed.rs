@@ -1,6 +1,7 @@
 //! Logins, tokens and proxies: what must not reach another client, and what must not fail open.
 
 mod connection_auth;
+mod empty_lists;
 mod proxy_protocol;
 mod read_token;
 mod refused_edge;

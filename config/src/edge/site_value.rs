@@ -15,10 +15,8 @@ use crate::load::parse_unchecked;
 use crate::old_names::SITE;
 use crate::renamed::use_new_names;
 use crate::site_rule::SiteRule;
-use crate::site_rule::basic_auth::BasicAuth;
+use crate::site_rule::guard::{replace_null_lists, shorten_long_forms};
 use crate::site_rule::header_template::mark_rules;
-use crate::site_rule::networks::Networks;
-use crate::site_rule::signed::Signed;
 use crate::site_secrets::{has_sealed, touched};
 use crate::units::SiteName;
 use crate::violation::{KeyPath, MAX_VIOLATIONS, Violation, Violations};
@@ -121,31 +119,6 @@ pub fn without_defaults(site: &Site) -> Value {
     value
 }
 
-/// Omits one default of each access rule in `site`, for a person who edits it. With all its keys, a rule that loses
-/// its last user, key or network would be the long form of `{}`, and admit every client.
-pub fn shorten_access_rules(mut site: Value) -> Value {
-    let layers = [
-        ("passwords", json!(BasicAuth::default()), &["htpasswd", "realm"][..]),
-        ("signed", json!(Signed::default()), &["leeway"]),
-        (
-            "networks",
-            json!(Networks::default()),
-            &["deny_countries", "allow_countries", "deny", "allow"],
-        ),
-    ];
-    for rule in site.get_mut("rule").and_then(Value::as_array_mut).into_iter().flatten() {
-        for (layer, open, optional) in &layers {
-            if let Some(Value::Object(keys)) = rule.get_mut(layer).filter(|set| *set != open)
-                && open.as_object().is_some_and(|all| all.keys().all(|key| keys.contains_key(key)))
-                && let Some(key) = optional.iter().find(|key| keys.get(**key) == open.get(key))
-            {
-                keys.remove(*key);
-            }
-        }
-    }
-    site
-}
-
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Source {
     New,
@@ -172,6 +145,9 @@ fn read(name: &str, value: &Value, source: Source) -> Result<Site, Violations> {
     if source == Source::Stored {
         // Earlier releases had no variables, and older edges still send such values literally.
         mark_rules(&mut value, false);
+        shorten_long_forms(&mut value);
+    } else {
+        replace_null_lists(&mut value);
     }
     let Value::Object(mut fields) = value else {
         return Err(at.lacks("must be an object: a site as in the file of an edge").into());
@@ -208,7 +184,8 @@ fn read(name: &str, value: &Value, source: Source) -> Result<Site, Violations> {
 /// # Errors
 /// If `stored` is no table.
 pub fn format_site_file(stored: &Value) -> Result<String, toml::ser::Error> {
-    let mut site = shorten_access_rules(stored.clone());
+    let mut site = stored.clone();
+    shorten_long_forms(&mut site);
     if let Some(keys) = site.as_object_mut() {
         // A site file has other defaults for these.
         for (key, value) in [("upgrade", json!([])), ("preserve_host", json!(false))] {
@@ -355,34 +332,10 @@ mod tests {
                 "it stays closed"
             );
             let open = site_from_json("shop", &site(json!({}))).unwrap();
-            assert_eq!(json!(open)["rule"][0][layer], cancel, "as earlier releases wrote it");
-            assert_eq!(site_from_json("shop", &site(cancel)).unwrap(), open);
-        }
-    }
-
-    #[test]
-    fn removing_the_last_entry_does_not_open_a_shortened_rule() {
-        let hash = "$2y$05$abcdefghijklmnopqrstuuVWu8RjbNovPZWAMRdd7iqaaG0mI53Uu";
-        let rows = [
-            ("passwords", "users", json!({"anna": hash}), json!({})),
-            ("passwords", "htpasswd", json!(format!("anna:{hash}")), json!("")),
-            ("signed", "keys", json!(["s".repeat(32)]), json!([])),
-            ("networks", "allow", json!(["10.0.0.0/8"]), json!([])),
-            ("networks", "deny_countries", json!(["FR"]), json!([])),
-        ];
-        for (layer, key, entries, empty) in rows {
-            let rules = json!([{layer: {key: entries}}, {"when": {"path": ["/open"]}, layer: {}}]);
-            let site = json!({"hosts": ["h"], "origins": ["o"], "rule": rules});
-            let site = site_from_json("shop", &site).unwrap();
-            let short = shorten_access_rules(without_defaults(&site));
-            assert_eq!(site_from_json("shop", &short).unwrap(), site, "{key}");
-            assert_eq!(shorten_access_rules(short.clone()), short, "{key}");
-            let accepts_empty = |mut value: Value| {
-                value["rule"][0][layer][key] = empty.clone();
-                site_from_json("shop", &value).is_ok()
-            };
-            assert!(!accepts_empty(short), "{key}");
-            assert!(accepts_empty(without_defaults(&site)), "{key}: the broken variant");
+            assert_eq!(json!(open)["rule"][0][layer], json!({}));
+            let long = site(cancel);
+            assert_eq!(stored_site_from_json("shop", &long).unwrap(), open, "of earlier releases");
+            assert!(site_from_json("shop", &long).is_err(), "{layer}");
         }
     }
 

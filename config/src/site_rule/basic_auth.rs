@@ -40,7 +40,7 @@ pub struct BasicAuth {
     pub is_blank: bool,
 }
 
-/// The keys as they are written. `{}` is serialised with all of them, so that form cancels, too.
+/// The keys as they are written.
 #[derive(Default, Deserialize, Serialize)]
 #[serde(default)]
 struct Written {
@@ -65,14 +65,16 @@ impl From<Written> for BasicAuth {
             htpasswd_file: written.htpasswd_file,
             is_blank: false,
         };
-        let is_blank = rule.is_open() && given.contains(&true) && given.contains(&false);
+        let is_blank = rule.is_open() && given.contains(&true);
         Self { is_blank, ..rule }
     }
 }
 
 impl From<BasicAuth> for Written {
     fn from(rule: BasicAuth) -> Self {
-        if rule.is_blank {
+        if rule.is_open() {
+            return Self::default();
+        } else if rule.is_blank {
             return Self { users: Some(rule.users), ..Self::default() };
         }
         Self {

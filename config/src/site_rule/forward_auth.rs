@@ -16,12 +16,11 @@ const MAX_HEADERS: usize = 16;
 /// cookies and `Authorization`, and the request in `X-Forwarded-*`. A 2xx lets the request pass, and
 /// a 3xx or 4xx goes to the client. `{}` cancels earlier rules.
 #[derive(Debug, Clone, PartialEq, Deserialize, Serialize)]
-#[serde(default)]
+#[serde(from = "Written", into = "Written")]
 pub struct ForwardAuth {
     /// The URL of the service, or the name of an `[[upstream]]` with that URL. It may end in a
     /// query.
     /// Example: `"http://127.0.0.1:9091/api/authz/forward-auth"`
-    #[serde(skip_serializing_if = "Option::is_none")]
     pub url: Option<AuthUrl>,
     /// Identity headers, which are copied from the service's response to the request. Those of
     /// clients are removed on all paths. Their values are part of the cache key, and such responses
@@ -32,13 +31,71 @@ pub struct ForwardAuth {
     pub on: AuthScope,
     /// Where to redirect the client after a 401. `$url` is its URL, percent-encoded.
     /// Example: `"/oauth2/start?rd=$url"`
-    #[serde(skip_serializing_if = "Option::is_none")]
     pub on_401: Option<String>,
     /// What happens if the service fails or sends a 5xx.
     pub on_error: OnAuthError,
     /// Timeout for its whole response.
     /// Range: 10ms to 1m.
     pub timeout: HumanDuration,
+    /// Keys were written, but no `url`. Unlike `{}`, that cancels nothing.
+    pub is_blank: bool,
+}
+
+/// The keys as they are written.
+#[derive(Default, Deserialize, Serialize)]
+#[serde(default)]
+struct Written {
+    #[serde(skip_serializing_if = "Option::is_none")]
+    url: Option<AuthUrl>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    copy_headers: Option<Vec<String>>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    on: Option<AuthScope>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    on_401: Option<String>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    on_error: Option<OnAuthError>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    timeout: Option<HumanDuration>,
+}
+
+impl From<Written> for ForwardAuth {
+    fn from(written: Written) -> Self {
+        let Written { url, copy_headers, on, on_401, on_error, timeout } = written;
+        let given = [
+            copy_headers.is_some(),
+            on.is_some(),
+            on_401.is_some(),
+            on_error.is_some(),
+            timeout.is_some(),
+        ];
+        let default = Self::default();
+        Self {
+            is_blank: url.is_none() && given.contains(&true),
+            url,
+            copy_headers: copy_headers.unwrap_or(default.copy_headers),
+            on: on.unwrap_or(default.on),
+            on_401,
+            on_error: on_error.unwrap_or(default.on_error),
+            timeout: timeout.unwrap_or(default.timeout),
+        }
+    }
+}
+
+impl From<ForwardAuth> for Written {
+    fn from(rule: ForwardAuth) -> Self {
+        if rule == ForwardAuth::default() {
+            return Self::default();
+        }
+        Self {
+            url: rule.url,
+            copy_headers: Some(rule.copy_headers),
+            on: Some(rule.on),
+            on_401: rule.on_401,
+            on_error: Some(rule.on_error),
+            timeout: Some(rule.timeout),
+        }
+    }
 }
 
 impl Default for ForwardAuth {
@@ -50,6 +107,7 @@ impl Default for ForwardAuth {
             on_401: None,
             on_error: OnAuthError::Fail,
             timeout: HumanDuration::secs(2),
+            is_blank: false,
         }
     }
 }
@@ -127,7 +185,7 @@ impl ForwardAuth {
         found: &mut Vec<Violation>,
     ) {
         if self.url.is_none() && *self != Self::default() {
-            found.push(at.key("url").lacks("is required"));
+            found.push(at.key("url").lacks("is required; {} cancels an earlier rule"));
         }
         time_limit(&at.key("timeout"), self.timeout, HumanDuration::secs(60), found);
         let here = at.key("copy_headers");

@@ -24,11 +24,11 @@ pub struct Networks {
     /// Countries that are blocked, as two-letter codes.
     /// Example: `["FR"]`
     pub deny_countries: Vec<String>,
-    /// Keys were written, but only with their defaults. Unlike `{}`, that cancels nothing.
+    /// Its allow lists, or all its lists, were written without entries. Unlike `{}`, that admits no client.
     pub is_blank: bool,
 }
 
-/// The keys as they are written. `{}` is serialised with all of them, so that form cancels, too.
+/// The keys as they are written.
 #[derive(Default, Deserialize, Serialize)]
 #[serde(default)]
 struct Written {
@@ -44,12 +44,8 @@ struct Written {
 
 impl From<Written> for Networks {
     fn from(written: Written) -> Self {
-        let given = [
-            written.allow.is_some(),
-            written.deny.is_some(),
-            written.allow_countries.is_some(),
-            written.deny_countries.is_some(),
-        ];
+        let writes_allow = written.allow.is_some() || written.allow_countries.is_some();
+        let writes_deny = written.deny.is_some() || written.deny_countries.is_some();
         let default = Self::default();
         let rule = Self {
             allow: written.allow.unwrap_or(default.allow),
@@ -58,21 +54,21 @@ impl From<Written> for Networks {
             deny_countries: written.deny_countries.unwrap_or(default.deny_countries),
             is_blank: false,
         };
-        let is_blank = rule.is_open() && given.contains(&true) && given.contains(&false);
+        let is_blank = (writes_allow && !rule.has_allow_list()) || (writes_deny && rule.is_open());
         Self { is_blank, ..rule }
     }
 }
 
 impl From<Networks> for Written {
     fn from(rule: Networks) -> Self {
-        if rule.is_blank {
-            return Self { allow: Some(rule.allow), ..Self::default() };
-        }
+        let (has_allow_list, is_blank) = (rule.has_allow_list(), rule.is_blank);
+        let writes_deny =
+            has_allow_list || !rule.deny.is_empty() || !rule.deny_countries.is_empty();
         Self {
-            allow: Some(rule.allow),
-            deny: Some(rule.deny),
-            allow_countries: Some(rule.allow_countries),
-            deny_countries: Some(rule.deny_countries),
+            allow: (has_allow_list || is_blank).then_some(rule.allow),
+            deny: writes_deny.then_some(rule.deny),
+            allow_countries: has_allow_list.then_some(rule.allow_countries),
+            deny_countries: writes_deny.then_some(rule.deny_countries),
         }
     }
 }
@@ -83,6 +79,10 @@ impl Networks {
         *self == Self::default()
     }
 
+    fn has_allow_list(&self) -> bool {
+        !self.allow.is_empty() || !self.allow_countries.is_empty()
+    }
+
     /// Whether it depends on the client's country.
     pub fn names_countries(&self) -> bool {
         !self.allow_countries.is_empty() || !self.deny_countries.is_empty()
@@ -90,9 +90,12 @@ impl Networks {
 
     pub(crate) fn check(&self, at: &KeyPath<'_>, found: &mut Vec<Violation>) {
         if self.is_blank {
-            found.push(
-                at.protects_nothing("names no network or country; {} cancels an earlier rule"),
-            );
+            let rule = if self.deny.is_empty() && self.deny_countries.is_empty() {
+                "names no network or country; {} cancels an earlier rule"
+            } else {
+                "allows no network or country; omit allow and allow_countries to allow all that are not denied"
+            };
+            found.push(at.protects_nothing(rule));
         }
         let lists =
             [("allow_countries", &self.allow_countries), ("deny_countries", &self.deny_countries)];

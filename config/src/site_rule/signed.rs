@@ -36,7 +36,7 @@ pub struct Signed {
     pub is_blank: bool,
 }
 
-/// The keys as they are written. `{}` is serialised with all of them, so that form cancels, too.
+/// The keys as they are written.
 #[derive(Default, Deserialize, Serialize)]
 #[serde(default)]
 struct Written {
@@ -61,14 +61,16 @@ impl From<Written> for Signed {
             leeway: written.leeway.unwrap_or(default.leeway),
             is_blank: false,
         };
-        let is_blank = rule.is_open() && given.contains(&true) && given.contains(&false);
+        let is_blank = rule.is_open() && given.contains(&true);
         Self { is_blank, ..rule }
     }
 }
 
 impl From<Signed> for Written {
     fn from(rule: Signed) -> Self {
-        if rule.is_blank {
+        if rule.is_open() {
+            return Self::default();
+        } else if rule.is_blank {
             return Self { keys: Some(rule.keys), ..Self::default() };
         }
         Self {

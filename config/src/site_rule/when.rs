@@ -22,7 +22,7 @@ pub(super) const MAX_ENTRIES: usize = 64;
 /// matching entry is enough, unless its description says otherwise. Each list except `network` may
 /// have 64 entries.
 #[derive(Clone, PartialEq, Default, Deserialize, Serialize)]
-#[serde(default)]
+#[serde(from = "Written", into = "Written")]
 pub struct When {
     /// Patterns for the path. `*` matches any characters, including `/`. The path is normalized as
     /// in the cache key, so `%41` is `A`.
@@ -31,10 +31,8 @@ pub struct When {
     /// Regular expressions for the URL-encoded path, in place of `path`. They match anywhere in it
     /// unless they have `^` or `$`. Their groups are `$1` to `$9` in `redirect` and `rewrite`.
     /// Example: `["^/blog/([0-9]+)$"]`
-    #[serde(skip_serializing_if = "Vec::is_empty")]
     pub path_regex: Vec<RegexPattern>,
     /// Ignores letter case in `path`, `path_regex` and `cookie`.
-    #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub ignore_case: bool,
     /// Hosts of the request, without port. `*.shop.example` matches all names below that one.
     /// Example: `["shop.example"]`
@@ -44,15 +42,12 @@ pub struct When {
     pub method: Vec<String>,
     /// Cookies of the request, as `name` or `name=value`. `*` matches any characters.
     /// Example: `["session*", "lang=de"]`
-    #[serde(skip_serializing_if = "Vec::is_empty")]
     pub cookie: Vec<String>,
     /// Networks or addresses of the client.
     /// Example: `["10.0.0.0/8"]`
-    #[serde(skip_serializing_if = "is_empty")]
     pub network: NetworkSet,
     /// Countries of the client, as two-letter codes. They need `[geoip]`.
     /// Example: `["DE"]`
-    #[serde(skip_serializing_if = "Vec::is_empty")]
     pub country: Vec<String>,
     /// A condition on a request header. All must match.
     pub header: Vec<FieldTest>,
@@ -64,10 +59,109 @@ pub struct When {
     pub status: Vec<String>,
     /// A condition on a response header. All must match.
     pub response_header: Vec<FieldTest>,
+    /// How it was written.
+    pub form: Form,
 }
 
-fn is_empty(networks: &NetworkSet) -> bool {
-    networks.is_empty()
+/// What the checks and the serializer need to know about conditions. It does not affect what they match, so all
+/// values are equal.
+#[derive(Debug, Clone, Default)]
+pub struct Form {
+    /// They exempt requests from an access rule.
+    pub(super) is_exception: bool,
+    /// The keys that were written without entries.
+    empty_lists: Vec<&'static str>,
+}
+
+impl PartialEq for Form {
+    fn eq(&self, _other: &Self) -> bool {
+        true
+    }
+}
+
+/// The keys as they are written.
+#[derive(Default, Deserialize, Serialize)]
+#[serde(default)]
+struct Written {
+    #[serde(skip_serializing_if = "Option::is_none")]
+    path: Option<Vec<PathPattern>>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    path_regex: Option<Vec<RegexPattern>>,
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    ignore_case: bool,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    host: Option<Vec<HostPattern>>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    method: Option<Vec<String>>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    cookie: Option<Vec<String>>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    network: Option<NetworkSet>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    country: Option<Vec<String>>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    header: Option<Vec<FieldTest>>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    query: Option<Vec<FieldTest>>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    status: Option<Vec<String>>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    response_header: Option<Vec<FieldTest>>,
+}
+
+impl From<Written> for When {
+    fn from(written: Written) -> Self {
+        let mut empty_lists = Vec::new();
+        macro_rules! read {
+            ($key:ident) => {{
+                if written.$key.as_ref().is_some_and(|list| list.is_empty()) {
+                    empty_lists.push(stringify!($key));
+                }
+                written.$key.unwrap_or_default()
+            }};
+        }
+        Self {
+            path: read!(path),
+            path_regex: read!(path_regex),
+            ignore_case: written.ignore_case,
+            host: read!(host),
+            method: read!(method),
+            cookie: read!(cookie),
+            network: read!(network),
+            country: read!(country),
+            header: read!(header),
+            query: read!(query),
+            status: read!(status),
+            response_header: read!(response_header),
+            form: Form { is_exception: false, empty_lists },
+        }
+    }
+}
+
+impl From<When> for Written {
+    fn from(when: When) -> Self {
+        // The oldest keys are written even if empty, because edges keep a hash of this text.
+        let is_kept = !when.form.is_exception;
+        macro_rules! write_list {
+            ($key:ident, $is_kept:expr) => {
+                ($is_kept || !when.$key.is_empty()).then_some(when.$key)
+            };
+        }
+        Self {
+            path: write_list!(path, is_kept),
+            path_regex: write_list!(path_regex, false),
+            ignore_case: when.ignore_case,
+            host: write_list!(host, is_kept),
+            method: write_list!(method, is_kept),
+            cookie: write_list!(cookie, false),
+            network: write_list!(network, false),
+            country: write_list!(country, false),
+            header: write_list!(header, is_kept),
+            query: write_list!(query, is_kept),
+            status: write_list!(status, is_kept),
+            response_header: write_list!(response_header, is_kept),
+        }
+    }
 }
 
 impl When {
@@ -86,6 +180,7 @@ impl When {
             query,
             status,
             response_header,
+            form: _,
         } = self;
         let all = [
             Condition::Path(path),
@@ -152,6 +247,10 @@ pub(crate) fn check_when(when: &When, at: &KeyPath<'_>, found: &mut Vec<Violatio
             found.push(here.breaks(&count, format!("must have at most {MAX_ENTRIES} entries")));
         }
         check_condition(condition, &here, found);
+    }
+    for key in when.form.empty_lists.iter().filter(|_| when.form.is_exception) {
+        let rule = "is empty, which would exempt more requests from an access rule: add an entry, or remove the key";
+        found.push(at.key(key).lacks(rule));
     }
     if !when.path.is_empty() && !when.path_regex.is_empty() {
         let rule = "cannot be combined with path: use one of them, or two rules";

@@ -3,6 +3,7 @@
 mod buckets;
 mod examples;
 mod generated;
+mod guards;
 mod include;
 mod laws;
 mod renamed;

@@ -8,6 +8,7 @@
 use meridian_config::control::consistency::Class;
 use meridian_config::edge::Site;
 use meridian_config::edge::site_value::stored_site_from_json;
+use meridian_config::site_rule::guard::{has_long_form, shorten_unchanged_rules};
 use meridian_config::site_secrets::has_sealed;
 use meridian_control_front::refusal::Refusal;
 use meridian_control_tls::redacted_sites::{is_redacted, redact, restore};
@@ -46,9 +47,16 @@ impl Storable {
                 .map_err(|error| Refusal::new(ErrorCode::InvalidValue, error.to_string()))?;
         }
         let seals = context.seals.as_deref();
-        let clear = opened(seals, site, &value)
+        let mut clear = opened(seals, site, &value)
             .map_err(|error| Refusal::new(ErrorCode::InvalidValue, error.to_string()))?
             .into_owned();
+        if has_long_form(&clear) {
+            for stored in read_stored(context, key).await? {
+                if let Ok(stored) = opened(seals, site, &stored) {
+                    shorten_unchanged_rules(&mut clear, stored.into_owned());
+                }
+            }
+        }
         let clear = check_site(context, key, &clear)?;
         let mut value = clear.clone();
         if let Some(seals) = seals {

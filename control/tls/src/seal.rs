@@ -186,6 +186,11 @@ fn parts(sealed: &str) -> Option<([u8; ID], Vec<u8>)> {
     Some((*id, rest.to_vec()))
 }
 
+/// Whether `sealed` is an encrypted empty text, which its length shows without the key.
+pub fn is_sealed_empty(sealed: &str) -> bool {
+    parts(sealed).is_some_and(|(_, rest)| rest.len() == NONCE_LEN + AES_256_GCM.tag_len())
+}
+
 fn shown(id: &[u8; ID]) -> String {
     id.iter().map(|byte| format!("{byte:02x}")).collect()
 }

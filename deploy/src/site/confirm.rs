@@ -4,6 +4,7 @@ use std::convert::Infallible;
 use std::time::{Duration, Instant};
 
 use http::StatusCode;
+use meridian_config::site_rule::guard::shorten_long_forms;
 use meridian_config::site_secrets::replace_secrets;
 use meridian_config::units::SiteName;
 use meridian_control_wire::edge_status::EdgeStatus;
@@ -68,6 +69,13 @@ fn remove_secrets(mut site: Value) -> Value {
     site
 }
 
+/// An edge of an earlier release shows access rules in their long form.
+fn is_same_site(shown: &Value, wanted: &Value) -> bool {
+    let mut short = shown.clone();
+    shorten_long_forms(&mut short);
+    shown == wanted || short == *wanted
+}
+
 impl<'c> Confirmation<'c> {
     /// Call it before the site is written. Edges that cannot be asked are left out, with a notice.
     pub(super) async fn begin(target: &Target, site: &'c SiteName) -> Result<Self, CommandError> {
@@ -98,7 +106,7 @@ impl<'c> Confirmation<'c> {
         for Edge { name, client, old_rejection } in self.edges {
             loop {
                 match client.get(&format!("/v1/sites/{site}")).await.map(remove_secrets) {
-                    Ok(shown) if shown == wanted => break done.push(name),
+                    Ok(shown) if is_same_site(&shown, &wanted) => break done.push(name),
                     Err(error) if !error.is_missing() => {
                         break skip_edge(&name, &error.into());
                     }

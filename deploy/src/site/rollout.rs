@@ -2,7 +2,6 @@
 
 use std::time::{Duration, Instant};
 
-use meridian_config::edge::site_value::shorten_access_rules;
 use meridian_config::units::SiteName;
 use meridian_control_wire::rollout::{
     AbortOrder, PromoteOrder, Rollout, RolloutCounts, RolloutOrder, RolloutState, RolloutStatus,
@@ -33,7 +32,7 @@ pub(super) async fn start_rollout(args: &SitePutArgs, value: Value) -> Result<()
     check_origins(&target, &format!("{KEY}{name}"), &value).await?;
     let SitePutArgs { hold, tolerate, min_requests, .. } = *args;
     let order = RolloutOrder {
-        value: shorten_access_rules(value.clone()),
+        value: value.clone(),
         stages: args.stages.clone(),
         hold,
         tolerate,

@@ -31,7 +31,7 @@ use meridian_config::site_rule::rate_limits::{By, RateLimit};
 use meridian_config::site_rule::redirect::Redirect;
 use meridian_config::site_rule::security_headers::SecurityHeaders;
 use meridian_config::site_rule::signed::Signed;
-use meridian_config::site_rule::{FieldTest, SetCookie, SiteRule, When};
+use meridian_config::site_rule::{FieldTest, Form, SetCookie, SiteRule, When};
 use meridian_config::tls::{CertificateFiles, CertificateSource, ClearText, Tls, TlsVersion};
 use meridian_config::units::{ByteSize, HumanDuration, Ratio};
 
@@ -298,6 +298,7 @@ pub(crate) fn full_when() -> When {
         query: test(),
         status: one("404"),
         response_header: test(),
+        form: Form::default(),
     }
 }
 

@@ -7,7 +7,7 @@ use meridian_config::edge::{Edge, Site};
 use meridian_config::units::{ByteSize, HumanDuration};
 use serde_json::{Value, json};
 
-use crate::generated::keys::{FILES, File, Key, Kind, Range, look_up, parse_value};
+use crate::generated::keys::{FILES, File, Key, Kind, Range, find_guard_key, look_up, parse_value};
 
 fn list_keys() -> impl Iterator<Item = (&'static File, &'static Key)> {
     FILES.iter().flat_map(|file| file.root.descendants().into_iter().map(move |key| (file, key)))
@@ -112,8 +112,7 @@ fn writing_a_default_changes_nothing() {
         let with = (file.deserialize)(file.build(&key.path, Some(default)));
         let without = (file.deserialize)(file.build(&key.path, None));
         // An access rule with only a default is not the same as `{}`, which cancels another rule.
-        let tables = ["site.rule.networks.", "site.rule.basic_auth.", "site.rule.signed."];
-        if !tables.iter().any(|table| key.path.starts_with(table)) {
+        if find_guard_key(&key.path).is_none() {
             assert_eq!(with, without, "{}", key.path);
         }
     }

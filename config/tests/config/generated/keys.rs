@@ -34,6 +34,18 @@ pub(crate) const NOT_ALLOWED: [&str; 4] = [
     "site.function.when.response_header",
 ];
 
+/// If `path` is in an access rule: a key without a default that makes its table more than `{}`.
+pub(crate) fn find_guard_key(path: &str) -> Option<&'static str> {
+    let keys = [
+        "site.rule.basic_auth.htpasswd_file",
+        "site.rule.forward_auth.url",
+        "site.rule.networks.allow",
+        "site.rule.signed.cookie",
+    ];
+    let table = path.rsplit_once('.')?.0;
+    keys.into_iter().find(|key| key.rsplit_once('.').unwrap().0 == table)
+}
+
 /// `[[site]]` in the file of an edge.
 pub(crate) fn find_site() -> &'static Key {
     FILES[0].find("site")
@@ -184,7 +196,14 @@ impl File {
     /// Adds what the compiled code knows about the keys in `table`.
     fn complete<R: Role>(&self, table: &mut Key, fixed_by_http3: &[String]) {
         for key in table.keys_mut() {
-            let read = (self.deserialize)(self.build(&key.path, None));
+            // `{}` is serialized without its defaults.
+            let file = match find_guard_key(&key.path).filter(|other| *other != key.path) {
+                Some(other) => {
+                    self.build(other, Some(parse_value(&self.find(other).sample_text())))
+                }
+                None => self.build(&key.path, None),
+            };
+            let read = (self.deserialize)(file);
             key.default = match (look_up(&read, &key.path), &key.kind) {
                 _ if key.path == "site.rule.name" => None, // it depends on the position
                 _ if key.is_required => None,

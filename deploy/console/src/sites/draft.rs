@@ -8,7 +8,7 @@ use meridian_config::units::SiteName;
 use meridian_config::violation::Violation;
 use schemars::JsonSchema;
 use serde::Serialize;
-use serde_json::{Value, json};
+use serde_json::Value;
 
 use crate::sites::comments::Comments;
 use crate::sites::layout::format_file;
@@ -69,7 +69,7 @@ impl Original {
             parse_remote_site(&self.name, &secrets.insert_dummies(text.to_owned()))
                 .map_err(describe)?;
         let (masked, comments) = (without_defaults(&site), Comments::parse(text));
-        let value = secrets.restore(&self.require_users(masked.clone())).map_err(|marker| {
+        let value = secrets.restore(&masked).map_err(|marker| {
             let lines = (1..).zip(text.lines()).filter(|(_, line)| line.contains(&marker));
             let message =
                 format!("{marker} is not a stored secret of this key: type the secret itself");
@@ -79,27 +79,6 @@ impl Original {
             .map_err(|message| vec![Finding { line: None, message }])?;
         let diff = format_diff(&self.text, &formatted);
         Ok(Draft { value, masked, comments, warnings: describe(warnings), diff })
-    }
-
-    /// A hidden `htpasswd` may be empty. With `users = {}` that is the stored form of `basic_auth = {}`, so removing
-    /// the last user would admit every client. Without the key `users`, the control plane rejects such a rule.
-    fn require_users(&self, mut site: Value) -> Value {
-        let lacks_users = |rule: &Value| rule.pointer("/passwords/users") == Some(&json!({}));
-        let before =
-            self.masked.get("rule").and_then(Value::as_array).map_or(&[][..], Vec::as_slice);
-        for rule in site.get_mut("rule").and_then(Value::as_array_mut).into_iter().flatten() {
-            let is_same =
-                |old: &Value| ["when", "passwords"].iter().all(|key| old.get(key) == rule.get(key));
-            let is_hidden = rule.pointer("/passwords/htpasswd") != Some(&json!(""));
-            if lacks_users(rule)
-                && is_hidden
-                && !before.iter().any(is_same)
-                && let Some(Value::Object(auth)) = rule.get_mut("passwords")
-            {
-                auth.remove("users");
-            }
-        }
-        site
     }
 
     fn describe(&self, mut violation: Violation) -> Finding {

@@ -98,8 +98,6 @@ fn removing_the_last_user_does_not_open_a_rule() {
         .value;
     restore(&mut value, &[stored]).unwrap();
     assert!(site_from_json("shop", &value).unwrap_err().to_string().contains("has no users"));
-    value["rule"][1]["passwords"]["users"] = json!({});
-    assert!(site_from_json("shop", &value).unwrap().rule[1].basic_auth.as_ref().unwrap().is_open());
 }
 
 #[test]

@@ -1,0 +1,143 @@
+//! Access rules whose lists are empty, in the JSON of a site.
+//!
+//! An empty list must not admit more clients, so the checks reject it: in an access rule, and in the conditions of an
+//! exception from one. Releases up to 0.3.0 wrote such lists themselves, by serializing every key. That long form looks
+//! exactly like a rule that has lost its last user, key or network.
+//!
+//! # Invariants
+//! - The long form is never serialized.
+//! - It is accepted only where it is known to be no edit: in stored sites, and in rules that are written back unchanged.
+
+use serde::Deserialize;
+use serde_json::{Map, Value, json};
+
+use crate::site_rule::when::When;
+
+/// The keys of a rule that control access, with old names.
+const GUARDS: [&str; 6] =
+    ["basic_auth", "passwords", "signed", "networks", "forward_auth", "respond"];
+const ALLOW_LISTS: [&str; 2] = ["allow", "allow_countries"];
+const DENY_LISTS: [&str; 2] = ["deny", "deny_countries"];
+
+/// Rewrites the long forms in a stored `site`, and keeps their meaning.
+pub fn shorten_long_forms(site: &mut Value) {
+    list_rules(site).for_each(shorten_rule);
+}
+
+/// Whether [`shorten_long_forms`] would change `site`.
+pub fn has_long_form(site: &Value) -> bool {
+    let mut short = site.clone();
+    shorten_long_forms(&mut short);
+    short != *site
+}
+
+/// Rewrites the long forms in a new `site` that make the same exceptions as a rule of the `stored` one. So a program can
+/// read a site that an earlier release has stored, change something else, and write it back.
+pub fn shorten_unchanged_rules(site: &mut Value, mut stored: Value) {
+    shorten_long_forms(&mut stored);
+    let known: Vec<_> = list_rules(&mut stored).filter_map(|rule| Access::read(rule)).collect();
+    for rule in list_rules(site) {
+        let mut short = rule.clone();
+        shorten_rule(&mut short);
+        if Access::read(&short).is_some_and(|access| known.contains(&access)) {
+            *rule = short;
+        }
+    }
+}
+
+/// Makes a list that is `null` an empty one, as YAML yields for a list without entries. It would otherwise be dropped
+/// like other nulls, and escape the checks.
+pub(crate) fn replace_null_lists(site: &mut Value) {
+    for (name, table) in list_rules(site).flatten() {
+        let Some(table) = table.as_object_mut() else { continue };
+        let name = name.as_str();
+        for (key, value) in table.iter_mut().filter(|(_, value)| value.is_null()) {
+            *value = match (name, key.as_str()) {
+                ("basic_auth" | "passwords", "users") => json!({}),
+                ("basic_auth" | "passwords", "htpasswd") => json!(""),
+                ("when" | "unless", "ignore_case") => continue,
+                ("signed", "keys") | ("networks" | "when" | "unless", _) => json!([]),
+                _ => continue,
+            };
+        }
+        if name == "forward_auth" && table.get("url").is_some_and(Value::is_null) {
+            table.insert("copy_headers".to_owned(), json!([]));
+        }
+    }
+}
+
+fn list_rules(site: &mut Value) -> impl Iterator<Item = &mut Map<String, Value>> {
+    let rules = site.get_mut("rule").and_then(Value::as_array_mut);
+    rules.into_iter().flatten().filter_map(Value::as_object_mut)
+}
+
+fn is_empty_list(value: &Value) -> bool {
+    value.is_null() || value.as_array().is_some_and(Vec::is_empty)
+}
+
+fn has_entries(table: &Map<String, Value>, lists: [&str; 2]) -> bool {
+    lists.iter().any(|key| table.get(*key).is_some_and(|list| !is_empty_list(list)))
+}
+
+fn shorten_rule(rule: &mut Map<String, Value>) {
+    let (mut has_guard, mut cancels) = (false, false);
+    for name in GUARDS {
+        let Some(Value::Object(table)) = rule.get_mut(name) else { continue };
+        if is_long_cancel(name, table) {
+            table.clear();
+        } else if has_entries(table, DENY_LISTS) && !has_entries(table, ALLOW_LISTS) {
+            table.retain(|key, _| !ALLOW_LISTS.contains(&key.as_str()));
+        }
+        has_guard = true;
+        cancels |= table.is_empty();
+    }
+    for (name, is_exception) in [("when", cancels), ("unless", has_guard)] {
+        if let Some(Value::Object(conditions)) = rule.get_mut(name).filter(|_| is_exception) {
+            conditions.retain(|_, list| !is_empty_list(list));
+        }
+    }
+}
+
+/// Whether earlier releases read `table`, the value of the guard `name`, as `{}`.
+fn is_long_cancel(name: &str, table: &Map<String, Value>) -> bool {
+    let mut set = table.clone();
+    set.retain(|_, value| !value.is_null());
+    let long = match name {
+        _ if set.is_empty() => return true,
+        "basic_auth" | "passwords" => json!({"realm": "restricted", "users": {}, "htpasswd": ""}),
+        "signed" => json!({"keys": [], "parameter": "signature", "leeway": "30s"}),
+        "networks" => json!({"allow": [], "deny": [], "allow_countries": [], "deny_countries": []}),
+        _ => return name == "forward_auth" && !set.contains_key("url"),
+    };
+    long == Value::Object(set)
+}
+
+/// What an empty list could change about a rule.
+#[derive(PartialEq)]
+struct Access {
+    when: When,
+    unless: When,
+    /// For each guard that the rule has: whether it cancels.
+    cancels: [Option<bool>; GUARDS.len() - 1],
+    has_allow_list: bool,
+}
+
+impl Access {
+    /// Of a shortened rule. `None`: its conditions are invalid.
+    fn read(rule: &Map<String, Value>) -> Option<Self> {
+        let read_conditions = |name: &str| match rule.get(name) {
+            None | Some(Value::Null) => Some(When::default()),
+            Some(table) => When::deserialize(table).ok(),
+        };
+        let find_table = |name: &str| rule.get(name)?.as_object();
+        let [new_name, old_name, signed, networks, forward_auth, respond] =
+            GUARDS.map(|name| find_table(name).map(Map::is_empty));
+        Some(Self {
+            when: read_conditions("when")?,
+            unless: read_conditions("unless")?,
+            cancels: [new_name.or(old_name), signed, networks, forward_auth, respond],
+            has_allow_list: find_table("networks")
+                .is_some_and(|table| has_entries(table, ALLOW_LISTS)),
+        })
+    }
+}

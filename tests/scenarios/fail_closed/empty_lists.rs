@@ -1,0 +1,126 @@
+//! An edit that removes the last entry of an access rule is rejected, and the path stays closed.
+
+use std::fs;
+
+use meridian_control_tls::seal::Seals;
+use meridian_control_tls::sealed_sites::conceal;
+use meridian_tests::client::Client;
+use meridian_tests::cluster::Cluster;
+use meridian_tests::origin::{ScriptedOrigin, ok, status};
+use meridian_tests::process::{Ended, Process};
+use meridian_tests::wait::{PATIENCE, eventually};
+use serde_json::{Value, json};
+
+use crate::fail_closed::run;
+
+const SMALL: [&str; 4] = ["--regions", "fra", "--replicas", "1"];
+const HASH: &str = "$2y$05$abcdefghijklmnopqrstuuVWu8RjbNovPZWAMRdd7iqaaG0mI53Uu";
+const RULES: &str = "
+[[rule]]
+when.path = ['/0/*']
+basic_auth.users.anna = 'HASH'
+[[rule]]
+when.path = ['/1/*']
+signed.keys = ['0123456789abcdef0123456789abcdef']
+[[rule]]
+when.path = ['/2/*']
+networks.allow = ['192.0.2.0/24']
+[[rule]]
+when.path = ['/3/*']
+networks = { allow = ['192.0.2.0/24'], deny = ['192.0.2.7/32'] }
+[[rule]]
+when.path = ['/4/*']
+forward_auth.url = 'ORIGIN/auth'
+[[rule]]
+when.path = ['/5/*']
+unless = { network = ['192.0.2.0/24'], method = ['GET'] }
+respond.status = 403
+[[rule]]
+when = { path = ['/0/open'], method = ['GET'] }
+basic_auth = {}
+";
+
+async fn start_origin() -> ScriptedOrigin {
+    let origin = ScriptedOrigin::start().await;
+    origin.script("/auth", status(401));
+    origin.otherwise(ok("page"));
+    origin
+}
+
+async fn put_site(cluster: &Cluster, site: &Value) -> Ended {
+    let (site, dir) = (site.to_string(), cluster.dir().to_str().unwrap());
+    Process::run(&["config", "put", "site/default", &site, "--dir", dir]).await
+}
+
+async fn read_status(cluster: &Cluster, host: &str, path: &str) -> u16 {
+    let url = format!("{}{path}", cluster.edge("fra").url);
+    Client::get_with(&url, &[("host", host)]).await.status.as_u16()
+}
+
+#[tokio::test]
+async fn config_put_rejects_a_list_that_lost_its_last_entry() {
+    let (origin, folder) = (start_origin().await, tempfile::tempdir().unwrap());
+    let file = folder.path().join("site.toml");
+    let text = format!("origin = 'ORIGIN'{RULES}");
+    fs::write(&file, text.replace("ORIGIN", &origin.url()).replace("HASH", HASH)).unwrap();
+    let cluster = Cluster::start(&[&[file.to_str().unwrap()], &SMALL[..]].concat()).await;
+    let edits = [
+        ("/0/passwords/users", json!({}), "has no users"),
+        ("/1/signed/keys", json!([]), "must have a key"),
+        ("/2/networks/allow", json!([]), "names no network"),
+        ("/3/networks/allow", json!([]), "allows no network"),
+        ("/4/forward_auth/url", Value::Null, "url: is required"),
+        ("/5/unless/network", json!([]), "is empty"),
+        ("/6/when/path", json!([]), "is empty"),
+    ];
+    for source in ["the file", "the control plane"] {
+        let shown = run(&cluster, &["config", "get", "site/default"]).await;
+        let shown: Value = serde_json::from_str(&shown).unwrap();
+        for (list, empty, want) in &edits {
+            let mut site = shown.clone();
+            *site["rule"].pointer_mut(list).unwrap() = empty.clone();
+            let ended = put_site(&cluster, &site).await;
+            assert!(
+                !ended.status.success() && ended.stderr.contains(want),
+                "{source}, {list}: {ended:?}"
+            );
+        }
+        let ended = put_site(&cluster, &shown).await;
+        assert!(ended.status.success(), "{source}: {ended:?}");
+        for (number, want) in [401, 403, 403, 403, 401, 403].into_iter().enumerate() {
+            assert_eq!(read_status(&cluster, "a", &format!("/{number}/a")).await, want, "{number}");
+        }
+        assert_eq!(read_status(&cluster, "a", "/0/open").await, 200);
+    }
+    // Confirmed only if the edge shows the site as the command has written it.
+    run(&cluster, &["site", "put", "default", file.to_str().unwrap()]).await;
+}
+
+#[tokio::test]
+async fn long_forms_of_earlier_releases_are_restored_and_written_back() {
+    let origin = start_origin().await;
+    let cluster = Cluster::start(&SMALL).await;
+    let long_when = |path: &str| json!({"path": [path], "host": [], "method": [], "header": []});
+    let passwords = |users| json!({"realm": "restricted", "users": users, "htpasswd": ""});
+    let mut site = json!({"hosts": ["old.example"], "origins": [origin.url()], "rule": [
+        {"when": long_when("/staff/*"), "passwords": passwords(json!({"anna": HASH}))},
+        {"when": long_when("/staff/open"), "passwords": passwords(json!({}))},
+        {"networks": {"allow": [], "deny": ["192.0.2.0/24"], "allow_countries": [], "deny_countries": []}},
+    ]});
+    conceal(&Seals::read(&cluster.dir().join("encryption-key")).unwrap(), "old", &mut site);
+    let file = cluster.home().join("backup.json");
+    let backup =
+        json!({"meridian_backup": 1, "at": "", "drained": [], "config": {"site/old": site}});
+    fs::write(&file, backup.to_string()).unwrap();
+    run(&cluster, &["restore", file.to_str().unwrap()]).await;
+    eventually("the edge has the site", PATIENCE, async || {
+        (read_status(&cluster, "old.example", "/staff/pay").await == 401).then_some(())
+    })
+    .await;
+    assert_eq!(read_status(&cluster, "old.example", "/staff/open").await, 200);
+    let again = run(&cluster, &["restore", file.to_str().unwrap()]).await;
+    assert!(again.contains("already"), "{again}");
+
+    site["default_ttl"] = json!("1m");
+    run(&cluster, &["config", "put", "site/old", &site.to_string()]).await;
+}
