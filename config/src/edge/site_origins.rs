@@ -27,17 +27,16 @@ impl Site {
     pub fn ordered_origins(&self) -> Vec<&OriginRef> {
         let mut all: Vec<_> = self.primary_origins().chain(&self.backup_origins).collect();
         let of_rules = self.rule.iter().flat_map(|rule| &rule.origin);
-        for origin in self
-            .origins
-            .iter()
-            .chain(of_rules)
-            .chain(self.rule.iter().filter_map(find_auth_service))
-        {
+        for origin in self.origins.iter().chain(of_rules).chain(self.list_auth_services()) {
             if !all.contains(&origin) {
                 all.push(origin);
             }
         }
         all
+    }
+
+    pub(super) fn list_auth_services(&self) -> impl Iterator<Item = &OriginRef> {
+        self.rule.iter().filter_map(find_auth_service)
     }
 
     /// The other servers that its function may fetch from.

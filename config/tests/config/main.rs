@@ -8,4 +8,5 @@ mod include;
 mod laws;
 mod renamed;
 mod site_files;
+mod site_tokens;
 mod violations;

@@ -226,6 +226,34 @@ async fn a_site_token_changes_rules_but_not_routing() {
 }
 
 #[tokio::test]
+async fn a_site_token_cannot_choose_the_host_at_a_shared_server() {
+    let origin = start_origin().await;
+    let cluster = start(&origin, "cp").await;
+    let control = Control::of(&cluster);
+    let put = async |token, site: &Value| {
+        send(control.url(), token, "PUT /v1/config/site/shop", &json!({"value": site})).await
+    };
+    let plain = json!({"hosts": ["shop.example"], "origin": origin.url()});
+    for (key, value) in
+        [("default_host", json!(format!("{BLOG_HOST}:80"))), ("preserve_host", json!(true))]
+    {
+        let mut changed = plain.clone();
+        changed[key] = value;
+        for (old, new) in [(&plain, &changed), (&changed, &plain)] {
+            assert_eq!(put(UNLIMITED, old).await.status, 200);
+            let reply = put(SHOP, new).await;
+            assert!(
+                reply.status == 403 && reply.text().contains(&format!("cannot change {key}")),
+                "{reply:?}"
+            );
+            let mut edited = old.clone();
+            edited["rule"] = json!([{"when": {"path": ["/a"]}, "ttl": "1m", "networks": {"deny": ["192.0.2.0/24"]}}]);
+            assert_eq!(put(SHOP, &edited).await.status, 200, "{key} is unchanged");
+        }
+    }
+}
+
+#[tokio::test]
 async fn a_site_token_cannot_move_a_bucket() {
     let origin = start_origin().await;
     let cluster = start(&origin, "cp").await;

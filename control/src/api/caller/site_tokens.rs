@@ -2,14 +2,15 @@
 //!
 //! # Invariants
 //! - It is refused at every route that needs a token, unless [`check_route`] lists the route.
-//! - It cannot move traffic: it neither adds nor removes a site, nor changes its hosts or origins.
+//! - It cannot move traffic: it neither adds nor removes a site, and changes only the keys that
+//!   [`meridian_config::edge::site_token`] allows.
 
 use std::cell::LazyCell;
 use std::collections::BTreeSet;
 
 use http::HeaderMap;
 use meridian_config::control::consistency::Class;
-use meridian_config::edge::Site;
+use meridian_config::edge::site_token::find_forbidden_change;
 use meridian_config::host_pattern::{HostPattern, list_parents};
 use meridian_config::loopback::is_address;
 use meridian_control_front::refusal::Refusal;
@@ -70,33 +71,11 @@ pub(in crate::api) async fn check_write(
         return Err(grant.deny("it cannot add a site to the control plane").into());
     }
     for old in &stored {
-        if let Some(what) = find_routing_change(&parse_site(context, name, old)?, &new) {
+        if let Some(what) = find_forbidden_change(&parse_site(context, name, old)?, &new) {
             return Err(grant.deny(&format!("it cannot change {what}")).into());
         }
     }
     Ok(())
-}
-
-/// The setting by which `new` could take over traffic of another site, or reach its servers.
-fn find_routing_change(old: &Site, new: &Site) -> Option<&'static str> {
-    let known = old.ordered_origins();
-    let has_same_origins = old.primary_origins().eq(new.primary_origins())
-        && old.backup_origins == new.backup_origins
-        && new.ordered_origins().iter().all(|origin| known.contains(origin));
-    let settings = [
-        ("hosts", BTreeSet::from_iter(&old.hosts) == BTreeSet::from_iter(&new.hosts)),
-        ("default", old.default == new.default),
-        ("certificate", old.certificate == new.certificate),
-        ("upstream", old.upstream == new.upstream),
-        ("s3", old.s3 == new.s3),
-        ("challenge", old.challenge == new.challenge),
-        ("origins", has_same_origins),
-        (
-            "function.fetch_origins",
-            new.fetch_origins().iter().all(|origin| old.fetch_origins().contains(origin)),
-        ),
-    ];
-    settings.into_iter().find_map(|(name, is_same)| (!is_same).then_some(name))
 }
 
 /// The keys of a stored site that decide which requests it gets.
