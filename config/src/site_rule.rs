@@ -113,7 +113,8 @@ pub struct SiteRule {
     /// Example: `["X-Device"]`
     #[serde(default)]
     pub key_headers: Vec<String>,
-    /// Cookies whose values are part of the cache key.
+    /// Cookies whose values are part of the cache key. Responses for them stay off the disk, unless
+    /// `harmless_cookies` lists them too.
     /// Example: `["currency"]`
     #[serde(default)]
     pub key_cookies: Vec<String>,

@@ -112,6 +112,7 @@ pub(crate) fn in_words(explanation: &Explanation) -> String {
         let details = [
             stored.cache_control.as_ref().map(|value| format!("Cache-Control: {value}")),
             stored.etag.as_ref().map(|value| format!("ETag: {value}")),
+            stored.withdrawn.then(|| "withdrawn: not served until the origin confirms it".into()),
             Some(arithmetic(stored)),
             stale(stored),
             stored.rules.as_ref().map(under),
@@ -221,6 +222,9 @@ fn unstored(reason: &str) -> &str {
         "authorization" => "its request had Authorization, and the response does not allow sharing",
         "cookie" => {
             "it has no explicit TTL, and its request had a cookie that is not in harmless_cookies"
+        }
+        "identity-header" => {
+            "its request had a header such as X-Api-Key that is not in key_headers"
         }
         other => other,
     }

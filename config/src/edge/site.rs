@@ -114,7 +114,8 @@ pub struct Site {
     pub total_timeout: Option<HumanDuration>,
     /// How long a failed fetch (a 5xx or no response) answers further requests for the same URL, so
     /// that a failing URL causes one origin request per period. After an incomplete body, requests
-    /// get a stale response for this long, if there is one.
+    /// get a stale response for this long, if there is one. A 5xx counts only if its request had no
+    /// cookie or other credential.
     /// Range: 0s to 1h.
     /// Default: `"1s"` with profile `cdn`, `"0s"` with `rfc`.
     #[serde(default, alias = "failure_lifetime", rename(serialize = "failure_lifetime"))]
@@ -153,7 +154,8 @@ pub struct Site {
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub harmless_cookies: Vec<String>,
     /// With `false`, no response to a request with any other cookie is cached, whatever its headers
-    /// say. Such requests still get cached responses.
+    /// say. The same applies to `Authorization` and headers such as `X-Api-Key`, unless a rule has
+    /// them in `key_headers`. Such requests still get cached responses.
     /// Default: `true`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub store_with_cookies: Option<bool>,

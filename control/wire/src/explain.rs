@@ -172,6 +172,9 @@ pub struct StoredVariant {
     pub refused_tags: Vec<RefusedTag>,
     /// `current`, `outdated` (softly purged) or `purged`.
     pub standing: String,
+    /// The origin has refused it since it was cached, so it is not served until the origin confirms it.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub withdrawn: bool,
     /// Number of purges that the edge had applied when it fetched this: only later ones apply.
     pub stamp: u64,
     /// Selectors that match it, and the newest purges that used them.

@@ -211,7 +211,11 @@ fn variant(
     let ttl = head.ttl(now);
     let ends_in = |limit: Span| {
         let limit = limit.get().min(site.policy.stale_max);
-        if head.no_cache { 0 } else { head.time_left(limit, now).as_secs() }
+        if head.no_cache || stored.is_withdrawn() {
+            0
+        } else {
+            head.time_left(limit, now).as_secs()
+        }
     };
     let resident = now.mono.saturating_duration_since(head.arrived);
     let arrived = now.wall.checked_sub(resident).unwrap_or(UNIX_EPOCH);
@@ -257,6 +261,7 @@ fn variant(
         tags: tags(&surrogate).map(Cow::into_owned).collect(),
         refused_tags: refused_tags(&surrogate),
         standing: state_name(edge.store.purge_state(key, stored)).to_owned(),
+        withdrawn: stored.is_withdrawn(),
         stamp: stored.mark().stamp(),
         selectors: selectors(edge, &resource(key), stored),
     }

@@ -127,6 +127,26 @@ async fn a_withdrawn_page_does_not_cover_an_outage() {
 }
 
 #[tokio::test]
+async fn explain_shows_a_withdrawal() {
+    let origin = ScriptedOrigin::start().await;
+    let edge = start_edge(&origin, NO_RULES, |_| {}).await;
+    let url = format!("{}/v1/explain?url=/a", edge.admin());
+    let explain = async || {
+        let stored = &Client::get(&url).await.json()["stored"][0];
+        (stored["withdrawn"] == true, stored["stale_if_error_ends_in_seconds"] != 0)
+    };
+    origin.script("/a", page("old", STALE));
+    edge.get("/a").await;
+    assert_eq!(explain().await, (false, true));
+    // A recheck that fails leaves the response in the cache.
+    origin
+        .script_fn("/a", |seen| status(if seen.header(BOT.0) == Some(BOT.1) { 403 } else { 500 }));
+    get_with(&edge, "/a", &[BOT]).await;
+    wait_for_rechecks(&edge).await;
+    assert_eq!(explain().await, (true, false));
+}
+
+#[tokio::test]
 async fn a_withdrawn_page_does_not_cover_a_slow_origin() {
     let origin = ScriptedOrigin::start().await;
     let edge = start_edge(&origin, NO_RULES, |_| {}).await;

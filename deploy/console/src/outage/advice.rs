@@ -19,6 +19,7 @@ pub(super) fn summarize_failure(reason: &str, fix: Option<Fix>) -> String {
         "not-cached" => "The URL is not cached",
         "evicted" => "The response was evicted to make room",
         "purged" => "The response was purged",
+        "withdrawn" => "The origin has refused the page since it was cached",
         "expired" => "The cached response is too old",
         "expires" => "The cached response is served at first, but not for that long",
         "must-revalidate" => "must-revalidate or s-maxage forbids serving the response stale",

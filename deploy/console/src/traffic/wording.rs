@@ -68,6 +68,9 @@ pub(crate) fn explain_reason(reason: &str) -> String {
         "private" => "it has Cache-Control: private",
         "authorization" => "the request had an Authorization header",
         "cookie" => "the request had a cookie that may make it personal",
+        "identity-header" => {
+            "the request had a header, such as X-Api-Key, that may make it personal"
+        }
         "provoked" => "it is an error that this request caused",
         "set-cookie" => "it sets a cookie",
         "vary-any" => "it has Vary: *",
