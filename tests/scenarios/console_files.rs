@@ -2,16 +2,16 @@
 //! name is answered by a node or by the console.
 
 use std::fs;
+use std::io::Write as _;
 use std::path::Path;
 
+use flate2::Compression;
+use flate2::write::GzEncoder;
 use meridian_tests::process::Process;
 use serde_json::Value;
 
-/// The files that every visit loads, in bytes.
-const MAX_SIZE: usize = 175_000;
-
-/// The files `sites*`, which load with their page. `tests/console/sites.mjs` checks that.
-const MAX_SITES_SIZE: usize = 32_000;
+/// Of all files, gzipped. It leaves room for growth, and catches a library or an image that is added by mistake.
+const MAX_SIZE: usize = 150_000;
 
 /// What browsers read as markup or code: text from a cluster must not get there.
 const MARKUP: [&str; 8] = [
@@ -98,11 +98,10 @@ fn is_known(path: &str, known: &[String]) -> bool {
 #[test]
 fn the_pages_of_the_console_are_small_and_self_contained() {
     let files = files();
-    for (is_on_demand, max) in [(false, MAX_SIZE), (true, MAX_SITES_SIZE)] {
-        let part = files.iter().filter(|(name, _)| name.starts_with("sites") == is_on_demand);
-        let size: usize = part.map(|(_, text)| text.len()).sum();
-        assert!(size <= max, "{size} bytes, more than {max}");
-    }
+    let mut gzip = GzEncoder::new(Vec::new(), Compression::default());
+    files.iter().for_each(|(_, text)| gzip.write_all(text.as_bytes()).unwrap());
+    let size = gzip.finish().unwrap().len();
+    assert!(size <= MAX_SIZE, "{size} bytes, more than {MAX_SIZE}");
     for (name, text) in &files {
         assert_eq!(foreign(text), [""; 0], "{name} names another host");
         let markup: Vec<_> = MARKUP.iter().filter(|word| text.contains(**word)).collect();

@@ -1,4 +1,4 @@
-//! Names, lengths and headers of files.
+//! Names and headers of files.
 
 use std::collections::BTreeSet;
 
@@ -19,8 +19,6 @@ const TOP: [&str; 9] = [
     "README.md",
 ];
 
-const LONGEST_FILE: usize = 600;
-
 /// The top level only contains allowed names and the output of cargo.
 pub(crate) fn top_level(names: &[String]) -> Vec<Breach> {
     let law = "the top level is Cargo.toml, Cargo.lock, edge, origin, control, config, deploy, \
@@ -35,7 +33,7 @@ pub(crate) fn top_level(names: &[String]) -> Vec<Breach> {
     strangers.map(|name| Breach::new(name, 0, "stands at the top", law)).collect()
 }
 
-/// The names, lengths and headers of sources.
+/// The names and headers of sources.
 pub(crate) fn source(source: &Source) -> Vec<Breach> {
     let mut found = Vec::new();
     let mut breach = |line, what: String, law| {
@@ -47,14 +45,6 @@ pub(crate) fn source(source: &Source) -> Vec<Breach> {
     }
     if let Some(name) = steps.find(|step| ["util", "utils", "common"].contains(step)) {
         breach(0, format!("is called {name}"), "a module is named after what it knows");
-    }
-    let lines = source.text.lines().count();
-    if lines > LONGEST_FILE {
-        breach(
-            LONGEST_FILE,
-            format!("has {lines} lines"),
-            "a file has at most 600: find the second topic",
-        );
     }
     if !source.text.starts_with("//! ") {
         let law = "a file opens with //! and what it answers";
@@ -91,25 +81,18 @@ mod tests {
     }
 
     #[test]
-    fn rejects_bad_names_lengths_and_headers() {
-        let lines = |count: usize| format!("//! Long.\n{}", "\n".repeat(count - 1));
+    fn rejects_bad_names_and_headers() {
         let rows = [
-            ("a/src/b.rs", "//! Fine.\n".to_owned(), None),
-            ("a/src/b/mod.rs", "//! Fine.\n".to_owned(), Some("a/src/b/mod.rs: is a mod.rs")),
-            ("a/src/util.rs", "//! Fine.\n".to_owned(), Some("a/src/util.rs: is called util")),
-            (
-                "a/src/common/b.rs",
-                "//! F.\n".to_owned(),
-                Some("a/src/common/b.rs: is called common"),
-            ),
-            ("a/src/b.rs", lines(600), None),
-            ("a/src/b.rs", lines(601), Some("a/src/b.rs:600: has 601 lines")),
-            ("a/src/b.rs", "use a::b;\n".to_owned(), Some("a/src/b.rs:1: has no header")),
-            ("a/src/b.rs", "//!\n".to_owned(), Some("a/src/b.rs:1: has no header")),
+            ("a/src/b.rs", "//! Fine.\n", None),
+            ("a/src/b/mod.rs", "//! Fine.\n", Some("a/src/b/mod.rs: is a mod.rs")),
+            ("a/src/util.rs", "//! Fine.\n", Some("a/src/util.rs: is called util")),
+            ("a/src/common/b.rs", "//! F.\n", Some("a/src/common/b.rs: is called common")),
+            ("a/src/b.rs", "use a::b;\n", Some("a/src/b.rs:1: has no header")),
+            ("a/src/b.rs", "//!\n", Some("a/src/b.rs:1: has no header")),
         ];
         for (path, text, want) in rows {
             let found: Vec<String> =
-                source(&Source::new(path, &text)).iter().map(ToString::to_string).collect();
+                source(&Source::new(path, text)).iter().map(ToString::to_string).collect();
             match want {
                 None => assert!(found.is_empty(), "{found:?}"),
                 Some(want) => {

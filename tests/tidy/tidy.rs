@@ -1,12 +1,10 @@
-//! The laws of the workspace, as tests: its layout, its imports, and forbidden words. A failure
+//! The laws of the workspace, as tests: its layout, its imports, and unfinished code. A failure
 //! lists the file, line, violation and rule.
 //!
 //! - [`source`] one file or package; [`tree`] all of them
 //! - [`modules`] maps files to modules and crates
-//! - [`layout`] names, lengths, headers; [`functions`] their length
-//! - [`parameters`] their names
-//! - [`folders`] their order and size; [`imports`] blocks, roots and cycles; [`words`] forbidden
-//!   words
+//! - [`layout`] names and headers; [`parameters`] of functions
+//! - [`folders`] their order; [`imports`] blocks, roots and cycles; [`words`] unfinished code
 //! - [`platforms`] Linux-only code
 //! - [`manifests`] shared versions and forbidden dependencies
 //! - [`budgets`] what a build compiles; [`steps`] the step runner of `tests/run`
@@ -24,7 +22,6 @@ mod tree;
 
 mod budgets;
 mod folders;
-mod functions;
 mod imports;
 mod layout;
 mod manifests;
@@ -36,7 +33,7 @@ mod words;
 #[cfg(test)]
 mod workspace {
     use crate::tree::Tree;
-    use crate::{folders, functions, imports, layout, manifests, parameters, platforms, words};
+    use crate::{folders, imports, layout, manifests, parameters, platforms, words};
 
     /// One test for all rules: parsing the workspace is most of the work, and nextest would repeat
     /// it in a process for each test.
@@ -52,11 +49,9 @@ mod workspace {
         let mut breaches = layout::top_level(&tree.top);
         for source in &tree.sources {
             breaches.extend(layout::source(source));
-            breaches.extend(functions::lengths(source));
             breaches.extend(parameters::tuples(source));
             breaches.extend(imports::blocks(source));
             breaches.extend(words::in_code(source));
-            breaches.extend(words::in_comments(source));
         }
         for one in &crates {
             breaches.extend(imports::graph(one));

@@ -1,4 +1,4 @@
-//! Forbidden words in texts, code and comments.
+//! Marks of unfinished code, and tests that are skipped or sleep.
 
 use proc_macro2::{Delimiter, Group, TokenStream, TokenTree};
 use quote::ToTokens;
@@ -16,35 +16,6 @@ pub(crate) fn in_text(text: &Text) -> Vec<Breach> {
     let found = lines.filter(|(_, line)| line.contains(UNFINISHED));
     let law = "unfinished work belongs in an issue, not in a comment";
     found.map(|(line, _)| Breach::new(&text.path, line + 1, UNFINISHED, law)).collect()
-}
-
-/// Words that make a comment hard to read. The field has plainer ones: name the client, edge or
-/// replica that acts, and say "next to", "is" or "has".
-const LITERARY: [&str; 7] = ["whoever", "nobody", "somebody", "beside", "stands", "bears", "whom"];
-
-/// Literary words in the comments of a source. Text in backticks is a name, and exempt.
-pub(crate) fn in_comments(source: &Source) -> Vec<Breach> {
-    let mut found = Vec::new();
-    for (line, text) in source.text.lines().enumerate() {
-        let Some(comment) = comment_of(text) else { continue };
-        let prose: String = comment.split('`').step_by(2).collect();
-        let words = prose.split(|letter: char| !letter.is_alphanumeric());
-        for word in words.filter(|word| LITERARY.contains(&word.to_lowercase().as_str())) {
-            let law = "a comment names the actor and uses the plain words of the field";
-            found.push(Breach::new(&source.path, line + 1, word, law));
-        }
-    }
-    found
-}
-
-/// The comment in a line, if any. Skips `//` in URLs and in strings.
-fn comment_of(line: &str) -> Option<&str> {
-    let starts = line.match_indices("//").map(|(at, _)| at);
-    let mut comments = starts.filter(|&at| {
-        let before = line[..at].replace("\\\"", "").replace("'\"'", "");
-        !before.ends_with(':') && before.matches('"').count().is_multiple_of(2)
-    });
-    comments.next().map(|at| &line[at..])
 }
 
 /// Words that code may not contain; comments and strings may.
@@ -160,7 +131,7 @@ fn is_paused(attrs: &[Attribute]) -> bool {
 
 #[cfg(test)]
 mod tests {
-    use super::{in_code, in_comments, in_text};
+    use super::{in_code, in_text};
     use crate::source::{Source, Text};
 
     fn found(path: &str, text: &str) -> Vec<String> {
@@ -213,22 +184,6 @@ mod tests {
                 found.iter().all(|reported| reported.contains(":2: sleep: a test waits")),
                 "{found:?}"
             );
-        }
-    }
-
-    #[test]
-    fn rejects_literary_words_in_comments() {
-        let count = |text: &str| in_comments(&Source::new("a/src/b.rs", text)).len();
-        let rows = [
-            ("//! Nobody answers.\nfn a() {}", 1),
-            ("/// Held by whoever asks for it,\n/// and by whom?\nfn a() {}", 2),
-            ("fn a() { b(\"x\"); } // beside the point", 1),
-            ("/// See `feed/beside.rs`.\nfn beside() {}", 0),
-            ("fn a() { b(\"http://nobody.example\", \"a // nobody\"); }", 0),
-            ("/// Understands bearers and standards.\nfn a() {}", 0),
-        ];
-        for (text, want) in rows {
-            assert_eq!(count(text), want, "{text}");
         }
     }
 

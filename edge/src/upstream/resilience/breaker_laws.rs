@@ -121,6 +121,7 @@ enum Event {
 type Row = (Event, Phase, Option<Reason>);
 
 #[test]
+#[expect(clippy::too_many_lines, reason = "one table")]
 fn life_cycle_every_state_by_every_event() {
     use Event::{Abandon, Admit, Force, Pass, Report};
     use Outcome::{Failure, Slow, Success};
