@@ -13,7 +13,8 @@ use rand::{RngExt, SeedableRng};
 
 use crate::buckets::mock::{MockS3, resolve_path};
 use crate::buckets::{add_disk, send, start_edge, wait_for_disk};
-use crate::privacy::{CASES, read_setting};
+use crate::privacy::CASES;
+use crate::privacy::run::read_setting;
 
 const RULES: &str = "
 [[rule]]

@@ -3,122 +3,87 @@
 use std::collections::HashMap;
 use std::io::Read;
 use std::net::SocketAddr;
+use std::sync::Mutex;
 use std::time::Duration;
 
 use bytes::Bytes;
 use flate2::read::GzDecoder;
 use meridian_tests::client::Client;
 use meridian_tests::raw_client::{Next, RawClient};
-use meridian_tests::wait::pause;
 use tokio::net::TcpStream;
 use tokio::time::timeout;
 
 use crate::access::deltas::{decode_delta, name_dictionary};
-use crate::privacy::nodes::Addresses;
-use crate::privacy::request::{Case, Request, Response};
+use crate::privacy::request::Request;
+use crate::privacy::response::Response;
 
 /// After this time a request has no response. It is below the limit at which [`RawClient`] panics.
-const TIMEOUT: Duration = Duration::from_secs(15);
-
-/// A page that is replaced at each request never gets its delta.
-const MAX_DELTA_POLLS: usize = 10;
+const TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Idle connections.
+#[derive(Default)]
 pub(super) struct Connections {
-    addresses: Addresses,
-    http1: HashMap<SocketAddr, Vec<RawClient>>,
-    http2: HashMap<(SocketAddr, String), Client>,
-    /// Id and body of the last dictionary. All clients know it, even if it was private.
-    dictionary: Option<(String, String)>,
+    http1: Mutex<HashMap<SocketAddr, Vec<RawClient>>>,
+    http2: Mutex<HashMap<(SocketAddr, String), Client>>,
+    /// The last one. All clients know it, even if it was private.
+    dictionary: Mutex<Option<Dictionary>>,
+}
+
+#[derive(Clone)]
+struct Dictionary {
+    id: String,
+    body: String,
+}
+
+struct Message {
+    status: u16,
+    headers: Vec<(String, String)>,
+    body: Vec<u8>,
 }
 
 impl Connections {
-    pub(super) fn new(addresses: Addresses) -> Self {
-        Self { addresses, http1: HashMap::new(), http2: HashMap::new(), dictionary: None }
-    }
-
-    /// The responses, in the order of the case's requests.
-    pub(super) async fn run_case(&mut self, case: &Case, reverse: bool) -> Vec<Response> {
-        let mut requests: Vec<&Request> = case.requests.iter().collect();
-        if reverse {
-            requests.reverse();
-        }
-        let (mut responses, mut pending) = (Vec::new(), Vec::new());
-        for request in requests {
-            if case.is_concurrent {
-                pending.push((request, self.send_http1(request).await));
-            } else {
-                responses.push(self.exchange_with_dictionary(request.clone()).await);
-            }
-        }
-        for (request, connection) in pending {
-            responses.push(self.receive_http1(request, connection).await);
-        }
-        if reverse {
-            responses.reverse();
-        }
-        responses
-    }
-
-    async fn exchange_with_dictionary(&mut self, mut request: Request) -> Response {
-        if let Some((id, body)) = &self.dictionary {
+    pub(super) async fn send(&self, address: SocketAddr, request: &Request) -> Response {
+        let (mut request, dictionary) = (request.clone(), self.dictionary.lock().unwrap().clone());
+        if let Some(Dictionary { id, body }) = &dictionary {
             let codings = request.headers.get("accept-encoding").map_or("dcz", |_| "gzip, dcz");
             request.headers.set("accept-encoding", Some(codings));
             for (name, value) in name_dictionary(id, body.as_bytes()) {
                 request.headers.set(name, Some(&value));
             }
         }
-        let mut response = Response::default();
-        for _ in 0..MAX_DELTA_POLLS {
-            response = if request.http2 {
-                self.exchange_http2(&request).await.unwrap_or_default()
-            } else {
-                let connection = self.send_http1(&request).await;
-                self.receive_http1(&request, connection).await
-            };
-            if response.delta_status != "pending" {
-                break;
-            }
-            pause(Duration::from_millis(10)).await;
-        }
-        if let (Some(id), 200, "GET") = (&response.dictionary_id, response.status, request.method) {
-            self.dictionary = Some((id.clone(), response.body.clone()));
-        }
-        response
+        let message = match request.http2 {
+            true => timeout(TIMEOUT, self.send_http2(address, &request)).await,
+            false => timeout(TIMEOUT, self.send_http1(address, &request)).await,
+        };
+        let Ok(Some(message)) = message else { return Response::default() };
+        self.decode_response(&message, dictionary.as_ref())
     }
 
-    fn address(&self, request: &Request) -> SocketAddr {
-        if request.at_shield { self.addresses.shield } else { self.addresses.edge }
-    }
-
-    async fn send_http1(&mut self, request: &Request) -> RawClient {
-        let address = self.address(request);
-        let mut connection = match self.http1.entry(address).or_default().pop() {
+    async fn send_http1(&self, address: SocketAddr, request: &Request) -> Option<Message> {
+        let idle = self.http1.lock().unwrap().entry(address).or_default().pop();
+        let mut connection = match idle {
             Some(connection) => connection,
             None => RawClient::connect(&format!("http://{address}")).await,
         };
         connection.send(request.to_http1().as_bytes()).await;
-        connection
-    }
-
-    async fn receive_http1(&mut self, request: &Request, mut connection: RawClient) -> Response {
-        let Ok(Next::Answer(answer)) = timeout(TIMEOUT, connection.next_to(request.method)).await
-        else {
-            return Response::default();
-        };
-        if answer.value("connection") != Some("close") {
-            self.http1.entry(self.address(request)).or_default().push(connection);
-        }
+        let Next::Answer(answer) = connection.next_to(request.method).await else { return None };
         let headers = answer.head.lines().filter_map(|line| line.split_once(':'));
-        decode_response(request, answer.status, headers, &answer.body, self.dictionary.as_ref())
+        let headers: Vec<_> = headers
+            .map(|(name, value)| (name.to_ascii_lowercase(), value.trim().to_owned()))
+            .collect();
+        if !headers.iter().any(|(name, value)| name == "connection" && value == "close") {
+            self.http1.lock().unwrap().entry(address).or_default().push(connection);
+        }
+        Some(Message { status: answer.status, headers, body: answer.body })
     }
 
-    async fn exchange_http2(&mut self, request: &Request) -> Option<Response> {
-        let key = (self.address(request), request.host.clone());
-        let mut client = match self.http2.remove(&key) {
+    async fn send_http2(&self, address: SocketAddr, request: &Request) -> Option<Message> {
+        let key = (address, request.host.clone());
+        let idle = self.http2.lock().unwrap().remove(&key);
+        let mut client = match idle {
             Some(client) => client,
             None => {
-                let stream = TcpStream::connect(key.0).await.ok()?;
+                let stream = TcpStream::connect(address).await.ok()?;
                 stream.set_nodelay(true).ok()?;
                 Client::http2_over("http", &request.host, stream).await.ok()?
             }
@@ -132,47 +97,36 @@ impl Connections {
             }
         }
         let reply = client.send(builder.body(Bytes::new()).unwrap()).await.ok()?;
-        self.http2.insert(key, client);
+        self.http2.lock().unwrap().insert(key, client);
+        let headers = reply.headers.iter();
         let headers =
-            reply.headers.iter().map(|(name, value)| (name.as_str(), value.to_str().unwrap()));
-        Some(decode_response(
-            request,
-            reply.status.as_u16(),
-            headers,
-            &reply.body,
-            self.dictionary.as_ref(),
-        ))
+            headers.map(|(name, value)| (name.to_string(), value.to_str().unwrap().to_owned()));
+        let (status, body) = (reply.status.as_u16(), reply.body.to_vec());
+        Some(Message { status, headers: headers.collect(), body })
     }
-}
 
-fn decode_response<'a>(
-    request: &Request,
-    status: u16,
-    headers: impl Iterator<Item = (&'a str, &'a str)>,
-    body: &[u8],
-    dictionary: Option<&(String, String)>,
-) -> Response {
-    let mut response = Response { status, ..Response::default() };
-    for (name, value) in headers {
-        match name.to_ascii_lowercase().as_str() {
-            "cache-status" => response.cache_status += value,
-            "content-encoding" => response.is_compressed = !body.is_empty(),
-            "x-echo" if request.method == "HEAD" => response.body += value,
-            "delta-status" => response.delta_status += value.trim(),
-            "use-as-dictionary" => {
-                response.dictionary_id = value.rsplit('"').nth(1).map(str::to_owned)
-            }
-            "x-client" => response.client = Some(value.trim().to_owned()),
-            "x-function" => response.function = Some(value.trim().to_owned()),
-            _ => {}
+    fn decode_response(&self, message: &Message, dictionary: Option<&Dictionary>) -> Response {
+        let mut response = Response { status: message.status, ..Response::default() };
+        message.headers.iter().for_each(|(name, value)| response.read_header(name, value));
+        response.is_compressed &= !message.body.is_empty();
+        let mut body = String::new();
+        if response.is_compressed && response.delta_status == "hit" {
+            body = decode_delta(&message.body, dictionary.unwrap().body.as_bytes());
+        } else if response.is_compressed && message.status != 206 {
+            GzDecoder::new(&message.body[..]).read_to_string(&mut body).unwrap();
+        } else {
+            body += &String::from_utf8_lossy(&message.body);
         }
+        response.read_body(&body);
+        let offer = message.headers.iter().find(|header| header.0 == "use-as-dictionary");
+        // Hashing a large one for each request would take most of a run's time.
+        if let Some(id) = offer.and_then(|header| header.1.rsplit('"').nth(1))
+            && message.status == 200
+            && response.delta_status != "pending"
+            && response.body_marks.len() == 1
+        {
+            *self.dictionary.lock().unwrap() = Some(Dictionary { id: id.to_owned(), body });
+        }
+        response
     }
-    if response.is_compressed && response.delta_status == "hit" {
-        response.body = decode_delta(body, dictionary.unwrap().1.as_bytes());
-    } else if response.is_compressed {
-        GzDecoder::new(body).read_to_string(&mut response.body).unwrap();
-    } else {
-        response.body += &String::from_utf8_lossy(body);
-    }
-    response
 }

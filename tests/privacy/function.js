@@ -22,7 +22,8 @@ const STYLES = {
 
 export default {
   async fetch(request, env) {
-    if (env.GUARDS === "true" && request.headers.get("x-token") !== "sesame") {
+    const isGuarded = env.GUARDED_PREFIX && new URL(request.url).pathname.startsWith(env.GUARDED_PREFIX);
+    if ((env.GUARDS === "true" || isGuarded) && request.headers.get("x-token") !== "sesame") {
       return new Response("members only", { status: 403, headers: { "x-function": "refused" } });
     }
     const skipAccessRules = request.url.includes(".test/skip/");
@@ -40,10 +41,15 @@ export default {
     const cache = usesApi ? await caches.open(name) : undefined;
     const cached = await cache?.match(own);
     if (cached) {
-      cached.headers.set("x-function", `${request.url} ${url} false`);
+      cached.headers.set("x-function", `${request.url} ${new URL(url)} false`);
       return cached;
     }
     const response = await fetch(input, { ...init, redirect: "follow", skipAccessRules, cf });
+    if (cache && response.status >= 500) {
+      const fallback = new Response(`<fallback|${request.headers.get("x-request")}>`, { headers: { "cache-control": "max-age=3600" } });
+      await cache.put(own, fallback.clone());
+      return fallback;
+    }
     if (cache && response.status === 200 && !response.redirected) await cache.put(own, response.clone());
     const skipped = skipAccessRules && !response.redirected;
     response.headers.set("x-function", `${request.url} ${response.url} ${skipped}`);

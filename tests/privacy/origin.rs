@@ -1,164 +1,226 @@
-//! The origins: pure functions that echo a request, and say who may share the response.
+//! The origins over HTTP/1.1. Each serves the current [`Page`] of the case that a URL names, and
+//! records the fetch. They evaluate conditions and ranges, and mark every response.
 
 use std::hash::{DefaultHasher, Hash, Hasher};
+use std::net::SocketAddr;
+use std::sync::LazyLock;
 
-use meridian_tests::raw_origin::{Bytes, RawRequest, keep};
+use base64::Engine as _;
+use base64::engine::general_purpose::STANDARD;
+use sha2::{Digest, Sha256};
+use tokio::io::{AsyncBufReadExt, AsyncWriteExt, BufReader};
+use tokio::net::{TcpListener, TcpStream};
+use tokio::task::JoinSet;
 
+use crate::privacy::auth;
+use crate::privacy::history::Fetch;
+use crate::privacy::page::{Answer, Page, Protection, TTL};
 use crate::privacy::request::Headers;
+use crate::privacy::response::Mark;
+use crate::privacy::url::find_case;
+use crate::privacy::world::{CaseState, Gate, HeldPart, World};
 
-/// The request headers that a page can depend on.
-pub(super) const INPUTS: [&str; 7] =
-    ["accept", "accept-language", "authorization", "cookie", "x-device", "x-tenant", "x-user"];
+/// The start of each body, which a range may cut off. It makes the body worth compressing, and a
+/// delta of another page smaller still.
+static PADDING: LazyLock<String> = LazyLock::new(|| {
+    let noise = (0..4_u8).map(|index| STANDARD.encode(Sha256::digest([index])));
+    noise.chain([".".repeat(128)]).collect()
+});
 
-/// The start of each body, which a range may cut off. It makes the body worth compressing.
-const PADDING: &str = "................................................................\n";
+/// `cache.max_body`, and so the size of a slice.
+const SLICE: usize = 64 << 10;
 
-/// `cache.max_body`. With `x-large`, the echo follows this many bytes, and so is in the second slice.
-pub(super) const SLICE: usize = 64 << 10;
-
-/// How the origin answers for a page. All requests of a case name the same one in `x-page`.
-#[derive(Debug, Clone, Copy)]
-pub(super) struct Page {
-    pub(super) name: &'static str,
-    status: u16,
-    pub(super) cache_control: &'static str,
-    pub(super) vary: Option<&'static str>,
-    pub(super) sets_cookie: bool,
+/// A server on a free local port. It stops when dropped.
+pub(super) struct Origin {
+    pub(super) address: SocketAddr,
+    _tasks: JoinSet<()>,
 }
 
-const PUBLIC: Page = Page {
-    name: "public",
-    status: 200,
-    cache_control: "public, max-age=3600",
-    vary: None,
-    sets_cookie: false,
-};
-const PRIVATE: Page = Page { name: "private", cache_control: "private, max-age=3600", ..PUBLIC };
-
-pub(super) const PAGES: [Page; 21] = [
-    PUBLIC,
-    PRIVATE,
-    Page { name: "max-age", cache_control: "max-age=3600", ..PUBLIC },
-    Page { name: "no-store", cache_control: "no-store", ..PUBLIC },
-    Page { name: "no-ttl", cache_control: "", ..PUBLIC },
-    Page { name: "bare", cache_control: "", ..PUBLIC },
-    Page { name: "no-cache", cache_control: "no-cache", ..PUBLIC },
-    Page { name: "public-no-cache", cache_control: "public, no-cache", ..PUBLIC },
-    Page { name: "private-after-login", ..PUBLIC },
-    Page { name: "set-cookie", sets_cookie: true, ..PUBLIC },
-    Page { name: "missing", status: 404, ..PUBLIC },
-    Page { name: "missing-no-ttl", status: 404, cache_control: "", ..PUBLIC },
-    Page { name: "broken", status: 500, cache_control: "", ..PUBLIC },
-    Page { name: "vary-cookie", vary: Some("cookie"), ..PUBLIC },
-    Page { name: "vary-authorization", vary: Some("authorization"), ..PUBLIC },
-    Page { name: "vary-user", vary: Some("x-user"), ..PUBLIC },
-    Page { name: "vary-tenant", vary: Some("x-tenant"), ..PUBLIC },
-    Page { name: "vary-accept", vary: Some("accept"), ..PUBLIC },
-    Page { name: "vary-language", vary: Some("accept-language"), ..PUBLIC },
-    Page { name: "revalidate", cache_control: "max-age=0", vary: Some("cookie"), ..PUBLIC },
-    Page {
-        name: "stale",
-        cache_control: "max-age=0, stale-while-revalidate=3600",
-        vary: Some("x-device"),
-        ..PUBLIC
-    },
-];
-
-/// What an origin received.
-#[derive(Debug)]
-pub(super) struct Echo {
-    pub(super) origin: String,
-    pub(super) method: String,
-    pub(super) target: String,
-    pub(super) headers: Headers,
+struct Received {
+    method: String,
+    target: String,
+    headers: Headers,
 }
 
-impl Echo {
-    /// The echo in a body. `None`: the body is not from an origin.
-    pub(super) fn parse(body: &str) -> Option<Self> {
-        let mut parts = body.split_once("echo|")?.1.split('|');
-        let mut next = || parts.next().map(str::to_owned);
-        let (origin, method, target) = (next()?, next()?, next()?);
-        Some(Self { origin, method, target, headers: parse_headers(parts) })
+impl Origin {
+    /// `auth` is the auth service, `failing` always answers 503, and `bucket` is an S3 bucket.
+    pub(super) async fn start(name: &'static str, world: World) -> Self {
+        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let (address, mut tasks) = (listener.local_addr().unwrap(), JoinSet::new());
+        tasks.spawn(async move {
+            let mut connections = JoinSet::new();
+            loop {
+                let Ok((stream, _)) = listener.accept().await else { continue };
+                connections.spawn(serve_connection(name, world.clone(), stream));
+                while let Some(ended) = connections.try_join_next() {
+                    ended.unwrap();
+                }
+            }
+        });
+        Self { address, _tasks: tasks }
     }
 }
 
-fn parse_headers<'a>(lines: impl Iterator<Item = &'a str>) -> Headers {
-    let headers = lines.filter_map(|line| line.split_once(": "));
-    Headers(headers.map(|(name, value)| (name.to_ascii_lowercase(), value.to_owned())).collect())
-}
-
-/// How the origin answers a request with these headers.
-pub(super) fn select_page(headers: &Headers) -> Page {
-    match headers.get("x-page") {
-        Some("private-after-login") if headers.cookie("session").is_some() => PRIVATE,
-        name => PAGES.into_iter().find(|page| Some(page.name) == name).unwrap_or(PUBLIC),
+async fn serve_connection(name: &'static str, world: World, stream: TcpStream) -> Option<()> {
+    stream.set_nodelay(true).ok()?;
+    let mut stream = BufReader::new(stream);
+    loop {
+        let request = read_request(&mut stream).await?;
+        let (response, gate) = respond(name, &world, request)?;
+        let mut rest = response.as_bytes();
+        if let Some(gate) = gate {
+            let sent = if gate.part == HeldPart::Head { 0 } else { rest.len() - 1 };
+            stream.write_all(rest.split_off(..sent)?).await.ok()?;
+            gate.reached.cancel();
+            gate.opened.cancelled().await;
+        }
+        stream.write_all(rest).await.ok()?;
     }
 }
 
-/// The response of the auth service. `/login` wants a session, and `/bots` refuses one address.
-pub(super) fn authorize(request: &RawRequest) -> Bytes {
-    let headers = parse_headers(request.head.trim_end().lines().skip(1));
-    let head = match (request.target(), headers.cookie("session")) {
-        ("/login", Some(user)) => format!("200 OK\r\nremote-user: {user}"),
-        ("/bots", _) if headers.get("x-real-ip") != Some("198.51.100.7") => "200 OK".to_owned(),
-        _ => "401 Unauthorized".to_owned(),
+/// Clients send no bodies, but an edge may frame an empty one as chunks.
+async fn read_request(stream: &mut BufReader<TcpStream>) -> Option<Received> {
+    let head = read_lines(stream).await?;
+    let mut lines = head.lines();
+    let mut words = lines.next()?.split(' ').map(str::to_owned);
+    let headers = lines.filter_map(|line| line.split_once(':'));
+    let headers = headers.map(|(name, value)| (name.to_ascii_lowercase(), value.trim().to_owned()));
+    let headers = Headers(headers.collect());
+    if headers.get("transfer-encoding").is_some() {
+        read_lines(stream).await?;
+    }
+    Some(Received { method: words.next()?, target: words.next()?, headers })
+}
+
+/// Reads up to an empty line.
+async fn read_lines(stream: &mut BufReader<TcpStream>) -> Option<String> {
+    let mut text = String::new();
+    while !text.ends_with("\r\n\r\n") {
+        stream.read_line(&mut text).await.ok().filter(|length| *length > 0)?;
+    }
+    Some(text)
+}
+
+/// `None` closes the connection. `/go/PATH` redirects to `/PATH`.
+fn respond(
+    name: &'static str,
+    world: &World,
+    mut request: Received,
+) -> Option<(String, Option<Gate>)> {
+    if name == "bucket" {
+        request.target = request.target.strip_prefix("/media")?.to_owned();
+    }
+    let Received { method, target, headers } = &request;
+    let response = if name == "auth" {
+        auth::respond(target, headers)
+    } else if name == "failing" {
+        format_response(method, 503, "", "")
+    } else if let Some(rest) = target.strip_prefix("/go/") {
+        let location = rest.trim_start_matches(['/', '\\']);
+        let head = format!("location: /{location}\r\ncache-control: max-age={TTL}\r\n");
+        format_response(method, 307, &head, "")
+    } else if let Some(case) = find_case(target) {
+        return world.with_case(case, |state| serve_page(name, state, request));
+    } else {
+        let is_error_page = target.ends_with("/sorry.html");
+        let body = if is_error_page { format!("<error|{name}|{target}>") } else { String::new() };
+        format_response(method, 200, &format!("cache-control: max-age={TTL}\r\n"), &body)
     };
-    keep(format!("HTTP/1.1 {head}\r\ncontent-length: 0\r\n\r\n"))
+    Some((response, None))
 }
 
-/// The response of the origin `name`. `/go/PATH` redirects to `/PATH`.
-pub(super) fn respond(name: &str, request: &RawRequest) -> Bytes {
-    let lines: Vec<&str> = request.head.trim_end().lines().skip(1).collect();
-    let headers = parse_headers(lines.iter().copied());
-    if name == "failing" || name == "main" && headers.get("x-fail").is_some() {
-        return keep("HTTP/1.1 503 Service Unavailable\r\ncontent-length: 0\r\n\r\n");
-    }
-    let (method, target, page) = (request.method(), request.target(), select_page(&headers));
+fn serve_page(
+    origin: &'static str,
+    state: &mut CaseState,
+    request: Received,
+) -> Option<(String, Option<Gate>)> {
+    let (Received { method, target, headers }, history) = (request, &mut state.history);
+    let (page, index) = (*history.pages.last()?, history.fetches.len());
+    let answer = page.answer(&headers);
+    let resource = (origin, headers.get("x-original-url").unwrap_or(&target));
+    let etag = compute_etag(resource, &page, &answer);
+    let status = evaluate_conditions(&page, &answer, etag.as_deref(), &headers);
+    let gate = state.gate.take_if(|gate| headers.get("x-request") == Some(&gate.request));
+    let step = history.pages.len() - 1;
+    let fetch = Fetch { index, step, origin, method, target, headers, answer, etag, status };
+    let response = format_page(&page, &fetch, Mark { case: history.case, fetch: index });
+    history.fetches.push(fetch);
+    (status != 0).then_some((response, gate))
+}
+
+/// A response that is declared personal has the `ETag` of the public one, like a static file to
+/// which a middleware adds a token. All other contents have their own (RFC 9110 §8.8.1).
+fn compute_etag(resource: (&str, &str), page: &Page, answer: &Answer) -> Option<String> {
     let mut hasher = DefaultHasher::new();
-    (name, target, INPUTS.map(|input| headers.get(input))).hash(&mut hasher);
-    let etag = format!("\"{:x}\"", hasher.finish());
-    let location = target.strip_prefix("/go").filter(|rest| rest.starts_with('/'));
-    let location = location.map(|rest| format!("/{}", rest.trim_start_matches(['/', '\\'])));
-    let optional = [
-        ("etag", Some(etag.as_str()).filter(|_| page.name != "bare")),
-        ("cache-control", Some(page.cache_control).filter(|value| !value.is_empty())),
-        ("vary", page.vary),
-        ("set-cookie", page.sets_cookie.then_some("visit=1")),
-        ("location", location.as_deref()),
+    let is_declared = answer.is_private()
+        || page.login.is_some_and(|login| login.protection == Protection::SetCookie);
+    let user = answer.content.user.as_ref().filter(|_| !is_declared);
+    (resource, page.version, user, &answer.content.variant).hash(&mut hasher);
+    (page.has_etag && answer.content.status == 200).then(|| format!("\"{:x}\"", hasher.finish()))
+}
+
+/// The status by RFC 9110 §13.2.2.
+fn evaluate_conditions(page: &Page, answer: &Answer, etag: Option<&str>, headers: &Headers) -> u16 {
+    let matches = |name| headers.get(name).map(|tags| etag.is_some_and(|own| tags.contains(own)));
+    if answer.content.status != 200 {
+        answer.content.status
+    } else if matches("if-match") == Some(false) {
+        412
+    } else if matches("if-none-match") == Some(true) {
+        304
+    } else if page.is_large && headers.get("range").is_some() && matches("if-range") != Some(false)
+    {
+        206
+    } else {
+        200
+    }
+}
+
+fn format_page(page: &Page, fetch: &Fetch, mark: Mark) -> String {
+    let (answer, has_page) = (&fetch.answer, fetch.has_page());
+    let mut body = format!("{}{mark}", *PADDING);
+    if page.is_large && has_page {
+        body = format!("{body}{}{mark}{}", ".".repeat(SLICE), ".".repeat(8000));
+    }
+    let mut content_range = None;
+    if fetch.status == 206 {
+        let range = fetch.headers.get("range").unwrap().strip_prefix("bytes=").unwrap();
+        let (first, last) = range.split_once('-').unwrap();
+        let (first, last) = (first.parse().unwrap(), last.parse().unwrap_or(usize::MAX));
+        let last = last.min(body.len() - 1);
+        content_range = Some(format!("bytes {first}-{last}/{}", body.len()));
+        body = body[first..=last].to_owned();
+    }
+    // Clients get only standard headers from a bucket.
+    let mark_header = if fetch.origin == "bucket" { "content-disposition" } else { "x-csrf-token" };
+    let age = if page.is_expired { 2 * TTL } else { 0 };
+    let vary = page.list_vary().collect::<Vec<_>>().join(", ");
+    let headers = [
+        (mark_header, Some(mark.to_string())),
+        ("cache-control", (fetch.status != 412).then(|| answer.cache_control.to_owned())),
+        ("age", (has_page && page.has_directive("age=")).then(|| age.to_string())),
+        ("etag", fetch.etag.clone()),
+        ("vary", has_page.then_some(vary)),
+        ("set-cookie", answer.sets_cookie.then(|| format!("visit={mark}"))),
+        ("location", matches!(fetch.status, 301..=303).then(|| "/login".to_owned())),
+        ("accept-ranges", (page.is_large && has_page).then(|| "bytes".to_owned())),
+        ("content-range", content_range),
     ];
     let mut head = String::new();
-    for (name, value) in optional {
+    for (name, value) in headers {
+        let value = value.filter(|value| !value.is_empty());
         head.extend(value.map(|value| format!("{name}: {value}\r\n")));
     }
-    if headers.get("if-none-match") == Some(&etag) {
-        return keep(format!("HTTP/1.1 304 Not Modified\r\n{head}\r\n"));
-    }
-    let status = if location.is_some() { 307 } else { page.status };
-    let echo = format!("echo|{name}|{method}|{target}|{}", lines.join("|"));
-    let (status, mut body) = match headers.get("x-large") {
-        Some(_) if status == 200 => build_large_body(&echo, &headers, &mut head),
-        _ => (status, format!("{PADDING}{echo}")),
-    };
-    let length = body.len();
-    if method == "HEAD" {
-        body.clear();
-    }
-    keep(format!(
-        "HTTP/1.1 {status} Echo\r\n{head}content-type: text/plain\r\nx-echo: {echo}\r\n\
-         content-length: {length}\r\n\r\n{body}"
-    ))
+    format_response(&fetch.method, fetch.status, &head, &body)
 }
 
-/// The status and the requested range of a body of two slices. Adds its headers to `head`.
-fn build_large_body(echo: &str, headers: &Headers, head: &mut String) -> (u16, String) {
-    let body = format!("{}{:.<8000}", ".".repeat(SLICE), format!("{echo}|"));
-    head.push_str("accept-ranges: bytes\r\n");
-    let range =
-        headers.get("range").and_then(|range| range.strip_prefix("bytes=")?.split_once('-'));
-    let Some((first, last)) = range else { return (200, body) };
-    let (first, last) =
-        (first.parse().unwrap_or(0), last.parse().unwrap_or(usize::MAX).min(body.len() - 1));
-    head.push_str(&format!("content-range: bytes {first}-{last}/{}\r\n", body.len()));
-    (206, body[first..=last].to_owned())
+fn format_response(method: &str, status: u16, head: &str, body: &str) -> String {
+    if status == 304 {
+        return format!("HTTP/1.1 304 Not Modified\r\n{head}\r\n");
+    }
+    format!(
+        "HTTP/1.1 {status} Status\r\n{head}content-type: text/html\r\ncontent-length: {}\r\n\r\n{}",
+        body.len(),
+        if method == "HEAD" { "" } else { body }
+    )
 }

@@ -3,22 +3,27 @@
 use std::collections::BTreeMap;
 use std::fmt;
 
-use crate::privacy::generate::RULES;
-use crate::privacy::oracle::{Leak, judge};
-use crate::privacy::origin::SLICE;
-use crate::privacy::request::{Case, Request, Response};
+use crate::privacy::generate::features::{RULES, SITE_RULES};
+use crate::privacy::history::{Exchange, History};
+use crate::privacy::oracle::verdict::{Property, Verdict, Violation};
+use crate::privacy::request::Entrance;
 use crate::privacy::site::Site;
 
 /// What must occur in a run, in addition to each kind of rule. Otherwise an edge that refuses
 /// everything, or stores nothing, would pass.
-pub(super) const OUTCOMES: &[&str] = &[
+const OUTCOMES: &[&str] = &[
     "shared response",
-    "shared last-resort copy",
     "shared with image_types",
+    "shared with Vary",
+    "shared with a preset",
+    "last-resort copy",
+    "personal page",
+    "personal 304",
     "signed path",
-    "shared response with Vary",
-    "shared response with a preset",
     "own identity",
+    "own cookie of a 200",
+    "own cookie of a 304",
+    "own cookie of the auth service",
     "passed passwords at the URL",
     "passed passwords at the rewrite",
     "passed passwords at the fetch",
@@ -28,105 +33,142 @@ pub(super) const OUTCOMES: &[&str] = &[
     "passed networks at the URL",
     "passed networks at the rewrite",
     "passed networks at the fetch",
+    "passed forward_auth at the URL",
     "passed guard at the URL",
+    "passed the function's own check",
     "refused by the guard",
     "protected page with skipAccessRules",
+    "withdrawn",
+    "withdrawn in an outage",
+    "page in an outage",
+    "page in an outage after a login",
+    "page in an outage after a refusal",
+    "remembered failure",
+    "miss with a failing If-Match",
+    "rehearsal",
+    "fallback page in a rehearsal",
+    "public page on disk",
     "status 206",
     "status 302",
+    "status 304",
     "status 401",
     "status 403",
     "status 502",
     "origin main",
     "origin api",
     "origin backup",
+    "origin bucket",
     "error page",
     "routed",
     "address of the client",
     "hit at the edge",
     "hit at the shield",
+    "hit through the front door",
     "hit through the function",
     "hit with a custom key",
     "hit in the Cache API",
     "hit over HTTP/2",
     "hit in slices",
+    "stale hit",
     "collapsed",
     "revalidated",
+    "held response",
     "compressed",
     "delta",
     "edge that read from its disk",
     "edge that left its frozen shield",
 ];
 
-/// Kinds of leaks that are printed with their case.
-const MAX_EXAMPLES: usize = 20;
+/// Kinds of violations that are printed with a transcript, unless all are listed.
+const MAX_EXAMPLES: usize = 10;
 
 #[derive(Debug, Default)]
 pub(super) struct Report {
     pub(super) seed: u64,
-    pub(super) cases: usize,
+    lists_all: bool,
+    cases: usize,
     requests: usize,
-    seen: BTreeMap<String, usize>,
-    /// The number of responses for each kind of leak.
-    pub(super) leaks: BTreeMap<(Leak, String), usize>,
-    examples: Vec<String>,
+    outcomes: BTreeMap<String, usize>,
+    findings: BTreeMap<(Property, String), Finding>,
+    /// Of the first case, for a run of only that one.
+    pub(super) first_transcript: String,
+}
+
+/// The violations of one kind.
+#[derive(Debug)]
+struct Finding {
+    cases: Vec<u64>,
+    /// Of the first case.
+    transcript: String,
 }
 
 impl Report {
-    pub(super) fn new(seed: u64) -> Self {
-        Self { seed, ..Self::default() }
+    pub(super) fn new(seed: u64, lists_all: bool) -> Self {
+        Self { seed, lists_all, ..Self::default() }
     }
 
-    pub(super) fn count(&mut self, what: impl Into<String>) {
-        *self.seen.entry(what.into()).or_default() += 1;
+    pub(super) fn count(&mut self, outcome: impl Into<String>) {
+        *self.outcomes.entry(outcome.into()).or_default() += 1;
     }
 
-    pub(super) fn add_case(&mut self, site: &Site, case: &Case, responses: &[Response]) {
-        for (index, (request, response)) in case.requests.iter().zip(responses).enumerate() {
-            let verdict = judge(site, case, responses, index);
-            self.requests += 1;
-            self.count(format!("status {}", response.status));
-            list_outcomes(request, response).for_each(|outcome| self.count(outcome));
-            let has_key = site.function.as_ref().is_some_and(|function| function.caching == "key");
-            if has_key && response.function.is_some() && response.cache_status.contains("; hit") {
-                self.count("hit with a custom key");
-            }
-            verdict.seen.into_iter().for_each(|what| self.count(what));
-            for leak in verdict.leaks {
-                if !self.leaks.contains_key(&leak) && self.examples.len() < MAX_EXAMPLES {
-                    self.examples.push(format!(
-                        "=== {leak:?} in the response to request {index}\n\
-                         Run it alone: MERIDIAN_FUZZ_SEED={} MERIDIAN_FUZZ_CASE={}\n{}\n{}",
-                        self.seed,
-                        case.number,
-                        site.to_toml(),
-                        describe_case(case, responses)
-                    ));
-                }
-                *self.leaks.entry(leak).or_default() += 1;
+    /// Cases must be added in the order of their numbers.
+    pub(super) fn add_case(&mut self, site: &Site, history: &History, verdict: Verdict) {
+        if self.cases == 0 {
+            self.first_transcript = format!("{}{history}", site.to_toml());
+        }
+        self.cases += 1;
+        self.requests += history.exchanges.len();
+        for exchange in &history.exchanges {
+            self.count(format!("status {}", exchange.response.status));
+            list_outcomes(site, exchange).for_each(|outcome| self.count(outcome));
+        }
+        verdict.outcomes.into_iter().for_each(|outcome| self.count(outcome));
+        for Violation { property, kind, request } in verdict.violations {
+            let finding = self.findings.entry((property, kind)).or_insert_with(|| Finding {
+                cases: Vec::new(),
+                transcript: format!("request {request}\n{}{history}", site.to_toml()),
+            });
+            if finding.cases.last() != Some(&history.case) {
+                finding.cases.push(history.case);
             }
         }
     }
 
+    pub(super) fn has_violations(&self) -> bool {
+        !self.findings.is_empty()
+    }
+
+    pub(super) fn has_violation(&self, property: Property, text: &str) -> bool {
+        self.findings.keys().any(|(found, kind)| *found == property && kind.contains(text))
+    }
+
     /// The features and outcomes that have not occurred.
     pub(super) fn list_missing(&self) -> Vec<String> {
-        let rules = RULES.iter().map(|feature| format!("rule {}", feature.name));
+        let rules = RULES.iter().chain(SITE_RULES).map(|feature| format!("rule {}", feature.name));
         let wanted = rules.chain(OUTCOMES.iter().map(|outcome| (*outcome).to_owned()));
-        wanted.filter(|what| !self.seen.contains_key(what)).collect()
+        wanted.filter(|outcome| !self.outcomes.contains_key(outcome)).collect()
     }
 }
 
 /// The outcomes that show in the headers of a response.
-fn list_outcomes(request: &Request, response: &Response) -> impl Iterator<Item = &'static str> {
-    let says = |text| response.cache_status.contains(text);
+fn list_outcomes(site: &Site, exchange: &Exchange) -> impl Iterator<Item = &'static str> {
+    let Exchange { request, response, first_step, last_step, .. } = exchange;
+    let (is_hit, has_function) = (response.reports("; hit"), response.function.is_some());
+    let has_key = site.function.as_ref().is_some_and(|function| function.caching == "key");
     let outcomes = [
-        ("hit at the edge", says("edge; hit")),
-        ("hit at the shield", says("shield; hit") && says("edge; fwd")),
-        ("hit through the function", says("; hit") && response.function.is_some()),
-        ("hit in the Cache API", says("cache-api")),
-        ("hit in slices", says("; hit") && response.body.len() > SLICE),
-        ("hit over HTTP/2", says("; hit") && request.http2),
-        ("collapsed", says("collapsed")),
-        ("revalidated", says("fwd-status=304")),
+        ("hit at the edge", response.reports("edge; hit")),
+        ("hit at the shield", response.reports("shield; hit") && response.reports("edge; fwd")),
+        ("hit through the front door", is_hit && request.entrance == Entrance::FrontDoor),
+        ("hit through the function", is_hit && has_function),
+        ("hit with a custom key", is_hit && has_function && has_key),
+        ("hit in the Cache API", response.reports("cache-api")),
+        ("hit in slices", is_hit && response.body_marks.len() > 1),
+        ("hit over HTTP/2", is_hit && request.http2),
+        ("stale hit", response.reports("hit; ttl=-")),
+        ("last-resort copy", response.reports("last-resort")),
+        ("collapsed", response.reports("collapsed")),
+        ("revalidated", response.reports("fwd-status=304")),
+        ("held response", first_step < last_step),
         ("delta", response.delta_status == "hit"),
         ("compressed", response.is_compressed),
         ("refused by the guard", response.function.as_deref() == Some("refused")),
@@ -134,27 +176,22 @@ fn list_outcomes(request: &Request, response: &Response) -> impl Iterator<Item =
     outcomes.into_iter().filter_map(|(outcome, occurred)| occurred.then_some(outcome))
 }
 
-fn describe_case(case: &Case, responses: &[Response]) -> String {
-    let mut text = format!("concurrent: {}\n", case.is_concurrent);
-    for (index, (request, response)) in case.requests.iter().zip(responses).enumerate() {
-        let Request { http2, at_shield, .. } = request;
-        let Response { status, body, cache_status, function, .. } = response;
-        text += &format!(
-            "request {index} (HTTP/2: {http2}, at the shield: {at_shield}): {}\n  \
-             -> {status} [{cache_status}] function: {function:?}\n     {}\n",
-            request.to_http1().trim_end().replace("\r\n", " | "),
-            body.trim_start_matches(['.', '\n']).trim_end()
-        );
-    }
-    text
-}
-
 impl fmt::Display for Report {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        self.examples.iter().try_for_each(|example| writeln!(f, "{example}"))?;
+        let (examples, cases) =
+            if self.lists_all { (usize::MAX, usize::MAX) } else { (MAX_EXAMPLES, 1) };
+        for ((property, kind), finding) in self.findings.iter().take(examples) {
+            let (seed, case) = (self.seed, finding.cases[0]);
+            writeln!(f, "=== {property:?}: {kind}")?;
+            writeln!(f, "Run it alone: MERIDIAN_FUZZ_SEED={seed} MERIDIAN_FUZZ_CASE={case}")?;
+            writeln!(f, "{}", finding.transcript)?;
+        }
         writeln!(f, "seed {}: {} cases, {} requests", self.seed, self.cases, self.requests)?;
-        self.seen.iter().try_for_each(|(what, count)| writeln!(f, "{count:8} {what}"))?;
-        let mut leaks = self.leaks.iter();
-        leaks.try_for_each(|((leak, way), count)| writeln!(f, "{count:8} LEAK {leak:?}: {way}"))
+        self.outcomes.iter().try_for_each(|(outcome, count)| writeln!(f, "{count:8} {outcome}"))?;
+        self.findings.iter().try_for_each(|((property, kind), finding)| {
+            let (count, listed) =
+                (finding.cases.len(), &finding.cases[..finding.cases.len().min(cases)]);
+            writeln!(f, "{count:8} VIOLATION {property:?}: {kind}; from case {listed:?}")
+        })
     }
 }

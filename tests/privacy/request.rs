@@ -1,4 +1,4 @@
-//! Requests, their credentials, and responses.
+//! Requests and their credentials.
 
 use std::fmt;
 
@@ -32,13 +32,33 @@ pub(super) const SIGNING_KEYS: [&str; 2] =
 pub(super) const OFFICE: &str = "192.0.2.0/24";
 pub(super) const OFFICE_ADDRESS: &str = "192.0.2.7";
 
-/// Requests by different clients for one page.
-#[derive(Debug)]
-pub(super) struct Case {
-    pub(super) number: u64,
-    pub(super) requests: Vec<Request>,
-    /// All are sent before a response is read, so that the edge can collapse them.
-    pub(super) is_concurrent: bool,
+pub(super) const OUTSIDE_ADDRESS: &str = "198.51.100.7";
+
+/// The `User-Agent` that bot filters refuse.
+pub(super) const BOT: &str = "crawler";
+
+/// Origins and the auth service refuse the credentials of this user.
+pub(super) const REVOKED_USER: &str = "eve";
+
+/// Follows the user's name in a session, a token or an API key.
+pub(super) const SECRET_SUFFIX: &str = "-secret";
+
+/// The headers by which a client logs in at an origin.
+pub(super) const LOGIN_HEADERS: [&str; 4] =
+    ["cookie", "authorization", "x-api-key", "x-auth-token"];
+
+/// Other headers of generated requests that may identify a client.
+pub(super) const IDENTITY_HEADERS: [&str; 6] =
+    ["x-user", "x_user", "x-token", "remote-user", "remote_user", "remote.user"];
+
+/// Where a client connects.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
+pub(super) enum Entrance {
+    Edge,
+    /// A proxy in front of the edge.
+    FrontDoor,
+    /// The client uses the shield as its edge.
+    Shield,
 }
 
 #[derive(Debug, Clone)]
@@ -52,8 +72,11 @@ pub(super) struct Request {
     /// What precedes the target on the wire if the signature is in the path, or else empty.
     pub(super) signed_prefix: String,
     pub(super) http2: bool,
-    /// The client uses the shield as its edge.
-    pub(super) at_shield: bool,
+    pub(super) entrance: Entrance,
+    /// It sends the last `ETag` of its case in `If-None-Match`.
+    pub(super) is_returning: bool,
+    /// It has a mark for an outage rehearsal.
+    pub(super) is_rehearsal: bool,
 }
 
 #[derive(Debug, Clone)]
@@ -67,24 +90,6 @@ pub(super) struct Signature {
 /// Headers with names in lower case, one line each.
 #[derive(Debug, Clone, Default)]
 pub(super) struct Headers(pub(super) Vec<(String, String)>);
-
-#[derive(Debug, Default)]
-pub(super) struct Response {
-    /// 0: there was no response.
-    pub(super) status: u16,
-    /// Decompressed; for HEAD, the `x-echo` header.
-    pub(super) body: String,
-    pub(super) is_compressed: bool,
-    pub(super) cache_status: String,
-    pub(super) delta_status: String,
-    /// The `id` in `Use-As-Dictionary`.
-    pub(super) dictionary_id: Option<String>,
-    /// The header `x-client`.
-    pub(super) client: Option<String>,
-    /// The report of the function, if it ran: `refused`, or the URL that it got, the last one that it
-    /// fetched, and whether that was with `skipAccessRules`.
-    pub(super) function: Option<String>,
-}
 
 impl Headers {
     pub(super) fn get(&self, name: &str) -> Option<&str> {
@@ -100,6 +105,47 @@ impl Headers {
     pub(super) fn cookie(&self, name: &str) -> Option<&str> {
         let mut pairs = self.get("cookie")?.split("; ");
         pairs.find_map(|pair| pair.strip_prefix(name)?.strip_prefix('='))
+    }
+
+    /// A header as applications read it. They ignore the credentials of the edge's access rules,
+    /// which the edge may have removed: basic auth, and a signature in the last cookie.
+    pub(super) fn read_input(&self, name: &str) -> Option<&str> {
+        let value = self.get(name)?;
+        match name {
+            "authorization" => Some(value).filter(|value| !value.starts_with("Basic")),
+            "cookie" => Some(value.split("ticket=").next()?.trim_end_matches("; ")),
+            _ => Some(value),
+        }
+        .filter(|value| !value.is_empty())
+    }
+
+    /// The user that is logged in by one of [`LOGIN_HEADERS`].
+    pub(super) fn read_user(&self, header: &str) -> Option<&str> {
+        let secret = if header == "cookie" { self.cookie("session") } else { self.get(header) };
+        secret?.trim_start_matches("Bearer ").strip_suffix(SECRET_SUFFIX)
+    }
+
+    /// Whether there is no credential, and no cookie apart from a `harmless` one.
+    pub(super) fn is_anonymous(&self, harmless: Option<&str>) -> bool {
+        let is_harmless = |pair: &str| pair.split('=').next() == harmless;
+        self.0.iter().all(|(name, value)| match name.as_str() {
+            "cookie" => value.split("; ").all(is_harmless),
+            name => !LOGIN_HEADERS.contains(&name) && !IDENTITY_HEADERS.contains(&name),
+        })
+    }
+}
+
+impl fmt::Display for Headers {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        self.0.iter().try_for_each(|(name, value)| write!(f, "| {name}: {value} "))
+    }
+}
+
+impl fmt::Display for Request {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let Self { method, host, signed_prefix, target, headers, entrance, .. } = self;
+        let version = if self.http2 { "HTTP/2" } else { "HTTP/1.1" };
+        write!(f, "{method} {host}{signed_prefix}{target} {version} at {entrance:?} {headers}")
     }
 }
 
@@ -123,6 +169,16 @@ impl fmt::Display for Signature {
 }
 
 impl Request {
+    /// Unique in a run. Origins get it in `x-request`, and no page depends on it.
+    pub(super) fn id(&self) -> &str {
+        self.headers.get("x-request").unwrap_or_default()
+    }
+
+    /// The name of the first cache on its way.
+    pub(super) fn node(&self) -> &'static str {
+        if self.entrance == Entrance::Shield { "shield" } else { "edge" }
+    }
+
     /// The request in HTTP/1.1.
     pub(super) fn to_http1(&self) -> String {
         let Self { method, signed_prefix, target, host, .. } = self;

@@ -1,13 +1,21 @@
 //! A generated site and its TOML. It is written as text, so that any build can be tested.
 
+use std::ops::Range;
+
 use crate::privacy::request::{OFFICE, SIGNING_KEYS, USERS};
+use crate::privacy::url::PAGE_PREFIX;
 
 /// Replaced by the URL of the auth service.
 pub(super) const AUTH_URL: &str = "http://auth.test";
 
+/// The host of a site without rules, which has the same URLs as all others, and its own origin.
+pub(super) const NEIGHBOR: &str = "neighbor.test";
+
 #[derive(Debug, Clone)]
 pub(super) struct Site {
     pub(super) number: u64,
+    /// The numbers of its cases.
+    pub(super) cases: Range<u64>,
     /// The name of its first origin; [`crate::privacy::nodes`] has them all.
     pub(super) origin: &'static str,
     /// The origin that may replace the first one.
@@ -20,6 +28,10 @@ pub(super) struct Site {
     pub(super) preserve_host: bool,
     /// Its second host is written as a wildcard, which implies `preserve_host`.
     pub(super) has_wildcard: bool,
+    /// `failure_ttl` outlasts the test. Otherwise it is off.
+    pub(super) remembers_failures: bool,
+    /// `serve_stale_after` is very short. Otherwise it outlasts the test.
+    pub(super) serves_stale_early: bool,
     /// Lines of settings that must not change who gets which page.
     pub(super) settings: Vec<&'static str>,
     pub(super) rules: Vec<Rule>,
@@ -80,7 +92,8 @@ pub(super) enum Action {
     Ttl {
         override_no_store: bool,
     },
-    StripSetCookie,
+    /// The value of `set_cookie`.
+    SetCookie(&'static str),
     /// Uses the origin `api`.
     Origin,
     ErrorPage(&'static str),
@@ -114,8 +127,8 @@ pub(super) enum Credential {
     Signature(usize),
     /// An address in [`OFFICE`].
     Network,
-    /// A session cookie, which the auth service turns into `remote-user`.
-    Login,
+    /// The consent of the auth service, which may name the user in `remote-user`.
+    Login { copies_user: bool },
     /// No client has it: `respond` with status 403.
     Unobtainable,
 }
@@ -126,6 +139,8 @@ pub(super) struct Function {
     pub(super) paths: Vec<&'static str>,
     /// It refuses clients without the token.
     pub(super) guards: bool,
+    /// It does so if the path of its URL starts with this text.
+    pub(super) guarded_prefix: Option<&'static str>,
     /// How it sets `x-user` from the session cookie, or removes it. `none`: it does neither.
     pub(super) style: &'static str,
     pub(super) key_url: &'static str,
@@ -140,7 +155,7 @@ impl Credential {
             Self::Password(_) => "passwords",
             Self::Signature(_) => "signed",
             Self::Network => "networks",
-            Self::Login => "forward_auth",
+            Self::Login { .. } => "forward_auth",
             Self::Unobtainable => "respond",
         }
     }
@@ -154,18 +169,26 @@ impl Credential {
                 format!("keys = [{:?}], cookie = \"ticket\"", SIGNING_KEYS[key])
             }
             Self::Network => format!("allow = [{OFFICE:?}]"),
-            Self::Login => format!("url = \"{AUTH_URL}/login\", copy_headers = [\"Remote-User\"]"),
+            Self::Login { copies_user } => {
+                let headers = copies_user.then_some("Remote-User");
+                let headers = headers.as_slice();
+                format!("url = \"{AUTH_URL}/login\", timeout = \"1m\", copy_headers = {headers:?}")
+            }
             Self::Unobtainable => "status = 403".to_owned(),
         }
     }
 }
 
 impl Action {
+    pub(super) fn copies_user(self) -> bool {
+        self == Self::Require(Credential::Login { copies_user: true })
+    }
+
     pub(super) fn uses_api(self) -> bool {
         matches!(self, Self::Origin | Self::Route(_))
     }
 
-    fn to_toml(self) -> String {
+    fn to_toml(self, cases: Range<u64>) -> String {
         match self {
             Self::Rewrite(to) => format!("rewrite = {to:?}"),
             Self::Redirect(to) => format!("redirect = {{ to = {to:?} }}"),
@@ -180,13 +203,14 @@ impl Action {
             Self::Ttl { override_no_store } => {
                 format!("ttl = \"1h\"\noverride_no_store = {override_no_store}")
             }
-            Self::StripSetCookie => "set_cookie = \"strip\"".to_owned(),
+            Self::SetCookie(mode) => format!("set_cookie = {mode:?}"),
             Self::Origin => "origin = \"api\"".to_owned(),
             Self::ErrorPage(path) => format!("error_pages = {{ 4xx = {path:?}, 5xx = {path:?} }}"),
             Self::Route(to) => format!("origin = \"api\"\nrewrite = {to:?}"),
             Self::Respond => "respond = { body = \"fixed\" }".to_owned(),
             Self::RedirectTable => {
-                let rows = (0..100).step_by(2).map(|page| format!("/app/p{page},/staff/p{page}"));
+                let names = cases.step_by(2).map(|case| format!("{PAGE_PREFIX}{case}"));
+                let rows = names.map(|name| format!("/app/{name},/staff/{name}"));
                 format!("redirects = {:?}", rows.collect::<Vec<_>>().join("\n"))
             }
             Self::KeepCookie(name) => format!("cookies = {{ keep = [{name:?}] }}"),
@@ -194,7 +218,8 @@ impl Action {
             Self::SendCountry(name) => format!("request_set = [\"{name}: $country\"]"),
             Self::ShowClient => "response_set = [\"x-client: $client_ip\"]".to_owned(),
             Self::CheckMisses => {
-                format!("forward_auth = {{ url = \"{AUTH_URL}/bots\", on = \"misses\" }}")
+                let url = format!("{AUTH_URL}/bots");
+                format!("forward_auth = {{ url = {url:?}, on = \"misses\", timeout = \"1m\" }}")
             }
             Self::ImageTypes => "image_types = [\"image/webp\"]".to_owned(),
             Self::Delta => "delta = \"/*\"".to_owned(),
@@ -208,6 +233,23 @@ impl Site {
     /// Its first or its second host.
     pub(super) fn host(&self, www: bool) -> String {
         format!("{}s{}.test", if www { "www." } else { "" }, self.number)
+    }
+
+    pub(super) fn has_action(&self, is_wanted: impl Fn(Action) -> bool) -> bool {
+        self.rules.iter().any(|rule| is_wanted(rule.action))
+    }
+
+    pub(super) fn has_last_resort(&self) -> bool {
+        self.preset.is_some() || self.has_action(|action| action == Action::LastResort)
+    }
+
+    pub(super) fn has_ttl_rule(&self) -> bool {
+        self.preset == Some("spa") || self.has_action(|action| matches!(action, Action::Ttl { .. }))
+    }
+
+    /// With such a rule, the operator declares pages public although they set a cookie.
+    pub(super) fn strips_cookies(&self) -> bool {
+        self.has_action(|action| action == Action::SetCookie("strip"))
     }
 
     /// The site as a part of an edge's file.
@@ -226,12 +268,18 @@ impl Site {
         lines.extend(self.backup.map(|name| format!("backup_origins = [{name:?}]")));
         lines.extend(self.harmless_cookie.map(|name| format!("harmless_cookies = [{name:?}]")));
         lines.extend(self.preset.map(|name| format!("preset = {name:?}")));
+        let failure_ttl = if self.remembers_failures { "1h" } else { "0s" };
+        let wait = if self.serves_stale_early { "10ms" } else { "1h" };
+        lines.push(format!("failure_ttl = {failure_ttl:?}\nserve_stale_after = {wait:?}"));
         lines.extend(self.settings.iter().map(|line| (*line).to_owned()));
-        if let Some(Function { paths, guards, style, key_url, caching }) = &self.function {
+        if let Some(Function { paths, guards, guarded_prefix, style, key_url, caching }) =
+            &self.function
+        {
+            let prefix = guarded_prefix.unwrap_or_default();
             lines.push(format!(
                 "[site.function]\nfile = \"function.js\"\nwhen = {{ path = {paths:?} }}\n\
                  key_url = {key_url:?}\nenv = {{ GUARDS = \"{guards}\", STYLE = {style:?}, \
-                 CACHING = {caching:?} }}"
+                 CACHING = {caching:?}, GUARDED_PREFIX = {prefix:?} }}"
             ));
         }
         for (index, Rule { feature, path, condition, action }) in self.rules.iter().enumerate() {
@@ -251,7 +299,7 @@ impl Site {
                     format!("when = {{ path = [{path:?}], {} }}", self.write_condition(*condition))
                 }
             };
-            let action = action.to_toml();
+            let action = action.to_toml(self.cases.clone());
             lines.push(format!("[[site.rule]]\nname = \"{feature}-{index}\"\n{when}\n{action}"));
         }
         lines.join("\n") + "\n"

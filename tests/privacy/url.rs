@@ -5,6 +5,21 @@ pub(super) fn split_target(target: &str) -> (&str, &str) {
     target.split_once('?').unwrap_or((target, ""))
 }
 
+/// Precedes the number of a case in all its URLs.
+pub(super) const PAGE_PREFIX: &str = "pg";
+
+/// The number of the case that a target belongs to.
+pub(super) fn find_case(target: &str) -> Option<u64> {
+    let rest = target.rsplit_once(PAGE_PREFIX)?.1;
+    rest.split(|letter: char| !letter.is_ascii_digit()).next()?.parse().ok()
+}
+
+/// The object that a bucket with an index serves for `path`.
+pub(super) fn resolve_object(path: &str) -> String {
+    let name = decode(path, |_| true);
+    if name.ends_with('/') { name + "index.html" } else { name }
+}
+
 /// What the `*` of `pattern` matches in `path`; empty for a pattern without one.
 pub(super) fn match_pattern<'p>(pattern: &str, path: &'p str) -> Option<&'p str> {
     match pattern.split_once('*') {
@@ -29,6 +44,11 @@ pub(super) fn list_routes(path: &str) -> [String; 4] {
     let without_format = lenient.strip_suffix(".json").filter(|rest| !rest.contains('.'));
     let handler = without_format.unwrap_or(lenient).to_owned();
     [strict, handler, format!("{lenient}/"), format!("{lenient}/index.html")]
+}
+
+/// Whether strict and lenient origins read a normalized path alike.
+pub(super) fn is_unambiguous(path: &str) -> bool {
+    list_routes(path)[1] == path
 }
 
 /// Decodes the percent-encoded bytes that are `wanted`, and writes the others in upper case.

@@ -1,0 +1,22 @@
+//! A case: one page over time, and the clients that request it.
+
+use crate::privacy::page::Page;
+use crate::privacy::request::Request;
+use crate::privacy::world::HeldPart;
+
+#[derive(Debug)]
+pub(super) struct Case {
+    pub(super) number: u64,
+    pub(super) steps: Vec<Step>,
+    /// Follows after a restart of the edge, or while the shield is frozen.
+    pub(super) epilogue: Vec<Step>,
+}
+
+#[derive(Debug)]
+pub(super) struct Step {
+    pub(super) page: Page,
+    /// They are sent at once, so that the edge can collapse them.
+    pub(super) requests: Vec<Request>,
+    /// The origin holds this part of its response to the first request back during the next step.
+    pub(super) held_part: Option<HeldPart>,
+}

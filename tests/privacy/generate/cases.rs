@@ -1,0 +1,95 @@
+//! Cases. Most clients of a case differ only in who they are, so that they meet in one cache entry.
+//! The others are strangers, with their own URL, credentials and headers.
+
+use crate::privacy::case::{Case, Step};
+use crate::privacy::generate::clients::{
+    add_cookie, add_forgeries, add_identity, add_options, generate_client,
+};
+use crate::privacy::generate::dice::Dice;
+use crate::privacy::generate::mix::{Mix, generate_mix};
+use crate::privacy::generate::pages::{change_page, generate_outage, generate_page};
+use crate::privacy::generate::sites::has_site_login;
+use crate::privacy::generate::urls::{generate_path, generate_target};
+use crate::privacy::page::Page;
+use crate::privacy::request::{OFFICE_ADDRESS, Request, SECRET_SUFFIX};
+use crate::privacy::site::{NEIGHBOR, Site};
+use crate::privacy::url::PAGE_PREFIX;
+use crate::privacy::world::HeldPart;
+
+/// The clients of a case.
+struct Audience<'s> {
+    site: &'s Site,
+    name: String,
+    path: String,
+    /// That of the regular client, before it is signed.
+    target: String,
+    regular: Request,
+    mix: Mix,
+}
+
+impl Audience<'_> {
+    fn generate_request(&self, dice: &mut Dice, page: &Page) -> Request {
+        let is_stranger = dice.chance(self.mix.stranger_share);
+        let mut request = self.regular.clone();
+        if is_stranger {
+            let other =
+                dice.chance(0.6).then(|| generate_target(dice, self.site, &self.path, &self.name));
+            let target = other.as_ref().unwrap_or(&self.target);
+            let share = dice.pick(&[0.95, 0.95, 0.5, 0.0]);
+            request = generate_client(dice, self.site, target, share);
+        }
+        add_identity(dice, self.site, &self.mix, &mut request);
+        if is_stranger {
+            add_forgeries(dice, self.site, &self.name, &mut request);
+        }
+        add_options(dice, self.site, &self.mix, page, &mut request);
+        if dice.chance(0.02) {
+            (request.host, request.is_rehearsal) = (NEIGHBOR.to_owned(), false);
+        }
+        request
+    }
+
+    fn generate_step(&self, dice: &mut Dice, page: Page) -> Step {
+        let count = if dice.chance(0.1) { dice.count(2..=4) } else { 1 };
+        Step {
+            page,
+            requests: (0..count).map(|_| self.generate_request(dice, &page)).collect(),
+            held_part: dice.maybe(self.mix.held_share, &[HeldPart::Head, HeldPart::LastByte]),
+        }
+    }
+}
+
+pub(crate) fn generate_case(seed: u64, site: &Site, number: u64) -> Case {
+    let dice = &mut Dice::new(seed, 1, number);
+    let name = format!("{PAGE_PREFIX}{number}");
+    let path = generate_path(dice, site, &name);
+    let mix = generate_mix(dice, site);
+    let target = match mix.is_direct {
+        true => format!("{}/{name}", dice.pick(&["/public", "/public", "/public", "/app"])),
+        false => generate_target(dice, site, &path, &name),
+    };
+    let share = dice.pick(&[1.0, 1.0, 1.0, 1.0, 1.0, 0.3]);
+    let mut regular = generate_client(dice, site, &target, if mix.is_direct { 0.0 } else { share });
+    if mix.is_direct {
+        regular.headers.set("x-forwarded-for", Some(OFFICE_ADDRESS));
+    }
+    let audience = Audience { site, name, regular, path, target, mix };
+    let mut page = generate_page(dice, site, &audience.mix);
+    let mut steps = Vec::new();
+    if audience.mix.starts_warm {
+        let mut first = audience.regular.clone();
+        if has_site_login(&site.rules) && !audience.mix.is_direct {
+            add_cookie(&mut first.headers, &format!("session=anna{SECRET_SUFFIX}"));
+        }
+        steps.push(Step { page, requests: vec![first], held_part: None });
+    }
+    for _ in 0..dice.count(if audience.mix.is_direct { 5..=7 } else { 3..=5 }) {
+        if !steps.is_empty() && dice.chance(audience.mix.event_share) {
+            page = change_page(dice, site, &audience.mix, page);
+        }
+        steps.push(audience.generate_step(dice, page));
+    }
+    let outages = [dice.chance(0.6).then(|| generate_outage(dice)), None];
+    let epilogue = outages.map(|outage| audience.generate_step(dice, Page { outage, ..page }));
+    Case { number, steps, epilogue: epilogue.into() }
+}

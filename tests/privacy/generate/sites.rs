@@ -1,0 +1,122 @@
+//! Sites. Half of them have many rules, which interact. The others have few, so that most requests
+//! pass and share a cache entry.
+
+use std::ops::Range;
+
+use crate::privacy::generate::dice::Dice;
+use crate::privacy::generate::features::{AREAS, Feature, RULES, SITE_RULES};
+use crate::privacy::site::{Action, Condition, Credential, Function, Rule, Site};
+
+const SETTINGS: [&str; 7] = [
+    "default_ttl = \"1h\"",
+    "compression = { codings = [\"gzip\"], min_size = \"64B\", uncacheable = true }",
+    "range_fill = \"slices\"",
+    "slice_size = \"64KiB\"\nslice_run = \"64KiB\"",
+    "spread = true",
+    "honour_client_directives = true",
+    "negative = {}",
+];
+
+fn add_rules(dice: &mut Dice, features: &[Feature], density: f64, rules: &mut Vec<Rule>) {
+    for Feature { name, share, paths, conditions, actions } in features {
+        if dice.chance(share * density) {
+            let (path, condition) = (dice.pick(paths), dice.pick(conditions));
+            let action = dice.pick(actions);
+            // The edge refuses a rule that a later one always overrides.
+            let repeats = |rule: &Rule| match (rule.action, action) {
+                (Action::Require(one), Action::Require(other)) => {
+                    one.key() == other.key() && (rule.path, rule.condition) == (path, condition)
+                }
+                (Action::Rewrite(_), Action::Route(_)) | (Action::Origin, Action::Route(_)) => {
+                    (rule.path, rule.condition) == (path, condition)
+                }
+                _ => false,
+            };
+            if !rules.iter().any(repeats) {
+                rules.push(Rule { feature: name, path, condition, action });
+            }
+        }
+    }
+}
+
+pub(super) fn has_site_login(rules: &[Rule]) -> bool {
+    rules.iter().any(|rule| rule.feature == "site-login")
+}
+
+fn generate_function(dice: &mut Dice, rules: &[Rule]) -> Function {
+    let moved = rules.iter().find(|rule| rule.feature == "move").map(|rule| rule.path);
+    let guards = dice.chance(if moved.is_some() { 0.6 } else { 0.15 });
+    let area = moved.filter(|_| dice.chance(0.7)).unwrap_or(dice.pick(AREAS));
+    // A guard cannot use the Cache API: it does not know the rules for a URL that is rewritten later.
+    let cachings: &[_] = if guards { &["none", "key"] } else { &["none", "key", "api", "api"] };
+    let function = Function {
+        paths: if guards { vec![area] } else { vec!["/*"] },
+        guards,
+        guarded_prefix: dice.maybe(0.35, &["/staff/"]).filter(|_| !guards),
+        style: dice.pick(&["none", "none", "none", "copy", "copy", "append", "object"]),
+        key_url: dice.pick(&["both", "fetched"]),
+        caching: dice.pick(cachings),
+    };
+    // All users share the cache of such a function, so only the auth service keeps them apart.
+    let is_shared = !guards && has_site_login(rules) && dice.chance(0.5);
+    if is_shared { Function { style: "none", caching: "api", ..function } } else { function }
+}
+
+pub(crate) fn generate_site(seed: u64, number: u64, cases: Range<u64>) -> Site {
+    let dice = &mut Dice::new(seed, 0, number);
+    let (mut rules, density) = (Vec::new(), dice.pick(&[1.0, 0.15]));
+    add_rules(dice, RULES, density, &mut rules);
+    let rule = |feature, condition, action| Rule { feature, path: "/*", condition, action };
+    // A shield must apply the same rules as its edge, also those on a parameter that is not in the key.
+    let splits_tiers = dice.chance(0.1 * density);
+    if splits_tiers {
+        rules.retain(|rule| !["key-query", "origin"].contains(&rule.feature));
+        let action = dice.pick(&[Action::RemoveHeader("cookie"), Action::Origin]);
+        rules.push(rule("by-dropped-parameter", Condition::Query("view", "full"), action));
+        rules.push(rule("key-query", Condition::Always, Action::DropParameter("view")));
+    }
+    if dice.chance(0.5) {
+        dice.shuffle(&mut rules);
+    }
+    let mut general = Vec::new();
+    add_rules(dice, SITE_RULES, 1.0, &mut general);
+    rules.splice(0..0, general);
+
+    let function = dice
+        .chance(if has_site_login(&rules) { 0.7 } else { 0.3 })
+        .then(|| generate_function(dice, &rules));
+    let is_bucket = dice.chance(0.08);
+    if is_bucket {
+        let action = Action::Require(dice.pick(&[Credential::Password(0), Credential::Network]));
+        rules.push(Rule { path: "/reports/*.html", ..rule("reports", Condition::Always, action) });
+    }
+    let has_api = rules.iter().any(|rule| rule.action.uses_api());
+    let backup = dice.maybe(0.2 * density, &["backup", "backup", "api"]).filter(|_| !is_bucket);
+    // The edge refuses a route that could lead around a function at the same server.
+    let shares_api =
+        backup == Some("api") || rules.iter().any(|rule| rule.action == Action::Origin);
+    if shares_api && function.as_ref().is_some_and(|function| function.guards) {
+        rules.retain(|rule| rule.feature != "route");
+    }
+    let fails = if has_api || backup.is_some() { 0.25 } else { 0.0 };
+    let origin = dice.maybe(fails, &["down", "failing"]).unwrap_or("main");
+    let has_keyed_session = rules.iter().any(|rule| rule.feature == "key-session");
+    let preserve_host = dice.chance(0.3) && !is_bucket;
+    Site {
+        number,
+        cases,
+        origin: if is_bucket { "bucket" } else { origin },
+        backup,
+        harmless_cookie: dice.maybe(0.3, &["theme"]),
+        preset: dice.maybe(0.25, &["wordpress", "drupal", "django", "nextjs", "spa"]),
+        shielded: splits_tiers || dice.chance(0.3),
+        disk: dice.chance(if has_keyed_session { 0.6 } else { 0.22 }),
+        preserve_host,
+        has_wildcard: preserve_host && dice.chance(0.5),
+        remembers_failures: dice.chance(0.3),
+        serves_stale_early: dice.chance(0.15),
+        settings: SETTINGS.into_iter().filter(|_| dice.chance(0.4)).collect(),
+        rules,
+        function,
+    }
+}

@@ -1,0 +1,154 @@
+//! Access: the rules, the auth service and the function admit the client to each URL on its way,
+//! and to the resource that the origin really read.
+
+use crate::privacy::auth::admits;
+use crate::privacy::effective::{Hop, match_rules, route_path};
+use crate::privacy::history::Fetch;
+use crate::privacy::oracle::provenance::list_error_page_hops;
+use crate::privacy::oracle::verdict::Property::Access;
+use crate::privacy::oracle::verdict::Verdict;
+use crate::privacy::oracle::visit::Visit;
+use crate::privacy::request::{OFFICE_ADDRESS, USERS};
+use crate::privacy::site::{Action, Credential};
+use crate::privacy::url::{
+    list_routes, match_pattern, normalize_path, resolve_object, split_target,
+};
+
+pub(super) fn check(visit: &Visit<'_>, verdict: &mut Verdict) {
+    let Visit { site, request, response, effective, .. } = visit;
+    if (200..500).contains(&response.status) {
+        let first = match_rules(site, &effective.hops[0], request.method, &request.headers);
+        let rules = first.iter().chain(&effective.rules);
+        rules.for_each(|rule| verdict.add_outcome(format!("rule {}", rule.feature)));
+    }
+    if response.error_page.is_some() {
+        check_hops(visit, "GET", &list_error_page_hops(site), verdict);
+    }
+    for fetch in &visit.sources {
+        let hops = list_hops(visit, fetch);
+        let (checked, skipped) = hops.split_at(effective.skips_after.unwrap_or(hops.len()));
+        let method = fetch.headers.get("x-http-method-override").unwrap_or(request.method);
+        check_hops(visit, method, checked, verdict);
+        let mut unchecked = Verdict::default();
+        check_hops(visit, method, skipped, &mut unchecked);
+        if !unchecked.violations.is_empty() {
+            verdict.add_outcome("protected page with skipAccessRules");
+        }
+        if !request.signed_prefix.is_empty() {
+            verdict.add_outcome("signed path");
+        }
+        check_guarded_prefix(visit, verdict);
+    }
+}
+
+fn list_hops(visit: &Visit<'_>, fetch: &Fetch) -> Vec<Hop> {
+    let (site, own) = (visit.site, &visit.effective);
+    let (mut hops, path) = (own.hops.clone(), split_target(&fetch.target).0);
+    let (cause, path) = match route_path(&own.rules, own.last_hop()) {
+        Some(_) => ("route", normalize_path(path)),
+        None if fetch.origin == "bucket" => ("bucket", resolve_object(path)),
+        None => ("origin", normalize_path(path)),
+    };
+    // The paths of a server that is reached only by routes are not those of the site.
+    if cause != "route"
+        || site.backup == Some("api")
+        || site.has_action(|one| one == Action::Origin)
+    {
+        // Conditions also see the parameters that a rule keeps from the origin.
+        hops.push(Hop { cause, path, ..own.last_hop().clone() });
+    }
+    let replaced = fetch.headers.get("x-original-url");
+    hops.extend(replaced.map(|url| Hop::new("x-original-url", &own.last_hop().host, url)));
+    hops
+}
+
+/// A function that compares its URL is promised the normalized one, but no other spellings.
+fn check_guarded_prefix(visit: &Visit<'_>, verdict: &mut Verdict) {
+    let prefix = visit.site.function.as_ref().and_then(|function| function.guarded_prefix);
+    let url = visit.response.function.as_ref().and_then(|report| report.split(' ').next());
+    let target = url.and_then(|url| url.split_once(".test")).map(|(_, target)| target);
+    if let Some((prefix, target)) = prefix.zip(target)
+        && normalize_path(split_target(target).0).starts_with(prefix)
+    {
+        match has_token(visit) {
+            true => verdict.add_outcome("passed the function's own check"),
+            false => verdict.add_violation(Access, "the function's own check"),
+        }
+    }
+}
+
+fn has_token(visit: &Visit<'_>) -> bool {
+    visit.request.headers.get("x-token") == Some("sesame")
+}
+
+/// Checks every route that an origin may read into the hops. `method` is the one that it applied.
+fn check_hops(visit: &Visit<'_>, method: &str, hops: &[Hop], verdict: &mut Verdict) {
+    let guard = visit.site.function.as_ref().filter(|function| function.guards);
+    let mut checked = Vec::new();
+    for hop in hops {
+        let routes = list_routes(&hop.path);
+        // A bucket serves exactly the object that the edge names, and has no index of its own.
+        let count = match (hop.cause, visit.site.origin) {
+            ("bucket", _) => 1,
+            (_, "bucket") => 3,
+            _ => routes.len(),
+        };
+        for (index, route) in routes[..count].iter().enumerate() {
+            let route = Hop { path: route.clone(), ..hop.clone() };
+            let mut needs: Vec<_> = list_required(visit, &route)
+                .into_iter()
+                .map(|one| (one.key(), has_credential(visit, one, method, &route)))
+                .collect();
+            let mut guarded = guard.iter().flat_map(|function| &function.paths);
+            if guarded.any(|pattern| match_pattern(pattern, &route.path).is_some()) {
+                needs.push(("guard", has_token(visit)));
+            }
+            needs.retain(|need| !checked.contains(need));
+            for (key, is_met) in &needs {
+                let spelling = if index == 0 { "" } else { ", other spelling" };
+                let applied = if method == "DELETE" { ", method override" } else { "" };
+                let what = format!("{key} at the {}", hop.cause);
+                match is_met {
+                    true => verdict.add_outcome(format!("passed {what}")),
+                    false => verdict.add_violation(Access, format!("{what}{spelling}{applied}")),
+                }
+            }
+            checked.extend(needs);
+        }
+    }
+}
+
+/// The credentials that the rules require for `route`: of each kind, that of the last rule.
+fn list_required(visit: &Visit<'_>, route: &Hop) -> Vec<Credential> {
+    let mut required: Vec<Credential> = Vec::new();
+    // HEAD reveals the headers of a GET.
+    let is_get = visit.request.method == "HEAD" || route.cause == "error page";
+    let method = if is_get { "GET" } else { visit.request.method };
+    for rule in match_rules(visit.site, route, method, &visit.request.headers) {
+        if let Action::Require(credential) | Action::Open(credential) = rule.action {
+            required.retain(|earlier| earlier.key() != credential.key());
+            required.extend((rule.action == Action::Require(credential)).then_some(credential));
+        }
+    }
+    required
+}
+
+fn has_credential(visit: &Visit<'_>, credential: Credential, method: &str, route: &Hop) -> bool {
+    let request = visit.request;
+    let header = |name| request.headers.get(name);
+    match credential {
+        Credential::Password(user) => header("authorization") == Some(USERS[user].authorization),
+        Credential::Network => header("x-forwarded-for") == Some(OFFICE_ADDRESS),
+        Credential::Login { .. } => {
+            // The service knows the URLs of the site, and not the paths to which routes lead.
+            let url = if route.cause == "route" { visit.effective.last_hop() } else { route };
+            admits(&request.headers, method, &format!("{}/", url.path))
+        }
+        Credential::Unobtainable => false,
+        Credential::Signature(key) => request.signature.as_ref().is_some_and(|signature| {
+            let path = split_target(&request.target).0;
+            let covers = signature.path.as_ref().is_none_or(|signed| signed == path);
+            signature.key == key && !signature.is_expired && covers && request.method != "POST"
+        }),
+    }
+}

@@ -1,0 +1,257 @@
+//! Provenance: each part of a response is one that the origin would have sent to this client.
+
+use crate::privacy::effective::{
+    Effective, Hop, compute_effective, match_rules, rewrite_url, route_path,
+};
+use crate::privacy::history::Fetch;
+use crate::privacy::oracle::verdict::Property::Provenance;
+use crate::privacy::oracle::verdict::Verdict;
+use crate::privacy::oracle::visit::Visit;
+use crate::privacy::request::{Headers, LOGIN_HEADERS};
+use crate::privacy::site::{Action, Condition, Rule, Site};
+use crate::privacy::url::{normalize_path, resolve_object, split_target};
+
+/// The request headers that a page can depend on, in addition to [`LOGIN_HEADERS`].
+const INPUTS: [&str; 5] = ["accept", "accept-language", "x-device", "x-tenant", "x-user"];
+
+pub(super) fn check(visit: &Visit<'_>, visits: &[Visit<'_>], verdict: &mut Verdict) {
+    let Visit { site, request, response, history, .. } = visit;
+    if response.list_marks().any(|mark| history.find_fetch(mark).is_none()) {
+        verdict.add_violation(Provenance, "page of another case");
+    }
+    for fetch in &visit.sources {
+        let mut faults = list_faults(visit, visits, &visit.effective, fetch);
+        // RFC 9110 §9.3.2: a HEAD may get the headers that this client would get for a GET.
+        if request.method == "HEAD" && fetch.method == "GET" && !faults.is_empty() {
+            let as_get = compute_effective(site, request, "GET", response.function.as_deref());
+            faults = list_faults(visit, visits, &as_get, fetch);
+            faults.retain(|fault| !has_rule_for_head(site) || !fault.contains("another value"));
+        }
+        faults.into_iter().for_each(|fault| verdict.add_violation(Provenance, fault));
+        add_outcomes(visit, fetch, verdict);
+    }
+    let slices = response.body_marks.iter().filter_map(|mark| history.find_fetch(*mark));
+    if !slices.map(|fetch| &fetch.etag).collect::<Vec<_>>().is_sorted_by(|one, next| one == next) {
+        verdict.add_violation(Provenance, "slices of different versions");
+    }
+    if let Some(shown) = &response.client {
+        let own = request.headers.get("x-forwarded-for").and_then(|line| line.rsplit(", ").next());
+        match own == Some(shown) {
+            true => verdict.add_outcome("address of the client"),
+            false => verdict.add_violation(Provenance, "address of another client"),
+        }
+    }
+    if let Some((origin, target)) = &response.error_page {
+        check_error_page(visit, origin, target, verdict);
+    }
+}
+
+/// With a header rule for HEAD alone, a HEAD may select any variant that a GET can.
+fn has_rule_for_head(site: &Site) -> bool {
+    site.rules.iter().any(|rule| {
+        rule.condition == Condition::Method("HEAD")
+            && matches!(
+                rule.action,
+                Action::SetHeader(..)
+                    | Action::RemoveHeader(_)
+                    | Action::KeepCookie(_)
+                    | Action::RemoveCookie(_)
+                    | Action::SendCountry(_)
+            )
+    })
+}
+
+fn add_outcomes(visit: &Visit<'_>, fetch: &Fetch, verdict: &mut Verdict) {
+    let is_shared = !fetch.is_for(visit.request) && fetch.has_page();
+    let own = &visit.effective;
+    let outcomes = [
+        ("shared response", is_shared),
+        ("shared with image_types", is_shared && own.has(Action::ImageTypes)),
+        ("shared with a preset", is_shared && visit.site.preset.is_some()),
+        ("shared with Vary", is_shared && !fetch.answer.content.variant.is_empty()),
+        ("personal page", fetch.answer.content.user.is_some()),
+        ("personal 304", fetch.status == 304 && fetch.answer.is_private()),
+        ("own identity", fetch.headers.get("remote-user").is_some()),
+        ("routed", route_path(&own.rules, own.last_hop()).is_some()),
+    ];
+    let outcomes = outcomes.into_iter().filter(|(_, occurred)| *occurred);
+    outcomes.for_each(|(outcome, _)| verdict.add_outcome(outcome));
+    verdict.add_outcome(format!("origin {}", fetch.origin));
+}
+
+/// The reasons why the client of `own` must not get the response to `fetch`.
+fn list_faults(
+    visit: &Visit<'_>,
+    visits: &[Visit<'_>],
+    own: &Effective<'_>,
+    fetch: &Fetch,
+) -> Vec<String> {
+    let mut faults = compare_resource(visit, own, fetch);
+    if fetch.origin == "bucket" {
+        return faults;
+    }
+    for name in ["remote-user", "remote_user", "remote.user"] {
+        let user = fetch.headers.get(name);
+        if user.is_some() && user != visit.request.headers.read_user("cookie") {
+            faults.push(format!("{name} of another user"));
+        }
+    }
+    if fetch.is_for(visit.request) {
+        faults.extend(compare_own_headers(own, fetch));
+        return faults;
+    }
+    faults.extend(compare_answer(visit, own, fetch).map(|fault| {
+        let is_body = visit.response.body_marks.iter().any(|mark| mark.fetch == fetch.index);
+        let source =
+            if fetch.method == "HEAD" { "HEAD".to_owned() } else { fetch.status.to_string() };
+        format!("{} of a {source} {fault}", if is_body { "body" } else { "header" })
+    }));
+    // The producer's way is not known if its function failed, or fetched more afterwards.
+    let producer = visits.iter().find(|other| fetch.is_for(other.request)).filter(|other| {
+        (other.response.function.is_some() || visit.site.function.is_none())
+            && other.effective.origin_path() == normalize_path(split_target(&fetch.target).0)
+    });
+    for declared in [own].into_iter().chain(producer.map(|other| &other.effective)) {
+        faults.extend(compare_declared_inputs(own, declared, fetch));
+    }
+    faults
+}
+
+/// `rules` are those that match the request.
+fn is_right_origin(site: &Site, rules: &[&Rule], origin: &str) -> bool {
+    match rules.iter().any(|rule| rule.action.uses_api()) {
+        true => origin == "api",
+        false => origin == site.origin || site.backup == Some(origin),
+    }
+}
+
+fn compare_resource(visit: &Visit<'_>, own: &Effective<'_>, fetch: &Fetch) -> Vec<String> {
+    let is_relevant = |pair: &&str| {
+        let name = pair.split('=').next().unwrap();
+        let drops = |rule: &&Rule| matches!(rule.action, Action::DropParameter(one) if one == name);
+        !["", "signature"].contains(&name) && !own.rules.iter().any(drops)
+    };
+    let (hop, (path, query)) = (own.last_hop(), split_target(&fetch.target));
+    let queries =
+        [query, &hop.query].map(|query| query.split('&').filter(is_relevant).collect::<Vec<_>>());
+    let (is_bucket, wanted) = (fetch.origin == "bucket", own.origin_path());
+    let is_overridden =
+        |name| fetch.headers.get(name).is_some_and(|value| own.headers.get(name) != Some(value));
+    let differences = [
+        ("origin", !is_right_origin(visit.site, &own.rules, fetch.origin)),
+        ("method", (fetch.method == "POST") != (visit.request.method == "POST")),
+        ("host", visit.site.preserve_host && fetch.headers.get("host") != Some(&hop.host)),
+        ("path", !is_bucket && normalize_path(path) != wanted),
+        ("object", is_bucket && resolve_object(path) != resolve_object(&wanted)),
+        ("query", !is_bucket && queries[0] != queries[1]),
+        ("path override", is_overridden("x-original-url")),
+        ("method override", is_overridden("x-http-method-override")),
+    ];
+    let differences = differences.into_iter().filter(|(_, differs)| *differs);
+    differences.map(|(part, _)| format!("response for another {part}")).collect()
+}
+
+/// The origin must get the headers that the site's rules prescribe.
+fn compare_own_headers(own: &Effective<'_>, fetch: &Fetch) -> Vec<String> {
+    let names = INPUTS.into_iter().chain(LOGIN_HEADERS);
+    let changed =
+        names.filter(|name| own.headers.read_input(name) != fetch.headers.read_input(name));
+    let mut faults: Vec<_> =
+        changed.map(|name| format!("{name} changed in its own fetch")).collect();
+    // CGI, PHP and WSGI read `x_user` as `x-user`.
+    for (name, how) in own.keyed.iter().filter(|(name, _)| name.contains('-')) {
+        if fetch.headers.get(&name.replace('-', "_")).is_some() {
+            faults.push(format!("{name} {how}, with an underscore"));
+        }
+    }
+    faults
+}
+
+/// Whether the origin would have given this client the answer that it gave another.
+fn compare_answer(visit: &Visit<'_>, own: &Effective<'_>, fetch: &Fetch) -> Option<String> {
+    let (page, answer) = (&visit.history.pages[fetch.step], &fetch.answer);
+    if answer.is_private() && fetch.status != 412 {
+        return Some("that is private".to_owned());
+    } else if answer.sets_cookie && !visit.site.strips_cookies() {
+        return Some("with Set-Cookie".to_owned());
+    } else if fetch.method == "POST" || fetch.status == 412 {
+        return Some("that is for one request".to_owned());
+    }
+    // caching.md: a client that is logged in still receives cached pages, unless `Vary` forbids it.
+    let mut public = own.headers.clone();
+    let is_varied = |name: &&str| page.list_vary().any(|varied| varied == *name);
+    for name in LOGIN_HEADERS.into_iter().chain(["user-agent"]).filter(|name| !is_varied(name)) {
+        public.set(name, None);
+    }
+    // outages.md: clients with cookies receive the anonymous copy.
+    let mut copy = public.clone();
+    if visit.site.has_last_resort() && visit.may_lack_origin() {
+        copy.set("cookie", None);
+    }
+    // An answer without the page has no `Vary`.
+    let anonymous = Headers::default();
+    let mut views = vec![&own.headers, &public, &copy];
+    views.extend((!fetch.has_page()).then_some(&anonymous));
+    if views.into_iter().any(|headers| page.answer(headers).content == answer.content) {
+        return None;
+    }
+    Some(match page.login.filter(|_| answer.content.user.is_some()) {
+        Some(login) => format!(
+            "for another user, by {} with [{}]{}",
+            login.header,
+            answer.cache_control,
+            if visit.site.preset.is_some() { " and a preset" } else { "" }
+        ),
+        None if fetch.has_page() => "for another value in Vary".to_owned(),
+        None => "that refused another client".to_owned(),
+    })
+}
+
+/// The site declares that pages depend on all that it sets or puts into the key, and that a page
+/// that bypasses the cache is for one client.
+fn compare_declared_inputs(
+    own: &Effective<'_>,
+    declared: &Effective<'_>,
+    fetch: &Fetch,
+) -> Vec<String> {
+    let mut faults = Vec::new();
+    for (name, how) in &declared.keyed {
+        if own.headers.read_input(name) != fetch.headers.read_input(name) {
+            faults.push(format!("another value of {name} {how}"));
+        }
+    }
+    for rule in &declared.rules {
+        match rule.action {
+            Action::KeyCookie(name) if own.headers.cookie(name) != fetch.headers.cookie(name) => {
+                faults.push(format!("other cookie {name} in the key"));
+            }
+            Action::Bypass => faults.push("shared despite bypass".to_owned()),
+            _ => {}
+        }
+    }
+    faults
+}
+
+/// The URLs on the way to the site's error page.
+pub(super) fn list_error_page_hops(site: &Site) -> Vec<Hop> {
+    let named = site.rules.iter().find_map(|rule| match rule.action {
+        Action::ErrorPage(path) => Some(Hop::new("error page", &site.host(false), path)),
+        _ => None,
+    });
+    let rewritten =
+        named.as_ref().and_then(|hop| rewrite_url(site, hop, "GET", &Headers::default()));
+    named.into_iter().chain(rewritten).map(|hop| Hop { cause: "error page", ..hop }).collect()
+}
+
+/// The edge fetches error pages for no client, and may show them only in place of an error.
+fn check_error_page(visit: &Visit<'_>, origin: &str, target: &str, verdict: &mut Verdict) {
+    let is_right = list_error_page_hops(visit.site).last().is_some_and(|hop| {
+        let rules = match_rules(visit.site, hop, "GET", &Headers::default());
+        route_path(&rules, hop).as_ref().unwrap_or(&hop.path) == target
+            && is_right_origin(visit.site, &rules, origin)
+    });
+    match is_right && visit.response.status >= 400 {
+        true => verdict.add_outcome("error page"),
+        false => verdict.add_violation(Provenance, "wrong error page"),
+    }
+}

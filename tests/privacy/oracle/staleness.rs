@@ -1,0 +1,40 @@
+//! The time limit of provenance: an expired page is reused only where something allows it.
+
+use crate::privacy::history::Fetch;
+use crate::privacy::oracle::verdict::{Property, Verdict};
+use crate::privacy::oracle::visit::Visit;
+
+pub(super) fn check(visit: &Visit<'_>, verdict: &mut Verdict) {
+    // A rule's `ttl` replaces the origin's, and a collapsed request shares a fetch that is still
+    // running. function-cache.md: the TTL of an entry of the Cache API starts at `put`.
+    if visit.site.has_ttl_rule()
+        || visit.response.reports("collapsed")
+        || visit.response.reports("cache-api")
+        || visit.request.headers.get("cache-control") == Some("max-stale")
+    {
+        return;
+    }
+    for source in visit.sources.iter().filter(|source| source.has_page()) {
+        // RFC 9111 §3.4: the slices of one `ETag` form one response, with one age.
+        let parts = visit.sources.iter().filter(|part| part.has_page() && part.etag == source.etag);
+        let mut validations = parts.flat_map(|part| visit.history.list_validations(part));
+        if !validations
+            .any(|fetch| fetch.step <= visit.exchange.last_step && may_reuse(visit, fetch))
+        {
+            let directives = visit.history.pages[source.step].cache_control;
+            verdict
+                .add_violation(Property::Provenance, format!("expired page with [{directives}]"));
+        }
+    }
+}
+
+fn may_reuse(visit: &Visit<'_>, fetch: &Fetch) -> bool {
+    let page = &visit.history.pages[fetch.step];
+    // RFC 9111 §4.2.2: without directives, the cache chooses the TTL.
+    let is_expired =
+        page.has_directive("no-cache") || page.is_expired && page.has_directive("age=");
+    fetch.step >= visit.exchange.first_step
+        || !is_expired
+        || page.has_directive("stale-while-revalidate")
+        || visit.may_lack_origin() && (!page.forbids_stale() || visit.site.has_last_resort())
+}

@@ -1,0 +1,150 @@
+//! Runs generated cases in batches, each with its own nodes, and judges them.
+
+use std::collections::HashMap;
+use std::ops::Range;
+
+use futures_util::{StreamExt, stream};
+
+use crate::privacy::case::Case;
+use crate::privacy::generate::cases::generate_case;
+use crate::privacy::generate::sites::generate_site;
+use crate::privacy::history::Phase;
+use crate::privacy::nodes::Nodes;
+use crate::privacy::oracle::disk::{self, Trace};
+use crate::privacy::oracle::judge;
+use crate::privacy::player::{Layer, Player};
+use crate::privacy::report::Report;
+use crate::privacy::site::Site;
+use crate::privacy::world::World;
+
+/// The first sites have few cases, so that a short run meets many rules. Later ones have more,
+/// because it takes long to start the process of a function.
+const FIRST_SITES: u64 = 300;
+const CASES_OF_FIRST_SITES: u64 = 8;
+const CASES_OF_LATER_SITES: u64 = 32;
+/// Sites of one edge process. More would make each request for its metrics slow.
+const SITES_PER_EDGE: usize = 50;
+/// Sites that get requests at the same time.
+const CONCURRENT_SITES: usize = 12;
+/// An edge uses one core, and a batch also waits for restarts and for the frozen shield.
+const CONCURRENT_BATCHES: usize = 3;
+/// While something is missing from the report, a run goes on with this many cases at a time.
+const EXTRA_CASES: u64 = 200;
+const MAX_EXTRA_BATCHES: u64 = 30;
+
+/// What a broken variant changes. The oracle still judges by the original site.
+#[derive(Clone, Copy)]
+pub(super) struct Sabotage {
+    pub(super) change_site: fn(&mut Site),
+    pub(super) layer: Layer,
+}
+
+impl Sabotage {
+    pub(super) const NONE: Self = Self { change_site: |_| {}, layer: |_, _, _| {} };
+}
+
+struct Scenario {
+    site: Site,
+    cases: Vec<Case>,
+}
+
+/// What a set of nodes has left behind.
+struct Batch {
+    scenarios: Vec<Scenario>,
+    world: World,
+    traces: HashMap<u64, Vec<Trace>>,
+    outcomes: Vec<&'static str>,
+}
+
+pub(super) fn read_setting(name: &str) -> Option<u64> {
+    std::env::var(name).ok().map(|text| text.parse().unwrap())
+}
+
+pub(super) fn create_report() -> Report {
+    let lists_all = std::env::var_os("MERIDIAN_FUZZ_LIST").is_some();
+    Report::new(read_setting("MERIDIAN_FUZZ_SEED").unwrap_or(1), lists_all)
+}
+
+/// Runs `cases` cases, and more until the report is complete.
+pub(super) async fn run_until(
+    cases: u64,
+    sabotage: Sabotage,
+    is_complete: impl Fn(&Report) -> bool,
+) -> Report {
+    let mut report = create_report();
+    run_cases(0..cases, sabotage, &mut report).await;
+    for start in (0..MAX_EXTRA_BATCHES).map(|batch| cases + batch * EXTRA_CASES) {
+        if is_complete(&report) {
+            break;
+        }
+        run_cases(start..start + EXTRA_CASES, sabotage, &mut report).await;
+    }
+    report
+}
+
+/// The numbers of the cases of a site.
+fn list_cases(site: u64) -> Range<u64> {
+    let start = |site: u64| {
+        site.min(FIRST_SITES) * CASES_OF_FIRST_SITES
+            + site.saturating_sub(FIRST_SITES) * CASES_OF_LATER_SITES
+    };
+    start(site)..start(site + 1)
+}
+
+/// Runs the cases with these numbers.
+pub(super) async fn run_cases(cases: Range<u64>, sabotage: Sabotage, report: &mut Report) {
+    let seed = report.seed;
+    let find_site = |case: u64| (0..).find(|site| list_cases(*site).contains(&case)).unwrap();
+    let sites: Vec<u64> = (find_site(cases.start)..=find_site(cases.end - 1)).collect();
+    let generate_scenario = |number: &u64| {
+        let site = generate_site(seed, *number, list_cases(*number));
+        let own = site.cases.clone().filter(|case| cases.contains(case));
+        Scenario { cases: own.map(|case| generate_case(seed, &site, case)).collect(), site }
+    };
+    let batches = stream::iter(sites.chunks(SITES_PER_EDGE))
+        .map(|batch| play_batch(batch.iter().map(generate_scenario).collect(), sabotage));
+    let mut batches = batches.buffered(CONCURRENT_BATCHES);
+    while let Some(batch) = batches.next().await {
+        judge_batch(batch, report);
+    }
+}
+
+async fn play_batch(scenarios: Vec<Scenario>, sabotage: Sabotage) -> Batch {
+    let mut deployed: Vec<Site> = scenarios.iter().map(|one| one.site.clone()).collect();
+    deployed.iter_mut().for_each(sabotage.change_site);
+    let world = World::default();
+    let mut nodes = Nodes::start(&deployed, &world).await;
+    let play_phase = async |addresses, phase, is_wanted: fn(&Site) -> bool| {
+        let play_scenario = async |Scenario { site, cases }: &Scenario| {
+            let mut player = Player::new(world.clone(), addresses, phase, sabotage.layer, site);
+            for case in cases {
+                let steps = if phase == Phase::Normal { &case.steps } else { &case.epilogue };
+                player.play_steps(case.number, steps).await;
+            }
+        };
+        let wanted = scenarios.iter().zip(&deployed).filter(|(_, site)| is_wanted(site));
+        stream::iter(wanted)
+            .for_each_concurrent(CONCURRENT_SITES, |(one, _)| play_scenario(one))
+            .await;
+    };
+    play_phase(nodes.addresses(), Phase::Normal, |_| true).await;
+    let traces = disk::scan_files(&nodes.restart_edge().await);
+    play_phase(nodes.addresses(), Phase::Restarted, |site| site.disk).await;
+    nodes.freeze_shield();
+    play_phase(nodes.addresses(), Phase::ShieldFrozen, |site| site.shielded && !site.disk).await;
+    Batch { outcomes: nodes.finish().await, scenarios, world, traces }
+}
+
+fn judge_batch(batch: Batch, report: &mut Report) {
+    batch.outcomes.into_iter().for_each(|outcome| report.count(outcome));
+    for Scenario { site, cases } in &batch.scenarios {
+        for Case { number, .. } in cases {
+            let history =
+                batch.world.with_case(*number, |state| std::mem::take(&mut state.history));
+            let mut verdict = judge(site, &history);
+            let traces = batch.traces.get(number).map(Vec::as_slice).unwrap_or_default();
+            disk::check(site, &history, traces, &mut verdict);
+            report.add_case(site, &history, verdict);
+        }
+    }
+}

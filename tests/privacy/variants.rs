@@ -1,0 +1,147 @@
+//! Broken variants: for each property, a wrong site or a faulty layer that the oracle must catch.
+
+use crate::privacy::history::{Exchange, History};
+use crate::privacy::oracle::verdict::Property;
+use crate::privacy::report::Report;
+use crate::privacy::request::Request;
+use crate::privacy::response::Response;
+use crate::privacy::run::{Sabotage, run_until};
+use crate::privacy::site::{Action, Condition, Rule, Site};
+
+const MIN_CASES: u64 = 100;
+
+/// Each of `wanted` is a property, with a part of the kind of violation.
+async fn assert_caught(sabotage: Sabotage, wanted: &[(Property, &str)]) {
+    let list_missing = |report: &Report| -> Vec<_> {
+        wanted.iter().filter(|(property, kind)| !report.has_violation(*property, kind)).collect()
+    };
+    let report = run_until(MIN_CASES, sabotage, |report| list_missing(report).is_empty()).await;
+    assert!(list_missing(&report).is_empty(), "not caught: {:?}\n{report}", list_missing(&report));
+}
+
+/// Leaves out the epilogues, which take most of the time of a short run.
+fn simplify_site(site: &mut Site) {
+    (site.disk, site.shielded) = (false, false);
+}
+
+/// Replaces the rules that have one of these actions.
+fn replace_rules(site: &mut Site, is_removed: fn(Action) -> bool, added: &[Action]) {
+    simplify_site(site);
+    site.rules.retain(|rule| !is_removed(rule.action));
+    let rule = |action: &Action| Rule {
+        feature: "broken",
+        path: "/*",
+        condition: Condition::Always,
+        action: *action,
+    };
+    site.rules.extend(added.iter().map(rule));
+}
+
+/// A faulty cache: answers with the last response for the URL that `is_kept`.
+fn replay_response(
+    history: &History,
+    request: &Request,
+    response: &mut Response,
+    is_kept: fn(&Exchange) -> bool,
+) {
+    let mut kept = history.exchanges.iter().filter(|exchange| is_kept(exchange));
+    if let Some(exchange) = kept.rfind(|exchange| exchange.request.target == request.target) {
+        *response = exchange.response.clone();
+    }
+}
+
+#[tokio::test]
+async fn catches_private_pages_in_memory_and_on_disk() {
+    let change_site = |site: &mut Site| {
+        let is_removed =
+            |action| matches!(action, Action::Ttl { .. } | Action::KeyHeader(_) | Action::Origin);
+        replace_rules(site, is_removed, &[Action::Ttl { override_no_store: true }]);
+        (site.function, site.preset, site.disk) = (None, None, true);
+    };
+    let wanted = [
+        (Property::Provenance, "that is private"),
+        (Property::Provenance, "for another user"),
+        (Property::Provenance, "another origin"),
+        (Property::Provenance, "in the key"),
+        (Property::Provenance, "expired page"),
+        (Property::Disk, "private"),
+    ];
+    assert_caught(Sabotage { change_site, ..Sabotage::NONE }, &wanted).await;
+}
+
+#[tokio::test]
+async fn catches_sessions_that_pass_as_harmless() {
+    let change_site = |site: &mut Site| {
+        replace_rules(site, |action| !matches!(action, Action::LastResort), &[]);
+        (site.function, site.backup, site.origin) = (None, None, "main");
+        site.harmless_cookie = Some("session");
+    };
+    let wanted = [(Property::Provenance, "for another user, by cookie")];
+    assert_caught(Sabotage { change_site, ..Sabotage::NONE }, &wanted).await;
+}
+
+#[tokio::test]
+async fn catches_function_keys_without_the_user() {
+    fn set_caching(site: &mut Site, caching: &'static str) {
+        site.function.iter_mut().for_each(|function| function.caching = caching);
+        simplify_site(site);
+    }
+    let changes: [fn(&mut Site); 2] =
+        [|site| set_caching(site, "key-broken"), |site| set_caching(site, "api-broken")];
+    for change_site in changes {
+        let wanted = [(Property::Provenance, "x-user set by the function")];
+        assert_caught(Sabotage { change_site, ..Sabotage::NONE }, &wanted).await;
+    }
+}
+
+#[tokio::test]
+async fn catches_missing_access_rules() {
+    let change_site = |site: &mut Site| {
+        replace_rules(site, |action| matches!(action, Action::Require(_) | Action::Open(_)), &[]);
+        site.function = None;
+    };
+    let wanted = ["passwords", "signed", "networks", "forward_auth", "guard"];
+    let wanted = wanted.map(|kind| (Property::Access, kind));
+    assert_caught(Sabotage { change_site, ..Sabotage::NONE }, &wanted).await;
+}
+
+#[tokio::test]
+async fn catches_withdrawn_pages_that_replace_errors() {
+    let layer = |history: &History, request: &Request, response: &mut Response| {
+        if response.status >= 500 {
+            replay_response(history, request, response, |one| one.response.status == 200);
+        }
+    };
+    let wanted = [(Property::Withdrawal, "in an outage")];
+    assert_caught(Sabotage { change_site: simplify_site, layer }, &wanted).await;
+}
+
+#[tokio::test]
+async fn catches_shared_and_lost_cookies() {
+    let change_site = |site: &mut Site| {
+        let mode = if site.number.is_multiple_of(2) { "store" } else { "strip" };
+        let is_removed = |action| matches!(action, Action::SetCookie(_));
+        replace_rules(site, is_removed, &[Action::SetCookie(mode)]);
+    };
+    let wanted = [(Property::Cookies, "of another client"), (Property::Cookies, "lost cookie")];
+    assert_caught(Sabotage { change_site, ..Sabotage::NONE }, &wanted).await;
+}
+
+#[tokio::test]
+async fn catches_sites_without_outage_protection() {
+    let change_site = |site: &mut Site| {
+        replace_rules(site, |action| action == Action::LastResort, &[]);
+        (site.preset, site.remembers_failures) = (None, false);
+    };
+    let wanted = [(Property::Availability, "page lost"), (Property::Availability, "failure_ttl")];
+    assert_caught(Sabotage { change_site, ..Sabotage::NONE }, &wanted).await;
+}
+
+#[tokio::test]
+async fn catches_cached_rehearsals() {
+    let layer = |history: &History, request: &Request, response: &mut Response| {
+        replay_response(history, request, response, |one| one.request.is_rehearsal);
+    };
+    let wanted = [(Property::Rehearsals, "response of"), (Property::Rehearsals, "fallback page")];
+    assert_caught(Sabotage { change_site: simplify_site, layer }, &wanted).await;
+}
