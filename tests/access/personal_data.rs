@@ -191,3 +191,21 @@ async fn a_function_caches_nothing_in_a_rehearsal() {
     }
     wrong.assert_none();
 }
+
+#[tokio::test]
+async fn a_function_does_not_cache_headers_with_variables() {
+    let code = "
+        const cached = await caches.default.match(request.url);
+        if (cached) return cached;
+        const response = await fetch(new URL('/source', request.url));
+        await caches.default.put(request.url, response.clone());
+        return response;";
+    let (origin, (_file, table)) = (ScriptedOrigin::start().await, function(code));
+    origin.otherwise(ok("page").header("cache-control", "max-age=600"));
+    let rule = "[[rule]]\nwhen.path = ['/source']\nresponse_set = ['x-client: $client_ip']";
+    let edge = EdgeProcess::start(&origin, site(&format!("{table}\n{rule}"))).await;
+    assert_eq!(edge.get("/").await.header("x-client"), Some("127.0.0.1"));
+    let cached = edge.get("/").await;
+    assert!(cached.cache_status().contains("cache-api"), "{cached:?}");
+    assert_eq!(cached.header("x-client"), None);
+}

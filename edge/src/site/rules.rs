@@ -292,6 +292,13 @@ impl SiteRules {
             .any(|(own, _)| own == name)
     }
 
+    /// Removes the response headers that any rule fills from variables: their values are for one request.
+    pub(crate) fn remove_variable_headers(&self, headers: &mut HeaderMap) {
+        for (name, _) in self.rules.iter().flat_map(|rule| &rule.response_templates) {
+            headers.remove(name);
+        }
+    }
+
     /// The effects on a response to a request that matched these rules.
     pub(crate) fn of_response(
         &self,

@@ -134,6 +134,7 @@ impl CacheSlot<'_> {
         let bytes = decoded(bytes, &reply.headers, edge.functions.max_body)
             .map_err(|_why| "its body cannot be decoded within functions.body")?;
         reply.headers.remove(CONTENT_ENCODING);
+        site.rules.remove_variable_headers(&mut reply.headers);
         let headers = filter_entry_headers(reply.headers)?;
         let response = ResponseView { status: reply.status, headers: &headers };
         let times = Exchange { sent: now, received: now, is_age_sure: false };
