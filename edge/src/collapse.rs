@@ -166,22 +166,22 @@ impl Collapse {
     ) -> Role {
         let mut shard = self.shard(key);
         shard.forget(now);
-        if shard.apart.get(key).is_some_and(|until| now < *until) {
+        let is_apart = shard.apart.get(key).is_some_and(|until| now < *until);
+        let suits = |flight: &&Arc<Flight>| {
+            (!is_apart || flight.failure().is_some())
+                && !tried.contains(&flight.number())
+                && self.epochs.may_share(demand, flight.stamp(), &key.resource(), &Tags::default())
+                && flight.suits(request, now)
+        };
+        if let Some(flight) = shard.flights.get(key).and_then(|all| all.iter().find(suits)) {
+            return Role::Follower(WaiterGuard::on(flight));
+        }
+        if is_apart {
             drop(shard);
             return Role::Apart(self.lead(key, &self.flight(now)));
         }
-        let flights = shard.flights.entry(key.clone()).or_default();
-        let may_do = |flight: &&Arc<Flight>| {
-            !tried.contains(&flight.number())
-                && self.epochs.may_share(demand, flight.stamp(), &key.resource(), &Tags::default())
-        };
-        if let Some(flight) =
-            flights.iter().filter(may_do).find(|flight| flight.suits(request, now))
-        {
-            return Role::Follower(WaiterGuard::on(flight));
-        }
         let flight = self.flight(now);
-        flights.push(Arc::clone(&flight));
+        shard.flights.entry(key.clone()).or_default().push(Arc::clone(&flight));
         drop(shard);
         Role::Leader(self.lead(key, &flight))
     }
@@ -265,10 +265,9 @@ impl Collapse {
         }
     }
 
-    /// Lets requests share the failure of `lead`, although they have not been collapsed lately.
+    /// Lets requests share the failure of `lead`, although they are not being collapsed.
     pub(crate) fn share_failure(&self, lead: &Lead) {
         let mut shard = self.shard(&lead.key);
-        shard.apart.remove(&lead.key);
         let flights = shard.flights.entry(lead.key.clone()).or_default();
         if !flights.iter().any(|other| Arc::ptr_eq(other, &lead.flight)) {
             flights.push(Arc::clone(&lead.flight));

@@ -3,17 +3,17 @@
 //! It continues when the client that started it leaves, and reports its result to all waiting
 //! requests.
 
+use http::header::RANGE;
 use http::{Method, StatusCode};
 use meridian_edge_rules::decide::Forward;
 use meridian_edge_rules::exchange::Exchange;
-use meridian_edge_rules::fallback::Failure;
 
 use crate::collapse::Lead;
 use crate::collapse::flight::FetchResult;
 use crate::error::FetchError;
 use crate::fetch::attempts::Answered;
 use crate::fetch::diagnosis::note_loss;
-use crate::fetch::fallback::{find_fallback, is_covered};
+use crate::fetch::fallback::is_covered;
 use crate::fetch::priority::Priority;
 use crate::fetch::request_head::Purpose;
 use crate::fetch::resume::send_upstream;
@@ -107,19 +107,7 @@ impl Fetch {
 
     /// Lets requests within `failure_ttl` share the failure that the flight is about to land with.
     pub(super) fn remember_failure(&self) {
-        let Self { context, key, forward, lead } = self;
-        let RequestContext { core, site, .. } = context;
-        if site.resilience.failure_ttl.is_zero() {
-            return;
-        }
-        let (collapse, now) = (&core.edge.collapse, core.mono());
-        lead.flight.fail_until(now + site.resilience.failure_ttl);
-        // On an uncacheable page with nothing to serve instead, that would multiply each sporadic error.
-        if collapse.is_apart(lead.key(), now)
-            && find_fallback(context, key, forward, Failure::Disconnected).is_some()
-        {
-            collapse.share_failure(lead);
-        }
+        remember_failure(&self.context, &self.lead);
     }
 
     /// The same for a 5xx, unless it may concern only one user.
@@ -135,4 +123,33 @@ pub(super) fn may_confirm(context: &RequestContext, stored: &Stored) -> bool {
     !stored.is_withdrawn()
         || context.identity().is_anonymous()
         || stored.head().vary.has_credential()
+}
+
+fn remember_failure(context: &RequestContext, lead: &Lead) {
+    let RequestContext { core, site, .. } = context;
+    if site.resilience.failure_ttl.is_zero() {
+        return;
+    }
+    let (collapse, now) = (&core.edge.collapse, core.mono());
+    lead.flight.fail_until(now + site.resilience.failure_ttl);
+    if collapse.is_apart(lead.key(), now)
+        && context.identity().is_anonymous()
+        && !core.is_rehearsal()
+    {
+        collapse.share_failure(lead);
+    }
+}
+
+/// Remembers the 5xx of a GET that was forwarded with its own validators, because its URL is uncacheable.
+pub(crate) fn remember_passed_error(context: &RequestContext, key: &CacheKey, answered: &Answered) {
+    let RequestContext { core, client, .. } = context;
+    let status = answered.response.status();
+    // With these, the origin may have failed for this request only.
+    let is_special = || client.has_override() || client.headers.contains_key(RANGE);
+    if status.is_server_error() && client.method == Method::GET && !is_special() {
+        let lead = core.edge.collapse.lead_alone(key, core.mono());
+        remember_failure(context, &lead);
+        let upstream = answered.upstream.name.as_str().into();
+        lead.flight.land(FetchResult::Refused { upstream, status });
+    }
 }

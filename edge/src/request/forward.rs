@@ -23,7 +23,7 @@ use crate::fetch::fallback::{find_fallback, is_covered};
 use crate::fetch::priority::Priority;
 use crate::fetch::request_head::Purpose;
 use crate::fetch::resume::send_upstream;
-use crate::fetch::task::Fetch;
+use crate::fetch::task::{Fetch, remember_passed_error};
 use crate::fetch::waiting_request::Waiter;
 use crate::http::request_body::RequestBody;
 use crate::purge::epochs::Demand;
@@ -87,6 +87,9 @@ pub(super) async fn forward_to(
             Err(response) => return response,
         },
     };
+    if let (Some(waiter), Ok(answered)) = (stale, &answered) {
+        remember_passed_error(context, waiter.key, answered);
+    }
     let instead = stale.and_then(|waiter| match &answered {
         Ok(answered) => waiter.instead_of_answer(answered.response.status()),
         Err(error) => waiter.instead_of(error),

@@ -102,7 +102,17 @@ impl RequestContext {
         if self.core.is_rehearsal() {
             return Role::Apart(collapse.lead_alone(key, now));
         }
-        collapse.join(key, &self.client.headers, tried, demand, now)
+        match collapse.join(key, &self.client.headers, tried, demand, now) {
+            // On an uncacheable page, one anonymous failure must not lock out the logged-in clients.
+            Role::Follower(guard)
+                if guard.failure().is_some()
+                    && collapse.is_apart(key, now)
+                    && !self.identity().is_anonymous() =>
+            {
+                Role::Apart(collapse.lead_alone(key, now))
+            }
+            role => role,
+        }
     }
 
     /// The rules that would match the client's request if it were a GET for `target`.

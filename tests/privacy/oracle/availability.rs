@@ -77,7 +77,9 @@ fn check_failure_ttl(visit: &Visit<'_>, earlier: &[&Visit<'_>], verdict: &mut Ve
     }
     let is_lasting = |fetch: &&Fetch| {
         let pages = history.pages.get(fetch.step..=exchange.last_step);
-        pages.is_some_and(|pages| pages.iter().all(|page| page.outage.is_some()))
+        // origins.md, RFC 9112 §9.5: a closed connection says nothing about the next request.
+        fetch.status != 0
+            && pages.is_some_and(|pages| pages.iter().all(|page| page.outage.is_some()))
     };
     let answered = earlier.iter().filter(|other| other.response.status != 0);
     let mut failures =
