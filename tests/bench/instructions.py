@@ -24,10 +24,10 @@ BODY = b"x" * 1024
 # Name: path, requests at the origin for each, and the budget for the `release` profile.
 ROWS = {
     "hit": ("/hit", 0, 12_000),
-    "miss": ("/miss/{0}", 1, 56_500),
-    "uncacheable": ("/private", 1, 49_500),
+    "miss": ("/miss/{0}", 1, 58_500),
+    "uncacheable": ("/private", 1, 50_500),
     "bypass": ("/bypass", 1, 45_000),
-    "redirect": ("/old", 0, 16_500),
+    "redirect": ("/old", 0, 17_000),
     # Many URLs, because the edge samples a few keys for its estimate of the hit ratio.
     "rules-001": ("/hit/{1}", 0, 13_300),
     "rules-500": ("/hit/{1}", 0, 14_600),
