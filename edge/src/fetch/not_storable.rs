@@ -35,9 +35,9 @@ pub(crate) fn leave(
     let Fetch { context, key, lead, .. } = task;
     let status = response.status();
     record_refusal(task, why, status, received);
+    task.remember_server_error(&response);
     lead.flight.leave(response);
     if status.is_server_error() {
-        task.remember_server_error();
         let upstream = Arc::from(upstream.name.as_str());
         lead.flight.land(FetchResult::Refused { upstream, status });
         lead.flight.release_failed_response();

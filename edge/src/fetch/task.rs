@@ -3,8 +3,8 @@
 //! It continues when the client that started it leaves, and reports its result to all waiting
 //! requests.
 
-use http::header::RANGE;
-use http::{Method, StatusCode};
+use http::header::{LAST_MODIFIED, RANGE};
+use http::{Method, Response, StatusCode};
 use meridian_edge_rules::decide::Forward;
 use meridian_edge_rules::exchange::Exchange;
 
@@ -111,8 +111,8 @@ impl Fetch {
     }
 
     /// The same for a 5xx, unless it may concern only one user.
-    pub(crate) fn remember_server_error(&self) {
-        if self.context.identity().is_anonymous() {
+    pub(crate) fn remember_server_error<B>(&self, response: &Response<B>) {
+        if is_failure(response) && self.context.identity().is_anonymous() {
             self.remember_failure();
         }
     }
@@ -123,6 +123,15 @@ pub(super) fn may_confirm(context: &RequestContext, stored: &Stored) -> bool {
     !stored.is_withdrawn()
         || context.identity().is_anonymous()
         || stored.head().vary.has_credential()
+}
+
+/// Whether a response shows that its URL fails. A 5xx with `Last-Modified` is a document, which must not be reused
+/// without a TTL (RFC 9111 §4.2.2), and the meaning of an undefined status is unknown.
+fn is_failure<B>(response: &Response<B>) -> bool {
+    let status = response.status();
+    status.is_server_error()
+        && status.canonical_reason().is_some()
+        && !response.headers().contains_key(LAST_MODIFIED)
 }
 
 fn remember_failure(context: &RequestContext, lead: &Lead) {
@@ -146,7 +155,7 @@ pub(crate) fn remember_passed_error(context: &RequestContext, key: &CacheKey, an
     let status = answered.response.status();
     // With these, the origin may have failed for this request only.
     let is_special = || client.has_override() || client.headers.contains_key(RANGE);
-    if status.is_server_error() && client.method == Method::GET && !is_special() {
+    if is_failure(&answered.response) && client.method == Method::GET && !is_special() {
         let lead = core.edge.collapse.lead_alone(key, core.mono());
         remember_failure(context, &lead);
         let upstream = answered.upstream.name.as_str().into();

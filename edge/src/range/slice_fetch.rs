@@ -130,7 +130,7 @@ fn check_failure<'a>(
     if status.is_server_error() {
         let upstream = received.answered.upstream.name.clone();
         let error = Arc::new(FetchError::SharedFailure { upstream, status });
-        fetch.remember_server_error();
+        fetch.remember_server_error(&received.answered.response);
         fetch.lead.flight.land(FetchResult::Failed(Arc::clone(&error)));
         return Err(Some(error));
     }

@@ -47,6 +47,21 @@ async fn a_5xx_is_remembered_for_failure_ttl() {
 }
 
 #[tokio::test]
+async fn a_5xx_on_an_uncacheable_page_does_not_lock_out_logged_in_clients() {
+    let origin = ScriptedOrigin::start().await;
+    let failure_ttl = Some(HumanDuration::secs(3_600));
+    let edge = start_edge(&origin, NO_RULES, |edge| edge.site[0].failure_ttl = failure_ttl).await;
+    let private = || page("page", &[("cache-control", "private")]);
+    origin.script("/", private());
+    edge.get("/").await;
+    origin.script("/", status(500));
+    edge.get("/").await;
+    origin.script("/", private());
+    assert_eq!(edge.get("/").await.status, 500);
+    assert_eq!(get_with(&edge, "/", &[("cookie", "session=a")]).await.text(), "page");
+}
+
+#[tokio::test]
 async fn a_remembered_5xx_expires() {
     let origin = ScriptedOrigin::start().await;
     let failure_ttl = Some(HumanDuration::millis(100));
