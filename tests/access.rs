@@ -3,7 +3,7 @@
 //! - [`around`] ways to a protected page: none gets around its rule
 //! - [`passwords`] Basic authentication · [`signed`] signed URLs and cookies · [`signed_paths`] links for players
 //! - [`signers`] the signers of `deploy/manual/guides/authentication.md`, in the languages that this machine has
-//! - [`site_rules`], [`fixtures`] how tests write rules and sites
+//! - [`fixtures`] how tests write sites
 //! - [`rewrites`], [`subrequests`], [`spellings`] access rules on each URL that a request takes
 //! - [`effective_request`] key, `Vary` and origin see one request · [`cookies`] and `default_ttl` · [`image_types`]
 //! - [`rule_origins`] the origin of a rule is no failover · [`failing_closed`] settings that protect nothing
@@ -38,6 +38,5 @@ mod run_time;
 mod signed;
 mod signed_paths;
 mod signers;
-mod site_rules;
 mod spellings;
 mod subrequests;

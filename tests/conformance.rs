@@ -71,7 +71,7 @@ mod reuse;
 mod rotating;
 mod selecting;
 mod shield;
-mod site_rules;
+pub(crate) mod site_rules;
 mod slicing;
 mod storing;
 mod switches;

@@ -11,7 +11,7 @@ use meridian_tests::http3::Http3;
 use meridian_tests::origin::{ScriptedOrigin, ok};
 use meridian_tests::raw::{exchange, is_whole, status};
 
-use crate::access::site_rules::rules;
+use crate::conformance::site_rules::rules;
 
 const PAGE: &str = "/staff/page";
 const CONTENT: &str = "for staff alone";

@@ -11,7 +11,7 @@ use tokio::io::AsyncWriteExt;
 use tokio::process::Command;
 use tokio::task::JoinSet;
 
-use crate::access::site_rules::rules;
+use crate::conformance::site_rules::rules;
 
 /// Lines of `htpasswd`, for "geheim" each.
 const RULE: &str = "[[rule]]\nname = 'staff'\n[rule.basic_auth]\nrealm = 'staff'\nhtpasswd = '''

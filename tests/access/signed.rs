@@ -7,7 +7,7 @@ use meridian_tests::process::Process;
 use meridian_tests::wait::{PATIENCE, eventually};
 use tempfile::TempDir;
 
-use crate::access::site_rules::rules;
+use crate::conformance::site_rules::rules;
 
 const KEY: &str = "0123456789abcdef0123456789abcdef";
 const RULE: &str = "[[rule]]\nname = 'film'\nwhen = { path = ['/film/*'] }\n\

@@ -3,7 +3,7 @@
 mod limits;
 
 use http::Method;
-use meridian_config::edge::Edge;
+use meridian_config::edge::{Edge, Site};
 use meridian_tests::client::{Client, Reply};
 use meridian_tests::edge::EdgeProcess;
 use meridian_tests::origin::{ScriptedOrigin, ok, status};
@@ -12,12 +12,10 @@ use serde_json::Value;
 
 /// Sets rules of the default site, as TOML after `[[rule]]`.
 #[expect(clippy::unwrap_used, clippy::indexing_slicing, reason = "a panic is a test's verdict")]
-pub(crate) fn rules(text: &'static str) -> impl Fn(&mut Edge) {
-    #[derive(serde::Deserialize)]
-    struct File {
-        rule: Vec<meridian_config::site_rule::SiteRule>,
-    }
-    move |edge| edge.site[0].rule = toml::from_str::<File>(text).unwrap().rule
+pub(crate) fn rules(text: &str) -> impl Fn(&mut Edge) + use<> {
+    // As part of a site, which completes its rules when it is read.
+    let site: Site = toml::from_str(&format!("name = 's'\norigins = []\n{text}")).unwrap();
+    move |edge| edge.site[0].rule.clone_from(&site.rule)
 }
 
 async fn explained(edge: &EdgeProcess, url: &str, header: &str) -> Value {
