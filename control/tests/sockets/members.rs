@@ -134,9 +134,14 @@ async fn rejects_requests_of_other_replicas() {
     }
     // Invalid messages of a replica cause no failure.
     for rpc in ["append", "vote", "prevote", "install", "transfer", "read-index", "snapshot"] {
-        let asked = cluster.ask(0, "POST", &format!("/raft/{rpc}")).body("{\"x\":[]}");
-        let asked = asked.bearer("among-replicas-0123").header("meridian-from-node", "7");
-        let answer = asked.header("meridian-to-node", &us).send().await;
+        // A replica that has just stalled, or has promised its vote, refuses votes unread.
+        let answer = eventually("the replica reads the message", async || {
+            let asked = cluster.ask(0, "POST", &format!("/raft/{rpc}")).body("{\"x\":[]}");
+            let asked = asked.bearer("among-replicas-0123").header("meridian-from-node", "7");
+            let answer = asked.header("meridian-to-node", &us).send().await;
+            (answer.code() != "not_ready").then_some(answer)
+        })
+        .await;
         assert_eq!(answer.code(), "bad_request", "{rpc}");
     }
     let still = cluster.purge(1, "b").send().await;
