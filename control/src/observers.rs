@@ -24,8 +24,11 @@ use crate::net::replica_client::CallError;
 /// The largest report: 100,000 edges.
 const ANSWER_SIZE: usize = 16 << 20;
 
-/// Requests to each replica per `heartbeat_timeout`.
+/// Requests to each replica per `heartbeat_timeout`, while the state of an edge is disputed.
 const TIMES: u32 = 8;
+
+/// The same while all observers agree: enough that a report never expires.
+const TIMES_IN_AGREEMENT: u32 = 3;
 
 /// Why a report is unusable.
 #[derive(Debug, thiserror::Error)]
@@ -57,12 +60,18 @@ pub(crate) async fn observe(context: Arc<Context>, stop: CancellationToken) {
 async fn listen_to(context: Arc<Context>, name: NodeName) {
     let lapse = context.config.health.heartbeat_timeout.get();
     let pause = (lapse / TIMES).max(Duration::from_millis(5));
+    let mut next_report = sys::now();
     loop {
-        let asked = sys::now();
-        match ask(&context, &name, lapse / 2).await {
-            Ok(reported) => context.ledger.register().report(reported, asked),
-            Err(error) => {
-                tracing::debug!(observer = %name, %error, "cannot get the edge states of a replica");
+        let now = sys::now();
+        if now >= next_report || context.ledger.register().has_disputed_edge(now) {
+            match ask(&context, &name, lapse / 2).await {
+                Ok(reported) => {
+                    context.ledger.register().report(reported, now);
+                    next_report = now + lapse / TIMES_IN_AGREEMENT;
+                }
+                Err(error) => {
+                    tracing::debug!(observer = %name, %error, "cannot get the edge states of a replica");
+                }
             }
         }
         tokio::time::sleep(sys::jittered(pause)).await;

@@ -300,6 +300,15 @@ impl Register {
         Observations { observer, edges, problems: None }
     }
 
+    /// Whether an edge's state may be about to change: it is unknown, or an observer disagrees with it.
+    pub(crate) fn has_disputed_edge(&self, now: Instant) -> bool {
+        self.members.iter().any(|(name, member)| {
+            let own = member.pulse.opinion(self.rules, now);
+            let mut others = self.reports.of(name, self.rules.lapse, now);
+            own.is_none() || own != member.verdict || others.any(|(state, _)| Some(state) != own)
+        })
+    }
+
     /// The problems of the replicas and edges that currently reach this replica.
     pub(crate) fn list_reported(&self, now: Instant) -> Vec<(NodeName, Vec<NodeProblem>)> {
         let edges = self.members.iter().filter(|(_, one)| one.silent_for(now) <= self.rules.lapse);

@@ -129,6 +129,29 @@ fn edges_that_others_observe_stay_healthy() {
 }
 
 #[test]
+fn an_edge_is_disputed_while_any_observer_disagrees() {
+    let t = sys::now();
+    let mut register = Register { observers: 3, ..register(10) };
+    register.insert(restored("a", Healthy, ms(0), t));
+    assert!(register.has_disputed_edge(t), "this replica has no opinion yet");
+    assert_eq!(beat(&mut register, 1, t), Ok(true));
+    let rows = [
+        // milliseconds since the last heartbeat here, the two other observers, disputed
+        (0, Healthy, Healthy, false),
+        (100, Healthy, Unhealthy, true),
+        (1_100, Healthy, Healthy, true),
+        (1_200, Unhealthy, Healthy, true),
+        (1_300, Unhealthy, Unhealthy, false),
+    ];
+    for (at, second, third, want) in rows {
+        register.report(says("control-2", second, 0), t + ms(at));
+        register.report(says("control-3", third, 0), t + ms(at));
+        register.advance_to(t + ms(at));
+        assert_eq!(register.has_disputed_edge(t + ms(at)), want, "after {at} ms");
+    }
+}
+
+#[test]
 fn a_restarted_replica_relies_on_the_others() {
     let t = sys::now();
     let mut register = Register { observers: 3, ..register(10) };
