@@ -4,6 +4,8 @@
 //! and its answers to `client.sh`, a client written for it. Answers may get more fields; what was
 //! recorded must still be there.
 
+mod joined;
+
 use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::Stdio;

@@ -1,0 +1,139 @@
+//! The nodes that `init` and `join` of 0.3.0 made, with their site history and disk cache.
+
+use std::fs;
+use std::time::SystemTime;
+
+use meridian_tests::client::{Client, Reply};
+use meridian_tests::edge::{bound, port};
+use meridian_tests::origin::{ScriptedOrigin, ok, status};
+use meridian_tests::process::Process;
+use meridian_tests::wait::{PATIENCE, eventually};
+use serde_json::Value;
+use socket2::Socket;
+use tempfile::TempDir;
+
+use super::{Same, lacks, released, unpack};
+
+fn read_recording(file: &str) -> Value {
+    serde_json::from_slice(&fs::read(released("../00dd6080").join(file)).unwrap()).unwrap()
+}
+
+/// The replica and the edge that `00dd6080/record` recorded, on free ports.
+struct Joined {
+    origin: ScriptedOrigin,
+    edge_url: String,
+    _nodes: Vec<Process>,
+    _ports: [Socket; 4],
+    home: TempDir,
+}
+
+impl Joined {
+    async fn start() -> Self {
+        let home = unpack(&released("../00dd6080/joined.tar.gz")).await;
+        let dir = home.path().join("meridian");
+        let (origin, ports) = (ScriptedOrigin::start().await, [(); 4].map(|()| port()));
+        let addresses = ports.iter().map(|port| bound(port).to_string()).chain([origin.address()]);
+        let moves: Vec<_> =
+            [18480, 18481, 18482, 18443, 18470].into_iter().zip(addresses).collect();
+        for file in ["control/control.toml", "control/replicas.json", "edge/edge.toml"] {
+            let mut text = fs::read_to_string(dir.join(file)).unwrap();
+            for (old, new) in &moves {
+                text = text.replace(&format!("127.0.0.1:{old}"), new);
+            }
+            fs::write(dir.join(file), text).unwrap();
+        }
+        let mut nodes = Vec::new();
+        for role in ["control", "edge"] {
+            let config = format!("{}/{role}/{role}.toml", dir.display());
+            let mut node = Process::start(&dir.join(role), &[role, "--config", &config]);
+            eventually(format!("the {role} is ready"), PATIENCE, async || {
+                assert!(node.runs(), "the {role} has ended:\n{}", node.stderr());
+                Process::run(&["check", "--ready", &config]).await.status.success().then_some(())
+            })
+            .await;
+            nodes.push(node);
+        }
+        let edge_url = format!("http://{}", bound(&ports[0]));
+        Self { origin, edge_url, _nodes: nodes, _ports: ports, home }
+    }
+
+    /// The JSON result of a command for this cluster.
+    async fn run_command(&self, command: &str) -> Value {
+        let dir = format!("{}/meridian/control", self.home.path().display());
+        let arguments: Vec<_> = command.split(' ').chain(["--json", "--dir", &dir]).collect();
+        let ended = Process::run(&arguments).await;
+        assert!(ended.status.success(), "{ended:?}");
+        serde_json::from_str(&ended.stdout).unwrap()
+    }
+
+    /// What `command` no longer prints of `recorded`.
+    async fn list_differences(&self, command: &str, recorded: &Value) -> Vec<String> {
+        let mut found = Vec::new();
+        lacks("", recorded, &self.run_command(command).await, Same::Values, &mut found);
+        found
+    }
+
+    async fn get(&self, path: &str) -> Reply {
+        Client::get_with(&format!("{}{path}", self.edge_url), &[("host", "shop.example")]).await
+    }
+
+    /// Waits until the edge serves this version of the site.
+    async fn wait_for_version(&self, version: &str) {
+        self.origin.script("/version", ok("").header("cache-control", "no-store"));
+        eventually(format!("the edge has version {version}"), PATIENCE, async || {
+            (self.get("/version").await.header("x-version") == Some(version)).then_some(())
+        })
+        .await;
+    }
+}
+
+#[tokio::test]
+async fn a_joined_edge_returns_with_its_disk() {
+    let cluster = Joined::start().await;
+    let mut nodes = read_recording("nodes.json");
+    // Replicas forget a join when the certificate that they issued expires.
+    let expires = &mut nodes["nodes"][1]["expires"];
+    if humantime::parse_rfc3339(expires.as_str().unwrap()).unwrap() <= SystemTime::now() {
+        *expires = Value::Null;
+    }
+    eventually("the nodes are listed as before", PATIENCE, async || {
+        cluster.list_differences("node list", &nodes).await.is_empty().then_some(())
+    })
+    .await;
+    cluster.wait_for_version("2").await;
+    eventually("the edge has read its disk", PATIENCE, async || {
+        let explained = cluster.run_command("explain http://shop.example/film.bin").await;
+        explained.to_string().contains(r#""disk":{"#).then_some(())
+    })
+    .await;
+
+    let film = ["a", "b", "c"].map(|letter| letter.repeat(128 << 10)).concat();
+    for (path, content) in [
+        ("/small.bin", "small"),
+        ("/film.bin", &film),
+        ("/staff/menu.bin", "menu"),
+        ("/purged.bin", "fetched again"),
+    ] {
+        // They have expired since the recording, so the old content can only come from the disk.
+        cluster.origin.script_fn(path, |seen| match seen.header("if-none-match") {
+            Some(etag) => status(304).header("etag", etag),
+            None => ok("fetched again"),
+        });
+        assert!(cluster.get(path).await.text() == content, "{path}");
+    }
+    assert_eq!(cluster.get("/staff/pay.bin").await.status, 403);
+}
+
+#[tokio::test]
+async fn the_site_history_can_be_read_and_rolled_back() {
+    let cluster = Joined::start().await;
+    let history = read_recording("history.json");
+    assert_eq!(cluster.list_differences("site history shop", &history).await, [""; 0]);
+    cluster.wait_for_version("2").await;
+    cluster.run_command("site rollback shop").await;
+    cluster.wait_for_version("1").await;
+    // The recorded rules have the empty lists that 0.3.0 wrote, and keep their meaning.
+    cluster.origin.otherwise(ok("menu"));
+    assert_eq!(cluster.get("/staff/menu.bin").await.status, 200);
+    assert_eq!(cluster.get("/staff/pay.bin").await.status, 403);
+}
