@@ -29,6 +29,11 @@ pub fn load<T: Role>(path: &Path) -> Result<T, Violations> {
 
 /// Like [`load`], for `text` instead of the file at `path`, which need not exist.
 pub fn parse<T: Role>(text: &str, path: &Path) -> Result<T, Violations> {
+    T::parse(text, path)
+}
+
+/// What [`Role::parse`] does for every role.
+pub(crate) fn parse_role<T: Role>(text: &str, path: &Path) -> Result<T, Violations> {
     let file = path.display().to_string();
     let document = document(&file, text)?;
     let (role, _) = judge(&file, path, &document).map_err(|found| violations(&file, found))?;
@@ -113,25 +118,20 @@ impl AnyRole {
 
 /// Reads the file at `path` as the role that fits best: the one with the fewest unknown and missing
 /// keys.
-#[inline]
 pub fn load_any(path: &Path) -> Result<AnyRole, Violations> {
     parse_any(&read_text(path)?, path)
 }
 
 /// Like [`load_any`], for callers with checks of their own, which must name the right file.
-#[inline]
 pub fn load_any_with_sources(path: &Path) -> Result<(AnyRole, Sources), Violations> {
     judge_any(&read_text(path)?, path)
 }
 
 /// Like [`load_any`], for `text` instead of the file at `path`, which need not exist.
-#[inline]
 pub fn parse_any(text: &str, path: &Path) -> Result<AnyRole, Violations> {
     judge_any(text, path).map(|(role, _)| role)
 }
 
-// Inline like its callers, so that the deserializers of all roles are compiled in the program, without optimisation.
-#[inline]
 fn judge_any(text: &str, path: &Path) -> Result<(AnyRole, Sources), Violations> {
     let file = path.display().to_string();
     let document = document(&file, text)?;

@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
-use crate::violation::{KeyPath, Violation};
+use crate::violation::{KeyPath, Violation, Violations};
 
 /// A role of a node: one kind of configuration file.
 pub trait Role: DeserializeOwned + Serialize {
@@ -17,6 +17,10 @@ pub trait Role: DeserializeOwned + Serialize {
 
     /// The tables and arrays of tables that an included file may have. Empty: the role has no `include`.
     const INCLUDABLE: &'static [&'static str] = &[];
+
+    /// See [`crate::load::parse`]. It has no default body, so that the deserializer of a role is compiled in this crate
+    /// and not in each caller.
+    fn parse(text: &str, path: &Path) -> Result<Self, Violations>;
 
     /// Adds violations of ranges, and of rules for several keys. Types have checked single values
     /// before.

@@ -10,11 +10,12 @@ use crate::limits::{
     guarded, listener_apart, listeners_differ, path, proxy_protocol, reachable, read_token,
     refuse_site_tokens, replicas, time_limit, tokens, unique, within,
 };
+use crate::load::parse_role;
 use crate::reload;
 use crate::role::{Role, resolve};
 use crate::tls;
 use crate::units::{ByteSize, HumanDuration, NodeName};
-use crate::violation::{KeyPath, Violation};
+use crate::violation::{KeyPath, Violation, Violations};
 
 /// More replicas add delay to every change, but hardly any safety.
 const MAX_REPLICAS: usize = 9;
@@ -22,6 +23,10 @@ const MAX_REPLICAS: usize = 9;
 impl Role for Control {
     const NAME: &'static str = "control";
     const LIVE: &'static [&'static str] = reload::CONTROL;
+
+    fn parse(text: &str, path: &Path) -> Result<Self, Violations> {
+        parse_role(text, path)
+    }
 
     fn check(&self, at: &KeyPath<'_>, found: &mut Vec<Violation>) {
         guarded(at, "listen", self.listen, &self.token, found);
@@ -269,6 +274,10 @@ impl Limits {
 impl Role for Front {
     const NAME: &'static str = "front";
     const LIVE: &'static [&'static str] = reload::FRONT;
+
+    fn parse(text: &str, path: &Path) -> Result<Self, Violations> {
+        parse_role(text, path)
+    }
 
     fn check(&self, at: &KeyPath<'_>, found: &mut Vec<Violation>) {
         listeners_differ(at, self.listen, self.admin, found);

@@ -11,6 +11,7 @@ use crate::limits::{
     guarded, listeners_differ, path, proxy_protocol, reachable, read_token, replicas, time_limit,
     tokens, unique, within,
 };
+use crate::load::parse_role;
 use crate::origin_url::Transport;
 use crate::places::place;
 use crate::reload;
@@ -20,7 +21,7 @@ use crate::site_rule::header_template::{Variable, list_variables};
 use crate::site_rule::networks::Networks;
 use crate::tls::{self, CertificateSource, ClearText};
 use crate::units::{ByteSize, HumanDuration, SiteName};
-use crate::violation::{KeyPath, Violation};
+use crate::violation::{KeyPath, Violation, Violations};
 
 impl Role for Edge {
     const NAME: &'static str = "edge";
@@ -37,6 +38,10 @@ impl Role for Edge {
             fixed.extend(limits.map(|limit| format!("accept.{limit}")));
         }
         fixed
+    }
+
+    fn parse(text: &str, path: &Path) -> Result<Self, Violations> {
+        parse_role(text, path)
     }
 
     fn check(&self, at: &KeyPath<'_>, found: &mut Vec<Violation>) {

@@ -14,9 +14,10 @@ use toml::de::{DeTable, DeValue};
 use crate::edge::Site;
 use crate::edge::origin_tls::OriginTls;
 use crate::file::read_regular_file;
+use crate::load::parse_role;
 use crate::origin_url::OriginUrl;
 use crate::role::{Role, resolve};
-use crate::violation::{KeyPath, Violation};
+use crate::violation::{KeyPath, Violation, Violations};
 
 /// The keys whose files are read with the site.
 const FILE_KEYS: [&str; 4] = ["key_file", "redirects_file", "htpasswd_file", "roots"];
@@ -92,6 +93,10 @@ pub(crate) fn collect_files(table: &DeTable<'_>, paths: &mut Vec<PathBuf>) {
 impl Role for Site {
     const NAME: &'static str = "site";
     const LIVE: &'static [&'static str] = &[];
+
+    fn parse(text: &str, path: &Path) -> Result<Self, Violations> {
+        parse_role(text, path)
+    }
 
     fn check(&self, at: &KeyPath<'_>, found: &mut Vec<Violation>) {
         self.check_alone(at, found);

@@ -6,11 +6,12 @@ use std::path::Path;
 use crate::limits::{
     guarded, listeners_differ, path, refuse_site_tokens, time_limit, tokens, within,
 };
+use crate::load::parse_role;
 use crate::origin::{Content, Limits, Orders, Origin, Releases, Rule};
 use crate::reload;
 use crate::role::{Role, resolve};
 use crate::units::{ByteSize, HumanDuration};
-use crate::violation::{KeyPath, Violation};
+use crate::violation::{KeyPath, Violation, Violations};
 
 /// One year: a later repetition is a new order.
 const MAX_EXPIRY: HumanDuration = HumanDuration::secs(365 * 86_400);
@@ -18,6 +19,10 @@ const MAX_EXPIRY: HumanDuration = HumanDuration::secs(365 * 86_400);
 impl Role for Origin {
     const NAME: &'static str = "origin";
     const LIVE: &'static [&'static str] = reload::ORIGIN;
+
+    fn parse(text: &str, path: &Path) -> Result<Self, Violations> {
+        parse_role(text, path)
+    }
 
     fn check(&self, at: &KeyPath<'_>, found: &mut Vec<Violation>) {
         listeners_differ(at, self.listen, self.admin, found);
