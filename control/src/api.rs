@@ -47,10 +47,11 @@ use std::time::Duration;
 use http::{Method, Request};
 use meridian_config::control::consistency::Class;
 use meridian_control_front::refusal::Refusal;
+use meridian_control_node::boxed::BoxFuture;
 use meridian_control_node::client_body::ClientBody;
-use meridian_control_node::listener::answers::Answers;
+use meridian_control_node::listener::api::ApiHandler;
 use meridian_control_node::listener::connection::Connection;
-use meridian_control_node::response::{Answer, Body, without_body};
+use meridian_control_node::response::{Answer, without_body};
 use meridian_control_node::sys;
 use meridian_control_wire::endpoint::Found;
 use meridian_control_wire::problem::ErrorCode;
@@ -67,20 +68,18 @@ use crate::replication::store::{Barrier, ReadLevel};
 #[derive(Debug, Clone)]
 pub(crate) struct Api(pub(crate) Arc<Context>);
 
-impl Answers for Api {
-    type Body = Body;
-
-    fn answer(
-        self,
+impl ApiHandler for Api {
+    fn handle_request(
+        &self,
         mut request: Request<ClientBody>,
         connection: Arc<Connection>,
-    ) -> impl Future<Output = Answer> + Send + 'static {
+    ) -> BoxFuture<'_, Answer> {
         let Self(context) = self;
-        async move {
+        Box::pin(async move {
             let is_head = *request.method() == Method::HEAD;
             let path = request.uri().path().to_owned();
             let found = Found::of(ROUTES, request.method().as_str(), &path);
-            let span = span::begin(&context, &found, &mut request, &connection);
+            let span = span::begin(context, &found, &mut request, &connection);
             let config = &context.config;
             let (resource, limit) = match &found {
                 Found::Route(route, _) => (route.resource, route.limit(config)),
@@ -90,8 +89,8 @@ impl Answers for Api {
             // A change of a site also reads and writes its history, in further round trips to a majority.
             let history = config.quorum_timeout().saturating_mul(2);
             let wait = match resource {
-                "purges" => purges::wait_of(&context, &request),
-                "site_rollback" => purges::wait_of(&context, &request).saturating_add(history),
+                "purges" => purges::wait_of(context, &request),
+                "site_rollback" => purges::wait_of(context, &request).saturating_add(history),
                 "config" if path.starts_with("/v1/config/site/") => history,
                 "site_rollout" | "rollout_promote" | "rollout_abort" => history.saturating_mul(2),
                 _ => Duration::ZERO,
@@ -99,8 +98,8 @@ impl Answers for Api {
             let limit = limit.saturating_add(wait);
             let begun = sys::now();
             let is_of_console = price::is_of_console(&request);
-            let measurement = Measurement::of(&context, resource, &request, wait > Duration::ZERO);
-            let answering = answered(&context, found, request, &connection, wait);
+            let measurement = Measurement::of(context, resource, &request, wait > Duration::ZERO);
+            let answering = answered(context, found, request, &connection, wait);
             let outcome = tokio::time::timeout(limit, answering).await;
             let outcome = outcome.unwrap_or_else(|_elapsed| Err(overdue(limit)));
             let refused = outcome.as_ref().err().map(Refusal::code);
@@ -112,10 +111,10 @@ impl Answers for Api {
                 span.answered(answer.status());
             }
             if let Some(measurement) = measurement {
-                measurement.answered(&context, &answer, begun);
+                measurement.answered(context, &answer, begun);
             }
             if is_head { without_body(answer) } else { answer }
-        }
+        })
     }
 }
 

@@ -20,11 +20,12 @@ use meridian_control_front::error::NodeError;
 use meridian_control_front::start::{guarded, joined, limits_of, listen, reported};
 use meridian_control_front::steering::settings::SteeringSettings;
 use meridian_control_node::identity::Identity;
-use meridian_control_node::listener;
+use meridian_control_node::listener::api::{ApiHandler, serve_api};
 use meridian_control_node::listener::limits::Limits;
 use meridian_control_node::loopback::Guarded;
 use meridian_control_node::sys;
 use meridian_control_node::sys::TcpListener;
+use meridian_control_node::tasks::Tasks;
 use meridian_control_node::tokens::{CurrentTokens, Tokens, secret_in};
 use meridian_control_tls::node_role::NodeRole;
 use meridian_control_tls::seal::Seals;
@@ -32,7 +33,6 @@ use meridian_control_wire::EdgeState;
 use meridian_control_wire::frame::ByeReason;
 use meridian_control_wire::secret::Secret;
 use parking_lot::Mutex;
-use tokio::task::JoinSet;
 use tokio_util::sync::CancellationToken;
 
 use crate::api::Api;
@@ -301,7 +301,7 @@ impl Bound {
     async fn served(self, stop: CancellationToken) -> Result<(), RunError> {
         let Self { context, listener, address, among, engines } = self;
         tracing::info!(name = %context.config.name, %address, "control replica ready");
-        let mut tasks = JoinSet::new();
+        let mut tasks = Tasks::new();
         let api = Api(Arc::clone(&context));
         let (stopped, limits) = (stop.clone(), limits_of(&context.config.limits));
         // Change streams have their own time limit for edges that do not read.
@@ -322,14 +322,13 @@ impl Bound {
         if let (Some(listener), Some(address)) = (among, context.config.raft.listen) {
             let limits = limits.clone();
             let api = behind_guard(&context.config, address, ForReplicas(api.clone()));
-            let silent = silent.clone();
-            tasks.spawn(async move { listener::serve(listener, limits, api, silent).await });
+            tasks.spawn(serve_api(listener, limits, api, silent.clone()));
         }
         let api = behind_guard(&context.config, address, api);
         let silenced = silent.drop_guard();
         tasks.spawn(async move {
             let _silenced = silenced;
-            listener::serve(listener, limits, api, stopped).await;
+            serve_api(listener, limits, api, stopped).await;
             hub.ended().await;
             // The engines have stopped: no more changes are possible.
             for last in last {
@@ -353,16 +352,20 @@ impl Bound {
 
 /// Protects a listener of this replica. It also accepts the host names of this replica in
 /// `[peers]`, which other replicas use.
-fn behind_guard<S>(config: &Control, address: SocketAddr, service: S) -> Guarded<S> {
+fn behind_guard(
+    config: &Control,
+    address: SocketAddr,
+    handler: impl ApiHandler,
+) -> Arc<dyn ApiHandler> {
     let peers = [&config.peers, &config.raft.peers].into_iter();
     let own = peers.filter_map(|peers| peers.get(&config.name)).map(Address::as_str);
     let own = own.chain([config.name.as_str()]);
-    Guarded::new(Guard::of(address).named(&config.admin_hosts, own), service)
+    Arc::new(Guarded::new(Guard::of(address).named(&config.admin_hosts, own), handler))
 }
 
 impl Engine {
     /// Runs the engine until `ended`.
-    fn start(self, tasks: &mut JoinSet<()>, ended: &CancellationToken) -> Last {
+    fn start(self, tasks: &mut Tasks, ended: &CancellationToken) -> Last {
         match self {
             Self::Single(single, writer) => {
                 tasks.spawn_blocking(move || writer.run());

@@ -7,6 +7,7 @@
 pub(crate) mod edge;
 pub(crate) mod joined;
 pub(crate) mod reload;
+mod runtime;
 mod upgrade;
 
 use std::error::Error;
@@ -29,7 +30,6 @@ use meridian_control_node::open_files;
 use meridian_control_node::reload::Reloads;
 use meridian_control_node::sys::{handover, platform};
 use socket2::{Domain, Protocol, Socket, Type};
-use tokio::runtime::{Builder, Runtime};
 use tokio::signal::unix::{Signal, SignalKind, signal};
 use tokio::sync::Notify;
 use tokio::time::sleep;
@@ -41,6 +41,8 @@ use crate::run::traces::Recorded;
 use crate::run::upgrade::{Predecessor, Upgrades};
 use crate::service_manager::inform;
 use crate::telemetry;
+
+pub(crate) use crate::run::runtime::runtime;
 
 pub(crate) mod traces;
 
@@ -222,17 +224,6 @@ pub(crate) fn hold(args: &HoldArgs) -> Result<(), CommandError> {
     })
 }
 
-/// A runtime with `workers` threads; one is the caller's.
-pub(crate) fn runtime(workers: usize) -> Result<Runtime, CommandError> {
-    let mut builder =
-        if workers == 1 { Builder::new_current_thread() } else { Builder::new_multi_thread() };
-    builder
-        .worker_threads(workers)
-        .enable_all()
-        .build()
-        .map_err(|source| CommandError::System { what: "start a runtime", source })
-}
-
 /// Completes when the time for the drain and the cleanup is over.
 async fn overdue(stop: &CancellationToken, limit: Duration) {
     stop.cancelled().await;
@@ -329,7 +320,7 @@ mod tests {
         for cores in [1_u16, 2, 5] {
             let front = Front { cores: cores.try_into().unwrap(), ..front.clone() };
             assert_eq!(
-                runtime(front.workers()).unwrap().metrics().num_workers(),
+                runtime(front.workers()).unwrap().0.metrics().num_workers(),
                 usize::from(cores)
             );
         }

@@ -60,7 +60,6 @@ impl Handler for Admin {
 
     type Answer = Answer;
 
-    #[inline]
     fn answer(
         &self,
         request: Request<ClientBody>,

@@ -27,10 +27,6 @@
 //! - [`sys`] clock, sockets, memory
 //! - [`error`] all errors
 //!
-//! The first four modules do not run for each request. Their entry points are `#[inline]`, so that rustc compiles their
-//! async and generic code in the calling crate, which profile `release` does not optimise. A call from an ordinary
-//! function brings that code back here, which `tests/bench/code_size` detects.
-//!
 //! Absent on purpose: consensus, which is up to the control replicas; a third tier of edges.
 
 mod access_rules;
@@ -59,7 +55,6 @@ mod upkeep;
 mod upstream;
 
 /// The OpenAPI document of the edge's admin API.
-#[inline]
 pub fn openapi() -> serde_json::Value {
     admin::routes::document()
 }

@@ -17,11 +17,11 @@ use meridian_control_node::identity::Identity;
 use meridian_control_node::open_files::fit;
 use meridian_control_node::reload::Reloads;
 use meridian_control_node::sys::{self, Reserved, handover};
+use meridian_control_node::tasks::Tasks;
 use meridian_control_tls::node_role::NodeRole;
 use parking_lot::Mutex;
 use tokio::runtime::Handle;
 use tokio::sync::{Semaphore, oneshot};
-use tokio::task::JoinSet;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 use tokio_util::task::task_tracker::TaskTrackerToken;
@@ -322,7 +322,6 @@ impl Bound {
     ///
     /// # Errors
     /// If a thread or task panics, or a thread cannot be started.
-    #[inline]
     pub fn serve(self, stop: CancellationToken) -> Running {
         Box::pin(self.served(stop))
     }
@@ -334,7 +333,7 @@ impl Bound {
         self.memory.start(&edge);
         let Addresses { listen, tls, admin } = self.addresses;
         info!(%listen, tls = tls.map(display), %admin, "listening");
-        let (mut tasks, serving) = (JoinSet::new(), TaskTracker::new());
+        let (mut tasks, serving) = (Tasks::new(), TaskTracker::new());
         serving.close();
         for (index, sockets) in self.fronts.into_iter().enumerate() {
             let load = edge.loads.get(index).map_or_else(Arc::<Load>::default, Arc::clone);
@@ -372,7 +371,7 @@ impl Bound {
         // The admin listener stops last, so that operators can watch the drain.
         let (served, drained) = (stop.child_token(), CancellationToken::new());
         let admin_stop = drained.clone();
-        let mut admin_task = JoinSet::new();
+        let mut admin_task = Tasks::new();
         admin_task.spawn(async move {
             admin
                 .run(socket, admin_stop)
@@ -417,7 +416,7 @@ fn compress(
     edge: &Arc<Edge>,
     threads: u16,
     stop: &CancellationToken,
-    tasks: &mut JoinSet<Result<(), RunError>>,
+    tasks: &mut Tasks<Result<(), RunError>>,
 ) -> Result<(), RunError> {
     // A simulation has only one thread, so nothing would use them.
     let threads = if cfg!(feature = "simulation") { 0 } else { threads };
@@ -443,7 +442,7 @@ fn keep(
     edge: &Arc<Edge>,
     stop: &CancellationToken,
     serving: &TaskTracker,
-    tasks: &mut JoinSet<Result<(), RunError>>,
+    tasks: &mut Tasks<Result<(), RunError>>,
 ) -> Result<(), RunError> {
     let Some(disk) = &edge.disk else { return Ok(()) };
     let worker = Arc::clone(edge);
@@ -470,7 +469,7 @@ fn on_thread(
     name: String,
     work: impl FnOnce() + Send + 'static,
     overdue: impl Future<Output = ()> + Send + 'static,
-    tasks: &mut JoinSet<Result<(), RunError>>,
+    tasks: &mut Tasks<Result<(), RunError>>,
 ) -> Result<(), RunError> {
     let (tell, ended) = oneshot::channel();
     let work = move || {
@@ -488,7 +487,7 @@ fn on_thread(
 
 /// Waits for all. The first that ends, by stop, error or panic, stops the rest.
 async fn join(
-    tasks: &mut JoinSet<Result<(), RunError>>,
+    tasks: &mut Tasks<Result<(), RunError>>,
     stop: &CancellationToken,
 ) -> Result<(), RunError> {
     let mut outcome = Ok(());

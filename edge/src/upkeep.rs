@@ -14,7 +14,7 @@ use std::time::Duration;
 
 use meridian_control_node::sys;
 use meridian_control_node::sys::handover::{self, Step};
-use tokio::task::JoinSet;
+use meridian_control_node::tasks::Tasks;
 use tokio::time::sleep;
 use tokio_util::sync::CancellationToken;
 
@@ -38,7 +38,7 @@ const LOOK: Duration = Duration::from_secs(10);
 /// # Errors
 /// Never: failing upstreams do not stop the edge.
 pub(crate) async fn upkeep(edge: Arc<Edge>, stop: CancellationToken) -> Result<(), RunError> {
-    let (mut checks, mut of_origins) = (JoinSet::new(), OriginChecks::default());
+    let (mut checks, mut of_origins) = (Tasks::new(), OriginChecks::default());
     let renewing = renew(Arc::clone(&edge));
     checks.spawn(stop.clone().run_until_cancelled_owned(renewing));
     let keeping = error_pages::keep_pages(Arc::clone(&edge));

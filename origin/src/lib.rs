@@ -75,11 +75,12 @@ use meridian_control_node::listener;
 use meridian_control_node::listener::limits::Limits;
 use meridian_control_node::reload::Reloads;
 use meridian_control_node::sys::{self, TcpListener, handover};
+use meridian_control_node::tasks::Tasks;
 use meridian_control_tls::node_role::NodeRole;
 use rand::rngs::StdRng;
 use rand::{Rng, SeedableRng};
 use tokio::sync::Semaphore;
-use tokio::task::{JoinSet, spawn_blocking};
+use tokio::task::spawn_blocking;
 use tokio_util::sync::CancellationToken;
 
 use crate::admin::{Admin, Operators};
@@ -217,7 +218,7 @@ impl Origin {
             body_timeout: limits.header_timeout,
         };
         let stop_admin = CancellationToken::new();
-        let mut tasks = JoinSet::new();
+        let mut tasks = Tasks::new();
         tasks.spawn(handover::take_over(stop_admin.clone()));
         let data = listener::serve(self.data, of_connections.clone(), Data(site), stop);
         let data_ends = stop_admin.clone().drop_guard();

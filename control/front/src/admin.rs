@@ -7,12 +7,13 @@ use std::sync::Arc;
 use http::header::AUTHORIZATION;
 use http::{Method, Request, StatusCode};
 use meridian_config::shared::Scope;
+use meridian_control_node::boxed::BoxFuture;
 use meridian_control_node::client_body::ClientBody;
 use meridian_control_node::identity::IN_CLEAR_TEXT;
-use meridian_control_node::listener::answers::Answers;
+use meridian_control_node::listener::api::ApiHandler;
 use meridian_control_node::listener::connection::Connection;
 use meridian_control_node::reload::{self, ReloadError};
-use meridian_control_node::response::{Answer, Body, json, text, without_body};
+use meridian_control_node::response::{Answer, json, text, without_body};
 use meridian_control_node::{sys, upgrade};
 use meridian_control_wire::problem::ErrorCode;
 
@@ -22,7 +23,7 @@ use crate::refusal::Refusal;
 use crate::site::Site;
 
 /// Answers the admin listener.
-#[derive(Debug, Clone)]
+#[derive(Debug)]
 pub(crate) struct Admin {
     pub(crate) door: Arc<Door>,
     pub(crate) proxy: Option<Site>,
@@ -30,28 +31,26 @@ pub(crate) struct Admin {
     pub(crate) is_loopback: bool,
 }
 
-impl Answers for Admin {
-    type Body = Body;
-
-    fn answer(
-        self,
+impl ApiHandler for Admin {
+    fn handle_request(
+        &self,
         request: Request<ClientBody>,
         connection: Arc<Connection>,
-    ) -> impl Future<Output = Answer> + Send + 'static {
+    ) -> BoxFuture<'_, Answer> {
         let request = request.map(drop);
-        async move {
+        Box::pin(async move {
             let (path, is_head) = (request.uri().path(), *request.method() == Method::HEAD);
             let answer = match path {
                 "/v1/reload" => self.reload(&request, &connection).await,
                 "/v1/upgrade" => self.upgrade(&request, &connection).await,
                 "/metrics" | "/v1/status" if self.door.config.require_read_token => self
                     .authorize(&request, &connection, Scope::Read)
-                    .and_then(|_by| answered(&self, &request)),
-                _ => answered(&self, &request),
+                    .and_then(|_by| answered(self, &request)),
+                _ => answered(self, &request),
             };
             let answer = answer.unwrap_or_else(Refusal::into_answer);
             if is_head { without_body(answer) } else { answer }
-        }
+        })
     }
 }
 

@@ -17,7 +17,7 @@
 //! - `run.rs`: starts and stops it
 //!
 //! It is a separate process. Replicas share [`steering`], [`refusal`], [`start`], [`error`] and parts of [`metrics`] with
-//! it, but no state. It is a separate crate so that the `release` profile can optimise it without the replication.
+//! it, but no state.
 //!
 //! # Invariants
 //! - A client is only ever sent to the URL of a registered edge, or to this node's own `site`; what it

@@ -13,18 +13,19 @@ use meridian_control_node::http3::offer::Http3;
 use meridian_control_node::identity::Identity;
 use meridian_control_node::listener;
 use meridian_control_node::listener::answers::Answers;
+use meridian_control_node::listener::api::serve_api;
 use meridian_control_node::listener::connection::Connection;
 use meridian_control_node::listener::limits::Limits;
 use meridian_control_node::listener::quic;
 use meridian_control_node::loopback::Guarded;
 use meridian_control_node::response::{Answer, Body};
 use meridian_control_node::sys::{self, TcpListener, handover};
+use meridian_control_node::tasks::Tasks;
 use meridian_control_node::tokens::{CurrentTokens, Tokens, secret_in};
 use meridian_control_tls::node_role::NodeRole;
 use meridian_control_wire::problem::ErrorCode;
 use parking_lot::Mutex;
 use tokio::sync::{Notify, watch};
-use tokio::task::JoinSet;
 use tokio_util::sync::CancellationToken;
 
 use crate::admin::Admin;
@@ -178,8 +179,6 @@ impl Bound {
     ///
     /// # Errors
     /// If one of its tasks fails, or the process that holds its sockets ends.
-    // The calling crate compiles it, without optimisation in profile `release`. That leaves only `serve_clients` here.
-    #[inline]
     pub fn serve(self, stop: CancellationToken) -> Running {
         Box::pin(self.served(stop))
     }
@@ -197,7 +196,7 @@ impl Bound {
             sockets,
         } = self;
         tracing::info!(name = %door.config.name, %address, %admin, "front door ready");
-        let mut tasks = JoinSet::new();
+        let mut tasks = Tasks::new();
         let opening = Opening { door: Arc::clone(&door), patience: sockets.patience() };
         let (patience, proxy) = (opening.patience, site.as_ref().map(|(_, site)| site.clone()));
         opening.serve_clients(listener, https, site, &stop, &mut tasks);
@@ -207,7 +206,7 @@ impl Bound {
         let guard = Guard::of(admin).named(&door.config.admin_hosts, [door.config.name.as_str()]);
         let is_loopback = guard.is_loopback();
         let service = Guarded::new(guard, Admin { door: Arc::clone(&door), proxy, is_loopback });
-        tasks.spawn(async move { listener::serve(admin_listener, limits, service, stopped).await });
+        tasks.spawn(serve_api(admin_listener, limits, Arc::new(service), stopped));
         if let Some(nameserver) = nameserver {
             let (door, stopped) = (Arc::clone(&door), stop.clone());
             tasks.spawn(async move {
@@ -251,7 +250,7 @@ impl Opening {
         https: Option<Https>,
         site: Option<(TcpListener, Site)>,
         stop: &CancellationToken,
-        tasks: &mut JoinSet<()>,
+        tasks: &mut Tasks,
     ) {
         let (limits, site_limits) =
             (limits_of(&self.door.config.limits), Site::limits(&self.door.config));
@@ -277,7 +276,7 @@ impl Opening {
         limits: Limits,
         service: &impl Answers,
         stop: &CancellationToken,
-        tasks: &mut JoinSet<()>,
+        tasks: &mut Tasks,
     ) {
         let door = &self.door;
         if let (Some(socket), Some(http3)) = (https.datagrams, &door.http3) {

@@ -8,7 +8,7 @@ use meridian_config::control as config;
 use meridian_control_node::listener::limits::Limits;
 use meridian_control_node::open_files;
 use meridian_control_node::sys::{self, TcpListener};
-use tokio::task::JoinSet;
+use meridian_control_node::tasks::Tasks;
 use tokio_util::sync::CancellationToken;
 
 use crate::error::NodeError;
@@ -41,7 +41,7 @@ async fn with_reports<T>(
 }
 
 /// Waits for all tasks. The first that ends or panics stops the rest.
-pub async fn joined(mut tasks: JoinSet<()>, stop: &CancellationToken) -> Result<(), NodeError> {
+pub async fn joined(mut tasks: Tasks, stop: &CancellationToken) -> Result<(), NodeError> {
     let mut outcome = Ok(());
     while let Some(ended) = tasks.join_next().await {
         stop.cancel();

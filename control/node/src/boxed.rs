@@ -1,6 +1,9 @@
-//! Boxes for the futures of requests.
+//! Boxed futures.
 
 use std::pin::Pin;
+
+/// A future of any type. Code that polls it is compiled once, and the future itself only where it is boxed.
+pub type BoxFuture<'a, T> = Pin<Box<dyn Future<Output = T> + Send + 'a>>;
 
 /// Like `Box::pin(make())`, which would copy the whole future: kilobytes that it has not used yet.
 #[inline]

@@ -26,6 +26,7 @@ use rustls::ClientConfig;
 use tokio::task::JoinSet;
 use tokio::time::timeout_at;
 
+use crate::boxed::BoxFuture;
 use crate::identity::Identity;
 use crate::stream::Stream;
 use crate::sys;
@@ -116,7 +117,7 @@ impl Connection {
         deadline: Instant,
     ) -> Result<Self, CallError> {
         let connecting = identity.connect_by(address, role, || connect_until(address, deadline));
-        Self::over(connecting, address, identity, deadline).await
+        Self::over(Box::pin(connecting), address, identity, deadline).await
     }
 
     /// Connects to the node with this role at `address`, as a program that has no certificate.
@@ -133,7 +134,7 @@ impl Connection {
             let stream = Stream::Clear(connect_until(address, deadline).await?);
             stream.secure(Arc::clone(&trusted.0), role.server_name()).await
         };
-        Self::over(connecting, address, &Identity::default(), deadline).await
+        Self::over(Box::pin(connecting), address, &Identity::default(), deadline).await
     }
 
     /// Connects to any server at `address`, which is `host:port`, over TLS. `connector` says what it has to prove.
@@ -149,36 +150,39 @@ impl Connection {
             let secured = connector.connect_http1(connect_until(address, deadline).await?).await;
             secured.map(Stream::from).map_err(io::Error::other)
         };
-        Self::over(connecting, address, &Identity::default(), deadline).await
+        Self::over(Box::pin(connecting), address, &Identity::default(), deadline).await
     }
 
-    async fn over(
-        connecting: impl Future<Output = io::Result<Stream>>,
-        address: &str,
-        identity: &Identity,
+    /// Boxed, so that hyper's client is compiled once, and not in each crate that calls an API.
+    fn over<'a>(
+        connecting: BoxFuture<'a, io::Result<Stream>>,
+        address: &'a str,
+        identity: &'a Identity,
         deadline: Instant,
-    ) -> Result<Self, CallError> {
-        let opening = async {
-            let stream = connecting.await.map_err(CallError::Connect)?;
-            let is_clear = matches!(stream, Stream::Clear(_));
-            let broken = |source| CallError::Broken { sent: false, source };
-            let (sender, connection) = handshake(TokioIo::new(stream)).await.map_err(broken)?;
-            Ok((sender, connection, is_clear))
-        };
-        let (sender, connection, is_clear) = timeout_at(deadline.into(), opening)
-            .await
-            .unwrap_or(Err(CallError::Overdue { sent: false }))?;
-        let mut driver = JoinSet::new();
-        let (identity, remote) = (identity.clone(), address.to_owned());
-        driver.spawn(async move {
-            if let Err(error) = connection.await {
-                tracing::debug!(%error, "connection to another process broke");
-            }
-            if is_clear {
-                identity.forget(&remote);
-            }
-        });
-        Ok(Self { host: HeaderValue::from_str(address).ok(), sender, _driver: driver })
+    ) -> BoxFuture<'a, Result<Self, CallError>> {
+        Box::pin(async move {
+            let opening = async {
+                let stream = connecting.await.map_err(CallError::Connect)?;
+                let is_clear = matches!(stream, Stream::Clear(_));
+                let broken = |source| CallError::Broken { sent: false, source };
+                let (sender, connection) = handshake(TokioIo::new(stream)).await.map_err(broken)?;
+                Ok((sender, connection, is_clear))
+            };
+            let (sender, connection, is_clear) = timeout_at(deadline.into(), opening)
+                .await
+                .unwrap_or(Err(CallError::Overdue { sent: false }))?;
+            let mut driver = JoinSet::new();
+            let (identity, remote) = (identity.clone(), address.to_owned());
+            driver.spawn(async move {
+                if let Err(error) = connection.await {
+                    tracing::debug!(%error, "connection to another process broke");
+                }
+                if is_clear {
+                    identity.forget(&remote);
+                }
+            });
+            Ok(Self { host: HeaderValue::from_str(address).ok(), sender, _driver: driver })
+        })
     }
 
     /// Sends `request`, whose target is a path with an optional query, and reads the response with
@@ -186,22 +190,24 @@ impl Connection {
     ///
     /// # Errors
     /// If there is no such response by `deadline`.
-    pub async fn call(
+    pub fn call(
         &mut self,
         request: Request<Bytes>,
         limit: usize,
         deadline: Instant,
-    ) -> Result<Response<Bytes>, CallError> {
-        let (head, body) = self.send(request, deadline).await?.into_parts();
-        let body = Limited::new(body, limit).collect();
-        match timeout_at(deadline.into(), body).await {
-            Ok(Ok(body)) => Ok(Response::from_parts(head, body.to_bytes())),
-            Ok(Err(error)) => Err(match error.downcast::<hyper::Error>() {
-                Ok(source) => CallError::Broken { sent: true, source: *source },
-                Err(_too_long) => CallError::TooLarge { limit },
-            }),
-            Err(_elapsed) => Err(CallError::Overdue { sent: true }),
-        }
+    ) -> BoxFuture<'_, Result<Response<Bytes>, CallError>> {
+        Box::pin(async move {
+            let (head, body) = self.send(request, deadline).await?.into_parts();
+            let body = Limited::new(body, limit).collect();
+            match timeout_at(deadline.into(), body).await {
+                Ok(Ok(body)) => Ok(Response::from_parts(head, body.to_bytes())),
+                Ok(Err(error)) => Err(match error.downcast::<hyper::Error>() {
+                    Ok(source) => CallError::Broken { sent: true, source: *source },
+                    Err(_too_long) => CallError::TooLarge { limit },
+                }),
+                Err(_elapsed) => Err(CallError::Overdue { sent: true }),
+            }
+        })
     }
 
     /// Sends `request` and reads the head of the response; the caller must limit the body. Adds

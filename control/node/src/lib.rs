@@ -4,7 +4,7 @@
 //! - [`listener`] accepts connections, detects their protocol, bounds them and drains them
 //! - [`http2`] HTTP/2, for all listeners; [`http3`] HTTP/3, for edges and front doors
 //! - [`http1`] the HTTP/1.1 client for proxied requests · [`batch`] busy tasks take each step together
-//! - [`header_pool`] header maps for reuse · [`boxed`] boxes for large futures
+//! - [`header_pool`] header maps for reuse · [`boxed`] boxed futures · [`tasks`] background tasks
 //! - [`http1_framing`] where HTTP/1 requests end; [`ambiguous_request`] those that two parsers could read differently
 //! - [`client_body`] the body of a request, [`interim`] responses before the final one, and [`head`] the final one, in
 //!   every HTTP version
@@ -54,6 +54,7 @@ pub mod response;
 pub mod retry_after;
 pub mod stream;
 pub mod sys;
+pub mod tasks;
 pub mod tokens;
 pub mod trace_context;
 pub mod traces;

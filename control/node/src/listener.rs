@@ -1,6 +1,6 @@
 //! Listeners: accept connections, bound them, and drain them.
 //!
-//! - [`answers`] the service behind a listener · [`limits`] limits of connections
+//! - [`answers`] the service behind a listener · [`api`] the one service type of APIs · [`limits`] limits of connections
 //! - [`quic`] HTTP/3 with the same service and limits
 //! - [`proxy_header`] who the client behind a load balancer is · [`tls`] TLS at the same port
 //! - `conversation`: one connection, from its first byte to its end · `detect`: TLS, HTTP/1.1 or HTTP/2
@@ -16,6 +16,7 @@
 //! - When [`serve`] returns, all its tasks have ended.
 
 pub mod answers;
+pub mod api;
 pub mod connection;
 pub mod limits;
 pub mod proxy_header;

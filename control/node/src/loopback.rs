@@ -1,18 +1,18 @@
 //! Protects loopback listeners from web pages, by the rules of [`meridian_config::loopback`].
 
+use std::future::ready;
 use std::sync::Arc;
 
-use bytes::Bytes;
 use http::uri::Authority;
-use http::{HeaderValue, Method, Request, Response};
+use http::{HeaderValue, Method, Request};
 use meridian_config::loopback::Guard;
 
+use crate::boxed::BoxFuture;
 use crate::client_body::ClientBody;
-use crate::listener::answers::Answers;
+use crate::listener::api::ApiHandler;
 use crate::listener::connection::Connection;
-use crate::listener::limits::Overdue;
 use crate::problem::{Code, Problem};
-use crate::response::without_body;
+use crate::response::{Answer, without_body};
 
 /// Health, which is no secret. Load balancers ask for it by the names of sites.
 const HEALTH: [&str; 2] = ["/healthz", "/readyz"];
@@ -30,40 +30,31 @@ pub fn check<B>(guard: &Guard, request: &Request<B>) -> Result<(), String> {
     guard.check(request.method().as_str(), authority, field)
 }
 
-/// A service protected by the guard of its listener.
-#[derive(Debug, Clone)]
-pub struct Guarded<S> {
-    guard: Arc<Guard>,
-    service: S,
+/// An API protected by the guard of its listener.
+#[derive(Debug)]
+pub struct Guarded<H> {
+    guard: Guard,
+    handler: H,
 }
 
-impl<S> Guarded<S> {
-    /// Lets only those requests through to `service` that `guard` accepts.
-    pub fn new(guard: Guard, service: S) -> Self {
-        Self { guard: Arc::new(guard), service }
+impl<H> Guarded<H> {
+    /// Lets only those requests through to `handler` that `guard` accepts.
+    pub fn new(guard: Guard, handler: H) -> Self {
+        Self { guard, handler }
     }
 }
 
-impl<S: Answers<Body: From<Bytes>>> Answers for Guarded<S> {
-    type Body = S::Body;
-
-    async fn answer(
-        self,
+impl<H: ApiHandler> ApiHandler for Guarded<H> {
+    fn handle_request(
+        &self,
         request: Request<ClientBody>,
         connection: Arc<Connection>,
-    ) -> Response<S::Body> {
+    ) -> BoxFuture<'_, Answer> {
         let Err(why) = check(&self.guard, &request) else {
-            return self.service.answer(request, connection).await;
+            return self.handler.handle_request(request, connection);
         };
         let refused = Problem::new(Code::ForeignRequest, why).response();
-        if *request.method() == Method::HEAD { without_body(refused) } else { refused }
-    }
-
-    fn connected(&self) -> impl Send + 'static {
-        self.service.connected()
-    }
-
-    fn overdue(&self, limit: Overdue) {
-        self.service.overdue(limit);
+        let is_head = *request.method() == Method::HEAD;
+        Box::pin(ready(if is_head { without_body(refused) } else { refused }))
     }
 }

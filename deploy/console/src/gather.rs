@@ -12,12 +12,12 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
+use meridian_control_node::tasks::Tasks;
 use meridian_control_wire::edge_status::EdgeStatus;
 use meridian_control_wire::replica_status::ReplicaStatus;
 use meridian_control_wire::{EdgeState, EdgeView, Edges};
 use meridian_links::view::Cuts;
 use serde::Deserialize;
-use tokio::task::JoinSet;
 
 use crate::calls::{Calls, Failure, State};
 use crate::cluster::{Cluster, Describe, Node, Role};
@@ -147,8 +147,8 @@ impl Gatherer {
     }
 
     /// The questions of this second.
-    fn ask(&self) -> JoinSet<Told> {
-        let mut asking = JoinSet::new();
+    fn ask(&self) -> Tasks<Told> {
+        let mut asking = Tasks::new();
         // One replica is enough while it hears all edges.
         let one = self.seen.leader().map(|leader| leader.name.as_str());
         let one = one.filter(|_| self.direct.is_empty());

@@ -54,7 +54,7 @@ use std::time::Duration;
 
 use meridian_config::units::Host;
 use meridian_control_node::client::Trusted;
-use meridian_control_node::listener;
+use meridian_control_node::listener::api::serve_api;
 use meridian_control_node::listener::limits::Limits;
 use meridian_control_node::sys::{self, TcpListener};
 use serde::Serialize;
@@ -189,11 +189,11 @@ impl Bound {
             lab,
         });
         let watching = watch(&console, Watch::with(calls, settings.describe));
-        let service = Service(Arc::clone(&console));
+        let service = Arc::new(Service(Arc::clone(&console)));
         tokio::join!(
             stop.run_until_cancelled(watching),
             stop.run_until_cancelled(console.lab.watch()),
-            listener::serve(self.listener, limits(), service, stop.clone()),
+            serve_api(self.listener, limits(), service, stop.clone()),
         );
         tokio::join!(
             console.feed.ended(),

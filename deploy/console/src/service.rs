@@ -14,11 +14,12 @@ use http::header::{
 use http::request::Parts;
 use http::{HeaderName, Method, Request, StatusCode, Uri};
 use http_body_util::{BodyExt, Collected, LengthLimitError, Limited};
+use meridian_control_node::boxed::BoxFuture;
 use meridian_control_node::client_body::ClientBody;
-use meridian_control_node::listener::answers::Answers;
+use meridian_control_node::listener::api::ApiHandler;
 use meridian_control_node::listener::connection::Connection;
 use meridian_control_node::problem::{Code, Problem};
-use meridian_control_node::response::{Answer, Body, bytes_of, json, text, without_body};
+use meridian_control_node::response::{Answer, bytes_of, json, text, without_body};
 use meridian_control_wire::endpoint::Found;
 use percent_encoding::percent_decode_str;
 use serde::de::DeserializeOwned;
@@ -54,18 +55,22 @@ const LARGEST_BODY: usize = 1 << 20;
 const PATIENCE: Duration = Duration::from_secs(10);
 
 /// The service behind the listener.
-#[derive(Debug, Clone)]
+#[derive(Debug)]
 pub(crate) struct Service(pub(crate) Arc<Console>);
 
-impl Answers for Service {
-    type Body = Body;
-
-    async fn answer(self, request: Request<ClientBody>, _connection: Arc<Connection>) -> Answer {
-        let is_head = *request.method() == Method::HEAD;
-        let answer = self.0.answer(request).await.unwrap_or_else(|problem| problem.response());
-        let mut answer = if is_head { without_body(answer) } else { answer };
-        protect(answer.headers_mut());
-        answer
+impl ApiHandler for Service {
+    fn handle_request(
+        &self,
+        request: Request<ClientBody>,
+        _connection: Arc<Connection>,
+    ) -> BoxFuture<'_, Answer> {
+        Box::pin(async move {
+            let is_head = *request.method() == Method::HEAD;
+            let answer = self.0.answer(request).await.unwrap_or_else(|problem| problem.response());
+            let mut answer = if is_head { without_body(answer) } else { answer };
+            protect(answer.headers_mut());
+            answer
+        })
     }
 }
 

@@ -10,19 +10,20 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use http::header::{CACHE_CONTROL, CONTENT_TYPE, HeaderValue};
-use http::{Method, Request, Response};
-use http_body_util::{BodyExt, Full, LengthLimitError, Limited};
+use http::{Method, Request, StatusCode};
+use http_body_util::{BodyExt, LengthLimitError, Limited};
 use meridian_config::loopback::Guard;
 use meridian_config::shared::Scope;
+use meridian_control_node::boxed::BoxFuture;
 use meridian_control_node::client_body::ClientBody;
-use meridian_control_node::listener::answers::Answers;
+use meridian_control_node::listener::api::{ApiHandler, serve_api};
 use meridian_control_node::listener::connection::Connection;
 use meridian_control_node::listener::limits::Limits;
+use meridian_control_node::loopback;
 use meridian_control_node::problem::{Code, Problem};
+use meridian_control_node::response::{Answer, json, text};
 use meridian_control_node::sys::TcpListener;
 use meridian_control_node::tokens::Tokens;
-use meridian_control_node::{listener, loopback};
 use tokio::time::timeout;
 use tokio_util::sync::CancellationToken;
 
@@ -69,34 +70,34 @@ pub(crate) async fn serve(api: Arc<Api>, listener: TcpListener) {
         drain_timeout: Duration::ZERO,
         tls: None,
     };
-    listener::serve(listener, limits, Service(api), CancellationToken::new()).await;
+    serve_api(listener, limits, api, CancellationToken::new()).await;
 }
 
-/// The service of the API.
-#[derive(Debug, Clone)]
-struct Service(Arc<Api>);
-
-impl Answers for Service {
-    type Body = Full<Bytes>;
-
-    async fn answer(
-        self,
+impl ApiHandler for Api {
+    fn handle_request(
+        &self,
         request: Request<ClientBody>,
         _connection: Arc<Connection>,
-    ) -> Response<Full<Bytes>> {
-        self.0.answer(request).await.unwrap_or_else(|problem| problem.response())
+    ) -> BoxFuture<'_, Answer> {
+        Box::pin(
+            async move { self.answer(request).await.unwrap_or_else(|problem| problem.response()) },
+        )
     }
 }
 
 impl Api {
-    async fn answer(&self, request: Request<ClientBody>) -> Result<Response<Full<Bytes>>, Problem> {
+    async fn answer(&self, request: Request<ClientBody>) -> Result<Answer, Problem> {
         let checked = loopback::check(&self.guard, &request);
         checked.map_err(|why| Problem::new(Code::ForeignRequest, why))?;
         let (path, method) = (request.uri().path().to_owned(), request.method().clone());
         match (&*path, &method) {
-            ("/healthz", &(Method::GET | Method::HEAD)) => Ok(unstored("text/plain", "ok\n")),
-            ("/v1/links", &(Method::GET | Method::HEAD)) => json(&self.table.view()),
-            ("/v1/cuts", &(Method::GET | Method::HEAD)) => json(&self.table.view().cuts()),
+            ("/healthz", &(Method::GET | Method::HEAD)) => Ok(text(StatusCode::OK, "ok\n")),
+            ("/v1/links", &(Method::GET | Method::HEAD)) => {
+                Ok(json(StatusCode::OK, &self.table.view()))
+            }
+            ("/v1/cuts", &(Method::GET | Method::HEAD)) => {
+                Ok(json(StatusCode::OK, &self.table.view().cuts()))
+            }
             ("/v1/links", &Method::POST) => self.change(request).await,
             ("/healthz" | "/v1/cuts", _) => Err(Problem::not_allowed(&method, "GET, HEAD")),
             ("/v1/links", _) => Err(Problem::not_allowed(&method, "GET, HEAD, POST")),
@@ -104,12 +105,12 @@ impl Api {
         }
     }
 
-    async fn change(&self, request: Request<ClientBody>) -> Result<Response<Full<Bytes>>, Problem> {
+    async fn change(&self, request: Request<ClientBody>) -> Result<Answer, Problem> {
         self.tokens.authorize(request.headers(), Scope::Operate)?;
         let body = read(request).await?;
         let order: LinkChange = serde_json::from_slice(&body)
             .map_err(|error| Problem::new(Code::BadRequest, format!("invalid request: {error}")))?;
-        json(&self.table.apply(&order).await?)
+        Ok(json(StatusCode::OK, &self.table.apply(&order).await?))
     }
 }
 
@@ -129,19 +130,4 @@ async fn read(request: Request<ClientBody>) -> Result<Bytes, Problem> {
             Err(Problem::new(Code::RequestTimeout, detail))
         }
     }
-}
-
-fn json(value: &impl serde::Serialize) -> Result<Response<Full<Bytes>>, Problem> {
-    let text = serde_json::to_vec(value)
-        .map_err(|error| Problem::new(Code::Internal, format!("cannot be written: {error}")))?;
-    Ok(unstored("application/json", text))
-}
-
-/// A response that must not be stored.
-fn unstored(media_type: &'static str, body: impl Into<Bytes>) -> Response<Full<Bytes>> {
-    let mut response = Response::new(Full::new(body.into()));
-    let headers = response.headers_mut();
-    headers.insert(CONTENT_TYPE, HeaderValue::from_static(media_type));
-    headers.insert(CACHE_CONTROL, HeaderValue::from_static("no-store"));
-    response
 }

@@ -1,7 +1,6 @@
 //! A complete run: checks, requests, report.
 
 use std::collections::HashMap;
-use std::pin::Pin;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -30,16 +29,7 @@ use crate::workload::{Source, survey, zipf_requests};
 /// Runs the load and returns a report. After `stop` it sends no more requests and reports the
 /// results so far. Errors are those that make a run impossible; failed requests are counted.
 /// Dropping the future ends everything at once.
-pub fn run(
-    options: Options,
-    progress: &dyn Progress,
-    stop: CancellationToken,
-) -> Pin<Box<dyn Future<Output = Result<Report, LoadError>> + Send + '_>> {
-    // Otherwise the calling crate compiles the future, and profile `release` does not optimise that crate.
-    Box::pin(whole(options, progress, stop))
-}
-
-async fn whole(
+pub async fn run(
     options: Options,
     progress: &dyn Progress,
     stop: CancellationToken,

@@ -108,7 +108,7 @@ impl Clients {
         thread::spawn(move || {
             let ended =
                 own.block_on(dropped.run_until_cancelled(arrive(&arrivals, &board, &stopped)));
-            own.shutdown_background();
+            own.shutdown_timeout(Duration::ZERO);
             // The receiver is dropped only with the scene.
             drop(ended.map(|ended| sender.send(ended)));
         });

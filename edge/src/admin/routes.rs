@@ -50,7 +50,6 @@ impl AsRef<Endpoint> for Route {
 }
 
 /// The OpenAPI document of the edge's admin API.
-#[inline]
 pub(crate) fn document() -> Value {
     openapi::document("Meridian edge admin API", ROUTES.iter().map(|route| &route.endpoint))
 }

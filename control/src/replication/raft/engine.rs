@@ -13,6 +13,7 @@ use meridian_config::control::raft::Raft as Limits;
 use meridian_config::units::NodeName;
 use meridian_control_node::sys;
 use meridian_control_node::sys::millis;
+use meridian_control_node::tasks::Tasks;
 use meridian_control_wire::members::{Member, MemberChange};
 use openraft::async_runtime::watch::WatchReceiver;
 use openraft::{Config, SnapshotPolicy};
@@ -90,7 +91,7 @@ impl Replication {
         stop: CancellationToken,
     ) {
         self.raft.run();
-        let mut tasks = tokio::task::JoinSet::new();
+        let mut tasks = Tasks::new();
         tasks.spawn(proposer.run(stop.clone()));
         let (raft, speaker, stopped) = (self.raft.clone(), Arc::clone(&self.speaker), stop.clone());
         tasks.spawn(async move {

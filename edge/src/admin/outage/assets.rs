@@ -55,7 +55,6 @@ pub(super) async fn list_assets(
     urls.iter().filter_map(format).collect()
 }
 
-#[inline]
 fn parse_assets(html: &[u8], mut base: Url) -> BTreeSet<Url> {
     let mut emitter = DefaultEmitter::default();
     emitter.naively_switch_states(true);

@@ -1,0 +1,46 @@
+//! One listener type for the control, admin and console APIs.
+//!
+//! [`serve`] compiles an HTTP/1 and an HTTP/2 server for each type of service. APIs can afford a dynamic call for each
+//! request, so they share one.
+
+use std::sync::Arc;
+
+use http::Request;
+use tokio_util::sync::CancellationToken;
+
+use crate::boxed::BoxFuture;
+use crate::client_body::ClientBody;
+use crate::listener::answers::Answers;
+use crate::listener::connection::Connection;
+use crate::listener::limits::Limits;
+use crate::listener::serve;
+use crate::response::{Answer, Body};
+use crate::sys::TcpListener;
+
+/// Handles the requests of an API.
+pub trait ApiHandler: Send + Sync + 'static {
+    /// Answers `request` from `connection`. It must limit its own time, and is dropped if the client leaves.
+    fn handle_request(
+        &self,
+        request: Request<ClientBody>,
+        connection: Arc<Connection>,
+    ) -> BoxFuture<'_, Answer>;
+}
+
+/// Like [`serve`], for an API.
+pub fn serve_api(
+    listener: TcpListener,
+    limits: Limits,
+    handler: Arc<dyn ApiHandler>,
+    stop: CancellationToken,
+) -> BoxFuture<'static, ()> {
+    Box::pin(serve(listener, limits, handler, stop))
+}
+
+impl Answers for Arc<dyn ApiHandler> {
+    type Body = Body;
+
+    async fn answer(self, request: Request<ClientBody>, connection: Arc<Connection>) -> Answer {
+        self.handle_request(request, connection).await
+    }
+}

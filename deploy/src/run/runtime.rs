@@ -1,0 +1,38 @@
+//! The tokio runtime of a command.
+
+use std::pin::Pin;
+use std::time::Duration;
+
+use tokio::runtime::Builder;
+
+use crate::error::CommandError;
+
+/// A runtime whose schedulers are compiled once, and not for the future of each command.
+#[derive(Debug)]
+pub(crate) struct Runtime(pub(super) tokio::runtime::Runtime);
+
+/// A runtime with `workers` threads; one is the caller's.
+pub(crate) fn runtime(workers: usize) -> Result<Runtime, CommandError> {
+    let mut builder =
+        if workers == 1 { Builder::new_current_thread() } else { Builder::new_multi_thread() };
+    let built = builder.worker_threads(workers).enable_all().build();
+    built.map(Runtime).map_err(|source| CommandError::System { what: "start a runtime", source })
+}
+
+impl Runtime {
+    /// Runs `future` to its end.
+    pub(crate) fn block_on<T>(&self, future: impl Future<Output = T>) -> T {
+        let mut output = None;
+        self.run_future(Box::pin(async { output = Some(future.await) }));
+        output.expect("the future has ended")
+    }
+
+    fn run_future(&self, future: Pin<Box<dyn Future<Output = ()> + '_>>) {
+        self.0.block_on(future);
+    }
+
+    /// Waits at most `limit` for blocking tasks.
+    pub(crate) fn shutdown_timeout(self, limit: Duration) {
+        self.0.shutdown_timeout(limit);
+    }
+}
