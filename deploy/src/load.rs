@@ -40,7 +40,7 @@ use crate::cli::load::{
 use crate::client::Client;
 use crate::error::CommandError;
 use crate::load::paths::{HostPaths, discover_paths, read_sitemap};
-use crate::output::{Format, notice, write_file, write_result, write_text};
+use crate::output::{Format, notice, warn_of_debug_build, write_file, write_result, write_text};
 use crate::run::{Signals, follow_stdin, runtime};
 use crate::target::{EdgeAddress, Target};
 
@@ -115,6 +115,9 @@ fn ask(args: &LoadRunArgs) -> Result<(), CommandError> {
     let workers = args.threads.or_else(|| thread::available_parallelism().ok());
     let report = runtime(workers.map_or(1, NonZeroUsize::get))?.block_on(async {
         let options = options(args).await?;
+        if !args.steps {
+            warn_of_debug_build(); // the console shows this stream as the cause of a failure
+        }
         let mut signals = Signals::new(|| notice("SIGHUP ignored"))?;
         let stop = CancellationToken::new();
         let (bar, steps) = (Bar::new(), Steps::default());
@@ -123,7 +126,7 @@ fn ask(args: &LoadRunArgs) -> Result<(), CommandError> {
             let stop = stop.clone();
             follow_stdin(move || stop.cancel());
         }
-        let mut running = run(options, progress, stop.clone());
+        let mut running = Box::pin(run(options, progress, stop.clone()));
         let report = tokio::select! { // the load run continues after a signal, until it has stopped
             report = &mut running => report,
             _ = signals.next() => {

@@ -57,3 +57,10 @@ pub(crate) fn write_file(file: &Path, page: &str) -> Result<(), CommandError> {
 pub(crate) fn notice(text: &str) {
     writeln!(io::stderr().lock(), "{text}").ok();
 }
+
+/// Tells the user of a debug build that its speed says nothing about Meridian's.
+pub(crate) fn warn_of_debug_build() {
+    if cfg!(debug_assertions) {
+        notice("This debug build is several times slower than `cargo run --release`.");
+    }
+}

@@ -64,7 +64,7 @@ use crate::cluster::{Cluster, EdgeEntry};
 use crate::console::link;
 use crate::error::{CommandError, chain};
 use crate::local_authority::Folder;
-use crate::output::{Format, write_result, write_text};
+use crate::output::{Format, warn_of_debug_build, write_result, write_text};
 use crate::publish::serves::serves;
 use crate::run::{Signals, follow_stdin, runtime};
 use crate::up::advice::Advisor;
@@ -125,6 +125,7 @@ pub(crate) fn up(args: &UpArgs) -> Result<(), CommandError> {
         let Some(role) = kind.role() else { continue };
         dir.prepare(name, role, config)?;
     }
+    warn_of_debug_build();
     let runtime = runtime(WORKERS)?;
     let outcome = runtime.block_on(async {
         let signals = Signals::new(|| {

@@ -49,8 +49,8 @@ wait $!
 cat "$home/out"
 "#;
 
-/// `cargo run --release -- ...` without building.
-const CARGO: &str = "#!/usr/bin/env bash\n[[ $1 == run ]] && shift 3 && exec meridian \"$@\"\n";
+/// `cargo run -- ...` without building.
+const CARGO: &str = "#!/usr/bin/env bash\n[[ $1 == run ]] && shift 2 && exec meridian \"$@\"\n";
 
 /// What each session begins with.
 const PREAMBLE: &str = "set -euo pipefail\ntrap 'kill $(jobs -p) 2>/dev/null || true; wait' EXIT\n";

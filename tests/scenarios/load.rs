@@ -35,6 +35,17 @@ async fn load(cluster: &Cluster, arguments: &[&str]) -> Report {
 }
 
 #[tokio::test]
+async fn up_and_load_say_once_that_a_debug_build_is_slow() {
+    let cluster = Cluster::start(&[]).await;
+    let dir = cluster.dir().to_str().unwrap();
+    let load = Process::run(&["load", "--requests", "1", "--dir", dir]).await;
+    let is_debug = meridian().parent().unwrap().ends_with("debug");
+    for stderr in [cluster.up().stderr(), load.stderr] {
+        assert_eq!(stderr.matches("debug build").count(), usize::from(is_debug), "{stderr}");
+    }
+}
+
+#[tokio::test]
 async fn with_enough_memory_misses_equal_distinct_keys() {
     let home = tempfile::tempdir().unwrap();
     let file = home.path().join("trace.csv");
