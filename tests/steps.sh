@@ -4,6 +4,7 @@
 
 reports=${CARGO_TARGET_DIR:-target}/checks
 only=''          # if set, only steps whose name contains it run
+is_listing=no    # if yes, steps print their names and do not run
 background=''    # the process group of `start_background`
 
 start_report() {
@@ -39,6 +40,7 @@ record_step() { # NAME COMMAND...
 
 # A step that the later ones need: its failure ends the run.
 require() { # NAME COMMAND...
+    [[ $is_listing == no ]] || return 0
     printf '\n== %s\n' "$1"
     record_step "$@"
     ! grep -qxF "$1" "$reports/failed" || exit 1
@@ -47,13 +49,31 @@ require() { # NAME COMMAND...
 # A step whose failure makes the run red, after the other steps have run.
 step() { # NAME COMMAND...
     [[ $1 == *"$only"* ]] || return 0
+    [[ $is_listing == no ]] || { echo "$1" && return; }
     printf '\n== %s\n' "$1"
     record_step "$@"
+}
+
+# Prints the names of the steps that a function would run.
+list_steps() { # FUNCTION...
+    is_listing=yes "$@"
+}
+
+# Ends the run if `only` selects none of the steps of a function: a typo must not pass as a green run.
+check_selection() { # FUNCTION...
+    [[ -z $(list_steps "$@") ]] || return 0
+    printf "no step has '%s' in its name. The steps are:\n" "$only" >&2
+    only='' list_steps "$@" | sed 's/^/  /' >&2
+    exit 2
 }
 
 # Runs steps at the same time. Each argument is a name, a colon and a command.
 step_together() {
     local suite at command outputs=() pids=()
+    if [[ $is_listing == yes ]]; then
+        for suite in "$@"; do step "${suite%%: *}"; done
+        return
+    fi
     for suite in "$@"; do
         read -ra command <<<"${suite#*: }"
         outputs+=("$reports/${suite%%: *}.out")
@@ -69,6 +89,7 @@ step_together() {
 
 # Runs a function of steps at the lowest priority, on the CPU time that other steps leave unused.
 start_background() { # FUNCTION
+    [[ $is_listing == no ]] || { "$1" && return; }
     set -m # a process group of its own, which an interrupted run ends as a whole
     (sh -c 'renice -n 19 -p $PPID' >/dev/null && "$1") >"$reports/background.out" 2>&1 &
     background=$!
@@ -76,6 +97,7 @@ start_background() { # FUNCTION
 }
 
 finish_background() {
+    [[ -n $background ]] || return 0
     wait "$background"
     background=''
     cat "$reports/background.out"

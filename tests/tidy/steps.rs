@@ -40,3 +40,16 @@ fn the_summary_repeats_why_a_step_failed() {
     let (_, summary) = output.split_once("== slowest steps").unwrap();
     assert!(summary.contains("the cause"), "{output}");
 }
+
+#[test]
+fn a_filter_that_matches_no_step_is_an_error() {
+    let all = "later() { step third true; }; \
+               all() { require build echo built; step first true; step_together 'second: true'; \
+               start_background later; finish_background; }";
+    for (only, want) in [("fir", true), ("second", true), ("third", true), ("build", false)] {
+        let (is_green, output) =
+            run_steps(&format!("{all}; only={only}; check_selection all; all"), false);
+        assert_eq!((is_green, output.contains("built")), (want, want), "{only}: {output}");
+        assert_eq!(output.contains("  first\n  second\n  third\n"), !want, "{only}: {output}");
+    }
+}

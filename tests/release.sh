@@ -1,0 +1,127 @@
+# shellcheck shell=bash disable=SC2034,SC2154 # it shares variables with tests/run
+# The parts of `tests/run --release`: what CI does not run. Each ends within an hour on two cores, with its builds.
+
+release_parts=(tests tls acme profile-release profile-dist install from-f7e88f2 from-6eb5281c from-00dd6080 applications
+    deployments seeds simulation-1 simulation-2 simulation-3 simulation-4 platforms)
+
+# Upgrades a running cluster of a released commit, under load.
+upgrade_release() { # COMMIT
+    local source=$target/released/$1 mode
+    mkdir -p "$source"
+    git archive "$1" | tar -x -C "$source"
+    (cd "$source" && cargo build --release --locked -p meridian --target-dir target)
+    cargo build --locked --release -p meridian
+    for mode in cp ap; do
+        tests/upgrade/released "$source/target/release/meridian" "$target/release/meridian" "$mode"
+    done
+}
+
+test_profile() { # PROFILE
+    cargo build --locked --profile "$1" -p meridian
+    MERIDIAN_TEST_BINARY=$target/$1/meridian run_tests conformance::
+}
+
+count_instructions() {
+    command -v valgrind >/dev/null || tests/install valgrind
+    cargo build --locked --release -p meridian
+    tests/bench/instructions.py "$target/release/meridian"
+}
+
+measure_large_files() {
+    command -v nginx >/dev/null || tests/install nginx
+    cargo build --locked --release -p meridian
+    tests/bench/large_files.py "$target/release/meridian"
+}
+
+test_over_tls() { # VARIABLE=VALUE
+    export "${1?}"
+    run_tests conformance::
+}
+
+# Only the tests that use a seed: property tests, and the generated requests of `http`.
+test_many_seeds() {
+    local seed test_targets
+    for seed in 2 3 4 5 6; do
+        echo "seed $seed"
+        test_targets=(--lib --test config)
+        PROPTEST_RNG_SEED=$seed PROPTEST_CASES=1024 run_tests
+        test_targets=(--test http)
+        MERIDIAN_FUZZ_SEED=$seed run_tests explaining:: outage::report:: hostile::fuzzing:: matrix:: privacy::
+    done
+}
+
+test_reload_and_upgrade() {
+    cargo build --locked --release -p meridian
+    tests/upgrade/run
+}
+
+test_acme_with_etcd() {
+    tests/etcd/run --only-install
+    MERIDIAN_BUILT='' tests/acme/run --install --etcd
+    cargo build --locked -p meridian # the other steps test the program without etcd
+}
+
+run_release_part() { # PART
+    case "$1" in
+        tests)
+            require_tests
+            step 'tests without etcd' run_tests
+            step 'clippy without etcd' run_clippy
+            step 'benchmark smoke run' tests/bench/run --smoke --install
+            ;;
+        tls)
+            require_tests
+            step 'TLS to origins' test_over_tls MERIDIAN_TEST_TLS=1
+            step 'TLS and HTTP2 to origins' test_over_tls MERIDIAN_TEST_TLS=h2
+            step 'TLS from clients' test_over_tls MERIDIAN_TEST_HTTPS=1
+            step 'cache tests over HTTPS' tests/conformance-suite/run --install --https --h2 --profile cdn
+            step 'cache tests through a function' tests/conformance-suite/run --install --function
+            ;;
+        acme)
+            require_program
+            step 'ACME in the TLS handshake' tests/acme/run --install --tls
+            step 'ACME at a single edge' tests/acme/run --install --single
+            step 'ACME wildcards' tests/acme/run --install --dns
+            step 'ACME with etcd' test_acme_with_etcd
+            step 'joining' tests/join/run --install
+            ;;
+        profile-release)
+            require_tests
+            step 'profile release' test_profile release
+            step 'instruction budgets' count_instructions
+            step 'large files' measure_large_files
+            step 'reload and upgrade under load' test_reload_and_upgrade
+            ;;
+        profile-dist)
+            require_tests
+            step 'profile dist' test_profile dist
+            ;;
+        install) step 'cargo install' tests/package/cargo ;;
+        from-*) step "upgrade from ${1#from-}" upgrade_release "${1#from-}" ;;
+        applications)
+            require_program
+            step 'gRPC with silent streams' tests/grpc/run --install --silence 120
+            step 'real applications' tests/applications/run --install
+            step 'SeaweedFS' tests/seaweedfs/run --install
+            ;;
+        deployments)
+            require_build 'build the static program' build_static_program
+            step 'package' tests/package/run --install --binary "$target/debug/meridian"
+            step 'Kubernetes and Compose' tests/deployments/run --install api_server pods app
+            ;;
+        seeds)
+            require_tests
+            step 'many seeds' test_many_seeds
+            ;;
+        simulation-*) step "simulation, part ${1#simulation-}" run_simulations 264 72 "${1#simulation-}" ;;
+        # Last: it replaces the program by the portable one.
+        platforms) step 'platforms' tests/platforms/run --install ;;
+    esac
+}
+
+run_release_steps() { # PART...
+    local part
+    for part in "$@"; do
+        run_release_part "$part"
+    done
+}
