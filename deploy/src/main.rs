@@ -72,7 +72,6 @@ use std::sync::Arc;
 use clap::{FromArgMatches, Parser};
 use meridian_config::edge::Edge;
 use meridian_control_node::reload::Reloads;
-use meridian_features as _; // the allocator
 
 use crate::cli::node::EdgeArgs;
 use crate::cli::{Cli, Command};
@@ -80,6 +79,10 @@ use crate::error::{CommandError, chain};
 use crate::identity::join;
 use crate::output::{notice, write_text};
 use crate::run::reload::from_file;
+
+/// Faster than glibc's.
+#[global_allocator]
+static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
 fn main() -> ExitCode {
     // Started often, by edges: it has no use for the other commands.
