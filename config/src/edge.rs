@@ -55,6 +55,7 @@ mod site_cookies;
 pub mod site_file;
 mod site_origins;
 mod site_preset;
+mod site_role;
 pub mod site_token;
 pub mod site_value;
 mod site_warnings;
