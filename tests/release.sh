@@ -1,5 +1,5 @@
 # shellcheck shell=bash disable=SC2034,SC2154 # it shares variables with tests/run
-# The parts of `tests/run --release`: what CI does not run. Each ends within an hour on two cores, with its builds.
+# The parts of `tests/run --release`: what CI does not run. Keep each under an hour on two cores, with its builds.
 
 release_parts=(tests tls acme profile-release profile-dist install from-f7e88f2 from-6eb5281c from-00dd6080 applications
     deployments seeds simulation-1 simulation-2 simulation-3 simulation-4 platforms)
@@ -16,20 +16,26 @@ upgrade_release() { # COMMIT
     done
 }
 
-test_profile() { # PROFILE
+# The last step of an optimised build uses one core, so the tests are built meanwhile.
+build_profile() { # PROFILE
+    cargo build "${workspace[@]}" --test http &
+    local tests=$!
     cargo build --locked --profile "$1" -p meridian
+    wait "$tests"
+}
+
+test_profile() { # PROFILE
+    local test_targets=(--test http)
     MERIDIAN_TEST_BINARY=$target/$1/meridian run_tests conformance::
 }
 
 count_instructions() {
     command -v valgrind >/dev/null || tests/install valgrind
-    cargo build --locked --release -p meridian
     tests/bench/instructions.py "$target/release/meridian"
 }
 
 measure_large_files() {
     command -v nginx >/dev/null || tests/install nginx
-    cargo build --locked --release -p meridian
     tests/bench/large_files.py "$target/release/meridian"
 }
 
@@ -48,11 +54,6 @@ test_many_seeds() {
         test_targets=(--test http)
         MERIDIAN_FUZZ_SEED=$seed run_tests explaining:: outage::report:: hostile::fuzzing:: matrix:: privacy::
     done
-}
-
-test_reload_and_upgrade() {
-    cargo build --locked --release -p meridian
-    tests/upgrade/run
 }
 
 test_acme_with_etcd() {
@@ -86,14 +87,14 @@ run_release_part() { # PART
             step 'joining' tests/join/run --install
             ;;
         profile-release)
-            require_tests
+            require_build 'build profile release' build_profile release
             step 'profile release' test_profile release
             step 'instruction budgets' count_instructions
             step 'large files' measure_large_files
-            step 'reload and upgrade under load' test_reload_and_upgrade
+            step 'reload and upgrade under load' tests/upgrade/run
             ;;
         profile-dist)
-            require_tests
+            require_build 'build profile dist' build_profile dist
             step 'profile dist' test_profile dist
             ;;
         install) step 'cargo install' tests/package/cargo ;;
