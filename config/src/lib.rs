@@ -19,6 +19,7 @@
 //!   [`media`], [`query`]: values
 //! - [`text`]: text files as people save them, for every reader of such a file; [`rows`]: tables
 //! - [`places`]: points of presence and the round-trip times between them; [`countries`]
+//! - [`atomic_file`]: replaces files, for all crates
 //!
 //! Between text and role: `document` finds positions, `decode` continues after errors, `fault`
 //! translates serde's messages, `key` is the path of a value, `limits` has common checks,
@@ -27,7 +28,7 @@
 //! The doc comments of the configuration structs are the source of the reference page, the example
 //! files and the JSON Schemas. `tests/config/generated.rs` describes their format.
 //!
-//! Absent on purpose: sockets, tasks, and files other than configuration. Whether a port is free, a folder exists or a
+//! Absent on purpose: sockets, tasks, and reading files other than configuration. Whether a port is free, a folder exists or a
 //! token file is valid is checked by the code that uses it, before it binds any listener.
 
 pub mod diff;
@@ -50,6 +51,7 @@ pub mod site_function;
 pub mod site_rule;
 pub mod site_secrets;
 
+pub mod atomic_file;
 pub mod countries;
 pub mod host_pattern;
 pub mod identity;

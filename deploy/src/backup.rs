@@ -11,6 +11,7 @@ use std::slice;
 use std::time::SystemTime;
 
 use http::StatusCode;
+use meridian_config::atomic_file::{DEFAULT_MODE, write_atomically};
 use meridian_config::control::consistency::Engine;
 use meridian_config::site_rule::guard::shorten_long_forms;
 use meridian_config::site_secrets::hidden;
@@ -28,7 +29,6 @@ use serde_json::{Value, json};
 use crate::cli::backup::{BackupArgs, RestoreArgs};
 use crate::client::error::ClientError;
 use crate::client::{Client, query_value};
-use crate::cluster::write_atomically;
 use crate::config::path;
 use crate::config::site::KEY;
 use crate::error::{CommandError, chain};
@@ -241,7 +241,7 @@ pub(crate) fn backup(args: &BackupArgs) -> Result<(), CommandError> {
     let target = Target::find(&args.target)?;
     let backup = runtime(1)?.block_on(Backup::of(&target.control))?;
     let text = format!("{:#}\n", json!(backup));
-    write_atomically(&args.file, text.as_bytes())
+    write_atomically(&args.file, text.as_bytes(), DEFAULT_MODE)
         .map_err(|error| failed(&args.file, &format!("cannot be written: {error}")))?;
     let (values, regions) = (backup.registers().len(), backup.drained.len());
     let about = json!({ "file": args.file, "registers": values, "drained": backup.drained });

@@ -10,6 +10,7 @@ use std::fs;
 use std::io;
 use std::path::{Path, PathBuf};
 
+use meridian_config::atomic_file::{DEFAULT_MODE, write_atomically};
 use meridian_config::shared::Location;
 use meridian_config::units::{NodeName, Region};
 use serde::{Deserialize, Serialize};
@@ -170,7 +171,7 @@ impl Cluster {
     pub(crate) fn write(&self, dir: &Path) -> io::Result<()> {
         let mut text = serde_json::to_string_pretty(self)?;
         text.push('\n');
-        write_atomically(&dir.join(FILE), text.as_bytes())
+        write_atomically(&dir.join(FILE), text.as_bytes(), DEFAULT_MODE)
     }
 }
 
@@ -178,15 +179,6 @@ impl Cluster {
 #[derive(Deserialize)]
 struct Versioned {
     version: u32,
-}
-
-/// Writes `bytes` to `file` atomically.
-pub(crate) fn write_atomically(file: &Path, bytes: &[u8]) -> io::Result<()> {
-    let mut name = file.file_name().unwrap_or_default().to_owned();
-    name.push(".new");
-    let new = file.with_file_name(name);
-    fs::write(&new, bytes)?;
-    fs::rename(&new, file)
 }
 
 #[cfg(test)]

@@ -13,12 +13,13 @@
 //! - A certificate is there only with its key: the key is written first.
 
 use std::env;
-use std::fs::{self, DirBuilder, File, OpenOptions, Permissions};
-use std::io::{self, ErrorKind, Write};
-use std::os::unix::fs::{DirBuilderExt, OpenOptionsExt, PermissionsExt};
+use std::fs::{self, DirBuilder, File, Permissions};
+use std::io::{self, ErrorKind};
+use std::os::unix::fs::{DirBuilderExt, PermissionsExt};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
+use meridian_config::atomic_file::{OWNER_ONLY, write_atomically};
 use meridian_control_tls::authority::{Authority, Scope, Stated};
 use meridian_control_tls::certificate::read_secret;
 use meridian_control_tls::error::TlsError;
@@ -101,10 +102,11 @@ impl Folder {
         let name = format!("Meridian localhost {:08x}", rand::random::<u32>());
         let authority = Authority::new(&name, Scope::Loopback, now)?;
         for (name, mode, text) in
-            [(KEY, 0o600, &authority.key), (CERTIFICATE, 0o644, &authority.certificate)]
+            [(KEY, OWNER_ONLY, &authority.key), (CERTIFICATE, 0o644, &authority.certificate)]
         {
             let path = folder.join(name);
-            save(&path, mode, text).map_err(LocalAuthorityError::file("write", &path))?;
+            write_atomically(&path, text.as_bytes(), mode)
+                .map_err(LocalAuthorityError::file("write", &path))?;
         }
         Ok(LocalAuthority { name, file })
     }
@@ -150,18 +152,6 @@ fn stated(file: &Path) -> Result<Option<Stated>, TlsError> {
         Err(error) if error.kind() == ErrorKind::NotFound => Ok(None),
         Err(source) => Err(TlsError::Read { path: file.to_owned(), source }),
     }
-}
-
-/// Replaces a file as a whole.
-fn save(file: &Path, mode: u32, text: &str) -> io::Result<()> {
-    let new = file.with_extension("new");
-    match fs::remove_file(&new) {
-        Err(error) if error.kind() != ErrorKind::NotFound => return Err(error),
-        _ => {} // one that an interrupted run has left may have other permissions
-    }
-    let mut written = OpenOptions::new().write(true).create_new(true).mode(mode).open(&new)?;
-    written.write_all(text.as_bytes())?;
-    fs::rename(new, file)
 }
 
 #[cfg(test)]

@@ -9,11 +9,12 @@
 //!
 //! [`Tickets::turn`]: crate::tickets::Tickets::turn
 
-use std::fs::{self, OpenOptions};
-use std::io::{self, Write};
-use std::os::unix::fs::OpenOptionsExt;
+use std::fs;
+use std::io;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
+
+use meridian_config::atomic_file::{OWNER_ONLY, write_atomically};
 
 use crate::certificate::read_secret;
 use crate::error::TlsError;
@@ -96,20 +97,12 @@ impl KeptSecrets {
 /// Replaces the file as a whole, readable only by its owner. Blocks.
 ///
 /// # Errors
-/// If it cannot be written. The previous content then stays.
+/// If it cannot be written.
 pub fn write_secret(path: &Path, text: &str) -> io::Result<()> {
     if let Some(folder) = path.parent() {
         fs::create_dir_all(folder)?;
     }
-    let draft = path.with_extension("new");
-    match fs::remove_file(&draft) {
-        Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(error),
-        _ => {} // one that a crash left could have other permissions
-    }
-    let mut file = OpenOptions::new().write(true).create_new(true).mode(0o600).open(&draft)?;
-    file.write_all(text.as_bytes())?;
-    file.sync_all()?;
-    fs::rename(draft, path)
+    write_atomically(path, text.as_bytes(), OWNER_ONLY)
 }
 
 fn read(path: &Path) -> Result<(Secrets, Duration), TlsError> {

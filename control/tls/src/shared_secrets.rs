@@ -9,9 +9,8 @@
 //!   It is kept, and tried again when the file with the seal changes.
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
-use std::fs::{self, OpenOptions};
-use std::io::{self, Write};
-use std::os::unix::fs::OpenOptionsExt;
+use std::fs;
+use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -21,6 +20,7 @@ use aws_lc_rs::digest::{SHA256, digest};
 use base64::Engine;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use bytes::Bytes;
+use meridian_config::atomic_file::{OWNER_ONLY, write_atomically};
 use parking_lot::{Mutex, MutexGuard};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
@@ -354,15 +354,7 @@ fn write(file: &Path, kept: &Kept) -> io::Result<()> {
     if fs::read(file).is_ok_and(|known| known == text) {
         return Ok(());
     }
-    let draft = file.with_extension("new");
-    match fs::remove_file(&draft) {
-        Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(error),
-        _ => {} // one that a crash left could have other permissions
-    }
-    let mut out = OpenOptions::new().write(true).create_new(true).mode(0o600).open(&draft)?;
-    out.write_all(&text)?;
-    out.sync_all()?;
-    fs::rename(draft, file)
+    write_atomically(file, &text, OWNER_ONLY)
 }
 
 #[cfg(test)]

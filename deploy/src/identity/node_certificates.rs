@@ -5,12 +5,13 @@
 //! - A file is replaced as a whole, since nodes may be reading it.
 //! - An authority is never overwritten: all certificates would be worthless.
 
-use std::fs::{self, DirBuilder, File, OpenOptions};
-use std::io::{self, Write};
-use std::os::unix::fs::{DirBuilderExt, OpenOptionsExt};
+use std::fs::{self, DirBuilder};
+use std::io;
+use std::os::unix::fs::DirBuilderExt;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, UNIX_EPOCH};
 
+use meridian_config::atomic_file::{OWNER_ONLY, write_atomically, write_without_sync};
 use meridian_config::identity::Identity;
 use meridian_config::units::NodeName;
 use meridian_control_node::sys;
@@ -89,9 +90,10 @@ impl Folder {
         }
         let authority = Authority::new("Meridian cluster", Scope::Everything, sys::wall())
             .map_err(tls(&certificate))?;
-        write(&key, &authority.key, 0o600)?;
-        write(&certificate, &authority.certificate, 0o644)?;
-        [key, certificate].iter().try_for_each(|path| sync(path))?;
+        write_atomically(&key, authority.key.as_bytes(), OWNER_ONLY)
+            .map_err(file("write", &key))?;
+        write_atomically(&certificate, authority.certificate.as_bytes(), 0o644)
+            .map_err(file("write", &certificate))?;
         Ok(authority)
     }
 
@@ -115,14 +117,23 @@ impl Folder {
         role: NodeRole,
         lifetime: Duration,
     ) -> Result<Issued, IssueError> {
-        let issued = self.issue_for_run(authority, name, role, lifetime)?;
-        [&issued.key, &issued.certificate].into_iter().try_for_each(|path| sync(path))?;
-        Ok(issued)
+        self.issue_with(write_atomically, authority, name, role, lifetime)
     }
 
     /// The same without waiting for the disk: after a power failure there may be none.
     pub(crate) fn issue_for_run(
         &self,
+        authority: &Authority,
+        name: &NodeName,
+        role: NodeRole,
+        lifetime: Duration,
+    ) -> Result<Issued, IssueError> {
+        self.issue_with(write_without_sync, authority, name, role, lifetime)
+    }
+
+    fn issue_with(
+        &self,
+        write: fn(&Path, &[u8], u32) -> io::Result<()>,
         authority: &Authority,
         name: &NodeName,
         role: NodeRole,
@@ -135,8 +146,8 @@ impl Folder {
         let (certificate, key) = (own.certificate_file(), own.key_file());
         let made = authority.issue(&[name.as_str(), role.name()], lifetime, sys::wall());
         let made = made.map_err(tls(&certificate))?;
-        write(&key, &made.key, 0o600)?;
-        write(&certificate, &made.chain, 0o644)?;
+        write(&key, made.key.as_bytes(), OWNER_ONLY).map_err(file("write", &key))?;
+        write(&certificate, made.chain.as_bytes(), 0o644).map_err(file("write", &certificate))?;
         let until = day(sys::wall() + lifetime);
         Ok(Issued { name: name.clone(), role: role.as_str(), certificate, key, until, lifetime })
     }
@@ -190,29 +201,6 @@ fn file(verb: &'static str, path: &Path) -> impl Fn(io::Error) -> IssueError {
 fn tls(path: &Path) -> impl Fn(TlsError) -> IssueError {
     let path = path.to_owned();
     move |source| IssueError::Tls { path: path.clone(), source }
-}
-
-/// Writes a file as a whole, with these permissions.
-fn write(path: &Path, text: &str, mode: u32) -> Result<(), IssueError> {
-    let mut name = path.file_name().unwrap_or_default().to_owned();
-    name.push(".new");
-    let new = path.with_file_name(name);
-    let written = || {
-        match fs::remove_file(&new) {
-            Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(error),
-            _ => {}
-        }
-        let mut file: File =
-            OpenOptions::new().write(true).create_new(true).mode(mode).open(&new)?;
-        file.write_all(text.as_bytes())?;
-        fs::rename(&new, path)
-    };
-    written().map_err(file("write", path))
-}
-
-/// Waits until the disk has a file.
-fn sync(path: &Path) -> Result<(), IssueError> {
-    File::open(path).and_then(|file| file.sync_all()).map_err(file("write", path))
 }
 
 /// A time since 1970 as `2027-03-22`.

@@ -29,10 +29,11 @@ use std::os::unix::fs::{DirBuilderExt, OpenOptionsExt, PermissionsExt};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
+use meridian_config::atomic_file::{DEFAULT_MODE, write_atomically};
 use meridian_config::units::NodeName;
 use meridian_control_tls::node_role::NodeRole;
 
-use crate::cluster::{self, write_atomically};
+use crate::cluster;
 use crate::console;
 use crate::identity::node_certificates::{Folder, IssueError};
 use crate::running::LOCK;
@@ -142,7 +143,8 @@ impl ClusterDir {
     /// Writes where Prometheus finds the nodes.
     pub(crate) fn write_scrape_targets(&self, targets: &str) -> Result<(), UpError> {
         let file = self.path.join(SCRAPE_TARGETS);
-        write_atomically(&file, targets.as_bytes()).map_err(UpError::file("write", file))
+        write_atomically(&file, targets.as_bytes(), DEFAULT_MODE)
+            .map_err(UpError::file("write", file))
     }
 
     /// Removes the addresses of the nodes, which are about to end.
@@ -263,7 +265,7 @@ impl ClusterDir {
     pub(crate) fn remember(&self, options: &Remembered) -> Result<(), UpError> {
         let file = self.path.join(OPTIONS);
         let text = serde_json::to_string_pretty(options).map_err(std::io::Error::from);
-        text.and_then(|text| write_atomically(&file, text.as_bytes()))
+        text.and_then(|text| write_atomically(&file, text.as_bytes(), DEFAULT_MODE))
             .map_err(UpError::file("write", file))
     }
 

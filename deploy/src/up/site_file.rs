@@ -6,12 +6,13 @@
 use std::path::Path;
 use std::time::Duration;
 
+use meridian_config::atomic_file::{DEFAULT_MODE, write_atomically};
 use meridian_config::edge::site_file::SiteFile;
 use meridian_config::violation::KeyPath;
 use serde_json::{Value, json};
 
 use crate::client::Client;
-use crate::cluster::{Cluster, write_atomically};
+use crate::cluster::Cluster;
 use crate::config::current_in;
 use crate::error::{CommandError, chain};
 use crate::site::purge_site;
@@ -68,7 +69,8 @@ async fn replace_site(
 async fn reload_edges(cluster: &Cluster, yard: &Yard<'_>) -> Result<(), CommandError> {
     for edge in yard.ground.plan_edges(yard.options, yard.dir)? {
         let file = yard.dir.node_file(&edge.name);
-        write_atomically(&file, edge.config.as_bytes()).map_err(UpError::file("write", file))?;
+        write_atomically(&file, edge.config.as_bytes(), DEFAULT_MODE)
+            .map_err(UpError::file("write", file))?;
     }
     let token = Target::of(cluster.clone(), yard.dir.path().to_owned())?.token;
     for edge in &cluster.edges {

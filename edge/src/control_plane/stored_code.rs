@@ -4,10 +4,11 @@
 //! - A file whose content has another hash than its name is not used.
 
 use std::collections::BTreeSet;
-use std::fs::{self, File};
-use std::io::{self, Write};
+use std::fs;
+use std::io;
 use std::path::{Path, PathBuf};
 
+use meridian_config::atomic_file::{DEFAULT_MODE, write_atomically};
 use meridian_config::units::CodeName;
 use tracing::warn;
 
@@ -72,14 +73,9 @@ impl StoredCode {
         }
     }
 
-    /// Writes a temporary file first, so that a power failure never leaves a partial file.
     fn write(&self, file: &Path, source: &str) -> io::Result<()> {
         fs::create_dir_all(&self.0)?;
-        let draft = file.with_extension("new");
-        let mut out = File::create(&draft)?;
-        out.write_all(source.as_bytes())?;
-        out.sync_all()?;
-        fs::rename(draft, file)
+        write_atomically(file, source.as_bytes(), DEFAULT_MODE)
     }
 }
 

@@ -9,10 +9,11 @@
 //! that file. Each further line is one batch: sites by name, `null` for a removed one.
 
 use std::collections::BTreeMap;
-use std::fs::{self, File, OpenOptions};
+use std::fs::{self, OpenOptions};
 use std::io::{self, Write};
 use std::path::{Path, PathBuf};
 
+use meridian_config::atomic_file::{DEFAULT_MODE, sync_parent_dir, write_atomically};
 use meridian_config::edge::Site;
 use meridian_config::edge::site_value::{site_to_json, stored_site_from_json};
 use meridian_control_tls::seal::Seals;
@@ -116,7 +117,7 @@ pub(super) fn read(
     Ok(sites)
 }
 
-/// Writes a temporary file first, so that a power failure never leaves a partial file. Returns its hash.
+/// Replaces the file and removes its log. Returns its hash.
 pub(super) fn write(
     path: &Path,
     sites: &BTreeMap<String, Site>,
@@ -128,13 +129,9 @@ pub(super) fn write(
     if let Some(folder) = path.parent() {
         fs::create_dir_all(folder)?;
     }
-    let draft = path.with_extension("new");
-    let mut file = File::create(&draft)?;
-    file.write_all(&text)?;
-    file.sync_all()?;
-    fs::rename(draft, path)?;
+    write_atomically(path, &text, DEFAULT_MODE)?;
+    // Only now that the new file is durable: the old one must not return without its log.
     if log_path(path).try_exists()? {
-        sync_folder(path)?; // the old file must not return without its log
         fs::remove_file(log_path(path))?;
     }
     Ok(xxh3_64(&text))
@@ -178,11 +175,7 @@ fn append(path: &Path, text: &[u8], is_new: bool) -> io::Result<()> {
     let mut file = OpenOptions::new().append(true).create_new(is_new).open(log_path(path))?;
     file.write_all(text)?;
     file.sync_data()?;
-    if is_new { sync_folder(path) } else { Ok(()) }
-}
-
-fn sync_folder(path: &Path) -> io::Result<()> {
-    path.parent().map_or(Ok(()), |folder| File::open(folder)?.sync_all())
+    if is_new { sync_parent_dir(path) } else { Ok(()) }
 }
 
 #[cfg(test)]

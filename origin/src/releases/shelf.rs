@@ -19,6 +19,7 @@ use std::fs::{self, File, OpenOptions};
 use std::io::{self, ErrorKind, Write};
 use std::path::{Path, PathBuf};
 
+use meridian_config::atomic_file::{DEFAULT_MODE, sync_parent_dir, write_atomically};
 use serde::Serialize;
 
 use crate::manifest::Manifest;
@@ -90,7 +91,7 @@ impl Shelf {
 
     pub(crate) fn write_history(&self, history: &History) -> io::Result<()> {
         let stored = Stored { version: HISTORY_VERSION, history };
-        self.replace(&self.history_file(), &serde_json::to_vec(&stored)?)
+        write_atomically(&self.history_file(), &serde_json::to_vec(&stored)?, DEFAULT_MODE)
     }
 
     pub(crate) fn manifest(&self, release: &str) -> Result<Manifest, Unreadable> {
@@ -104,7 +105,7 @@ impl Shelf {
     }
 
     pub(crate) fn write_manifest(&self, release: &str, manifest: &Manifest) -> io::Result<()> {
-        self.replace(&self.manifest_file(release), &serde_json::to_vec(manifest)?)
+        write_atomically(&self.manifest_file(release), &serde_json::to_vec(manifest)?, DEFAULT_MODE)
     }
 
     fn manifest_file(&self, release: &str) -> PathBuf {
@@ -172,8 +173,9 @@ impl Shelf {
             return Ok(Received::Other);
         }
         file.sync_all()?;
-        fs::rename(&part, self.blob_file(sha256))?;
-        self.sync(BLOBS)?;
+        let blob = self.blob_file(sha256);
+        fs::rename(&part, &blob)?;
+        sync_parent_dir(&blob)?;
         self.intact.record(sha256, Version::of(&file.metadata()?), true);
         Ok(Received::Whole)
     }
@@ -196,20 +198,6 @@ impl Shelf {
         each(BLOBS, &|name| contents.contains(name));
         each(PARTS, &|name| contents.contains(name));
         self.intact.retain(contents);
-    }
-
-    /// Replaces `file` by `bytes`, atomically and durably.
-    fn replace(&self, file: &Path, bytes: &[u8]) -> io::Result<()> {
-        let new = file.with_extension("new");
-        let mut writer = File::create(&new)?;
-        writer.write_all(bytes)?;
-        writer.sync_all()?;
-        fs::rename(&new, file)?;
-        File::open(file.parent().unwrap_or(&self.root))?.sync_all()
-    }
-
-    fn sync(&self, folder: &str) -> io::Result<()> {
-        File::open(self.root.join(folder))?.sync_all()
     }
 }
 

@@ -154,7 +154,7 @@ async fn a_failed_order_is_a_problem() {
 #[tokio::test]
 async fn nothing_is_ordered_that_cannot_be_stored() {
     let mut world = World::new();
-    fs::create_dir_all(world.acme.state.join("certificates.new")).unwrap();
+    fs::create_dir_all(world.acme.state.join("certificates.json.new")).unwrap();
     let (edge, _stop) = world.start();
     assert!(edge.wait_for_problem(FAILED, STATE).await.contains("cannot write"));
     assert!(world.ca.orders().is_empty());
