@@ -16,6 +16,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use indicatif::{ProgressBar, ProgressDrawTarget, ProgressStyle};
 use meridian_config::units::NodeName;
+use meridian_control_node::backoff::Backoff;
 use meridian_control_wire::purge::{
     Delivery, DeliveryState, EdgeDelivery, PurgeOrder, PurgeReceipt, PurgeView,
 };
@@ -224,7 +225,7 @@ impl Sent<'_> {
         let body = serde_json::to_vec(self.order)
             .map_err(|error| CommandError::Failed(error.to_string()))?;
         let body = Bytes::from(body);
-        let mut pause = FIRST_PAUSE;
+        let mut backoff = Backoff::new(FIRST_PAUSE, LONGEST_PAUSE);
         let mut unsure = false;
         loop {
             let hold = self.left().clamp(Duration::from_millis(1), HOLD);
@@ -236,11 +237,11 @@ impl Sent<'_> {
                 Err(error) => error,
             };
             unsure |= error.may_have_happened();
+            let pause = backoff.next_delay();
             if !error.may_pass() || self.left() < pause {
                 return Err(if unsure { self.unknown(&error) } else { error.into() });
             }
             sleep(pause.mul_f64(rand::random_range(0.5..1.0))).await;
-            pause = (pause * 2).min(LONGEST_PAUSE);
         }
     }
 

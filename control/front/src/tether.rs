@@ -18,6 +18,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use meridian_config::units::{Address, NodeName};
+use meridian_control_node::backoff::Backoff;
 use meridian_control_node::sys;
 use meridian_control_wire::base_url::BaseUrl;
 use tokio::io::AsyncReadExt;
@@ -74,7 +75,9 @@ fn address(url: &BaseUrl) -> Option<Address> {
 
 /// Keeps a connection to one edge, forever.
 async fn tether(door: Arc<Door>, name: NodeName, address: Address) {
-    let (mut proven, mut gone, mut pause) = (false, false, SOON);
+    let mut proven = false;
+    let mut gone = false;
+    let mut backoff = Backoff::new(SOON, AGAIN);
     loop {
         match timeout(LATER, sys::connect(address.as_str())).await {
             Ok(Ok(mut stream)) => {
@@ -92,10 +95,9 @@ async fn tether(door: Arc<Door>, name: NodeName, address: Address) {
                 if sys::now().saturating_duration_since(begun) < AGAIN {
                     // It accepts and closes connections: while a process stops, its listeners close
                     // one after the other.
-                    sleep(pause).await;
-                    pause = (pause * 2).min(AGAIN);
+                    sleep(backoff.next_delay()).await;
                 } else {
-                    pause = SOON;
+                    backoff.reset();
                 }
             }
             Ok(Err(error)) if error.kind() == ErrorKind::ConnectionRefused && proven => {

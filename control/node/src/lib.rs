@@ -15,7 +15,7 @@
 //! - [`tokens`] bearer tokens and their secrets
 //! - [`problem`] errors as `application/problem+json`; [`response`] responses that no cache stores
 //! - [`metrics_format`] `/metrics` in the format that a request asks for
-//! - [`client`] requests to another process, limited in time and size; [`retry_after`] when to repeat one
+//! - [`client`] requests to another process, limited in time and size; [`retry_after`] and [`backoff`] when to repeat one
 //! - [`liveness`] detects an edge that hangs, and resumes its responses elsewhere
 //! - [`trace_context`] which trace a request belongs to; [`traces`] records them
 //! - [`stream`] the bytes of a connection, in clear text or over TLS
@@ -27,6 +27,7 @@
 //! storage.
 
 pub mod ambiguous_request;
+pub mod backoff;
 pub mod batch;
 pub mod boxed;
 pub mod client;

@@ -14,6 +14,7 @@ use instant_acme::{
 };
 use meridian_config::control::acme::{self, Acme, AcmeDns};
 use meridian_control_front::error::NodeError;
+use meridian_control_node::backoff::Backoff;
 use meridian_control_tls::authority::signing_request;
 use tokio_rustls::rustls::pki_types::pem::PemObject;
 use tokio_rustls::rustls::pki_types::{PrivateKeyDer, PrivatePkcs8KeyDer};
@@ -366,7 +367,8 @@ where
 {
     let trouble = |error| Trouble::of("the order", &error);
     let mut order = account.order(url.to_owned()).await.map_err(trouble)?;
-    let (mut has_looked, mut pause) = (false, Duration::from_millis(500));
+    let mut has_looked = false;
+    let mut backoff = Backoff::new(Duration::from_millis(500), LONGEST_PAUSE);
     for _ in 0..QUESTIONS {
         match order.state().status {
             OrderStatus::Pending if !has_looked => {
@@ -391,8 +393,7 @@ where
             }
             OrderStatus::Pending | OrderStatus::Processing => {}
         }
-        rest(pause).await;
-        pause = (pause * 2).min(LONGEST_PAUSE);
+        rest(backoff.next_delay()).await;
         order.refresh().await.map_err(trouble)?;
     }
     Err(Trouble::passing("the CA has not finished within two minutes; retrying"))

@@ -19,6 +19,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use meridian_config::units::{NodeName, Region};
+use meridian_control_node::backoff::Backoff;
 use meridian_control_node::tokens::Fingerprint;
 use meridian_control_wire::seed::{
     Digest, MAX_TASKS, Moment, SeedFailure, SeedOrder, SeedOutcome, SeedProgress, SeedResult,
@@ -98,7 +99,7 @@ struct Share {
     stored: u64,
     fetched: u64,
     bytes: u64,
-    rest: Duration,
+    backoff: Backoff,
     rests_until: Option<Instant>,
 }
 
@@ -117,7 +118,7 @@ impl Share {
             stored: 0,
             fetched: 0,
             bytes: 0,
-            rest: Duration::ZERO,
+            backoff: Backoff::new(FIRST_REST, LONGEST_REST),
             rests_until: None,
         }
     }
@@ -167,10 +168,9 @@ impl Share {
         }
         self.again.extend(std::mem::take(&mut self.given));
         if won {
-            self.rest = Duration::ZERO;
+            self.backoff.reset();
         } else if lost {
-            self.rest = (self.rest * 2).clamp(FIRST_REST, LONGEST_REST);
-            self.rests_until = Some(now + self.rest);
+            self.rests_until = Some(now + self.backoff.next_delay());
         }
     }
 

@@ -9,6 +9,7 @@ use std::collections::VecDeque;
 use std::time::Duration;
 
 use bytes::Bytes;
+use meridian_control_node::backoff::Backoff;
 use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
 use tokio::time::Instant;
@@ -156,11 +157,11 @@ impl Direction {
 
     /// The time until a packet gets through.
     fn draw_retransmissions(&mut self) -> Duration {
-        let (mut total, mut timeout) = (Duration::ZERO, MIN_RETRANSMISSION);
+        let mut total = Duration::ZERO;
+        let mut backoff = Backoff::new(MIN_RETRANSMISSION, MAX_RETRANSMISSION);
         let percent = self.shape.loss_percent.min(99);
         while percent > 0 && self.chance.random_range(0..100) < percent {
-            total += timeout;
-            timeout = (timeout * 2).min(MAX_RETRANSMISSION);
+            total += backoff.next_delay();
         }
         total
     }

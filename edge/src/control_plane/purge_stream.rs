@@ -29,6 +29,7 @@ use std::time::{Duration, Instant};
 use bytes::Bytes;
 use http_body_util::BodyExt;
 use meridian_config::units::NodeName;
+use meridian_control_node::backoff::Backoff;
 use meridian_control_node::sys;
 use meridian_control_wire::cursor::Cursor;
 use meridian_control_wire::frame::{Bye, ByeReason, Frame, FrameDecoder, Mode};
@@ -44,13 +45,14 @@ use crate::control_plane::purge_stream::batch::Batch;
 use crate::control_plane::replica_connection::{
     CALL, CallError, Identity, Replica, ReplicaConnection,
 };
-use crate::control_plane::replica_rotation::{Pauses, Ring};
+use crate::control_plane::replica_rotation::Ring;
 use crate::control_plane::site_updates::{Declared, SiteBook};
 use crate::purge::control_lag::Fresh;
 use crate::state::Edge;
 
 /// Between two streams.
-const PAUSES: Pauses = Pauses { first: Duration::from_millis(10), last: Duration::from_secs(1) };
+const MIN_PAUSE: Duration = Duration::from_millis(10);
+const MAX_PAUSE: Duration = Duration::from_secs(1);
 /// Upper limit for the pause that a replica may request.
 const MAX_REST: Duration = Duration::from_secs(30);
 /// The stream counts as silent after this many heartbeat intervals, but not before [`CALL`].
@@ -167,7 +169,8 @@ impl Stream {
     }
 
     async fn follow_replicas(&self, mut access: Access<'_>) -> Infallible {
-        let mut ring = Ring::new(access.replicas.len(), PAUSES, &mut rand::rng());
+        let backoff = Backoff::new(MIN_PAUSE, MAX_PAUSE);
+        let mut ring = Ring::new(access.replicas.len(), backoff, &mut rand::rng());
         let mut reported = false;
         loop {
             let known = access.identity.wait_for(Option::is_some).await.map(|known| known.clone());
@@ -231,7 +234,7 @@ impl Stream {
         let rest = if next == ring.at() {
             asked
         } else {
-            rand::rng().random_range(Duration::ZERO..=asked.min(PAUSES.last))
+            rand::rng().random_range(Duration::ZERO..=asked.min(MAX_PAUSE))
         };
         rest + ring.sent_away(next, &mut rand::rng())
     }
@@ -443,7 +446,7 @@ impl Stream {
         mut seen: watch::Receiver<Option<Ack>>,
     ) -> Infallible {
         let mut connection = None;
-        let mut wait = PAUSES.first;
+        let mut backoff = Backoff::new(MIN_PAUSE * 2, MAX_PAUSE);
         let mut reported = self.edge.purges.applied();
         loop {
             if seen.changed().await.is_err() {
@@ -455,7 +458,7 @@ impl Stream {
                 match self.send_ack(session, &mut connection, &ack).await {
                     Ok(()) => {
                         self.edge.counters.acks.fetch_add(1, Ordering::Relaxed);
-                        wait = PAUSES.first;
+                        backoff.reset();
                         let (flood, times) = FLOOD;
                         let is_flood = ack.applied_operations.saturating_sub(reported) >= flood;
                         reported = ack.applied_operations;
@@ -469,8 +472,7 @@ impl Stream {
                     Err(error) => {
                         warn!(replica = session.replica.name, %error, "acknowledgement failed");
                         connection = None;
-                        wait = (wait * 2).min(PAUSES.last);
-                        let pause = rand::rng().random_range(Duration::ZERO..=wait);
+                        let pause = rand::rng().random_range(Duration::ZERO..=backoff.next_delay());
                         sleep(pause).await;
                     }
                 }

@@ -19,6 +19,7 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use http::StatusCode;
+use meridian_control_node::backoff::Backoff;
 use meridian_control_node::sys;
 use meridian_control_node::sys::handover::{self, Speaking, Step};
 use meridian_control_wire::operation::Pong;
@@ -37,14 +38,14 @@ use crate::control_plane::purge_stream::{Access, Stream};
 use crate::control_plane::replica_connection::{
     CallError, Identity, Replica, ReplicaConnection, ReplicaList, bearer, lossy,
 };
-use crate::control_plane::replica_rotation::{Pauses, Ring};
+use crate::control_plane::replica_rotation::Ring;
 use crate::control_plane::seed_orders::Seeder;
 use crate::control_plane::token_file::{Token, TokenFile};
 use crate::error::RunError;
 use crate::state::Edge;
 
 /// Between attempts at two replicas.
-const PAUSES: Pauses = Pauses { first: Duration::from_millis(25), last: Duration::from_secs(1) };
+const BACKOFF: Backoff = Backoff::new(Duration::from_millis(25), Duration::from_secs(1));
 
 /// How long a stopping edge tries to unregister.
 const LEAVE: Duration = Duration::from_secs(1);
@@ -136,7 +137,7 @@ impl Registrar {
             beat: self.beat,
             limits: Arc::new(LimitExchange::new()),
         };
-        let ring = Ring::new(heartbeats.replicas.len(), PAUSES, &mut rand::rng());
+        let ring = Ring::new(heartbeats.replicas.len(), BACKOFF, &mut rand::rng());
         let mut beats = Beats {
             ring,
             sequence: 0,
@@ -160,7 +161,7 @@ impl Registrar {
             }
             self.edge.counters.stream_open.store(0, Ordering::Relaxed);
             heartbeats.replicas = self.replicas.load();
-            beats.ring = Ring::new(heartbeats.replicas.len(), PAUSES, &mut rand::rng());
+            beats.ring = Ring::new(heartbeats.replicas.len(), BACKOFF, &mut rand::rng());
         }
     }
 

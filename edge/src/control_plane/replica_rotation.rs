@@ -11,33 +11,24 @@
 
 use std::time::Duration;
 
+use meridian_control_node::backoff::Backoff;
 use rand::{Rng, RngExt};
-
-/// Limits of the pause between two attempts.
-#[derive(Debug, Clone, Copy)]
-pub(crate) struct Pauses {
-    /// After the first failure.
-    pub(crate) first: Duration,
-    /// After many failures.
-    pub(crate) last: Duration,
-}
 
 /// See the module.
 #[derive(Debug)]
 pub(crate) struct Ring {
     at: usize,
     len: usize,
-    pauses: Pauses,
-    limit: Duration,
+    backoff: Backoff,
     /// Consecutive failures.
     failures: usize,
 }
 
 impl Ring {
     /// A ring of `len` replicas that starts at a random one.
-    pub(crate) fn new(len: usize, pauses: Pauses, rng: &mut impl Rng) -> Self {
+    pub(crate) fn new(len: usize, backoff: Backoff, rng: &mut impl Rng) -> Self {
         let at = if len > 1 { rng.random_range(0..len) } else { 0 };
-        Self { at, len, pauses, limit: pauses.first, failures: 0 }
+        Self { at, len, backoff, failures: 0 }
     }
 
     /// Index of the current replica.
@@ -52,12 +43,13 @@ impl Ring {
 
     /// Whether the pause has reached its upper limit.
     pub(crate) fn is_patient(&self) -> bool {
-        self.limit >= self.pauses.last
+        self.backoff.is_at_max()
     }
 
     /// Records a success: the pauses are short again.
     pub(crate) fn answered(&mut self) {
-        (self.limit, self.failures) = (self.pauses.first, 0);
+        self.backoff.reset();
+        self.failures = 0;
     }
 
     /// Records a failure and moves to the next replica. Returns the pause before it.
@@ -80,9 +72,7 @@ impl Ring {
     }
 
     fn pause(&mut self, rng: &mut impl Rng) -> Duration {
-        let pause = rng.random_range(Duration::ZERO..=self.limit);
-        self.limit = (self.limit * 2).min(self.pauses.last);
-        pause
+        rng.random_range(Duration::ZERO..=self.backoff.next_delay())
     }
 }
 
@@ -94,14 +84,15 @@ mod tests {
 
     use super::*;
 
-    const PAUSES: Pauses =
-        Pauses { first: Duration::from_millis(25), last: Duration::from_millis(1_000) };
+    const MIN_PAUSE: Duration = Duration::from_millis(25);
+    const MAX_PAUSE: Duration = Duration::from_millis(1_000);
+    const BACKOFF: Backoff = Backoff::new(MIN_PAUSE, MAX_PAUSE);
 
     #[test]
     fn edges_start_at_random_replicas() {
         let mut begun = [0; 3];
         for seed in 0..300 {
-            begun[Ring::new(3, PAUSES, &mut StdRng::seed_from_u64(seed)).at()] += 1;
+            begun[Ring::new(3, BACKOFF, &mut StdRng::seed_from_u64(seed)).at()] += 1;
         }
         assert!(begun.iter().all(|count| *count > 50), "{begun:?}");
     }
@@ -109,7 +100,7 @@ mod tests {
     #[test]
     fn has_failed_whole_after_each_replica_failed() {
         let mut rng = StdRng::seed_from_u64(1);
-        let mut ring = Ring::new(3, PAUSES, &mut rng);
+        let mut ring = Ring::new(3, BACKOFF, &mut rng);
         let mut whole = |ring: &mut Ring| {
             ring.failed(&mut rng);
             ring.has_failed_whole()
@@ -130,18 +121,18 @@ mod tests {
             seed in 0_u64..10_000, len in 1_usize..6, failures in 1_usize..40,
         ) {
             let mut rng = StdRng::seed_from_u64(seed);
-            let mut ring = Ring::new(len, PAUSES, &mut rng);
+            let mut ring = Ring::new(len, BACKOFF, &mut rng);
             let mut turns = vec![0_usize; len];
             for n in 0..failures {
                 turns[ring.at()] += 1;
-                let limit = PAUSES.first.saturating_mul(1 << n.min(16)).min(PAUSES.last);
+                let limit = MIN_PAUSE.saturating_mul(1 << n.min(16)).min(MAX_PAUSE);
                 prop_assert!(ring.failed(&mut rng) <= limit);
             }
             let (least, most) = (turns.iter().min(), turns.iter().max());
             prop_assert!(most.unwrap() - least.unwrap() <= 1, "{:?}", turns);
             ring.answered();
             let stays = ring.at();
-            prop_assert!(ring.sent_away(stays, &mut rng) <= PAUSES.first);
+            prop_assert!(ring.sent_away(stays, &mut rng) <= MIN_PAUSE);
             prop_assert_eq!(ring.at(), stays);
         }
     }

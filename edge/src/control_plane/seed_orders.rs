@@ -10,6 +10,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use meridian_config::edge::seeding::Seeding;
+use meridian_control_node::backoff::Backoff;
 use meridian_control_wire::seed::{SeedReport, SeedResult, SeedTask, SeedWork};
 use tokio::sync::Notify;
 use tokio::task::JoinSet;
@@ -20,7 +21,7 @@ use crate::control_plane::purge_stream::Access;
 use crate::control_plane::replica_connection::{
     CallError, Identity, Replica, ReplicaConnection, lossy,
 };
-use crate::control_plane::replica_rotation::{Pauses, Ring};
+use crate::control_plane::replica_rotation::Ring;
 use crate::seeding::error_page::PageRequest;
 use crate::seeding::pull;
 use crate::seeding::push;
@@ -28,7 +29,7 @@ use crate::state::seed_queue::{SeedOrder, Work};
 use crate::state::{Core, Edge};
 
 /// Between attempts at two replicas.
-const PAUSES: Pauses = Pauses { first: Duration::from_millis(25), last: Duration::from_secs(1) };
+const BACKOFF: Backoff = Backoff::new(Duration::from_millis(25), Duration::from_secs(1));
 
 /// See the module.
 pub(crate) struct Seeder {
@@ -53,7 +54,7 @@ impl Seeder {
 
     /// Fetches whenever there are tasks. Cancel-safe.
     pub(crate) async fn work(&self, access: Access<'_>) -> Infallible {
-        let mut ring = Ring::new(access.replicas.len(), PAUSES, &mut rand::rng());
+        let mut ring = Ring::new(access.replicas.len(), BACKOFF, &mut rand::rng());
         loop {
             self.wake.notified().await;
             let Some(replica) = access.replicas.get(ring.at()) else { return pending().await };

@@ -24,6 +24,7 @@ use tokio::sync::mpsc;
 use tokio::time::sleep;
 use tokio_util::sync::CancellationToken;
 
+use crate::backoff::Backoff;
 use crate::sys;
 use crate::traces::collector::{Collector, Failure, LastFailure, TIMEOUT};
 use crate::traces::counts::Counts;
@@ -175,7 +176,8 @@ impl Worker {
             return;
         }
         let count = u64::try_from(batch.len()).unwrap_or(u64::MAX);
-        let (mut pause, ending) = (PAUSE, self.ending.clone());
+        let mut backoff = Backoff::new(PAUSE, Duration::MAX);
+        let ending = self.ending.clone();
         for left in (0..ATTEMPTS).rev() {
             let is_last = left == 0 || self.ending.is_cancelled();
             let Err(failure) = self.export(batch.clone()).await else {
@@ -189,9 +191,9 @@ impl Worker {
                 ending.run_until_cancelled(sleep(requested)).await;
                 return;
             }
+            let pause = sys::jittered(backoff.next_delay()).max(requested);
             // At the end there is one more attempt, without a pause.
-            ending.run_until_cancelled(sleep(sys::jittered(pause).max(requested))).await;
-            pause *= 2;
+            ending.run_until_cancelled(sleep(pause)).await;
         }
     }
 

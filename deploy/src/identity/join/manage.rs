@@ -4,6 +4,7 @@ use std::io::ErrorKind;
 use std::num::NonZeroU32;
 use std::time::Duration;
 
+use meridian_control_node::backoff::Backoff;
 use meridian_control_node::sys;
 use meridian_control_wire::join::{InviteOrder, Invited, NodeView, Nodes};
 use meridian_control_wire::{Intent, IntentOrder};
@@ -30,7 +31,8 @@ const MAX_PAUSE: Duration = Duration::from_secs(8);
 pub(super) async fn retry_call<T>(
     mut call: impl AsyncFnMut() -> Result<T, ClientError>,
 ) -> Result<T, ClientError> {
-    let (deadline, mut pause) = (sys::now() + RETRY_TIMEOUT, MIN_PAUSE);
+    let deadline = sys::now() + RETRY_TIMEOUT;
+    let mut backoff = Backoff::new(MIN_PAUSE, MAX_PAUSE);
     loop {
         match call().await {
             // A failed TLS handshake.
@@ -40,11 +42,11 @@ pub(super) async fn retry_call<T>(
                 return Err(ClientError::Unproven { url, reason: source.to_string() });
             }
             Err(error) if error.may_pass() && sys::now() < deadline => {
+                let pause = backoff.next_delay();
                 if pause == MIN_PAUSE {
                     notice(&format!("retrying for {RETRY_TIMEOUT:?}: {}", chain(&error)));
                 }
                 sleep(sys::jittered(pause)).await;
-                pause = (pause * 2).min(MAX_PAUSE);
             }
             outcome => return outcome,
         }
