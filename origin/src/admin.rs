@@ -22,9 +22,9 @@ use meridian_control_node::listener::limits::Overdue;
 use meridian_control_node::loopback;
 use meridian_control_node::metrics_format;
 use meridian_control_node::problem::{Code, Problem};
+use meridian_control_node::query::{Plus, parse_params};
 use meridian_control_node::reload::{Reloads, answer};
 use meridian_control_node::upgrade;
-use percent_encoding::percent_decode_str;
 use prometheus_client::encoding::text::encode;
 use serde::Serialize;
 
@@ -210,18 +210,19 @@ impl Admin {
 /// The decoded path in the query parameter `name`, which must be the only one.
 fn path_in(query: &str, name: &str) -> Result<Option<String>, Problem> {
     let mut path = None;
-    for member in query.split('&').filter(|member| !member.is_empty()) {
-        let bad = |rule: String| Err(Problem::new(Code::BadRequest, format!("{member:?}: {rule}")));
-        let Some((_, value)) = member.split_once('=').filter(|(before, _)| *before == name) else {
+    for param in parse_params(query) {
+        let bad =
+            |rule: String| Err(Problem::new(Code::BadRequest, format!("{:?}: {rule}", param.raw)));
+        if param.name != name || param.value.is_none() {
             return bad(format!("only {name}=PATH is allowed here"));
-        };
-        let Ok(decoded) = percent_decode_str(value).decode_utf8() else {
+        }
+        let Ok(decoded) = param.decode_value(Plus::Literal) else {
             return bad(format!("{name} must be UTF-8"));
         };
         if !decoded.starts_with('/') {
             return bad(format!("{name} must start with '/'"));
         }
-        if path.replace(decoded.into_owned()).is_some() {
+        if path.replace(decoded).is_some() {
             return bad(format!("{name} must appear only once; write '&' in it as %26"));
         }
     }

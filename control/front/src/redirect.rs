@@ -27,12 +27,13 @@ use http::uri::Authority;
 use http::{HeaderMap, HeaderName, HeaderValue, Request, StatusCode, Uri, Version};
 use meridian_config::units::Region;
 use meridian_control_node::ambiguous_request::Ambiguity;
+use meridian_control_node::query::{Param, Plus};
 use meridian_control_node::response::{Answer, empty};
 use meridian_control_node::sys;
 use meridian_control_wire::base_url::BaseUrl;
 use meridian_control_wire::problem::ErrorCode;
 use meridian_edge_http2::request::TooManyHeaders;
-use percent_encoding::{AsciiSet, CONTROLS, percent_decode_str, utf8_percent_encode};
+use percent_encoding::{AsciiSet, CONTROLS, utf8_percent_encode};
 
 use crate::door::{Door, View};
 use crate::refusal::Refusal;
@@ -259,15 +260,13 @@ impl Target {
         let (mut path, mut from) = (uri.path().to_owned(), None);
         if let Some(query) = uri.query() {
             let (mut rest, mut taken) = (Vec::new(), false);
-            for pair in query.split('&') {
-                let (name, value) = pair.split_once('=').unwrap_or((pair, ""));
-                if name == FROM_PARAMETER {
+            // Not `parse_params`: the edge must get the rest unchanged, even `&&`.
+            for param in query.split('&').map(Param::parse) {
+                if param.name == FROM_PARAMETER {
                     taken = true;
-                    from.get_or_insert_with(|| {
-                        percent_decode_str(value).decode_utf8_lossy().into_owned()
-                    });
+                    from.get_or_insert_with(|| param.decode_value_lossy(Plus::Literal));
                 } else {
-                    rest.push(pair);
+                    rest.push(param.raw);
                 }
             }
             if !taken || !rest.is_empty() {

@@ -13,6 +13,7 @@
 //! - [`forwarded`] the client behind trusted proxies · [`connection_auth`] NTLM and Negotiate
 //! - [`loopback`] refuses requests that a web page may have sent
 //! - [`tokens`] bearer tokens and their secrets
+//! - [`query`] query parameters of API requests
 //! - [`problem`] errors as `application/problem+json`; [`response`] responses that no cache stores
 //! - [`metrics_format`] `/metrics` in the format that a request asks for
 //! - [`client`] requests to another process, limited in time and size; [`retry_after`] and [`backoff`] when to repeat one
@@ -50,6 +51,7 @@ pub mod loopback;
 pub mod metrics_format;
 pub mod open_files;
 pub mod problem;
+pub mod query;
 pub mod reload;
 pub mod response;
 pub mod retry_after;

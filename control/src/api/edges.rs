@@ -9,6 +9,7 @@ use meridian_config::shared::Scope;
 use meridian_config::units::{Address, NodeName};
 use meridian_control_front::refusal::Refusal;
 use meridian_control_node::client::{CallError, Connection};
+use meridian_control_node::query::find_params;
 use meridian_control_node::response::{Answer, bytes_of, empty, json};
 use meridian_control_node::sys;
 use meridian_control_node::sys::millis;
@@ -316,10 +317,9 @@ pub(super) async fn explain(call: Call<'_>) -> Result<Answer, Refusal> {
     };
     let mut target = format!("/v1/explain?url={}", utf8_percent_encode(&url, NON_ALPHANUMERIC));
     // Header fields of the explained request, passed on unparsed: the edge reads them.
-    let pairs = query.unwrap_or_default().split('&');
-    for field in pairs.filter(|pair| pair.starts_with("header=")) {
+    for header in find_params(query.unwrap_or_default(), "header") {
         target.push('&');
-        target.push_str(field);
+        target.push_str(header.raw);
     }
     let limits = &context.config.limits;
     // Less than the limit of the call, so that the client gets this reason.

@@ -5,6 +5,7 @@ use http::Request;
 use http_body_util::{BodyExt, Limited};
 use meridian_control_front::refusal::Refusal;
 use meridian_control_node::client_body::ClientBody;
+use meridian_control_node::query::{Plus, find_params, parse_params};
 use meridian_control_wire::problem::ErrorCode;
 use serde::de::DeserializeOwned;
 
@@ -49,12 +50,8 @@ async fn whole(body: ClientBody, limit: usize) -> Result<Bytes, Refusal> {
 
 /// The decoded value of the parameter `name` in `query`; the first one if it is repeated.
 pub(super) fn parameter(query: Option<&str>, name: &str) -> Option<Result<String, Refusal>> {
-    let value = query?
-        .split('&')
-        .filter_map(|pair| pair.split_once('='))
-        .find_map(|(key, value)| (key == name).then_some(value))?;
-    let decoded = percent_encoding::percent_decode_str(value).decode_utf8();
-    Some(decoded.map(std::borrow::Cow::into_owned).map_err(|error| {
+    let param = find_params(query?, name).next()?;
+    Some(param.decode_value(Plus::Literal).map_err(|error| {
         Refusal::new(
             ErrorCode::BadRequest,
             format!("the parameter {name} is not valid UTF-8: {error}"),
@@ -64,8 +61,7 @@ pub(super) fn parameter(query: Option<&str>, name: &str) -> Option<Result<String
 
 /// Rejects parameters that are not in `names`, so that typing errors are not ignored.
 pub(super) fn only(query: Option<&str>, names: &[&str]) -> Result<(), Refusal> {
-    let given = query.into_iter().flat_map(|query| query.split('&'));
-    let mut given = given.map(|pair| pair.split('=').next().unwrap_or_default());
+    let mut given = parse_params(query.unwrap_or_default()).map(|param| param.name);
     match given.find(|name| !name.is_empty() && !names.contains(name)) {
         Some(name) => {
             let detail = format!("unknown parameter {name:?}, use {}", names.join(", "));

@@ -8,8 +8,9 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use meridian_control_node::problem::{Code, Problem};
+use meridian_control_node::query::{Plus, parse_params};
 use meridian_control_wire::traffic::{EdgeTraffic, TailLine, TailPage};
-use percent_encoding::{NON_ALPHANUMERIC, percent_decode_str, utf8_percent_encode};
+use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
 use schemars::JsonSchema;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
@@ -98,14 +99,14 @@ pub(crate) fn parse_query<'n>(
     names: &[&'n str],
 ) -> Result<BTreeMap<&'n str, String>, Problem> {
     let mut parameters = BTreeMap::new();
-    for pair in query.split('&').filter(|pair| !pair.is_empty()) {
-        let (name, value) = pair.split_once('=').unwrap_or((pair, ""));
+    for param in parse_params(query) {
+        let name = param.name;
         let name = names.iter().find(|known| **known == name).ok_or_else(|| {
             refuse_query(format!("unknown parameter {name:?}: use {}", names.join(", ")))
         })?;
+        let value = param.decode_value_lossy(Plus::Space);
         if !value.is_empty() {
-            let value = value.replace('+', " ");
-            parameters.insert(*name, percent_decode_str(&value).decode_utf8_lossy().into_owned());
+            parameters.insert(*name, value);
         }
     }
     Ok(parameters)

@@ -19,9 +19,9 @@ use meridian_control_node::client_body::ClientBody;
 use meridian_control_node::listener::api::ApiHandler;
 use meridian_control_node::listener::connection::Connection;
 use meridian_control_node::problem::{Code, Problem};
+use meridian_control_node::query::{Plus, find_params};
 use meridian_control_node::response::{Answer, bytes_of, json, text, without_body};
 use meridian_control_wire::endpoint::Found;
-use percent_encoding::percent_decode_str;
 use serde::de::DeserializeOwned;
 use serde_json::Value;
 use tokio::time::timeout;
@@ -185,15 +185,14 @@ impl Console {
 
     /// A stream, with the answers that it wants to be told.
     fn viewer(self: &Arc<Self>, head: &Parts, caller: Caller) -> Result<Viewer, Problem> {
-        let query = head.uri.query().unwrap_or_default().split('&');
-        let wanted: Vec<&str> = query.filter_map(|part| part.strip_prefix("watch=")).collect();
+        let wanted: Vec<_> = find_params(head.uri.query().unwrap_or_default(), "watch").collect();
         if wanted.len() > MAX_WATCHED {
             let detail = format!("a stream watches at most {MAX_WATCHED} paths");
             return Err(Problem::new(Code::BadRequest, detail));
         }
         let mut topics = Vec::new();
-        for path in wanted {
-            let path = percent_decode_str(path).decode_utf8_lossy();
+        for param in wanted {
+            let path = param.decode_value_lossy(Plus::Literal);
             let bad = |error| Problem::new(Code::BadRequest, format!("watch={path}: {error}"));
             let target: Uri = path.parse().map_err(bad)?;
             let console = Arc::clone(self);

@@ -12,6 +12,7 @@ use meridian_config::loopback::Guard;
 use meridian_config::shared::Scope;
 use meridian_control_node::client_body::ClientBody;
 use meridian_control_node::metrics_format;
+use meridian_control_node::query::{Plus, parse_params};
 use meridian_control_node::reload::Reloads;
 use meridian_control_node::tokens::Denied;
 use meridian_control_wire::edge_admin::{BreakerOrder, BreakerView, StoreView, StoredReceipt};
@@ -299,12 +300,10 @@ impl Admin {
 
 /// The names and values of a query in form encoding.
 pub(super) fn parameters(query: &str) -> Result<Vec<(String, String)>, String> {
-    let pairs = query.split('&').filter(|pair| !pair.is_empty()).map(|pair| {
-        let (name, value) = pair.split_once('=').unwrap_or((pair, ""));
-        let value = value.replace('+', " ");
-        let value = percent_encoding::percent_decode_str(&value).decode_utf8();
-        let value = value.map_err(|_invalid| format!("{name} is not UTF-8"))?;
-        Ok((name.to_owned(), value.into_owned()))
+    let pairs = parse_params(query).map(|param| {
+        let value = param.decode_value(Plus::Space);
+        let value = value.map_err(|_invalid| format!("{} is not UTF-8", param.name))?;
+        Ok((param.name.to_owned(), value))
     });
     pairs.collect()
 }

@@ -17,6 +17,7 @@ use http_body_util::{BodyExt, Limited};
 use meridian_config::units::NodeName;
 use meridian_control_front::refusal::Refusal;
 use meridian_control_node::client_body::ClientBody;
+use meridian_control_node::query::find_params;
 use meridian_control_node::response::{Answer, json};
 use meridian_control_node::sys;
 use meridian_control_node::tokens::Fingerprint;
@@ -270,10 +271,7 @@ impl Listener {
     }
 
     async fn take_piece(&self, query: &str, bytes: Bytes) -> Result<Answer, Refusal> {
-        let number = |name: &str| -> Option<u64> {
-            let mut pairs = query.split('&').filter_map(|pair| pair.split_once('='));
-            pairs.find(|(key, _)| *key == name)?.1.parse().ok()
-        };
+        let number = |name: &str| find_params(query, name).next()?.value?.parse::<u64>().ok();
         let bad = |detail: &str| Refusal::new(ErrorCode::BadRequest, detail);
         let (transfer, offset) = number("transfer")
             .zip(number("offset"))
