@@ -2,38 +2,30 @@
 
 use std::fmt;
 
+use meridian_load::columns::{Align, align_columns};
+
 /// Rows under a header; columns are two spaces apart.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct Table {
-    columns: Vec<Column>,
+    titles: Vec<String>,
+    columns: Vec<Align>,
     rows: Vec<Vec<String>>,
-}
-
-#[derive(Debug, Clone)]
-struct Column {
-    title: String,
-    side: Side,
-}
-
-/// Alignment of a column.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Side {
-    Left,
-    Right,
 }
 
 impl Table {
     /// A left-aligned column.
     #[must_use]
     pub(crate) fn words(mut self, title: &str) -> Self {
-        self.columns.push(Column { title: title.to_owned(), side: Side::Left });
+        self.titles.push(title.to_owned());
+        self.columns.push(Align::Left);
         self
     }
 
     /// A right-aligned column.
     #[must_use]
     pub(crate) fn numbers(mut self, title: &str) -> Self {
-        self.columns.push(Column { title: title.to_owned(), side: Side::Right });
+        self.titles.push(title.to_owned());
+        self.columns.push(Align::Right);
         self
     }
 
@@ -45,25 +37,8 @@ impl Table {
 
 impl fmt::Display for Table {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let width = |at: usize, column: &Column| {
-            let cells = self.rows.iter().filter_map(|row| row.get(at));
-            cells.chain([&column.title]).map(|cell| cell.chars().count()).max().unwrap_or(0)
-        };
-        let widths: Vec<usize> =
-            self.columns.iter().enumerate().map(|(at, column)| width(at, column)).collect();
-        let titles: Vec<String> = self.columns.iter().map(|column| column.title.clone()).collect();
-        for row in std::iter::once(&titles).chain(&self.rows) {
-            let mut line = String::new();
-            for (at, (column, width)) in self.columns.iter().zip(&widths).enumerate() {
-                let cell = row.get(at).map_or("", String::as_str);
-                match column.side {
-                    Side::Left => line.push_str(&format!("{cell:<width$}  ")),
-                    Side::Right => line.push_str(&format!("{cell:>width$}  ")),
-                }
-            }
-            writeln!(f, "{}", line.trim_end())?;
-        }
-        Ok(())
+        let rows: Vec<_> = [&self.titles].into_iter().chain(&self.rows).cloned().collect();
+        f.write_str(&align_columns(&rows, &self.columns))
     }
 }
 

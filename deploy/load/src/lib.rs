@@ -11,7 +11,7 @@
 //! - `client` a connection; [`cache_status`] interprets answers; `tally` counts them; [`timeline`] the course of a run
 //! - `drive` runs all connections; `counts` reads the origin's counters, `watch` follows them;
 //!   [`run`](mod@run) a complete run; `summary` computes its report
-//! - [`report`] the figures; [`table`] prints them; [`compare`](mod@compare) compares two reports
+//! - [`report`] the figures; [`table`] with [`columns`] prints them; [`compare`](mod@compare) compares two reports
 //! - [`plan`](mod@plan) simulates a trace with other stores, without a network: `requests` as
 //!   numbers, [`policies`] of eviction, `expiry` by TTL, `curves` over memory, `tiers` of stores; [`predict`] does
 //!   this for a run
@@ -34,6 +34,7 @@ pub mod arrivals;
 pub mod cache_status;
 pub mod catalogue;
 mod client;
+pub mod columns;
 pub mod compare;
 mod counts;
 mod curves;

@@ -3,6 +3,7 @@
 //! # Invariants
 //! - Lines are as wide as their columns need, without colours.
 
+use crate::columns::{Align, align_columns};
 use crate::estimate::Estimate;
 use crate::plan::outlook::Ratios;
 use crate::predict::{Part, Prediction};
@@ -222,24 +223,10 @@ pub(crate) fn bytes(bytes: u64) -> String {
 
 /// Aligns the first column to the left, and the others to the right.
 pub(crate) fn align(rows: &[Vec<String>]) -> String {
-    let columns = rows.iter().map(Vec::len).max().unwrap_or(0);
-    let width = |column: usize| {
-        rows.iter().filter_map(|row| row.get(column)).map(|cell| cell.chars().count()).max()
-    };
-    let widths: Vec<usize> = (0..columns).map(|column| width(column).unwrap_or(0)).collect();
-    let mut text = String::new();
-    for row in rows {
-        for (at, (cell, width)) in row.iter().zip(&widths).enumerate() {
-            let space = " ".repeat(width - cell.chars().count());
-            match at {
-                0 => text.extend([cell, space.as_str()]),
-                _ => text.extend(["  ", space.as_str(), cell]),
-            }
-        }
-        text.truncate(text.trim_end().len());
-        text.push('\n');
-    }
-    text
+    let count = rows.iter().map(Vec::len).max().unwrap_or(0);
+    let columns: Vec<_> =
+        (0..count).map(|index| if index == 0 { Align::Left } else { Align::Right }).collect();
+    align_columns(rows, &columns)
 }
 
 #[cfg(test)]
