@@ -19,7 +19,7 @@
 //!   [`media`], [`query`]: values
 //! - [`text`]: text files as people save them, for every reader of such a file; [`rows`]: tables
 //! - [`places`]: points of presence and the round-trip times between them; [`countries`]
-//! - [`atomic_file`]: replaces files, for all crates
+//! - [`atomic_file`]: replaces files; [`hex`]: encodes bytes
 //!
 //! Between text and role: `document` finds positions, `decode` continues after errors, `fault`
 //! translates serde's messages, `key` is the path of a value, `limits` has common checks,
@@ -53,6 +53,7 @@ pub mod site_secrets;
 
 pub mod atomic_file;
 pub mod countries;
+pub mod hex;
 pub mod host_pattern;
 pub mod identity;
 pub mod loopback;

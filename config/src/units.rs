@@ -11,6 +11,8 @@ use std::time::Duration;
 use schemars::JsonSchema;
 use serde::{Deserialize, Deserializer, Serialize, de};
 
+use crate::hex;
+
 /// A duration, written `"30s"`, `"1d"`, `"1m 30s"`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct HumanDuration(Duration);
@@ -252,7 +254,7 @@ checked_string! {
 impl CodeName {
     /// The name of code with this SHA-256.
     pub fn of(digest: &[u8]) -> Self {
-        let digits: String = digest.iter().map(|byte| format!("{byte:02x}")).collect();
+        let digits = hex::encode(digest);
         Self(format!("{SHA256}{digits}"))
     }
 

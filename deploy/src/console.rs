@@ -5,6 +5,7 @@ use std::ffi::OsString;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
+use meridian_config::hex;
 use meridian_config::shared::Log;
 use meridian_console::cluster::{Cluster as Shown, Describe, Node, Role};
 use meridian_console::loads::LoadCommand;
@@ -106,7 +107,7 @@ fn key_in(file: &Path) -> Result<String, String> {
 /// An unpredictable key.
 pub(crate) fn new_key() -> String {
     let bytes: [u8; KEY_BYTES] = rand::random();
-    bytes.iter().map(|byte| format!("{byte:02x}")).collect()
+    hex::encode(&bytes)
 }
 
 /// What the console knows of the cluster.

@@ -11,12 +11,12 @@ use http::header::{
     LAST_MODIFIED,
 };
 use http::{Method, Response, StatusCode};
+use meridian_config::hex;
 use meridian_edge_rules::ranges::{self, ByteRange, Multipart, Ranges, ranges};
 use meridian_edge_rules::time::HttpDate;
 use meridian_edge_rules::validate::{Precondition, Validators, not_modified_fields, precondition};
 
 use crate::body::{Body, Piece, Source};
-use crate::hex::hex;
 use crate::representation::Representation;
 
 /// A request for a representation.
@@ -60,7 +60,7 @@ pub(crate) fn answer(
         Ranges::One(range) => one(found, range, fields),
         Ranges::Several(several) => {
             // Random, so that no file can contain it.
-            let boundary = hex(&rand::random::<[u8; 16]>());
+            let boundary = hex::encode(&rand::random::<[u8; 16]>());
             let content_type = Some(&found.content_type);
             let parts = Multipart::new(&boundary, content_type, several, found.length);
             multipart(found, &parts, fields)

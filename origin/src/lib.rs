@@ -11,7 +11,7 @@
 //!   [`private_key`]: files that are left out
 //! - [`releases`]: published sites, which replace the content; [`manifest`]: the files of a release;
 //!   [`versioned_name`]: which of them are versions of each other
-//! - `answer`: conditions and ranges; `caching`: header fields; `body`: sends the bytes; `hex`: digits
+//! - `answer`: conditions and ranges; `caching`: header fields; `body`: sends the bytes
 //! - `orders`: an order book with idempotent writes; `idempotency`, `turns`: keys and their locks;
 //!   `received`: bodies of requests; `moment`: times
 //! - `admin`: the admin listener
@@ -52,7 +52,6 @@ mod version;
 mod answer;
 mod body;
 mod caching;
-mod hex;
 
 mod idempotency;
 mod moment;

@@ -5,11 +5,11 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use meridian_config::hex;
 use percent_encoding::{AsciiSet, utf8_percent_encode};
 use serde::{Deserialize, Serialize};
 use sha2::{Digest, Sha256};
 
-use crate::hex::hex;
 use crate::target::{SEGMENT, is_hidden};
 
 /// Characters that must be escaped in a path.
@@ -53,7 +53,7 @@ impl Manifest {
                 digest.update(part);
             }
         }
-        let mut name = hex(&digest.finalize());
+        let mut name = hex::encode(&digest.finalize());
         name.truncate(NAME);
         name
     }

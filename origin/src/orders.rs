@@ -25,6 +25,7 @@ use bytes::Bytes;
 use http::header::{CACHE_CONTROL, CONTENT_TYPE, HeaderValue, LOCATION, RETRY_AFTER};
 use http::request::Parts;
 use http::{Method, Response, StatusCode};
+use meridian_config::hex;
 use meridian_config::origin::{Duplicates, Limits, Orders as OrdersConfig};
 use meridian_control_node::client_body::ClientBody;
 use meridian_control_node::problem::{Code, Problem};
@@ -35,7 +36,6 @@ use tokio::task::spawn_blocking;
 use tokio::time::{sleep, timeout};
 
 use crate::body::Body;
-use crate::hex::hex;
 use crate::idempotency::key;
 use crate::metrics::{Metrics, Ordered};
 use crate::moment::{now_ms, rfc3339};
@@ -126,7 +126,7 @@ impl Orders {
                 .await?;
         let order = order_in(&body)?;
         let expiry = u64::try_from(self.config.key_expiry.get().as_millis()).unwrap_or(u64::MAX);
-        let fingerprint = hex(&Sha256::digest(&body));
+        let fingerprint = hex::encode(&Sha256::digest(&body));
         let wish = Wish { key, fingerprint, order, now_ms: now_ms(), key_lasts_ms: expiry };
         let placed = self.place(wish).await?;
         let (order, kind) = match placed {

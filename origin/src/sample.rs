@@ -3,13 +3,13 @@
 use std::collections::HashMap;
 
 use bytes::Bytes;
+use meridian_config::hex;
 use meridian_control_node::problem::{Code, Problem};
 use meridian_edge_rules::validate::{EntityTag, Validators};
 use sha2::{Digest, Sha256};
 
 use crate::body::Source;
 use crate::charset::Probe;
-use crate::hex::hex;
 use crate::listing::{Collector, Listing};
 use crate::media::content_type;
 use crate::representation::{Found, Representation};
@@ -60,7 +60,7 @@ impl Sample {
 
 /// Without `Last-Modified`, because an embedded file has no meaningful date.
 fn representation(path: &str, content: &'static [u8]) -> Representation {
-    let tag = EntityTag::strong(&hex(&Sha256::digest(content)));
+    let tag = EntityTag::strong(&hex::encode(&Sha256::digest(content)));
     Representation {
         validators: Validators { etag: tag, ..Validators::default() },
         content_type: content_type(path, &Probe::of(content)),

@@ -62,15 +62,16 @@ impl Pattern {
 
 #[cfg(test)]
 mod tests {
+    use meridian_config::hex;
+
     use super::fill;
-    use crate::hex::hex;
 
     #[test]
     fn bytes_match_the_documentation() {
         // Computed by another program (Python): hashlib.sha256(b"/o/17"), SplitMix64.
         let mut bytes = [0; 20];
         fill("/o/17", 0, &mut bytes);
-        assert_eq!(hex(&bytes), PYTHON_SAYS);
+        assert_eq!(hex::encode(&bytes), PYTHON_SAYS);
     }
 
     const PYTHON_SAYS: &str = "1697b9940f2f5f20fd7d42f65f0c55e7b230f57d";

@@ -7,6 +7,7 @@ use std::collections::HashMap;
 use std::path::Path;
 
 use http::header::HeaderValue;
+use meridian_config::hex;
 use meridian_config::units::ByteSize;
 use meridian_control_node::problem::{Code, Problem};
 use meridian_edge_rules::validate::{EntityTag, Validators};
@@ -16,7 +17,6 @@ use sha2::{Digest, Sha256};
 
 use crate::body::Source;
 use crate::error::RunError;
-use crate::hex::hex;
 use crate::listing::{Collector, Listing};
 use crate::representation::{Found, Representation};
 use crate::synthetic::Pattern;
@@ -128,7 +128,7 @@ impl Trace {
         tag.update(key.as_bytes());
         tag.update(b" "); // no key holds a space, so keys and sizes cannot be confused
         tag.update(size.to_string());
-        let tag = hex(&tag.finalize());
+        let tag = hex::encode(&tag.finalize());
         Found::Here(Representation {
             validators: Validators { etag: EntityTag::strong(&tag), ..Validators::default() },
             content_type: HeaderValue::from_static("application/octet-stream"),

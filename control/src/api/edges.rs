@@ -5,6 +5,7 @@ use bytes::Bytes;
 use http::header::{CACHE_CONTROL, CONTENT_TYPE};
 use http::{HeaderMap, HeaderValue, Request, Response, StatusCode};
 use meridian_config::control::consistency::Class;
+use meridian_config::hex;
 use meridian_config::shared::Scope;
 use meridian_config::units::{Address, NodeName};
 use meridian_control_front::refusal::Refusal;
@@ -118,7 +119,7 @@ fn beat_ms(context: &Context) -> u64 {
 }
 
 fn new_secret() -> Result<Secret, Refusal> {
-    let text: String = sys::random_key().iter().map(|byte| format!("{byte:02x}")).collect();
+    let text = hex::encode(&sys::random_key());
     Secret::new(text).map_err(|rule| Refusal::new(ErrorCode::Internal, rule))
 }
 

@@ -3,6 +3,7 @@
 
 use http::{HeaderName, HeaderValue, StatusCode};
 use meridian_config::control::consistency::Class;
+use meridian_config::hex;
 use meridian_config::shared::Scope;
 use meridian_control_front::refusal::Refusal;
 use meridian_control_node::response::{Answer, json};
@@ -71,7 +72,7 @@ pub(super) async fn seed(call: Call<'_>) -> Result<Answer, Refusal> {
 
 /// The first half of the key's hash, which cannot be guessed.
 fn id_of(key: &[u8; 32]) -> String {
-    key.iter().take(16).map(|byte| format!("{byte:02x}")).collect()
+    hex::encode(key.iter().take(16))
 }
 
 async fn found(context: &Context, id: &str) -> Result<Option<std::sync::Arc<Revision>>, Refusal> {

@@ -9,6 +9,7 @@ use std::collections::BTreeSet;
 use http::header::{ETAG, IF_NONE_MATCH};
 use http::{HeaderValue, StatusCode};
 use meridian_config::control::consistency::Class;
+use meridian_config::hex;
 use meridian_control_front::refusal::Refusal;
 use meridian_control_node::response::{Answer, bytes_of, empty, json};
 use meridian_control_node::tokens::bearer;
@@ -82,7 +83,7 @@ fn tag(sites: &Registers, tls: &Registers) -> HeaderValue {
         digest.update(format!("{key} {}\n", revision.seq));
     }
     let digest = digest.finalize();
-    let digits: String = digest.iter().take(16).map(|byte| format!("{byte:02x}")).collect();
+    let digits = hex::encode(digest.iter().take(16));
     HeaderValue::try_from(format!("\"{digits}\"")).expect("digits are valid in a field")
 }
 

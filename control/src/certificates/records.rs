@@ -15,6 +15,7 @@ use std::net::IpAddr;
 use std::sync::Arc;
 
 use meridian_config::control::acme::{Challenge, SHORT_LIVED};
+use meridian_config::hex;
 use meridian_config::host_pattern::HostPattern;
 use meridian_config::site_secrets::is_sealed;
 use meridian_control_tls::error::SealError;
@@ -215,7 +216,7 @@ pub(crate) type Registers = Vec<(String, Arc<Revision>)>;
 /// Distinguishes sets of names.
 pub(crate) fn fingerprint(names: &[String]) -> String {
     let digest = Sha256::digest(names.join(",").as_bytes());
-    digest.iter().take(8).map(|byte| format!("{byte:02x}")).collect()
+    hex::encode(digest.iter().take(8))
 }
 
 /// Why a register cannot be used.

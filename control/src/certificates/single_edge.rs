@@ -19,6 +19,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use meridian_config::edge::acme::EdgeAcme;
+use meridian_config::hex;
 use meridian_control_node::sys;
 use meridian_control_node::sys::handover::{self, Step};
 use meridian_control_tls::kept_secrets::write_secret;
@@ -169,7 +170,7 @@ fn create_state(acme: &EdgeAcme) -> io::Result<()> {
     }
     let mut key = [0; 32];
     aws_lc_rs::rand::fill(&mut key).map_err(|_unspecified| io::Error::other("no randomness"))?;
-    let key: String = key.iter().map(|byte| format!("{byte:02x}")).collect();
+    let key = hex::encode(&key);
     write_secret(&acme.encryption_key_file(), &format!("{key}\n"))
 }
 

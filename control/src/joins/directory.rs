@@ -13,6 +13,7 @@ use std::io;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
+use meridian_config::hex;
 use meridian_config::shared::Peers;
 use meridian_config::text::text_in;
 use meridian_control_node::sys;
@@ -136,7 +137,7 @@ fn name_file(file: &Path, error: impl Display) -> io::Error {
 
 /// The SHA-256 of `bytes` in hexadecimal.
 pub fn hash_hex(bytes: &[u8]) -> String {
-    Sha256::digest(bytes).iter().map(|byte| format!("{byte:02x}")).collect()
+    hex::encode(&Sha256::digest(bytes))
 }
 
 /// 256 random bits in hexadecimal.

@@ -15,6 +15,7 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use meridian_config::atomic_file::{OWNER_ONLY, write_atomically};
+use meridian_config::hex;
 
 use crate::certificate::read_secret;
 use crate::error::TlsError;
@@ -89,7 +90,7 @@ impl KeptSecrets {
 
     fn text(&self) -> String {
         let Secrets { next, present, last } = self.secrets;
-        let lines = [next, present, last].map(|secret| hex(&secret));
+        let lines = [next, present, last].map(|secret| hex::encode(&secret));
         format!("{HEAD}\n{}\n{}\n", self.turned.as_secs(), lines.join("\n"))
     }
 }
@@ -114,19 +115,8 @@ fn read(path: &Path) -> Result<(Secrets, Duration), TlsError> {
 fn parse(text: &str) -> Option<(Secrets, Duration)> {
     let mut lines = text.strip_prefix(HEAD)?.trim().lines();
     let turned = Duration::from_secs(lines.next()?.parse().ok()?);
-    let mut secret = || unhex(lines.next()?);
+    let mut secret = || hex::decode(lines.next()?);
     Some((Secrets { next: secret()?, present: secret()?, last: secret()? }, turned))
-}
-
-fn hex(bytes: &[u8]) -> String {
-    bytes.iter().map(|byte| format!("{byte:02x}")).collect()
-}
-
-fn unhex(text: &str) -> Option<[u8; 32]> {
-    let pairs = text.as_bytes().as_chunks::<2>();
-    let byte = |pair: &[u8; 2]| u8::from_str_radix(str::from_utf8(pair).ok()?, 16).ok();
-    let bytes: Option<Vec<u8>> = pairs.0.iter().map(byte).collect();
-    bytes.filter(|_| pairs.1.is_empty())?.try_into().ok()
 }
 
 #[cfg(test)]

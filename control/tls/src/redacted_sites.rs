@@ -11,6 +11,7 @@
 use std::convert::Infallible;
 
 use aws_lc_rs::digest::{SHA256, digest};
+use meridian_config::hex;
 use meridian_config::site_secrets::{hidden, is_sealed, replace_secrets};
 use serde_json::{Value, json};
 
@@ -50,7 +51,7 @@ fn layout_prefix(site: &Value) -> String {
     });
     let layout = json!([rules.collect::<Vec<_>>(), places(site)]).to_string();
     let hash = digest(&SHA256, layout.as_bytes());
-    let hash: String = hash.as_ref().iter().take(6).map(|byte| format!("{byte:02x}")).collect();
+    let hash = hex::encode(hash.as_ref().iter().take(6));
     format!("{PREFIX}{hash}:")
 }
 

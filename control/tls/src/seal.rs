@@ -21,6 +21,7 @@ use aws_lc_rs::hmac::{self, HMAC_SHA256};
 use aws_lc_rs::rand;
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
+use meridian_config::hex;
 use meridian_config::site_secrets::SEALED;
 use meridian_config::text::text;
 
@@ -107,10 +108,10 @@ impl Seals {
         let (id, rest) = parts(sealed).ok_or_else(damaged)?;
         let keys = self.keys.load();
         let Some(key) = keys.iter().find(|key| key.id == id) else {
-            let own: Vec<String> = keys.iter().map(|key| shown(&key.id)).collect();
+            let own: Vec<String> = keys.iter().map(|key| hex::encode(&key.id)).collect();
             return Err(SealError::Other {
                 name: name.to_owned(),
-                found: shown(&id),
+                found: hex::encode(&id),
                 path: self.file.clone(),
                 own: own.join(", "),
             });
@@ -191,10 +192,6 @@ pub fn is_sealed_empty(sealed: &str) -> bool {
     parts(sealed).is_some_and(|(_, rest)| rest.len() == NONCE_LEN + AES_256_GCM.tag_len())
 }
 
-fn shown(id: &[u8; ID]) -> String {
-    id.iter().map(|byte| format!("{byte:02x}")).collect()
-}
-
 fn keys_in(file: &Path) -> Result<Vec<Arc<Key>>, SealError> {
     let broken = |rule: String| SealError::Secret { path: file.to_owned(), rule };
     let bytes = read_secret(file)?;
@@ -215,7 +212,7 @@ fn keys_in(file: &Path) -> Result<Vec<Arc<Key>>, SealError> {
         let derived = |what: &[u8]| hmac::sign(&secret, what);
         let key = UnboundKey::new(&AES_256_GCM, derived(b"key").as_ref()).ok()?;
         let id = *derived(b"id").as_ref().first_chunk()?;
-        let proof = derived(b"proof").as_ref().iter().map(|byte| format!("{byte:02x}")).collect();
+        let proof = hex::encode(derived(b"proof").as_ref());
         let nonces = hmac::Key::new(HMAC_SHA256, derived(b"nonces").as_ref());
         Some(Arc::new(Key { id, key: LessSafeKey::new(key), nonces, proof }))
     };

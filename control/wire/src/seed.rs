@@ -9,6 +9,7 @@ use std::fmt;
 use std::str::FromStr;
 use std::time::{Duration, UNIX_EPOCH};
 
+use meridian_config::hex;
 use meridian_config::units::{NodeName, Region};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
@@ -31,7 +32,7 @@ pub struct Digest(pub [u8; 32]);
 
 impl fmt::Display for Digest {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        self.0.iter().try_for_each(|byte| write!(f, "{byte:02x}"))
+        f.write_str(&hex::encode(&self.0))
     }
 }
 
@@ -45,16 +46,7 @@ impl FromStr for Digest {
     type Err = String;
 
     fn from_str(text: &str) -> Result<Self, String> {
-        let rule = || "a sha256 is 64 hexadecimal digits".to_owned();
-        let digit = |byte: &u8| char::from(*byte).to_digit(16).and_then(|n| u8::try_from(n).ok());
-        let digits: Option<Vec<u8>> = text.as_bytes().iter().map(digit).collect();
-        let digits = digits.filter(|digits| digits.len() == 64).ok_or_else(rule)?;
-        let mut digest = [0; 32];
-        for (byte, pair) in digest.iter_mut().zip(digits.as_chunks::<2>().0) {
-            let [high, low] = *pair;
-            *byte = high << 4 | low;
-        }
-        Ok(Self(digest))
+        hex::decode(text).map(Self).ok_or_else(|| "a sha256 is 64 hexadecimal digits".to_owned())
     }
 }
 

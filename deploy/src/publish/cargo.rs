@@ -8,6 +8,7 @@ use std::path::PathBuf;
 use std::sync::Arc;
 
 use bytes::Bytes;
+use meridian_config::hex;
 use meridian_origin::manifest::{Entry, Manifest};
 use meridian_origin_release::site::Release;
 
@@ -59,7 +60,7 @@ impl Cargo {
     pub(crate) fn pack(release: &Release, folder: &Folder) -> Self {
         let mut cargo = Self::default();
         for (path, file) in &release.files {
-            let sha256: String = file.sha256.iter().map(|byte| format!("{byte:02x}")).collect();
+            let sha256 = hex::encode(&file.sha256);
             let there = folder.files.get(&file.source);
             let parcel = match (&file.text, there) {
                 (Some(text), _) => Parcel {

@@ -13,6 +13,7 @@ use bytes::Bytes;
 use http::header::{ACCEPT_ENCODING, CONTENT_ENCODING, CONTENT_LENGTH};
 use http::{HeaderMap, HeaderValue, Method};
 use meridian_config::edge::compression::Compression;
+use meridian_config::hex;
 use meridian_origin::manifest::{Entry, Manifest, written};
 use meridian_origin::versioned_name::split_at_hash;
 use serde::Serialize;
@@ -122,9 +123,7 @@ async fn order_delta(client: &Client, pair: Pair) -> Option<Delta> {
     for path in [&pair.new, &pair.old] {
         fetch_headers(client, Method::GET, path, &plain).await?;
     }
-    let digits =
-        (0..32).map(|at| u8::from_str_radix(pair.old_sha256.get(2 * at..2 * at + 2)?, 16).ok());
-    let hash = STANDARD.encode(digits.collect::<Option<Vec<u8>>>()?);
+    let hash = STANDARD.encode(hex::decode::<32>(&pair.old_sha256)?);
     let mut returning = plain.clone();
     returning.insert("available-dictionary", format!(":{hash}:").try_into().ok()?);
     returning.insert("dictionary-id", format!("\"{}\"", pair.old).try_into().ok()?);

@@ -6,6 +6,7 @@
 
 use std::sync::Arc;
 
+use meridian_config::hex;
 use meridian_control_wire::purge::PurgeOrder;
 use meridian_control_wire::selector::{Selector, check_batch};
 use meridian_origin::manifest::{Manifest, UNVERSIONED, tag, written};
@@ -120,7 +121,7 @@ impl<'a> Rollout<'a> {
             digest.update(format!("{release} {}\n", done.switch));
         }
         digest.update(format!("{selectors:?}"));
-        let key: String = digest.finalize().iter().take(16).map(|b| format!("{b:02x}")).collect();
+        let key = hex::encode(digest.finalize().iter().take(16));
         let order = PurgeOrder::new(selectors, false);
         let timeout = self.args.timeout.get();
         let key = format!("release-{key}");

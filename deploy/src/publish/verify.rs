@@ -2,6 +2,7 @@
 
 use std::collections::BTreeSet;
 
+use meridian_config::hex;
 use meridian_origin::manifest::{Manifest, written};
 use meridian_origin_release::loaded;
 use serde::Serialize;
@@ -79,8 +80,7 @@ async fn look(
         let difference = match client.bytes(&written(&path)).await {
             Err(error) => Some(chain(&error)),
             Ok(bytes) => {
-                let digest: String =
-                    Sha256::digest(&bytes).iter().map(|byte| format!("{byte:02x}")).collect();
+                let digest = hex::encode(&Sha256::digest(&bytes));
                 if let Ok(text) = str::from_utf8(&bytes) {
                     wanted.extend(loaded(&path, text));
                 }

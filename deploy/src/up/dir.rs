@@ -30,6 +30,7 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use meridian_config::atomic_file::{DEFAULT_MODE, write_atomically};
+use meridian_config::hex;
 use meridian_config::units::NodeName;
 use meridian_control_tls::node_role::NodeRole;
 
@@ -340,7 +341,7 @@ fn ensure_secret(file: PathBuf) -> Result<(), UpError> {
         Err(source) => return Err(UpError::File { verb: "read", path: file, source }),
     }
     let bytes: [u8; TOKEN_BYTES] = rand::random();
-    let secret: String = bytes.iter().map(|byte| format!("{byte:02x}")).collect();
+    let secret = hex::encode(&bytes);
     write_secret(file, &secret)
 }
 

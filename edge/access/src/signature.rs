@@ -19,6 +19,7 @@ use std::net::IpAddr;
 use std::time::Duration;
 
 use aws_lc_rs::hmac::{self, HMAC_SHA256};
+use meridian_config::hex;
 use meridian_config::network::Network;
 use meridian_config::site_rule::signed::Signed as Config;
 use percent_encoding::{percent_decode, percent_decode_str};
@@ -272,7 +273,7 @@ fn signed_by(key: &hmac::Key, grant: &Grant<'_>) -> String {
     }
     let text = if *is_prefix { Cow::from(&claims) } else { with_path(&claims, path).into() };
     let mac = hmac::sign(key, text.as_bytes());
-    let digits: String = mac.as_ref().iter().map(|byte| format!("{byte:02x}")).collect();
+    let digits = hex::encode(mac.as_ref());
     format!("{claims}{MAC}{digits}")
 }
 

@@ -9,6 +9,7 @@ use std::sync::Arc;
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
+use meridian_config::hex;
 use sha2::{Digest as _, Sha256};
 
 use crate::address::{Address, versioned};
@@ -191,7 +192,7 @@ impl<'s> Namer<'s> {
     }
 
     fn name(&mut self, path: &'s str, digest: &Digest) {
-        let hex = hex(digest);
+        let hex = hex::encode(digest);
         let mut hashes = DIGITS.iter().filter_map(|digits| hex.get(..*digits));
         let free = hashes.find(|hash| !self.site.contains_key(&versioned(path, hash)));
         let name = Name { hash: free.unwrap_or(&hex).to_owned(), integrity: integrity(digest) };
@@ -306,8 +307,4 @@ impl<'s> Namer<'s> {
 
 fn integrity(digest: &Digest) -> String {
     format!("sha256-{}", STANDARD.encode(digest))
-}
-
-fn hex(digest: &Digest) -> String {
-    digest.iter().map(|byte| format!("{byte:02x}")).collect()
 }

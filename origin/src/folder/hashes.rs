@@ -13,6 +13,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use http::header::HeaderValue;
+use meridian_config::hex;
 use meridian_edge_rules::validate::EntityTag;
 use parking_lot::Mutex;
 use sha2::{Digest, Sha256};
@@ -20,7 +21,6 @@ use tokio::sync::{OnceCell, Semaphore};
 use tokio::task::spawn_blocking;
 
 use crate::charset::Probe;
-use crate::hex::hex;
 use crate::media::{content_type, is_text};
 use crate::metrics::Metrics;
 use crate::version::Version;
@@ -138,7 +138,7 @@ fn read(file: &File, version: Version, name: &str) -> Result<Facts, HashError> {
     if at != version.length() || !version.holds_same_content(&Version::of(&now)) {
         return Err(HashError::Changed);
     }
-    let tag = EntityTag::strong(&hex(&digest.finalize())).ok_or(HashError::Changed)?;
+    let tag = EntityTag::strong(&hex::encode(&digest.finalize())).ok_or(HashError::Changed)?;
     Ok(Facts { tag, content_type: content_type(name, &probe) })
 }
 

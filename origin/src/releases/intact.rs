@@ -7,10 +7,10 @@ use std::collections::{BTreeSet, HashMap};
 use std::fs::File;
 use std::io::{self, ErrorKind, Read, Seek};
 
+use meridian_config::hex;
 use parking_lot::{Mutex, MutexGuard};
 use sha2::{Digest, Sha256};
 
-use crate::hex::hex;
 use crate::version::Version;
 
 /// Bytes read at once to hash a file.
@@ -66,5 +66,5 @@ pub(crate) fn hash(mut file: &File) -> io::Result<String> {
         }
     }
     file.rewind()?;
-    Ok(hex(&digest.finalize()))
+    Ok(hex::encode(&digest.finalize()))
 }

@@ -206,17 +206,17 @@ mod tests {
     use std::collections::BTreeSet;
     use std::io::Read;
 
+    use meridian_config::hex;
     use sha2::{Digest, Sha256};
     use tempfile::TempDir;
 
     use super::{Received, Shelf};
-    use crate::hex::hex;
 
     #[test]
     fn contents_arrive_in_pieces_and_match_their_hash() {
         let dir = TempDir::new().unwrap();
         let shelf = Shelf::open(dir.path()).unwrap();
-        let name = hex(&Sha256::digest(b"hello"));
+        let name = hex::encode(&Sha256::digest(b"hello"));
         let rows: [(u64, &[u8], Received); 7] = [
             (0, b"he", Received::Part(2)),
             (0, b"he", Received::Elsewhere(2)), // the answer was lost
@@ -232,7 +232,7 @@ mod tests {
         let mut text = String::new();
         shelf.blob(&name).unwrap().read_to_string(&mut text).unwrap();
         assert_eq!(text, "hello");
-        let empty = hex(&Sha256::digest(b""));
+        let empty = hex::encode(&Sha256::digest(b""));
         assert_eq!(shelf.receive(&empty, 0, 0, b"").unwrap(), Received::Whole);
 
         shelf.sweep(&BTreeSet::new(), Some(&[empty.as_str()].into()));

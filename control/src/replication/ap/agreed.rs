@@ -13,6 +13,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use meridian_config::hex;
 use meridian_control_wire::cursor::Cursor;
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
@@ -30,7 +31,7 @@ const PAUSE: Duration = Duration::from_millis(250);
 
 /// The id of the virtual replica for the log of `cluster`.
 fn name_of_log(cluster: &[u8; 16]) -> String {
-    let cluster: String = cluster.iter().take(8).map(|byte| format!("{byte:02x}")).collect();
+    let cluster = hex::encode(cluster.iter().take(8));
     format!("*.{cluster}")
 }
 

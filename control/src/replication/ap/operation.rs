@@ -10,6 +10,7 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
+use meridian_config::hex;
 use meridian_config::units::{NodeName, Region};
 use meridian_control_node::tokens::Fingerprint;
 use meridian_control_wire::Registration;
@@ -113,12 +114,8 @@ impl Chain {
 
     /// A short form, sufficient for comparisons.
     pub(crate) fn short(self) -> String {
-        hex(self.0.first_chunk::<8>().unwrap_or(&[0; 8]))
+        hex::encode(self.0.first_chunk::<8>().unwrap_or(&[0; 8]))
     }
-}
-
-fn hex(bytes: &[u8]) -> String {
-    bytes.iter().map(|byte| format!("{byte:02x}")).collect()
 }
 
 /// First character of the ids of purges with a key.
@@ -128,7 +125,7 @@ const KEYED: char = 'k';
 pub(crate) fn keyed_id(key: &RepeatKey) -> String {
     let (name, order) = (key.key.first_chunk::<16>(), key.fingerprint.first_chunk::<8>());
     let (name, order) = (name.unwrap_or(&[0; 16]), order.unwrap_or(&[0; 8]));
-    format!("{KEYED}{}-{}", hex(name), hex(order))
+    format!("{KEYED}{}-{}", hex::encode(name), hex::encode(order))
 }
 
 /// The part of an id that identifies the key, if there is one.

@@ -14,6 +14,7 @@ use std::time::{Duration, Instant};
 use bytes::Bytes;
 use http::{HeaderMap, Request, StatusCode};
 use http_body_util::{BodyExt, Limited};
+use meridian_config::hex;
 use meridian_config::units::NodeName;
 use meridian_control_front::refusal::Refusal;
 use meridian_control_node::client_body::ClientBody;
@@ -39,7 +40,7 @@ use crate::replication::disk::room::Room;
 use crate::replication::raft::doubt::{Held, Reluctance};
 use crate::replication::raft::network::{PeerClient, Promised};
 use crate::replication::raft::rpc::{
-    self, Freshness, Identity, Install, ReadAnswer, ReadQuestion, Rpc, hex, node_in,
+    self, Freshness, Identity, Install, ReadAnswer, ReadQuestion, Rpc, node_in,
 };
 use crate::replication::raft::snapshot::SnapshotFile;
 use crate::replication::raft::state::{Raft, is_initialized, read_raft_state};
@@ -153,9 +154,9 @@ impl Listener {
         let ours = self.speaker.machine.cluster();
         let theirs = fields.get(rpc::CLUSTER);
         if let (Some(ours), Some(theirs)) = (ours, theirs)
-            && theirs.as_bytes() != hex(&ours).as_bytes()
+            && theirs.as_bytes() != hex::encode(&ours).as_bytes()
         {
-            return misdirected(format!("this node belongs to the cluster {}", hex(&ours)));
+            return misdirected(format!("this node belongs to the cluster {}", hex::encode(&ours)));
         }
         if node_in(fields, &rpc::FROM).is_none() {
             return Err(Refusal::new(ErrorCode::BadRequest, "sender missing"));

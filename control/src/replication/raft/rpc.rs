@@ -7,6 +7,7 @@
 use bytes::Bytes;
 use http::header::{AUTHORIZATION, CONTENT_TYPE};
 use http::{HeaderMap, HeaderName, HeaderValue, Request};
+use meridian_config::hex;
 use meridian_config::units::NodeName;
 use openraft::alias::{LogIdOf, SnapshotMetaOf, VoteOf};
 use serde::de::DeserializeOwned;
@@ -110,7 +111,7 @@ pub(crate) fn message(
         fields.insert(TO, HeaderValue::from(to));
     }
     if let Some(cluster) = envelope.cluster
-        && let Ok(value) = HeaderValue::try_from(hex(&cluster))
+        && let Ok(value) = HeaderValue::try_from(hex::encode(&cluster))
     {
         fields.insert(CLUSTER, value);
     }
@@ -123,11 +124,6 @@ pub(crate) fn message(
 /// The node number in the header `name`.
 pub(crate) fn node_in(fields: &HeaderMap, name: &HeaderName) -> Option<u64> {
     fields.get(name)?.to_str().ok()?.parse().ok()
-}
-
-/// As 32 hexadecimal digits.
-pub(crate) fn hex(cluster: &[u8; 16]) -> String {
-    format!("{:032x}", u128::from_be_bytes(*cluster))
 }
 
 /// `value` as JSON. Serialising messages cannot fail.
