@@ -19,7 +19,7 @@
 //!   [`media`], [`query`]: values
 //! - [`text`]: text files as people save them, for every reader of such a file; [`rows`]: tables
 //! - [`places`]: points of presence and the round-trip times between them; [`countries`]
-//! - [`atomic_file`]: replaces files; [`hex`]: encodes bytes
+//! - [`atomic_file`]: replaces files; [`hex`], [`timestamp`]: bytes and times as text
 //!
 //! Between text and role: `document` finds positions, `decode` continues after errors, `fault`
 //! translates serde's messages, `key` is the path of a value, `limits` has common checks,
@@ -70,6 +70,7 @@ pub mod rows;
 pub mod shared;
 pub mod signed_path;
 pub mod text;
+pub mod timestamp;
 pub mod tls;
 pub mod units;
 

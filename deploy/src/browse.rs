@@ -12,9 +12,9 @@ use std::io::{self, Write};
 use std::os::unix::fs::OpenOptionsExt;
 use std::path::Path;
 use std::process::{Command, Stdio};
-use std::time::{Duration, UNIX_EPOCH};
+use std::time::Duration;
 
-use humantime::format_rfc3339_seconds;
+use meridian_config::timestamp;
 use meridian_control_node::sys::platform;
 use meridian_control_node::tokens::secret_in;
 use quick_xml::escape::escape;
@@ -72,7 +72,7 @@ fn open_rehearsal(page: &str, args: &OpenArgs) -> Result<(), CommandError> {
     notice(&format!(
         "A browser that opens this link sees the site as if its origin were down, until {}.\n\
          Other visitors are not affected. To stop earlier, open {}",
-        format_rfc3339_seconds(UNIX_EPOCH + Duration::from_secs(links.rehearsal.expires)),
+        timestamp::format_seconds(Duration::from_secs(links.rehearsal.expires)),
         links.stop_url,
     ));
     let create_file = || NamedTempFile::with_suffix(".html").ok()?.into_temp_path().keep().ok();

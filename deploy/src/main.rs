@@ -15,7 +15,7 @@
 //! - [`access`] signatures and hashes of passwords for site rules
 //! - [`local_authority`] certificates for `localhost` · [`trust`] whether browsers accept them
 //! - [`demo`] narrated scenarios · [`client::command_trace`] what traces record of commands
-//! - [`output`], [`table`] results · [`error`] exit codes
+//! - [`output`], [`table`], [`numbers`] results · [`error`] exit codes
 //!
 //! Absent on purpose: the logic of nodes, which is in the crate of each role.
 
@@ -42,6 +42,7 @@ mod local_authority;
 mod logs;
 mod manual;
 mod net;
+mod numbers;
 mod output;
 mod pacelc;
 mod publish;

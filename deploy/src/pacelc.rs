@@ -7,6 +7,7 @@ use serde::Serialize;
 
 use crate::client::Client;
 use crate::error::{CommandError, chain};
+use crate::numbers::{format_millis, format_percent};
 use crate::table::Table;
 use crate::target::Target;
 
@@ -63,7 +64,7 @@ pub(crate) fn text(prices: &Prices) -> String {
         .numbers("staleness p50")
         .numbers("p99");
     for (row, replica) in &rows {
-        let stale = |ms: Option<f64>| ms.map_or_else(|| "unknown".to_owned(), millis);
+        let stale = |ms: Option<f64>| ms.map_or_else(|| "unknown".to_owned(), format_millis);
         table.row([
             row.operation.clone(),
             row.engine.clone(),
@@ -71,9 +72,9 @@ pub(crate) fn text(prices: &Prices) -> String {
             row.condition.token().to_owned(),
             (*replica).to_owned(),
             row.requests.to_string(),
-            format!("{:.1} %", row.error_share * 100.0),
-            millis(row.p50_ms),
-            millis(row.p99_ms),
+            format_percent(row.error_share),
+            format_millis(row.p50_ms),
+            format_millis(row.p99_ms),
             stale(row.staleness_p50_ms),
             stale(row.staleness_p99_ms),
         ]);
@@ -87,10 +88,6 @@ pub(crate) fn text(prices: &Prices) -> String {
         text.push_str(&format!("\nnote: {note}\n"));
     }
     text
-}
-
-fn millis(ms: f64) -> String {
-    format!("{ms:.1} ms")
 }
 
 #[cfg(test)]

@@ -28,6 +28,7 @@ use crate::client::{Client, query_value};
 use crate::config::site::{KEY, check_origins, in_force};
 use crate::config::{current_in, path, seen, write};
 use crate::error::CommandError;
+use crate::numbers::format_count;
 use crate::output::{Format, notice, write_result};
 use crate::run::runtime;
 use crate::site::confirm::Confirmation;
@@ -124,12 +125,7 @@ async fn write_site(
         if edges.is_empty() {
             return format!("site {} is written; no edge has confirmed it", site.name);
         }
-        format!(
-            "site {} is in use at {} edge{}",
-            site.name,
-            edges.len(),
-            if edges.len() == 1 { "" } else { "s" }
-        )
+        format!("site {} is in use at {}", site.name, format_count(edges.len() as u64, "edge"))
     })
 }
 

@@ -26,13 +26,14 @@ use crate::cli::StatusArgs;
 use crate::client::error::ClientError;
 use crate::cluster::Cluster;
 use crate::error::{CommandError, chain};
+use crate::numbers::{format_percent, format_size};
 use crate::output::{Format, write_result};
 use crate::pacelc;
 use crate::publish::serves::serves;
 use crate::replicas::{self, Replica};
 use crate::run::runtime;
 use crate::service_manager::local;
-use crate::status::memory::{format_memory, format_size};
+use crate::status::memory::format_memory;
 use crate::status::nodes::{NODE_TIMEOUT, NodeStatus, Probe, Traffic, node, query_node};
 use crate::status::origins::OriginView;
 use crate::status::problems::{Problem, collect, format_problems};
@@ -301,9 +302,7 @@ fn nodes(nodes: &[NodeStatus], all: bool) -> Table {
     for node in nodes {
         let traffic = node.traffic.as_ref();
         let of = |write: fn(&Traffic) -> String| traffic.map(write).unwrap_or_default();
-        let ratio = |traffic: &Traffic| {
-            traffic.hit_ratio.map_or(String::new(), |ratio| format!("{:.1} %", ratio * 100.0))
-        };
+        let ratio = |traffic: &Traffic| traffic.hit_ratio.map_or(String::new(), format_percent);
         let cells = [
             node.name.clone(),
             node.role.to_owned(),

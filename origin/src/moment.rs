@@ -2,6 +2,8 @@
 
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
+use meridian_config::timestamp;
+
 /// Now, in milliseconds since 1970.
 pub(crate) fn now_ms() -> u64 {
     let since = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
@@ -10,6 +12,5 @@ pub(crate) fn now_ms() -> u64 {
 
 /// RFC 3339, UTC.
 pub(crate) fn rfc3339(ms: u64) -> String {
-    let at = UNIX_EPOCH.checked_add(Duration::from_millis(ms)).unwrap_or(UNIX_EPOCH);
-    humantime::format_rfc3339_millis(at).to_string()
+    timestamp::format_millis(Duration::from_millis(ms))
 }

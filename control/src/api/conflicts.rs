@@ -2,9 +2,12 @@
 //!
 //! In `cp` mode there are no conflicts, and the list is always empty.
 
+use std::time::Duration;
+
 use http::StatusCode;
 use meridian_config::control::consistency::Class;
 use meridian_config::shared::Scope;
+use meridian_config::timestamp;
 use meridian_control_front::refusal::Refusal;
 use meridian_control_node::response::{Answer, json};
 use meridian_control_wire::problem::ErrorCode;
@@ -17,7 +20,7 @@ use crate::api::input::body_of;
 use crate::api::levels::denied;
 use crate::api::route::Call;
 use crate::api::siblings::{
-    Precondition, RegisterWrite, at, conflict, precondition, tag, view, write_register,
+    Precondition, RegisterWrite, conflict, precondition, tag, view, write_register,
 };
 use crate::api::site_secrets::{Secrets, Storable};
 use crate::context::Context;
@@ -47,7 +50,8 @@ pub(super) async fn list(context: &Context) -> Result<Answer, Refusal> {
             purges.push(purge(context, id).await?);
         }
         let key = mismatch.purges.first().and_then(|id| key_in(id)).unwrap_or_default().to_owned();
-        conflicts.push(Conflict::IdempotencyMismatch { key, purges, at: at(mismatch.at_ms) });
+        let at = timestamp::format_millis(Duration::from_millis(mismatch.at_ms));
+        conflicts.push(Conflict::IdempotencyMismatch { key, purges, at });
     }
     Ok(json(StatusCode::OK, &Conflicts { conflicts }))
 }

@@ -1,11 +1,12 @@
 //! `/v1/purges`: purges and their progress on each edge.
 
 use std::collections::BTreeSet;
-use std::time::{Duration, Instant, UNIX_EPOCH};
+use std::time::{Duration, Instant};
 
 use http::{HeaderName, HeaderValue, Request, StatusCode};
 use meridian_config::control::consistency::Class;
 use meridian_config::shared::Scope;
+use meridian_config::timestamp;
 use meridian_config::units::{HumanDuration, NodeName};
 use meridian_control_front::refusal::Refusal;
 use meridian_control_node::client_body::ClientBody;
@@ -343,8 +344,7 @@ async fn oldest(context: &Context, after: Option<u64>) -> Result<Answer, Refusal
 
 fn purge_of(entry: Entry) -> Option<PurgeEntry> {
     let What::Purge(operation) = entry.row.what else { return None };
-    let at = UNIX_EPOCH.checked_add(Duration::from_millis(operation.at_ms));
-    let at = humantime::format_rfc3339_millis(at.unwrap_or(UNIX_EPOCH)).to_string();
+    let at = timestamp::format_millis(Duration::from_millis(operation.at_ms));
     Some(PurgeEntry {
         id: operation.id,
         position: Position::of(entry.seq),

@@ -5,11 +5,12 @@
 //! with the new one.
 
 use std::sync::Arc;
-use std::time::{Duration, UNIX_EPOCH};
+use std::time::Duration;
 
 use http::header::ETAG;
 use http::{HeaderValue, StatusCode};
 use meridian_config::shared::Scope;
+use meridian_config::timestamp;
 use meridian_control_front::refusal::Refusal;
 use meridian_control_node::response::{Answer, empty, json};
 use meridian_control_node::tokens::Grant;
@@ -200,13 +201,7 @@ fn sibling(write: &Write) -> Sibling {
         value: write.value.clone(),
         removed: write.value.is_none(),
         by: write.by.clone(),
-        at: at(write.at_ms),
+        at: timestamp::format_millis(Duration::from_millis(write.at_ms)),
         replica: name_of(&write.dot.at).to_owned(),
     }
-}
-
-/// A time in a readable format.
-pub(super) fn at(ms: u64) -> String {
-    let at = UNIX_EPOCH.checked_add(Duration::from_millis(ms));
-    humantime::format_rfc3339_millis(at.unwrap_or(UNIX_EPOCH)).to_string()
 }

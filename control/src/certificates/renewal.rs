@@ -17,6 +17,7 @@ use std::time::Duration;
 use arc_swap::ArcSwap;
 use instant_acme::{Account as Client, CertificateIdentifier};
 use meridian_config::site_secrets::is_sealed;
+use meridian_config::timestamp;
 use meridian_control_node::sys;
 use meridian_control_tls::authority::new_key;
 use meridian_control_tls::certificate::Certificate;
@@ -360,9 +361,7 @@ impl<B: Board> Renewer<B> {
         let Order { names, window, rejected, .. } = order;
         let order = Order { names, issued, window, rejected, ..Order::default() };
         self.put_order(name, &order, ordered_at).await?;
-        let expires = humantime::format_rfc3339_seconds(
-            std::time::UNIX_EPOCH + Duration::from_secs(certificate.expires),
-        );
+        let expires = timestamp::format_seconds(Duration::from_secs(certificate.expires));
         tracing::info!(site = name, names = ?certificate.names, %expires, "certificate issued");
         Ok(())
     }

@@ -12,11 +12,11 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
+use meridian_config::timestamp;
 use rustls::crypto::aws_lc_rs::sign::any_supported_type;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer};
 use rustls::sign::CertifiedKey;
 use rustls::{InconsistentKeys, SignatureScheme};
-use time::OffsetDateTime;
 use x509_parser::prelude::{FromDer, GeneralName, X509Certificate};
 
 use crate::error::TlsError;
@@ -128,9 +128,9 @@ impl Certificate {
     /// If its time is over, or has not come.
     pub fn valid_at(&self, now: Duration) -> Result<(), TlsError> {
         if now >= self.expires {
-            Err(TlsError::Expired(day(self.expires)))
+            Err(TlsError::Expired(timestamp::format_date(self.expires)))
         } else if now < self.valid_from {
-            Err(TlsError::NotYetValid(day(self.valid_from)))
+            Err(TlsError::NotYetValid(timestamp::format_date(self.valid_from)))
         } else {
             Ok(())
         }
@@ -215,13 +215,6 @@ pub fn read_secret(path: &Path) -> Result<Vec<u8>, TlsError> {
 fn is_exposed(path: &Path, owner: u32, mode: u32) -> bool {
     let others = if owner == 0 { OTHERS_THAN_GROUP } else { OTHERS };
     mode & others != 0 && !path.starts_with(OF_CONTAINER)
-}
-
-/// A day as in `2026-12-24`.
-fn day(since: Duration) -> String {
-    let seconds = i64::try_from(since.as_secs()).unwrap_or(i64::MAX);
-    let time = OffsetDateTime::from_unix_timestamp(seconds);
-    time.map_or_else(|_out_of_range| "an unknown day".to_owned(), |time| time.date().to_string())
 }
 
 /// What a certificate says.

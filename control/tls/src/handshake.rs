@@ -1,9 +1,10 @@
 //! Why a connection did not become one of TLS, in words that an operator can act on.
 
 use std::io;
+use std::time::Duration;
 
+use meridian_config::timestamp;
 use rustls::{AlertDescription, CertificateError, Error, InvalidMessage};
-use time::OffsetDateTime;
 
 /// Why there is no TLS with the peer.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
@@ -60,10 +61,13 @@ fn inner(error: &io::Error) -> Option<&Error> {
 fn refusal(why: &CertificateError) -> String {
     match why {
         CertificateError::ExpiredContext { not_after, .. } => {
-            format!("expired on {}", day(not_after.as_secs()))
+            format!(
+                "expired on {}",
+                timestamp::format_date(Duration::from_secs(not_after.as_secs()))
+            )
         }
         CertificateError::NotValidYetContext { not_before, .. } => {
-            let from = day(not_before.as_secs());
+            let from = timestamp::format_date(Duration::from_secs(not_before.as_secs()));
             format!("is valid only from {from} on: is the clock of this machine right?")
         }
         CertificateError::NotValidForNameContext { presented, .. } if presented.is_empty() => {
@@ -89,12 +93,6 @@ fn refusal(why: &CertificateError) -> String {
         }
         other => format!("is refused: {other}"),
     }
-}
-
-fn day(since_1970: u64) -> String {
-    let seconds = i64::try_from(since_1970).unwrap_or(i64::MAX);
-    OffsetDateTime::from_unix_timestamp(seconds)
-        .map_or_else(|_far| "an unknown day".to_owned(), |time| time.date().to_string())
 }
 
 /// The name in `DnsName("shop.example")`.

@@ -10,6 +10,7 @@ use std::str::FromStr;
 use std::time::{Duration, UNIX_EPOCH};
 
 use meridian_config::hex;
+use meridian_config::timestamp;
 use meridian_config::units::{NodeName, Region};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
@@ -89,10 +90,7 @@ impl Moment {
 
 impl fmt::Display for Moment {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        // RFC 3339 ends with the year 9999.
-        let most = Duration::from_secs(253_402_300_799);
-        let since = Duration::from_millis(self.ms).min(most);
-        write!(f, "{}", humantime::format_rfc3339_seconds(UNIX_EPOCH + since))
+        f.write_str(&timestamp::format_seconds(Duration::from_millis(self.ms)))
     }
 }
 

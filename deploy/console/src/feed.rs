@@ -12,6 +12,7 @@ use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use http::header::{CACHE_CONTROL, CONTENT_TYPE, HeaderValue};
+use meridian_config::timestamp;
 use meridian_control_node::problem::{Code, Problem};
 use meridian_control_node::response::{Answer, Body};
 use meridian_control_node::sys;
@@ -241,7 +242,7 @@ impl Feed {
 
     /// The state of the cluster, after the brace, for one browser.
     fn own(&self, may_change: bool, cluster: &str) -> String {
-        let time = humantime::format_rfc3339_seconds(std::time::UNIX_EPOCH + sys::wall());
+        let time = timestamp::format_seconds(sys::wall());
         format!("\"at\":{},\"time\":\"{time}\",\"may_change\":{may_change},{cluster}", self.at())
     }
 

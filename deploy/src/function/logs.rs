@@ -1,8 +1,8 @@
 //! `meridian function logs`: what a function has logged, at all edges, in order of time.
 
-use std::time::{Duration, UNIX_EPOCH};
+use std::time::Duration;
 
-use humantime::format_rfc3339_millis;
+use meridian_config::timestamp;
 use meridian_control_wire::function::{FunctionLine, FunctionLog};
 use serde::Serialize;
 use tokio::time::sleep;
@@ -100,7 +100,7 @@ async fn new_lines(sources: &mut [Source], site: &str) -> Vec<Line> {
 
 /// One line of output for each: a script may log control characters.
 fn text(line: &Line) -> String {
-    let at = format_rfc3339_millis(UNIX_EPOCH + Duration::from_millis(line.line.at_unix_ms));
+    let at = timestamp::format_millis(Duration::from_millis(line.line.at_unix_ms));
     let said: String =
         line.line.text.chars().map(|c| if c.is_control() { ' ' } else { c }).collect();
     format!("{at}  {}  {}  {said}\n", line.edge, line.line.version)

@@ -4,9 +4,8 @@
 //! - Code is removed from the control plane only if no list has it and no site names it.
 
 use std::collections::BTreeSet;
-use std::time::UNIX_EPOCH;
 
-use humantime::format_rfc3339_seconds;
+use meridian_config::timestamp;
 use meridian_config::units::CodeName;
 use meridian_control_node::sys;
 use meridian_control_wire::function::FunctionView;
@@ -81,7 +80,7 @@ impl Versions {
     /// Makes this version the last used one.
     pub(super) fn add(&mut self, code: &CodeName, file: &str, parts: usize) {
         self.versions.retain(|known| known.code != *code);
-        let at = format_rfc3339_seconds(UNIX_EPOCH + sys::wall()).to_string();
+        let at = timestamp::format_seconds(sys::wall());
         self.versions.insert(0, Version { code: code.clone(), file: file.to_owned(), at, parts });
     }
 

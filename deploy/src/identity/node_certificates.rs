@@ -9,10 +9,11 @@ use std::fs::{self, DirBuilder};
 use std::io;
 use std::os::unix::fs::DirBuilderExt;
 use std::path::{Path, PathBuf};
-use std::time::{Duration, UNIX_EPOCH};
+use std::time::Duration;
 
 use meridian_config::atomic_file::{OWNER_ONLY, write_atomically, write_without_sync};
 use meridian_config::identity::Identity;
+use meridian_config::timestamp;
 use meridian_config::units::NodeName;
 use meridian_control_node::sys;
 use meridian_control_tls::authority::{Authority, EARLIER, Scope};
@@ -148,7 +149,7 @@ impl Folder {
         let made = made.map_err(tls(&certificate))?;
         write(&key, made.key.as_bytes(), OWNER_ONLY).map_err(file("write", &key))?;
         write(&certificate, made.chain.as_bytes(), 0o644).map_err(file("write", &certificate))?;
-        let until = day(sys::wall() + lifetime);
+        let until = timestamp::format_date(sys::wall() + lifetime);
         Ok(Issued { name: name.clone(), role: role.as_str(), certificate, key, until, lifetime })
     }
 
@@ -168,7 +169,7 @@ impl Folder {
             let about = read(&path).and_then(|pem| describe(&chain_of(&pem)?));
             let about = about.map_err(tls(&path))?;
             let Some(role) = NodeRole::of(&about.names) else { continue };
-            let (certificate, until) = (path, day(about.to));
+            let (certificate, until) = (path, timestamp::format_date(about.to));
             let lifetime = about.to.saturating_sub(about.from + EARLIER).max(DAY);
             let one = Issued { name, role: role.as_str(), certificate, key, until, lifetime };
             issued.push((role, one));
@@ -201,12 +202,6 @@ fn file(verb: &'static str, path: &Path) -> impl Fn(io::Error) -> IssueError {
 fn tls(path: &Path) -> impl Fn(TlsError) -> IssueError {
     let path = path.to_owned();
     move |source| IssueError::Tls { path: path.clone(), source }
-}
-
-/// A time since 1970 as `2027-03-22`.
-fn day(time: Duration) -> String {
-    let time = humantime::format_rfc3339_seconds(UNIX_EPOCH + time).to_string();
-    time.split('T').next().unwrap_or_default().to_owned()
 }
 
 #[cfg(test)]

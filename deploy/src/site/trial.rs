@@ -16,12 +16,13 @@ use tokio::time::{Instant, sleep};
 use crate::cli::site::SiteTryArgs;
 use crate::client::error::ClientError;
 use crate::error::CommandError;
+use crate::numbers::{format_count, format_percent};
 use crate::output::{Format, notice};
 use crate::purge::random_key;
 use crate::run::Signals;
 use crate::table::Table;
 use crate::traffic::edges::{Edge, describe_error, find_edges, run_calls, warn_of_edges};
-use crate::traffic::text::{escape_text, format_count, format_percent, write_escaped};
+use crate::traffic::text::{escape_text, write_escaped};
 
 /// Pause between two polls.
 const POLL_INTERVAL: Duration = Duration::from_millis(250);

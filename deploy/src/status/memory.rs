@@ -2,6 +2,7 @@
 
 use meridian_control_wire::edge_status::{MemoryPressure, MemoryStatus};
 
+use crate::numbers::format_size;
 use crate::status::nodes::NodeStatus;
 use crate::table::Table;
 
@@ -21,25 +22,4 @@ pub(super) fn format_memory(nodes: &[NodeStatus], all: bool) -> String {
             .row([name.clone(), used, limit, memory.limit_source.clone()].into_iter().chain(parts));
     }
     if rows == 0 { String::new() } else { format!("\n{table}") }
-}
-
-/// A rounded number of bytes.
-pub(crate) fn format_size(bytes: u64) -> String {
-    let bytes = bytes as f64;
-    let units = [("GiB", 1_073_741_824.0), ("MiB", 1_048_576.0), ("KiB", 1_024.0)];
-    let unit = units.iter().find(|(_, unit)| bytes >= *unit);
-    unit.map_or(format!("{bytes} B"), |(name, unit)| format!("{:.1} {name}", bytes / unit))
-}
-
-#[cfg(test)]
-mod tests {
-    use super::format_size;
-
-    #[test]
-    fn rounds_sizes() {
-        let rows = [(0, "0 B"), (1_023, "1023 B"), (1_536, "1.5 KiB"), (3 << 30, "3.0 GiB")];
-        for (bytes, want) in rows {
-            assert_eq!(format_size(bytes), want);
-        }
-    }
 }

@@ -2,9 +2,8 @@
 
 use std::collections::VecDeque;
 use std::io::{self, IsTerminal};
-use std::time::UNIX_EPOCH;
 
-use humantime::format_rfc3339_seconds;
+use meridian_config::timestamp;
 use meridian_console::figures::Counts;
 use meridian_console::view::{NodeState, View};
 use meridian_console::watch::{Moment, Watch};
@@ -47,7 +46,7 @@ pub(crate) fn watch(args: &TargetArgs) -> Result<(), CommandError> {
         let mut changes = VecDeque::new();
         loop {
             let moment = watch.next().await;
-            let time = format_rfc3339_seconds(UNIX_EPOCH + sys::wall()).to_string();
+            let time = timestamp::format_seconds(sys::wall());
             if args.json {
                 let line = serde_json::to_string(&Line { time, moment: &moment });
                 write_text(&line.map_err(|error| CommandError::Output(error.into()))?)?;

@@ -1,18 +1,19 @@
 //! `meridian traffic misses`: the causes of misses, and the advice for them.
 
 use std::cmp::Reverse;
-use std::time::{Duration, UNIX_EPOCH};
+use std::time::Duration;
 
-use humantime::format_rfc3339_seconds;
+use meridian_config::timestamp;
 use meridian_config::units::SiteName;
 use meridian_console::traffic::{CauseRow, Report, compute_share};
 
 use crate::cli::traffic::TrafficSource;
 use crate::error::CommandError;
+use crate::numbers::{format_count, format_percent};
 use crate::output::Format;
 use crate::table::Table;
 use crate::traffic::edges::{fetch_report, find_edges, warn_of_edges};
-use crate::traffic::text::{escape_text, format_count, format_percent, write_escaped};
+use crate::traffic::text::{escape_text, write_escaped};
 
 /// Further rows without advice are summed up in the text.
 const MAX_ROWS: usize = 15;
@@ -37,7 +38,7 @@ fn list_busy_sites(report: &Report) -> Vec<String> {
 
 fn format_report(report: &Report) -> String {
     let subject = report.site.as_deref().map_or("all sites".to_owned(), escape_text);
-    let since = format_rfc3339_seconds(UNIX_EPOCH + Duration::from_secs(report.since));
+    let since = timestamp::format_seconds(Duration::from_secs(report.since));
     if report.requests == 0 {
         return format!("{subject}: no requests since {since}");
     }

@@ -19,11 +19,12 @@ use crate::cli::outage::OutageArgs;
 use crate::cli::target::{DEFAULT_DIR, TargetArgs};
 use crate::client::Client;
 use crate::error::CommandError;
+use crate::numbers::format_count;
 use crate::output::{Format, notice};
 use crate::run::runtime;
 use crate::traffic::edges::{describe_error, find_deployment, report_no_answer, warn_of_edges};
 use crate::traffic::outage::text::{format_report, format_share};
-use crate::traffic::text::{escape_text, format_count, write_escaped};
+use crate::traffic::text::{escape_text, write_escaped};
 
 /// Parsing the responses of the edges takes most of the time.
 const THREADS: usize = 4;

@@ -1,9 +1,9 @@
 //! `meridian traffic tail`: the requests of all edges as they end.
 
 use std::num::NonZeroU64;
-use std::time::{Duration, UNIX_EPOCH};
+use std::time::Duration;
 
-use humantime::format_rfc3339_millis;
+use meridian_config::timestamp;
 use meridian_console::traffic::Unreachable;
 use meridian_control_wire::traffic::{Cause, TailLine, TailPage};
 use serde::Serialize;
@@ -13,12 +13,12 @@ use tokio::time::sleep;
 use crate::cli::traffic::TailArgs;
 use crate::client::query_value;
 use crate::error::CommandError;
+use crate::numbers::{format_count, format_micros, format_size};
 use crate::output::{notice, write_text};
-use crate::status::memory::format_size;
 use crate::traffic::edges::{
     Edge, describe_error, fetch_report, find_edges, report_no_answer, run_calls, warn_of_edges,
 };
-use crate::traffic::text::{escape_json, escape_text, format_count, format_micros};
+use crate::traffic::text::{escape_json, escape_text};
 
 /// Pause between two polls.
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
@@ -130,7 +130,7 @@ fn format_line(Line { edge, request }: &Line) -> String {
     let TailLine { client, method, url, status, outcome, .. } = request;
     escape_text(&format!(
         "{}  {edge}  {client}  {status}  {outcome:<9}  {:<10}  {:>9}  {:>9}  {method} {url}",
-        format_rfc3339_millis(UNIX_EPOCH + Duration::from_millis(request.at_ms)),
+        timestamp::format_millis(Duration::from_millis(request.at_ms)),
         request.cause.map_or("-", Cause::name),
         format_size(request.bytes),
         format_micros(request.micros),

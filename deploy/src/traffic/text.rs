@@ -45,20 +45,6 @@ pub(crate) fn write_escaped<T: Serialize>(
     }
 }
 
-pub(crate) fn format_percent(share: f64) -> String {
-    format!("{:.1} %", share * 100.0)
-}
-
-pub(super) fn format_micros(micros: u64) -> String {
-    let millis = micros as f64 / 1_000.0;
-    if millis < 1_000.0 { format!("{millis:.1} ms") } else { format!("{:.1} s", millis / 1_000.0) }
-}
-
-/// `1 edge`, `2 edges`.
-pub(crate) fn format_count(count: u64, noun: &str) -> String {
-    format!("{count} {noun}{}", if count == 1 { "" } else { "s" })
-}
-
 #[cfg(test)]
 mod tests {
     use serde_json::{Value, json};

@@ -6,11 +6,11 @@ use serde_json::json;
 
 use crate::cli::traffic::TopArgs;
 use crate::error::CommandError;
+use crate::numbers::{format_micros, format_size};
 use crate::output::Format;
-use crate::status::memory::format_size;
 use crate::table::Table;
 use crate::traffic::edges::{fetch_report, find_edges, warn_of_edges};
-use crate::traffic::text::{escape_text, format_micros, write_escaped};
+use crate::traffic::text::{escape_text, write_escaped};
 
 /// Edges send at least this many rows, because a row of the sum may rank lower at one of them.
 const MIN_ROWS_PER_EDGE: usize = 100;

@@ -5,6 +5,7 @@ use std::process::ExitStatus;
 use std::time::{Duration, SystemTime};
 
 use crate::cluster::Cluster;
+use crate::numbers::format_count;
 use crate::output::notice;
 use crate::table::Table;
 use crate::up::child::Death;
@@ -47,12 +48,12 @@ pub(crate) fn addresses(
         console.map(|link| format!("  console  {link} to inspect and control the cluster\n"));
     let edges = nodes.iter().filter(|(node, _)| node.kind == Kind::Edge).count();
     format!(
-        "{table}\nReady after {:.1} s: {edges} edge{}.\n  serves   {serves}\n  front    {front}/ \
+        "{table}\nReady after {:.1} s: {}.\n  serves   {serves}\n  front    {front}/ \
          sends each client to its edge\n{https}{console}  look     meridian status{flag}\n\
          {links}  explain  meridian explain /{flag}\n  files    {}\n  Ctrl-C   drains and stops \
          all nodes\n",
         took.as_secs_f64(),
-        if edges == 1 { "" } else { "s" },
+        format_count(edges as u64, "edge"),
         dir.display(),
         flag = dir_flag(dir),
         https = https.unwrap_or_default(),

@@ -2,11 +2,12 @@
 
 use std::future::ready;
 use std::sync::Arc;
-use std::time::{Duration, UNIX_EPOCH};
+use std::time::Duration;
 
 use http::{HeaderValue, StatusCode};
 use meridian_config::control::consistency::Class;
 use meridian_config::shared::{Peers, Scope};
+use meridian_config::timestamp;
 use meridian_control_front::refusal::Refusal;
 use meridian_control_node::response::{Answer, bytes_of, json};
 use meridian_control_node::sys;
@@ -131,7 +132,7 @@ fn list_existing(context: &Context) -> Result<Existing, Refusal> {
 }
 
 pub(super) fn format_time(seconds: u64) -> String {
-    humantime::format_rfc3339_seconds(UNIX_EPOCH + Duration::from_secs(seconds)).to_string()
+    timestamp::format_seconds(Duration::from_secs(seconds))
 }
 
 fn send_ca(context: &Context) -> Result<Answer, Refusal> {

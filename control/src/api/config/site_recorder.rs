@@ -4,6 +4,7 @@
 //! - A history that cannot be written fails no change of a site, which may be urgent.
 
 use meridian_config::control::consistency::Class;
+use meridian_config::timestamp;
 use meridian_control_front::refusal::Refusal;
 use meridian_control_node::sys;
 use meridian_control_tls::sealed_sites::opened;
@@ -77,7 +78,7 @@ impl<'c> Recorder<'c> {
         by: &str,
         restores: Option<u64>,
     ) -> u64 {
-        let at = humantime::format_rfc3339_millis(std::time::UNIX_EPOCH + sys::wall()).to_string();
+        let at = timestamp::format_millis(sys::wall());
         if self.add(
             value,
             Record { at: Some(at), by: Some(by.to_owned()), restores, ..Record::default() },

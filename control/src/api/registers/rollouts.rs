@@ -4,11 +4,13 @@ pub(crate) mod driver;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::num::NonZeroU64;
+use std::time::Duration;
 
 use http::StatusCode;
 use meridian_config::control::consistency::Class;
 use meridian_config::control::etcd::CpEngine;
 use meridian_config::edge::Site;
+use meridian_config::timestamp;
 use meridian_config::tls::CertificateSource;
 use meridian_config::units::{HumanDuration, Region};
 use meridian_control_front::refusal::Refusal;
@@ -196,8 +198,7 @@ fn plan_rollout(context: &Context, order: &RolloutOrder, by: &str) -> Result<Rol
         id: context.store(Class::Config).state().last.saturating_add(1),
         state: RolloutState::Running,
         by: by.to_owned(),
-        started_at: humantime::format_rfc3339_millis(std::time::UNIX_EPOCH + sys::wall())
-            .to_string(),
+        started_at: timestamp::format_millis(sys::wall()),
         stages,
         stage: 0,
         hold: order.hold.unwrap_or(HumanDuration::secs(120)),

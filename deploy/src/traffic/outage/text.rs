@@ -4,8 +4,9 @@ use meridian_console::outage::{Failure, IncompletePage, Report};
 use meridian_control_wire::outage::Fix;
 
 use crate::cli::outage::OutageArgs;
+use crate::numbers::{format_count, format_percent};
 use crate::table::Table;
-use crate::traffic::text::{escape_text, format_count, format_percent};
+use crate::traffic::text::escape_text;
 
 /// Only `--json` has further failures, pages, and assets of a page.
 const MAX_ROWS: usize = 10;

@@ -1,0 +1,40 @@
+//! Formats counts, shares, durations and sizes for the output of commands.
+
+/// `1 edge`, `2 edges`.
+pub(crate) fn format_count(count: u64, noun: &str) -> String {
+    format!("{count} {noun}{}", if count == 1 { "" } else { "s" })
+}
+
+pub(crate) fn format_percent(share: f64) -> String {
+    format!("{:.1} %", share * 100.0)
+}
+
+pub(crate) fn format_millis(millis: f64) -> String {
+    format!("{millis:.1} ms")
+}
+
+pub(crate) fn format_micros(micros: u64) -> String {
+    let millis = micros as f64 / 1_000.0;
+    if millis < 1_000.0 { format_millis(millis) } else { format!("{:.1} s", millis / 1_000.0) }
+}
+
+/// A rounded number of bytes.
+pub(crate) fn format_size(bytes: u64) -> String {
+    let bytes = bytes as f64;
+    let units = [("GiB", 1_073_741_824.0), ("MiB", 1_048_576.0), ("KiB", 1_024.0)];
+    let unit = units.iter().find(|(_, unit)| bytes >= *unit);
+    unit.map_or(format!("{bytes} B"), |(name, unit)| format!("{:.1} {name}", bytes / unit))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::format_size;
+
+    #[test]
+    fn rounds_sizes() {
+        let rows = [(0, "0 B"), (1_023, "1023 B"), (1_536, "1.5 KiB"), (3 << 30, "3.0 GiB")];
+        for (bytes, want) in rows {
+            assert_eq!(format_size(bytes), want);
+        }
+    }
+}
