@@ -3,9 +3,8 @@
 use std::fmt;
 use std::str::FromStr;
 
-use serde::{Deserialize, Deserializer, Serialize, Serializer, de};
-
 use crate::pattern::stars_match;
+use crate::units::serde_as_text;
 
 /// A pattern for media types, without parameters and case.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -49,17 +48,7 @@ impl fmt::Display for MediaPattern {
     }
 }
 
-impl<'de> Deserialize<'de> for MediaPattern {
-    fn deserialize<D: Deserializer<'de>>(from: D) -> Result<Self, D::Error> {
-        String::deserialize(from)?.parse().map_err(de::Error::custom)
-    }
-}
-
-impl Serialize for MediaPattern {
-    fn serialize<S: Serializer>(&self, to: S) -> Result<S::Ok, S::Error> {
-        to.serialize_str(&self.0)
-    }
-}
+serde_as_text!(MediaPattern);
 
 #[cfg(test)]
 mod tests {

@@ -352,8 +352,24 @@ fn language(text: &str) -> Result<String, String> {
     }
 }
 
-/// Implements Serde by `FromStr` and `Display`; the text describes the expected value.
+/// Implements Serde by `FromStr` and `Display`. Within this crate, a text after the name of a type
+/// describes the expected value, in place of "a string".
+#[macro_export]
 macro_rules! serde_as_text {
+    ($($name:ident),+) => {$(
+        impl<'de> serde::Deserialize<'de> for $name {
+            fn deserialize<D: serde::Deserializer<'de>>(from: D) -> Result<Self, D::Error> {
+                let text: String = serde::Deserialize::deserialize(from)?;
+                text.parse().map_err(serde::de::Error::custom)
+            }
+        }
+
+        impl serde::Serialize for $name {
+            fn serialize<S: serde::Serializer>(&self, to: S) -> Result<S::Ok, S::Error> {
+                to.collect_str(self)
+            }
+        }
+    )+};
     ($($name:ident: $expecting:literal),* $(,)?) => {$(
         impl<'de> serde::Deserialize<'de> for $name {
             fn deserialize<D: serde::Deserializer<'de>>(from: D) -> Result<Self, D::Error> {
@@ -368,7 +384,7 @@ macro_rules! serde_as_text {
         }
     )*};
 }
-pub(crate) use serde_as_text;
+pub use serde_as_text;
 
 serde_as_text! {
     HumanDuration: "a duration such as \"250ms\" or \"30s\"",

@@ -11,7 +11,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 use http::{Method, StatusCode};
 use meridian_config::pattern::PathPattern;
-use meridian_config::units::{HumanDuration, Ratio};
+use meridian_config::units::{HumanDuration, Ratio, serde_as_text};
 use parking_lot::{Mutex, RwLock};
 use rand::{Rng, RngExt};
 use serde::{Deserialize, Deserializer, Serialize, Serializer, de};
@@ -102,17 +102,7 @@ impl fmt::Display for MethodName {
     }
 }
 
-impl Serialize for MethodName {
-    fn serialize<S: Serializer>(&self, to: S) -> Result<S::Ok, S::Error> {
-        to.collect_str(self)
-    }
-}
-
-impl<'de> Deserialize<'de> for MethodName {
-    fn deserialize<D: Deserializer<'de>>(from: D) -> Result<Self, D::Error> {
-        String::deserialize(from)?.parse().map_err(de::Error::custom)
-    }
-}
+serde_as_text!(MethodName);
 
 impl Serialize for FinalStatus {
     fn serialize<S: Serializer>(&self, to: S) -> Result<S::Ok, S::Error> {

@@ -6,12 +6,12 @@ use std::fmt;
 use std::path::{Path, PathBuf};
 use std::str::FromStr;
 
-use serde::{Deserialize, Deserializer, Serialize, Serializer, de};
+use serde::{Deserialize, Serialize};
 
 use crate::edge::access_log::platform::SYSLOG;
 use crate::limits::{path, within};
 use crate::role::resolve;
-use crate::units::{ByteSize, Ratio};
+use crate::units::{ByteSize, Ratio, serde_as_text};
 use crate::violation::{KeyPath, Violation};
 
 /// Combined Log Format, as Apache httpd and nginx write it.
@@ -118,17 +118,7 @@ impl fmt::Display for Destination {
     }
 }
 
-impl<'de> Deserialize<'de> for Destination {
-    fn deserialize<D: Deserializer<'de>>(from: D) -> Result<Self, D::Error> {
-        String::deserialize(from)?.parse().map_err(de::Error::custom)
-    }
-}
-
-impl Serialize for Destination {
-    fn serialize<S: Serializer>(&self, to: S) -> Result<S::Ok, S::Error> {
-        to.collect_str(self)
-    }
-}
+serde_as_text!(Destination);
 
 /// What a line contains.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -187,15 +177,11 @@ impl FromStr for Format {
     }
 }
 
-impl<'de> Deserialize<'de> for Format {
-    fn deserialize<D: Deserializer<'de>>(from: D) -> Result<Self, D::Error> {
-        String::deserialize(from)?.parse().map_err(de::Error::custom)
-    }
-}
+serde_as_text!(Format);
 
-impl Serialize for Format {
-    fn serialize<S: Serializer>(&self, to: S) -> Result<S::Ok, S::Error> {
-        to.serialize_str(&self.text)
+impl fmt::Display for Format {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(&self.text)
     }
 }
 

@@ -7,10 +7,10 @@ use std::fmt;
 use std::num::NonZeroU32;
 use std::str::FromStr;
 
-use serde::{Deserialize, Deserializer, Serialize, Serializer, de};
+use serde::{Deserialize, Serialize};
 
 use crate::limits::{time_limit, within};
-use crate::units::{Host, HumanDuration, Ratio};
+use crate::units::{Host, HumanDuration, Ratio, serde_as_text};
 use crate::violation::{KeyPath, Violation};
 
 const MINUTE: HumanDuration = HumanDuration::secs(60);
@@ -46,17 +46,7 @@ impl FromStr for FirstByte {
     }
 }
 
-impl<'de> Deserialize<'de> for FirstByte {
-    fn deserialize<D: Deserializer<'de>>(from: D) -> Result<Self, D::Error> {
-        String::deserialize(from)?.parse().map_err(de::Error::custom)
-    }
-}
-
-impl Serialize for FirstByte {
-    fn serialize<S: Serializer>(&self, to: S) -> Result<S::Ok, S::Error> {
-        to.collect_str(self)
-    }
-}
+serde_as_text!(FirstByte);
 
 /// The timeout that `first_byte_timeout = "adaptive"` derives from the measured latency.
 #[derive(Debug, Clone, PartialEq, Deserialize, Serialize)]

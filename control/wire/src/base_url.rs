@@ -10,8 +10,8 @@ use std::fmt;
 use std::net::IpAddr;
 use std::str::FromStr;
 
+use meridian_config::units::serde_as_text;
 use schemars::JsonSchema;
-use serde::{Deserialize, Deserializer, Serialize, Serializer, de};
 
 /// The longest base URL, in bytes.
 pub const MAX_URL: usize = 512;
@@ -111,17 +111,7 @@ impl fmt::Display for BaseUrl {
     }
 }
 
-impl<'de> Deserialize<'de> for BaseUrl {
-    fn deserialize<D: Deserializer<'de>>(from: D) -> Result<Self, D::Error> {
-        String::deserialize(from)?.parse().map_err(de::Error::custom)
-    }
-}
-
-impl Serialize for BaseUrl {
-    fn serialize<S: Serializer>(&self, to: S) -> Result<S::Ok, S::Error> {
-        to.serialize_str(&self.0)
-    }
-}
+serde_as_text!(BaseUrl);
 
 #[cfg(test)]
 mod tests {
