@@ -1,4 +1,4 @@
-//! A small HTTP client for the control API and for admin listeners.
+//! The API client as commands use it: with URLs, failover between replicas, and errors for people.
 //!
 //! Each call opens a new connection, since a command makes only a few calls. With `https`, the node must show a
 //! certificate of the cluster: see [`AUTHORITY`].
@@ -14,11 +14,12 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use http::header::{
-    ACCEPT, AUTHORIZATION, CONTENT_RANGE, CONTENT_TYPE, ETAG, HOST, HeaderName, IF_MATCH,
-    USER_AGENT,
+    ACCEPT, AsHeaderName, CONTENT_RANGE, ETAG, HOST, HeaderName, IF_MATCH, USER_AGENT,
 };
-use http::{HeaderMap, Method, Request, StatusCode};
-use meridian_control_node::client::{CallError, Connection, Trusted};
+use http::{HeaderMap, Method, Request, Response, StatusCode};
+use meridian_control_node::client::error_body::ErrorBody;
+use meridian_control_node::client::request::{BuilderExt, CONSISTENCY};
+use meridian_control_node::client::{ApiClient, CallError, Trusted};
 use meridian_control_node::sys;
 use meridian_control_tls::config::for_origins;
 use meridian_control_tls::connect::Connector;
@@ -60,9 +61,6 @@ pub(crate) fn authority() -> Result<Option<Trusted>, String> {
 /// Makes repeated requests take effect only once.
 const IDEMPOTENCY_KEY: HeaderName = HeaderName::from_static("idempotency-key");
 
-/// The required consistency of an answer.
-const CONSISTENCY: HeaderName = HeaderName::from_static("consistency");
-
 /// A client for one listener, or for the first of several that answers.
 #[derive(Debug, Clone)]
 pub(crate) struct Client {
@@ -82,54 +80,44 @@ pub(crate) struct Client {
     largest: usize,
 }
 
-#[derive(Debug, Clone)]
-struct Ask<'a> {
+/// A request, before it is addressed to one of the listeners.
+#[derive(Debug)]
+struct Call<'a> {
     method: Method,
     target: &'a str,
     body: Bytes,
-    /// An additional header field.
-    field: Option<(HeaderName, &'a str)>,
-    /// Fields that describe the body, if it is not JSON.
-    content: Option<&'a HeaderMap>,
+    header: Option<(HeaderName, &'a str)>,
+    /// Headers that describe the body, if it is not JSON.
+    content_headers: Option<&'a HeaderMap>,
 }
 
-impl<'a> Ask<'a> {
-    fn of(method: Method, target: &'a str) -> Self {
-        Self { method, target, body: Bytes::new(), field: None, content: None }
+impl<'a> Call<'a> {
+    fn new(method: Method, target: &'a str) -> Self {
+        Self { method, target, body: Bytes::new(), header: None, content_headers: None }
     }
-}
 
-/// A complete answer.
-#[derive(Debug)]
-struct Answer {
-    status: StatusCode,
-    headers: HeaderMap,
-    body: Bytes,
-}
+    fn body(self, body: impl Into<Bytes>) -> Self {
+        Self { body: body.into(), ..self }
+    }
 
-impl Answer {
-    fn etag(&self) -> Option<String> {
-        let tag = self.headers.get(ETAG)?.to_str().ok()?;
-        Some(tag.to_owned())
+    fn header(self, name: HeaderName, value: impl Into<Option<&'a str>>) -> Self {
+        Self { header: value.into().map(|value| (name, value)), ..self }
     }
 }
 
 impl Client {
     /// A client for the listener at `url`, with the bearer token `token` if there is one.
     pub(crate) fn new(url: &str, token: Option<String>) -> Result<Self, ClientError> {
-        let base =
-            Base::parse(url).map_err(|rule| ClientError::Url { url: url.to_owned(), rule })?;
-        let (limit, largest) = (CALL_TIMEOUT, LARGEST_ANSWER);
         Ok(Self {
-            base,
+            base: parse_base(url)?,
             others: Vec::new(),
             token,
             challenge_token: None,
             role: NodeRole::Control,
             site: None,
             trusted: None,
-            limit,
-            largest,
+            limit: CALL_TIMEOUT,
+            largest: LARGEST_ANSWER,
         })
     }
 
@@ -163,9 +151,7 @@ impl Client {
 
     /// Adds another listener, which is used if the earlier ones are unreachable or have no quorum.
     pub(crate) fn or(mut self, url: &str) -> Result<Self, ClientError> {
-        let base =
-            Base::parse(url).map_err(|rule| ClientError::Url { url: url.to_owned(), rule })?;
-        self.others.push(base);
+        self.others.push(parse_base(url)?);
         Ok(self)
     }
 
@@ -202,8 +188,7 @@ impl Client {
 
     /// `GET target`, as JSON.
     pub(crate) async fn get<T: DeserializeOwned>(&self, target: &str) -> Result<T, ClientError> {
-        let answer = self.success(Ask::of(Method::GET, target)).await?;
-        self.json(target, &answer.body)
+        self.fetch_json(Call::new(Method::GET, target)).await
     }
 
     /// The same for the state of edges. Prefers the state of a quorum, and falls back to that of a
@@ -214,9 +199,7 @@ impl Client {
     ) -> Result<T, ClientError> {
         match self.get(target).await {
             Err(error) if error.is_of_minority() => {
-                let ask =
-                    Ask { field: Some((CONSISTENCY, "local")), ..Ask::of(Method::GET, target) };
-                self.json(target, &self.success(ask).await?.body)
+                self.fetch_json(Call::new(Method::GET, target).header(CONSISTENCY, "local")).await
             }
             answer => answer,
         }
@@ -227,13 +210,13 @@ impl Client {
         &self,
         target: &str,
     ) -> Result<(Value, Option<String>), ClientError> {
-        let answer = self.success(Ask::of(Method::GET, target)).await?;
-        Ok((self.json(target, &answer.body)?, answer.etag()))
+        let response = self.fetch(Call::new(Method::GET, target)).await?;
+        Ok((self.json(target, response.body())?, get_header(&response, ETAG)))
     }
 
     /// `GET target`, as bytes.
     pub(crate) async fn bytes(&self, target: &str) -> Result<Bytes, ClientError> {
-        Ok(self.success(Ask::of(Method::GET, target)).await?.body)
+        Ok(self.fetch(Call::new(Method::GET, target)).await?.into_body())
     }
 
     /// `PUT target` with a JSON body; returns the answer, if it has a body.
@@ -249,13 +232,9 @@ impl Client {
         body: &Value,
         if_match: Option<&str>,
     ) -> Result<(Value, Option<String>), ClientError> {
-        let mut ask = Ask::of(Method::PUT, target);
-        ask.body = body.to_string().into();
-        ask.field = if_match.map(|tag| (IF_MATCH, tag));
-        let answer = self.success(ask).await?;
-        let reported =
-            if answer.body.is_empty() { Value::Null } else { self.json(target, &answer.body)? };
-        Ok((reported, answer.etag()))
+        let call = Call::new(Method::PUT, target).body(body.to_string()).header(IF_MATCH, if_match);
+        let response = self.fetch(call).await?;
+        Ok((self.json(target, body_or_null(&response))?, get_header(&response, ETAG)))
     }
 
     /// `DELETE target`, if the current value has the entity tag `if_match`.
@@ -264,14 +243,13 @@ impl Client {
         target: &str,
         if_match: Option<&str>,
     ) -> Result<(), ClientError> {
-        let field = if_match.map(|tag| (IF_MATCH, tag));
-        self.success(Ask { field, ..Ask::of(Method::DELETE, target) }).await.map(drop)
+        self.fetch(Call::new(Method::DELETE, target).header(IF_MATCH, if_match)).await.map(drop)
     }
 
     /// `DELETE target`; returns the answer.
     pub(crate) async fn delete<T: DeserializeOwned>(&self, target: &str) -> Result<T, ClientError> {
-        let answer = self.success(Ask::of(Method::DELETE, target)).await?;
-        self.json(target, if answer.body.is_empty() { b"null" } else { &answer.body })
+        let response = self.fetch(Call::new(Method::DELETE, target)).await?;
+        self.json(target, body_or_null(&response))
     }
 
     /// `POST target` with a JSON body.
@@ -280,12 +258,9 @@ impl Client {
         target: &str,
         body: &impl Serialize,
     ) -> Result<T, ClientError> {
-        let mut ask = Ask::of(Method::POST, target);
-        ask.body = serde_json::to_vec(body)
-            .map_err(|error| self.unusable(target, error.to_string()))?
-            .into();
-        let answer = self.success(ask).await?;
-        self.json(target, &answer.body)
+        let body =
+            serde_json::to_vec(body).map_err(|error| self.unusable(target, error.to_string()))?;
+        self.fetch_json(Call::new(Method::POST, target).body(body)).await
     }
 
     /// `GET target` with the consistency `level`; returns the answer and its actual consistency.
@@ -294,12 +269,10 @@ impl Client {
         target: &str,
         level: &str,
     ) -> Result<(Value, String), ClientError> {
-        let mut ask = Ask::of(Method::GET, target);
-        ask.field = Some((CONSISTENCY, level));
-        let answer = self.success(ask).await?;
-        let reported =
-            answer.headers.get("meridian-consistency").and_then(|field| field.to_str().ok());
-        Ok((self.json(target, &answer.body)?, reported.unwrap_or_default().to_owned()))
+        let response =
+            self.fetch(Call::new(Method::GET, target).header(CONSISTENCY, level)).await?;
+        let actual = get_header(&response, "meridian-consistency").unwrap_or_default();
+        Ok((self.json(target, response.body())?, actual))
     }
 
     /// `POST target` with a JSON body and the durability `level`.
@@ -309,9 +282,7 @@ impl Client {
         body: Bytes,
         level: &str,
     ) -> Result<Value, ClientError> {
-        let field = Some((CONSISTENCY, level));
-        let answer = self.success(Ask { body, field, ..Ask::of(Method::POST, target) }).await?;
-        self.json(target, &answer.body)
+        self.fetch_json(Call::new(Method::POST, target).body(body).header(CONSISTENCY, level)).await
     }
 
     /// `POST target` with a JSON body, which takes effect once per `key`.
@@ -321,9 +292,8 @@ impl Client {
         body: Bytes,
         key: &str,
     ) -> Result<T, ClientError> {
-        let field = Some((IDEMPOTENCY_KEY, key));
-        let answer = self.success(Ask { body, field, ..Ask::of(Method::POST, target) }).await?;
-        self.json(target, &answer.body)
+        let call = Call::new(Method::POST, target).body(body);
+        self.fetch_json(call.header(IDEMPOTENCY_KEY, key)).await
     }
 
     /// `PUT target` with a JSON body, which takes effect once per `key`.
@@ -333,9 +303,8 @@ impl Client {
         body: &Value,
         key: &str,
     ) -> Result<T, ClientError> {
-        let (body, field) = (body.to_string().into(), Some((IDEMPOTENCY_KEY, key)));
-        let answer = self.success(Ask { body, field, ..Ask::of(Method::PUT, target) }).await?;
-        self.json(target, &answer.body)
+        let call = Call::new(Method::PUT, target).body(body.to_string());
+        self.fetch_json(call.header(IDEMPOTENCY_KEY, key)).await
     }
 
     /// `PUT target` with a part of a content; `range` is its position (RFC 9110 §14.5).
@@ -345,8 +314,8 @@ impl Client {
         piece: Bytes,
         range: &str,
     ) -> Result<(), ClientError> {
-        let field = Some((CONTENT_RANGE, range));
-        self.success(Ask { body: piece, field, ..Ask::of(Method::PUT, target) }).await.map(drop)
+        let call = Call::new(Method::PUT, target).body(piece);
+        self.fetch(call.header(CONTENT_RANGE, range)).await.map(drop)
     }
 
     /// `PUT target` with a content that `fields` describe.
@@ -356,47 +325,49 @@ impl Client {
         body: Bytes,
         fields: &HeaderMap,
     ) -> Result<(), ClientError> {
-        let content = Some(fields);
-        self.success(Ask { body, content, ..Ask::of(Method::PUT, target) }).await.map(drop)
+        let call = Call::new(Method::PUT, target).body(body);
+        self.fetch(Call { content_headers: Some(fields), ..call }).await.map(drop)
     }
 
     /// The `Cache-Status` of `GET target`.
     pub(crate) async fn cache_status(&self, target: &str) -> Result<String, ClientError> {
-        let answer = self.success(Ask::of(Method::GET, target)).await?;
-        let reported = answer.headers.get("cache-status").and_then(|value| value.to_str().ok());
-        Ok(reported.unwrap_or_default().to_owned())
+        let response = self.fetch(Call::new(Method::GET, target)).await?;
+        Ok(get_header(&response, "cache-status").unwrap_or_default())
     }
 
     /// The status of `GET target`, and the error detail.
     pub(crate) async fn probe(&self, target: &str) -> Result<(StatusCode, String), ClientError> {
-        let answer = self.call(Ask::of(Method::GET, target)).await?;
-        Ok((answer.status, problem(&answer.body).1))
+        let response = self.send_with_token(&Call::new(Method::GET, target)).await?;
+        Ok((response.status(), ErrorBody::parse(response.body()).detail))
     }
 
-    /// Tries the listeners in order until one answers. Stops at an error after which the request
-    /// may have taken effect.
-    async fn success(&self, ask: Ask<'_>) -> Result<Answer, ClientError> {
-        let mut outcome = self.success_here(ask.clone()).await;
+    async fn fetch_json<T: DeserializeOwned>(&self, call: Call<'_>) -> Result<T, ClientError> {
+        let target = call.target;
+        self.json(target, self.fetch(call).await?.body())
+    }
+
+    /// Tries the listeners in order until one answers with a success. Stops at an error after which
+    /// the request may have taken effect.
+    async fn fetch(&self, call: Call<'_>) -> Result<Response<Bytes>, ClientError> {
+        let mut result = self.fetch_from_base(&call).await;
         for other in &self.others {
-            match &outcome {
-                Err(error) if error.others_may_answer(&ask.method) => {}
-                _ => break,
+            if !result.as_ref().is_err_and(|error| error.others_may_answer(&call.method)) {
+                break;
             }
-            let there = Self { base: other.clone(), others: Vec::new(), ..self.clone() };
-            outcome = there.success_here(ask.clone()).await;
+            let client = Self { base: other.clone(), ..self.clone() };
+            result = client.fetch_from_base(&call).await;
         }
-        outcome
+        result
     }
 
-    async fn success_here(&self, ask: Ask<'_>) -> Result<Answer, ClientError> {
-        let url = self.url(ask.target);
-        let answer = self.call(ask).await?;
-        if answer.status.is_success() {
-            return Ok(answer);
+    async fn fetch_from_base(&self, call: &Call<'_>) -> Result<Response<Bytes>, ClientError> {
+        let response = self.send_with_token(call).await?;
+        let status = response.status();
+        if status.is_success() {
+            return Ok(response);
         }
-        let (code, detail) = problem(&answer.body);
-        let violations = violations(&answer.body);
-        Err(ClientError::Refused { url, status: answer.status, code, detail, violations })
+        let ErrorBody { code, detail, violations } = ErrorBody::parse(response.body());
+        Err(ClientError::Refused { url: self.url(call.target), status, code, detail, violations })
     }
 
     /// Sends a request of any kind with these fields and `Host`. An answer with an error is one, too.
@@ -411,54 +382,50 @@ impl Client {
         let request = request.header(HOST, &self.base.authority).body(body);
         let mut request = request.map_err(|error| self.invalid(target, &error))?;
         request.headers_mut().extend(fields.clone());
-        let Answer { status, headers, body } = self.sent(target, request).await?;
-        Ok((status, headers, body))
+        let (head, body) = self.send(target, request).await?.into_parts();
+        Ok((head.status, head.headers, body))
     }
 
-    async fn call(&self, ask: Ask<'_>) -> Result<Answer, ClientError> {
-        let target = ask.target;
-        let answer = self.sent(target, self.request(ask.clone())?).await?;
-        if answer.status != StatusCode::UNAUTHORIZED || self.challenge_token.is_none() {
-            return Ok(answer);
+    async fn send_with_token(&self, call: &Call<'_>) -> Result<Response<Bytes>, ClientError> {
+        let request = self.build_request(call, self.token.as_deref())?;
+        let response = self.send(call.target, request).await?;
+        match self.challenge_token.as_deref() {
+            Some(token) if response.status() == StatusCode::UNAUTHORIZED => {
+                self.send(call.target, self.build_request(call, Some(token))?).await
+            }
+            _ => Ok(response),
         }
-        let again = Self { token: self.challenge_token.clone(), ..self.clone() };
-        self.sent(target, again.request(ask)?).await
     }
 
-    async fn sent(&self, target: &str, mut request: Request<Bytes>) -> Result<Answer, ClientError> {
-        let (trusted, deadline) = (self.trusted()?, sys::now() + self.limit);
+    async fn send(
+        &self,
+        target: &str,
+        mut request: Request<Bytes>,
+    ) -> Result<Response<Bytes>, ClientError> {
+        let client = self.build_client()?;
         let method = request.method().clone();
         let span = command_trace::request(&method, request.headers_mut());
-        let calling = async {
-            let address = self.base.address();
-            let mut connection = match (&self.site, trusted) {
-                (Some(site), _) => Connection::open_to_server(site, address, deadline).await?,
-                (None, None) => Connection::open(address, deadline).await?,
-                (None, Some(trusted)) => {
-                    Connection::open_as_program(&trusted, self.role, address, deadline).await?
-                }
-            };
-            connection.call(request, self.largest, deadline).await
-        };
-        let (head, body) = calling.await.map_err(|error| self.failed(target, error))?.into_parts();
+        let result = client.call(request, self.largest, sys::now() + self.limit).await;
+        let response = result.map_err(|error| self.failed(target, error))?;
         if let Some(mut span) = span {
-            span.answered(head.status);
+            span.answered(response.status());
         }
-        Ok(Answer { status: head.status, headers: head.headers, body })
+        Ok(response)
     }
 
-    /// What an `https` URL needs: the authority of the cluster.
-    fn trusted(&self) -> Result<Option<Trusted>, ClientError> {
-        if !self.base.is_https || self.site.is_some() || self.trusted.is_some() {
-            return Ok(self.trusted.clone());
-        }
-        let trusted = authority().map_err(|rule| self.refused(rule))?;
-        let rule = || {
-            self.refused(format!(
-                "https requires the cluster CA: set {AUTHORITY} to the path of its ca.pem"
-            ))
+    fn build_client(&self) -> Result<ApiClient, ClientError> {
+        let address = self.base.address();
+        let trusted = match (&self.site, &self.trusted) {
+            (Some(site), _) => return Ok(ApiClient::with_connector(address, site.clone())),
+            (None, Some(trusted)) => trusted.clone(),
+            (None, None) if !self.base.is_https => return Ok(ApiClient::plain(address)),
+            (None, None) => authority().map_err(|rule| self.refused(rule))?.ok_or_else(|| {
+                self.refused(format!(
+                    "https requires the cluster CA: set {AUTHORITY} to the path of its ca.pem"
+                ))
+            })?,
         };
-        trusted.map(Some).ok_or_else(rule)
+        Ok(ApiClient::with_ca(address, trusted, self.role.server_name()))
     }
 
     fn failed(&self, target: &str, error: CallError) -> ClientError {
@@ -484,29 +451,28 @@ impl Client {
         }
     }
 
-    fn request(&self, ask: Ask<'_>) -> Result<Request<Bytes>, ClientError> {
-        let Ask { method, target, body, field, content } = ask;
-        let mut request = Request::builder()
-            .method(method)
-            .uri(target)
+    fn build_request(
+        &self,
+        call: &Call<'_>,
+        token: Option<&str>,
+    ) -> Result<Request<Bytes>, ClientError> {
+        let mut builder = Request::builder()
+            .method(&call.method)
+            .uri(call.target)
             .header(HOST, &self.base.authority)
             .header(ACCEPT, "application/json, application/problem+json, text/plain, */*")
-            .header(USER_AGENT, concat!("meridian/", env!("CARGO_PKG_VERSION")));
-        if let Some(token) = &self.token {
-            request = request.header(AUTHORIZATION, format!("Bearer {token}"));
+            .header(USER_AGENT, concat!("meridian/", env!("CARGO_PKG_VERSION")))
+            .bearer_auth(token);
+        if let Some((name, value)) = &call.header {
+            builder = builder.header(name, *value);
         }
-        if let Some((name, value)) = field {
-            request = request.header(name, value);
+        for (name, value) in call.content_headers.into_iter().flatten() {
+            builder = builder.header(name, value);
         }
-        match content {
-            Some(fields) => fields.iter().for_each(|(name, value)| {
-                let so_far = std::mem::take(&mut request);
-                request = so_far.header(name, value);
-            }),
-            None if body.is_empty() => {}
-            None => request = request.header(CONTENT_TYPE, "application/json"),
-        }
-        request.body(body).map_err(|error| self.invalid(target, &error))
+        let body = call.body.clone();
+        let is_json = call.content_headers.is_none() && !body.is_empty();
+        let request = if is_json { builder.json_body(body) } else { builder.body(body) };
+        request.map_err(|error| self.invalid(call.target, &error))
     }
 
     fn invalid(&self, target: &str, error: &http::Error) -> ClientError {
@@ -527,34 +493,16 @@ impl Client {
     }
 }
 
-/// Code and detail of a problem (RFC 9457), or the start of any other body.
-fn problem(body: &[u8]) -> (Option<String>, String) {
-    const SHOWN: usize = 200; // enough to recognize an error page
-    if let Ok(Value::Object(problem)) = serde_json::from_slice(body) {
-        let text = |name| problem.get(name).and_then(Value::as_str).map(str::to_owned);
-        if let Some(detail) = text("detail").or_else(|| text("title")) {
-            return (text("code"), detail);
-        }
-    }
-    let text = String::from_utf8_lossy(body);
-    let line = text.split_whitespace().collect::<Vec<_>>().join(" ");
-    (None, line.chars().take(SHOWN).collect())
+fn parse_base(url: &str) -> Result<Base, ClientError> {
+    Base::parse(url).map_err(|rule| ClientError::Url { url: url.to_owned(), rule })
 }
 
-/// The violations of a problem, one line each.
-fn violations(body: &[u8]) -> Vec<String> {
-    let problem: Value = serde_json::from_slice(body).unwrap_or_default();
-    let all = problem.get("violations").and_then(Value::as_array);
-    let text = |violation: &Value, name| {
-        violation.get(name).and_then(Value::as_str).unwrap_or_default().to_owned()
-    };
-    let line = |violation: &Value| {
-        let (key, value) = (text(violation, "key"), text(violation, "value"));
-        let equals = if value.is_empty() { "" } else { " = " };
-        let rule = text(violation, "rule");
-        if key.is_empty() { rule } else { format!("{key}{equals}{value}: {rule}") }
-    };
-    all.into_iter().flatten().map(line).collect()
+fn get_header(response: &Response<Bytes>, name: impl AsHeaderName) -> Option<String> {
+    Some(response.headers().get(name)?.to_str().ok()?.to_owned())
+}
+
+fn body_or_null(response: &Response<Bytes>) -> &[u8] {
+    if response.body().is_empty() { b"null" } else { response.body() }
 }
 
 /// `text` encoded as a value in a query string (RFC 3986 §3.4).
@@ -572,7 +520,7 @@ pub(crate) fn query_value(text: &str) -> String {
 
 #[cfg(test)]
 mod tests {
-    use super::{problem, query_value, violations};
+    use super::query_value;
 
     #[test]
     fn encodes_query_values() {
@@ -580,19 +528,5 @@ mod tests {
             query_value("http://a:1/b c?d=1&e#f%20+"),
             "http://a:1/b%20c%3Fd%3D1%26e%23f%2520%2B"
         );
-    }
-
-    #[test]
-    fn shortens_errors_that_are_not_problems() {
-        let body =
-            br#"{"title":"Forbidden","code":"forbidden","detail":"scope operate is missing"}"#;
-        let want = (Some("forbidden".to_owned()), "scope operate is missing".to_owned());
-        assert_eq!(problem(body), want);
-        assert_eq!(problem(b"<h1>\n oops</h1>"), (None, "<h1> oops</h1>".to_owned()));
-        assert_eq!(problem(b"[1]"), (None, "[1]".to_owned()));
-        assert_eq!(violations(b"[1]"), Vec::<String>::new());
-        let body = br#"{"violations":[{"key":"a","value":"7","rule":"must be 1"},
-            {"key":"b","value":null,"rule":"is required"}]}"#;
-        assert_eq!(violations(body), ["a = 7: must be 1", "b: is required"]);
     }
 }

@@ -13,7 +13,9 @@ use http::header::{AUTHORIZATION, ETAG, IF_NONE_MATCH};
 use http::{HeaderValue, Request, Response, StatusCode, Uri};
 use meridian_config::control::Front;
 use meridian_config::units::{Address, NodeName};
-use meridian_control_node::client::{CallError, Connection};
+use meridian_control_node::client::pool::Pool;
+use meridian_control_node::client::request::CONSISTENCY;
+use meridian_control_node::client::{ApiClient, CallError};
 use meridian_control_node::sys;
 use meridian_control_node::tokens::{bearer_of, secret_in};
 use meridian_control_tls::node_role::NodeRole;
@@ -68,7 +70,7 @@ pub(crate) async fn follow(door: Arc<Door>, stop: CancellationToken) {
         loop {
             if *door.replicas.borrow() != replicas {
                 replicas.clone_from(&door.replicas.borrow());
-                follower.connection = None; // it may lead to a removed replica
+                follower.pool.clear(); // it may lead to a removed replica
             }
             follower.poll(&door, &replicas).await;
             door.identity.look();
@@ -87,7 +89,7 @@ fn is_certain(edges: &Edges) -> bool {
 #[derive(Default)]
 struct Follower {
     at: usize,
-    connection: Option<Connection>,
+    pool: Pool,
     /// Consecutive rounds without an answer: only the first and the recovery are logged.
     failed: u32,
     /// How often the timeout is doubled.
@@ -127,7 +129,7 @@ impl Follower {
                 }
             }
             self.at = self.at.wrapping_add(1);
-            self.connection = None;
+            self.pool.clear();
         }
         if let Some((name, edges)) = cut_off {
             self.reached(door, name, edges);
@@ -153,15 +155,17 @@ impl Follower {
         door.learn(edges);
     }
 
-    async fn ask(&mut self, door: &Door, address: &Address) -> Result<Edges, PollError> {
+    async fn ask(&self, door: &Door, address: &Address) -> Result<Edges, PollError> {
         let is_first = door.view.load().received.is_none();
         let min = if is_first { FIRST_TIMEOUT } else { MIN_TIMEOUT };
         let patience = door.config.poll.get().saturating_mul(2).max(min);
         let patience = patience.saturating_mul(2_u32.saturating_pow(self.doublings));
         let limit = patience.min(door.config.limits.call_timeout.get());
         let most = door.config.limits.body_size.to_usize();
+        let mut request = read_request(door, "/v1/edges");
+        request.headers_mut().insert(CONSISTENCY, LEVEL);
         let answer = self
-            .get(door, address, &request(door), most, sys::now() + limit)
+            .get(door, address, request, most, limit)
             .await
             .map_err(|source| PollError::Call { address: address.clone(), source })?;
         if answer.status() != StatusCode::OK {
@@ -172,27 +176,16 @@ impl Follower {
             .map_err(|source| PollError::Nonsense { address: address.clone(), source })
     }
 
-    /// Uses the open connection. If there is none, or it is broken, opens a new one, so a request
-    /// may be sent twice.
     async fn get(
-        &mut self,
+        &self,
         door: &Door,
         address: &Address,
-        request: &Request<Bytes>,
-        most: usize,
-        deadline: Instant,
+        request: Request<Bytes>,
+        max_size: usize,
+        timeout: Duration,
     ) -> Result<Response<Bytes>, CallError> {
-        if let Some(mut connection) = self.connection.take().filter(Connection::is_open)
-            && let Ok(answer) = connection.call(request.clone(), most, deadline).await
-        {
-            self.connection = Some(connection);
-            return Ok(answer);
-        }
-        let (own, role) = (&door.identity, NodeRole::Control);
-        let mut connection = Connection::open_to(own, role, address.as_str(), deadline).await?;
-        let answer = connection.call(request.clone(), most, deadline).await?;
-        self.connection = Some(connection);
-        Ok(answer)
+        let client = ApiClient::with_identity(address.as_str(), &door.identity, NodeRole::Control);
+        self.pool.call(address.as_str(), &client, request, max_size, sys::now() + timeout).await
     }
 
     /// Takes over certificates and answers for CAs that have changed. The last ones stay if there is no answer.
@@ -204,8 +197,8 @@ impl Follower {
         if let Some(told) = &self.told {
             request.headers_mut().insert(IF_NONE_MATCH, told.clone());
         }
-        let deadline = sys::now() + door.config.limits.call_timeout.get();
-        let answer = match self.get(door, address, &request, CERTIFICATES, deadline).await {
+        let timeout = door.config.limits.call_timeout.get();
+        let answer = match self.get(door, address, request, CERTIFICATES, timeout).await {
             Ok(answer) if answer.status() == StatusCode::NOT_MODIFIED => return,
             Ok(answer) => answer,
             Err(error) => return tracing::debug!(%error, "cannot request certificates"),
@@ -254,8 +247,8 @@ impl Follower {
         self.asked_for_hosts = Some(now);
         let request = read_request(door, "/v1/tls/hosts");
         let limits = &door.config.limits;
-        let (most, deadline) = (limits.body_size.to_usize(), now + limits.call_timeout.get());
-        let answer = self.get(door, address, &request, most, deadline).await;
+        let max_size = limits.body_size.to_usize();
+        let answer = self.get(door, address, request, max_size, limits.call_timeout.get()).await;
         let answer = answer.ok().filter(|answer| answer.status() == StatusCode::OK);
         match answer.map(|answer| serde_json::from_slice::<LocalHosts>(answer.body())) {
             Some(Ok(told)) => tls.shown.make_for(told.hosts.into_iter().collect()),
@@ -279,10 +272,4 @@ pub(crate) fn read_token(config: &Front) -> Result<Option<HeaderValue>, NodeErro
     let Some(file) = &config.token_file else { return Ok(None) };
     let broken = |why| NodeError::Secret { key: "token_file", file: file.clone(), why };
     Ok(bearer_of(&secret_in(file).map_err(broken)?))
-}
-
-fn request(door: &Door) -> Request<Bytes> {
-    let mut request = read_request(door, "/v1/edges");
-    request.headers_mut().insert("consistency", LEVEL);
-    request
 }

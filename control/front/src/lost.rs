@@ -13,7 +13,7 @@ use bytes::Bytes;
 use http::{Method, Request, Uri};
 use meridian_config::shared::Peers;
 use meridian_config::units::NodeName;
-use meridian_control_node::client::{CallError, Connection};
+use meridian_control_node::client::{ApiClient, CallError};
 use meridian_control_node::identity::Identity;
 use meridian_control_node::sys;
 use meridian_control_tls::node_role::NodeRole;
@@ -57,13 +57,12 @@ impl Lost {
     async fn ask(&self, own: &Identity) -> Result<(), CallError> {
         let deadline = sys::now() + PAUSE;
         if self.is_https {
-            Connection::open(&self.address, deadline).await?;
+            ApiClient::plain(&self.address).connect(deadline).await?;
         } else {
-            let mut connection =
-                Connection::open_to(own, NodeRole::Edge, &self.address, deadline).await?;
+            let client = ApiClient::with_identity(&self.address, own, NodeRole::Edge);
             let mut request = Request::new(Bytes::new());
             (*request.method_mut(), *request.uri_mut()) = (Method::OPTIONS, Uri::from_static("*"));
-            connection.send(request, deadline).await?;
+            client.connect(deadline).await?.send(request, deadline).await?;
         }
         Ok(())
     }

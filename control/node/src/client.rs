@@ -1,9 +1,16 @@
-//! A small HTTP/1.1 client: sequential requests on one connection, limited in time and size.
+//! The API client of the commands, the console and all nodes: HTTP/1.1 requests, limited in time and size.
+//!
+//! - [`ApiClient`] how to reach one server · [`Connection`] sequential requests to it · [`pool`] connection reuse
+//! - [`request`] tokens and JSON bodies · [`error_body`] problem documents
 //!
 //! # Invariants
 //! - A call ends by its deadline, and no response is larger than the caller allows.
 //! - Errors tell whether the request may have been sent; if not, it can be repeated.
 //! - Dropping a [`Connection`] closes it. After an error or a cancelled call it is unusable.
+
+pub mod error_body;
+pub mod pool;
+pub mod request;
 
 use std::io;
 use std::path::Path;
@@ -23,6 +30,7 @@ use meridian_control_tls::error::TlsError;
 use meridian_control_tls::node_role::NodeRole;
 use meridian_control_tls::roots;
 use rustls::ClientConfig;
+use rustls::pki_types::ServerName;
 use tokio::task::JoinSet;
 use tokio::time::timeout_at;
 
@@ -30,6 +38,21 @@ use crate::boxed::BoxFuture;
 use crate::identity::Identity;
 use crate::stream::Stream;
 use crate::sys;
+
+/// The address of a server, as `host:port`, and what it has to prove.
+#[derive(Debug, Clone)]
+pub struct ApiClient {
+    address: String,
+    security: Security,
+}
+
+#[derive(Debug, Clone)]
+enum Security {
+    Plain,
+    Node(Identity, NodeRole),
+    Trusted(Trusted, ServerName<'static>),
+    Connector(Connector),
+}
 
 /// An open connection.
 #[derive(Debug)]
@@ -40,7 +63,7 @@ pub struct Connection {
     _driver: JoinSet<()>,
 }
 
-/// The authority of a cluster, as programs without a certificate trust it.
+/// The CAs that a client without a certificate trusts: usually that of a cluster.
 #[derive(Debug, Clone)]
 pub struct Trusted(Arc<ClientConfig>);
 
@@ -50,7 +73,16 @@ impl Trusted {
     /// # Errors
     /// If the file cannot be used.
     pub fn read(authority: &Path) -> Result<Self, TlsError> {
-        Ok(Self(Arc::new(for_origins(roots::file(authority)?, None, false)?)))
+        Self::read_or_system(Some(authority))
+    }
+
+    /// Reads the CAs in `file`, or those of the system. Blocks.
+    ///
+    /// # Errors
+    /// If there is no usable CA.
+    pub fn read_or_system(file: Option<&Path>) -> Result<Self, TlsError> {
+        let roots = file.map_or_else(roots::system, roots::file)?;
+        Ok(Self(Arc::new(for_origins(roots, None, false)?)))
     }
 }
 
@@ -93,98 +125,91 @@ impl CallError {
     }
 }
 
-async fn connect_until(address: &str, deadline: Instant) -> io::Result<sys::TcpStream> {
-    sys::connect_within(address, deadline.saturating_duration_since(sys::now())).await
-}
+impl ApiClient {
+    /// Without TLS.
+    pub fn plain(address: &str) -> Self {
+        Self { address: address.to_owned(), security: Security::Plain }
+    }
 
-impl Connection {
-    /// Connects to `address`, which is `host:port`, in clear text.
+    /// From a node to a node with this `role`: mutual TLS, if `identity` has a certificate.
+    pub fn with_identity(address: &str, identity: &Identity, role: NodeRole) -> Self {
+        Self { address: address.to_owned(), security: Security::Node(identity.clone(), role) }
+    }
+
+    /// TLS without a client certificate, to a server that has a certificate for `name` from a `trusted` CA.
+    pub fn with_ca(address: &str, trusted: Trusted, name: ServerName<'static>) -> Self {
+        Self { address: address.to_owned(), security: Security::Trusted(trusted, name) }
+    }
+
+    /// TLS by `connector`, whose handshake errors tell people what to do.
+    pub fn with_connector(address: &str, connector: Connector) -> Self {
+        Self { address: address.to_owned(), security: Security::Connector(connector) }
+    }
+
+    /// [`Connection::call`] on a new connection, which is closed afterwards.
+    ///
+    /// # Errors
+    /// If there is no response by `deadline`, or it is too large.
+    pub async fn call(
+        &self,
+        request: Request<Bytes>,
+        max_size: usize,
+        deadline: Instant,
+    ) -> Result<Response<Bytes>, CallError> {
+        self.connect(deadline).await?.call(request, max_size, deadline).await
+    }
+
+    /// Opens a connection. Boxed, so that hyper's client is compiled once, and not in each crate that calls an API.
     ///
     /// # Errors
     /// If there is no connection by `deadline`.
-    pub async fn open(address: &str, deadline: Instant) -> Result<Self, CallError> {
-        Self::open_to(&Identity::default(), NodeRole::Control, address, deadline).await
-    }
-
-    /// Connects to the node with this role at `address`, which is `host:port`, as `identity` demands.
-    ///
-    /// # Errors
-    /// If there is no such connection by `deadline`.
-    pub async fn open_to(
-        identity: &Identity,
-        role: NodeRole,
-        address: &str,
-        deadline: Instant,
-    ) -> Result<Self, CallError> {
-        let connecting = identity.connect_by(address, role, || connect_until(address, deadline));
-        Self::over(Box::pin(connecting), address, identity, deadline).await
-    }
-
-    /// Connects to the node with this role at `address`, as a program that has no certificate.
-    ///
-    /// # Errors
-    /// If there is no such connection by `deadline`.
-    pub async fn open_as_program(
-        trusted: &Trusted,
-        role: NodeRole,
-        address: &str,
-        deadline: Instant,
-    ) -> Result<Self, CallError> {
-        let connecting = async {
-            let stream = Stream::Clear(connect_until(address, deadline).await?);
-            stream.secure(Arc::clone(&trusted.0), role.server_name()).await
-        };
-        Self::over(Box::pin(connecting), address, &Identity::default(), deadline).await
-    }
-
-    /// Connects to any server at `address`, which is `host:port`, over TLS. `connector` says what it has to prove.
-    ///
-    /// # Errors
-    /// If there is no such connection by `deadline`.
-    pub async fn open_to_server(
-        connector: &Connector,
-        address: &str,
-        deadline: Instant,
-    ) -> Result<Self, CallError> {
-        let connecting = async {
-            let secured = connector.connect_http1(connect_until(address, deadline).await?).await;
-            secured.map(Stream::from).map_err(io::Error::other)
-        };
-        Self::over(Box::pin(connecting), address, &Identity::default(), deadline).await
-    }
-
-    /// Boxed, so that hyper's client is compiled once, and not in each crate that calls an API.
-    fn over<'a>(
-        connecting: BoxFuture<'a, io::Result<Stream>>,
-        address: &'a str,
-        identity: &'a Identity,
-        deadline: Instant,
-    ) -> BoxFuture<'a, Result<Self, CallError>> {
+    pub fn connect(&self, deadline: Instant) -> BoxFuture<'_, Result<Connection, CallError>> {
         Box::pin(async move {
-            let opening = async {
-                let stream = connecting.await.map_err(CallError::Connect)?;
-                let is_clear = matches!(stream, Stream::Clear(_));
-                let broken = |source| CallError::Broken { sent: false, source };
-                let (sender, connection) = handshake(TokioIo::new(stream)).await.map_err(broken)?;
-                Ok((sender, connection, is_clear))
-            };
-            let (sender, connection, is_clear) = timeout_at(deadline.into(), opening)
-                .await
-                .unwrap_or(Err(CallError::Overdue { sent: false }))?;
-            let mut driver = JoinSet::new();
-            let (identity, remote) = (identity.clone(), address.to_owned());
-            driver.spawn(async move {
-                if let Err(error) = connection.await {
-                    tracing::debug!(%error, "connection to another process broke");
-                }
-                if is_clear {
-                    identity.forget(&remote);
-                }
-            });
-            Ok(Self { host: HeaderValue::from_str(address).ok(), sender, _driver: driver })
+            let connected = timeout_at(deadline.into(), self.open_connection(deadline)).await;
+            connected.unwrap_or(Err(CallError::Overdue { sent: false }))
         })
     }
 
+    async fn open_connection(&self, deadline: Instant) -> Result<Connection, CallError> {
+        let stream = self.open_stream(deadline).await.map_err(CallError::Connect)?;
+        // A node that answered in clear text may have a certificate when it is back.
+        let downgraded = match (&self.security, &stream) {
+            (Security::Node(identity, _), Stream::Clear(_)) => Some(identity.clone()),
+            _ => None,
+        };
+        let broken = |source| CallError::Broken { sent: false, source };
+        let (sender, connection) = handshake(TokioIo::new(stream)).await.map_err(broken)?;
+        let address = self.address.clone();
+        let mut driver = JoinSet::new();
+        driver.spawn(async move {
+            if let Err(error) = connection.await {
+                tracing::debug!(%error, "connection to another process broke");
+            }
+            if let Some(identity) = downgraded {
+                identity.forget(&address);
+            }
+        });
+        Ok(Connection { host: HeaderValue::from_str(&self.address).ok(), sender, _driver: driver })
+    }
+
+    async fn open_stream(&self, deadline: Instant) -> io::Result<Stream> {
+        let address = self.address.as_str();
+        let dial = || sys::connect_within(address, deadline.saturating_duration_since(sys::now()));
+        match &self.security {
+            Security::Plain => dial().await.map(Stream::Clear),
+            Security::Node(identity, role) => identity.connect_by(address, *role, dial).await,
+            Security::Trusted(Trusted(config), name) => {
+                Stream::Clear(dial().await?).secure(Arc::clone(config), name.clone()).await
+            }
+            Security::Connector(connector) => {
+                let stream = connector.connect_http1(dial().await?).await;
+                stream.map(Stream::from).map_err(io::Error::other)
+            }
+        }
+    }
+}
+
+impl Connection {
     /// Sends `request`, whose target is a path with an optional query, and reads the response with
     /// a body of at most `limit` bytes.
     ///
@@ -196,18 +221,9 @@ impl Connection {
         limit: usize,
         deadline: Instant,
     ) -> BoxFuture<'_, Result<Response<Bytes>, CallError>> {
-        Box::pin(async move {
-            let (head, body) = self.send(request, deadline).await?.into_parts();
-            let body = Limited::new(body, limit).collect();
-            match timeout_at(deadline.into(), body).await {
-                Ok(Ok(body)) => Ok(Response::from_parts(head, body.to_bytes())),
-                Ok(Err(error)) => Err(match error.downcast::<hyper::Error>() {
-                    Ok(source) => CallError::Broken { sent: true, source: *source },
-                    Err(_too_long) => CallError::TooLarge { limit },
-                }),
-                Err(_elapsed) => Err(CallError::Overdue { sent: true }),
-            }
-        })
+        Box::pin(
+            async move { read_body(self.send(request, deadline).await?, limit, deadline).await },
+        )
     }
 
     /// Sends `request` and reads the head of the response; the caller must limit the body. Adds
@@ -240,5 +256,25 @@ impl Connection {
     /// Whether another request can be tried on it.
     pub fn is_open(&self) -> bool {
         !self.sender.is_closed()
+    }
+}
+
+/// Reads the body of a response from [`Connection::send`].
+///
+/// # Errors
+/// If it is not complete by `deadline`, or has more than `limit` bytes.
+pub async fn read_body(
+    response: Response<Incoming>,
+    limit: usize,
+    deadline: Instant,
+) -> Result<Response<Bytes>, CallError> {
+    let (head, body) = response.into_parts();
+    match timeout_at(deadline.into(), Limited::new(body, limit).collect()).await {
+        Ok(Ok(body)) => Ok(Response::from_parts(head, body.to_bytes())),
+        Ok(Err(error)) => Err(match error.downcast::<hyper::Error>() {
+            Ok(source) => CallError::Broken { sent: true, source: *source },
+            Err(_too_long) => CallError::TooLarge { limit },
+        }),
+        Err(_elapsed) => Err(CallError::Overdue { sent: true }),
     }
 }

@@ -32,7 +32,7 @@ use tokio::task::JoinSet;
 use tokio::time::{sleep, sleep_until};
 use tracing::{info, warn};
 
-use crate::client::{CallError, Connection};
+use crate::client::{ApiClient, CallError, Connection};
 use crate::identity::Identity;
 use crate::sys;
 
@@ -241,7 +241,11 @@ impl Prober {
         let deadline = sys::now() + self.ticks(2 * TICKS);
         let mut connection = match kept.take() {
             Some(connection) => connection,
-            None => Connection::open_to(identity, NodeRole::Edge, address, deadline).await?,
+            None => {
+                ApiClient::with_identity(address, identity, NodeRole::Edge)
+                    .connect(deadline)
+                    .await?
+            }
         };
         let mut request = Request::new(Bytes::new());
         (*request.method_mut(), *request.uri_mut()) = (Method::OPTIONS, Uri::from_static("*"));

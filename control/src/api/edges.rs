@@ -9,7 +9,7 @@ use meridian_config::hex;
 use meridian_config::shared::Scope;
 use meridian_config::units::{Address, NodeName};
 use meridian_control_front::refusal::Refusal;
-use meridian_control_node::client::{CallError, Connection};
+use meridian_control_node::client::{ApiClient, CallError};
 use meridian_control_node::query::find_params;
 use meridian_control_node::response::{Answer, bytes_of, empty, json};
 use meridian_control_node::sys;
@@ -328,13 +328,8 @@ pub(super) async fn explain(call: Call<'_>) -> Result<Answer, Refusal> {
     let request = Request::get(target).body(Bytes::new()).map_err(|error| {
         Refusal::new(ErrorCode::BadRequest, format!("invalid request for an edge: {error}"))
     })?;
-    let deadline = sys::now() + patience;
-    let asked = async {
-        let (own, role) = (&context.identity, NodeRole::Edge);
-        let mut connection = Connection::open_to(own, role, address.as_str(), deadline).await?;
-        connection.call(request, limits.body_size.to_usize(), deadline).await
-    };
-    match asked.await {
+    let client = ApiClient::with_identity(address.as_str(), &context.identity, NodeRole::Edge);
+    match client.call(request, limits.body_size.to_usize(), sys::now() + patience).await {
         Ok(answer) => passed_on(id, answer),
         Err(CallError::Overdue { .. }) => {
             let detail = format!("edge {id} did not answer within {patience:?}");

@@ -4,7 +4,6 @@
 
 use std::path::Path;
 use std::pin::Pin;
-use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -12,15 +11,10 @@ use http::header::HOST;
 use http::uri::PathAndQuery;
 use http::{HeaderValue, Request, Response, Uri};
 use http_body_util::{BodyExt, Full, Limited};
-use hyper::client::conn::http1::handshake;
-use hyper_util::rt::TokioIo;
 use instant_acme::{BodyWrapper, BytesResponse, Error, HttpClient};
+use meridian_control_node::client::{ApiClient, CallError, Trusted};
 use meridian_control_node::sys;
-use meridian_control_tls::config::for_origins;
 use meridian_control_tls::error::TlsError;
-use meridian_control_tls::roots;
-use tokio::task::JoinSet;
-use tokio_rustls::TlsConnector;
 use tokio_rustls::rustls::pki_types::ServerName;
 
 /// Time for one request. CAs check nothing while a client waits.
@@ -31,7 +25,7 @@ const MAX_RESPONSE: usize = 1 << 20;
 
 /// Sends requests to a CA.
 #[derive(Clone)]
-pub(crate) struct Transport(TlsConnector);
+pub(crate) struct Transport(Trusted);
 
 /// Why a CA does not answer.
 #[derive(Debug, thiserror::Error)]
@@ -54,8 +48,7 @@ impl Transport {
     /// # Errors
     /// If there is no authority.
     pub(crate) fn new(file: Option<&Path>) -> Result<Self, TlsError> {
-        let roots = file.map_or_else(roots::system, roots::file)?;
-        Ok(Self(TlsConnector::from(Arc::new(for_origins(roots, None, false)?))))
+        Trusted::read_or_system(file).map(Self)
     }
 
     async fn exchange(
@@ -69,9 +62,7 @@ impl Transport {
         let port = uri.port_u16().unwrap_or(443);
         let server = ServerName::try_from(name.trim_matches(['[', ']']).to_owned());
         let server = server.map_err(|_invalid| bad())?;
-        let failed = |error| Unanswered::Connect(host.clone(), error);
-        let stream = sys::connect(&format!("{name}:{port}")).await.map_err(failed)?;
-        let stream = self.0.connect(server, stream).await.map_err(failed)?;
+        let client = ApiClient::with_ca(&format!("{name}:{port}"), self.0, server);
 
         let target = uri.path_and_query().map_or("/", PathAndQuery::as_str);
         *request.uri_mut() = target.parse().map_err(|_invalid| bad())?;
@@ -79,11 +70,19 @@ impl Transport {
         let authority = HeaderValue::from_str(authority).map_err(|_invalid| bad())?;
         request.headers_mut().insert(HOST, authority);
 
-        let broken = |error| Unanswered::Broken(host.clone(), error);
-        let (mut sender, connection) = handshake(TokioIo::new(stream)).await.map_err(broken)?;
-        let mut driver = JoinSet::new(); // ends with this function
-        driver.spawn(async move { drop(connection.await) });
-        let (head, body) = sender.send_request(request).await.map_err(broken)?.into_parts();
+        let (head, body) = request.into_parts();
+        let Ok(body) = body.collect().await;
+        let request = Request::from_parts(head, body.to_bytes());
+
+        let failed = |error| match error {
+            CallError::Connect(source) => Unanswered::Connect(host.clone(), source),
+            CallError::Broken { source, .. } => Unanswered::Broken(host.clone(), source),
+            CallError::Overdue { .. } => Unanswered::Overdue(host.clone()),
+            CallError::TooLarge { .. } => Unanswered::Answer(host.clone(), error.into()),
+        };
+        let deadline = sys::now() + PATIENCE;
+        let mut connection = client.connect(deadline).await.map_err(failed)?;
+        let (head, body) = connection.send(request, deadline).await.map_err(failed)?.into_parts();
         let body = Limited::new(body, MAX_RESPONSE).collect().await;
         let body = body.map_err(|error| Unanswered::Answer(host.clone(), error))?;
         Ok(Response::from_parts(head, Full::new(body.to_bytes())))

@@ -4,23 +4,21 @@
 //!
 //! # Invariants
 //! - Only `[peers]` and joins resolve names, so that a link between two replicas can be cut.
-//! - A connection is not reused after an error or a cancelled request, so a response never belongs
-//!   to an earlier request.
 //! - The error of a failed request says whether the replica may have received it.
 
-use std::collections::BTreeMap;
 use std::io;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use bytes::Bytes;
 use http::{Request, Response};
 use meridian_config::shared::Peers as Addresses;
 use meridian_config::units::{Address, NodeName};
-use meridian_control_node::client::{self, Connection};
+use meridian_control_node::client::pool::{Pool, Retry};
+use meridian_control_node::client::{self, ApiClient};
 use meridian_control_node::identity::Identity;
 use meridian_control_node::sys;
 use meridian_control_tls::node_role::NodeRole;
-use parking_lot::{Mutex, MutexGuard};
+use parking_lot::Mutex;
 
 /// Idle connections per replica.
 const MAX_KEPT: usize = 32;
@@ -31,15 +29,7 @@ pub(crate) struct Peers {
     addresses: Mutex<Addresses>,
     /// That of this replica.
     identity: Identity,
-    kept: Mutex<BTreeMap<NodeName, Vec<Kept>>>,
-    /// The other side may close a connection that was idle for this long.
-    fresh: Duration,
-}
-
-#[derive(Debug)]
-struct Kept {
-    connection: Connection,
-    since: Instant,
+    pool: Pool,
 }
 
 /// Why a replica did not answer.
@@ -71,11 +61,8 @@ impl CallError {
 impl Peers {
     /// For the replicas in `addresses`; reuses connections that were idle for less than `fresh`.
     pub(crate) fn new(addresses: Addresses, identity: Identity, fresh: Duration) -> Self {
-        Self { addresses: Mutex::new(addresses), identity, kept: Mutex::default(), fresh }
-    }
-
-    fn kept(&self) -> MutexGuard<'_, BTreeMap<NodeName, Vec<Kept>>> {
-        self.kept.lock()
+        let pool = Pool::with_limits(Retry::Never, MAX_KEPT, fresh);
+        Self { addresses: Mutex::new(addresses), identity, pool }
     }
 
     /// Whether `name` has an address.
@@ -103,53 +90,23 @@ impl Peers {
     ) -> Result<Response<Bytes>, CallError> {
         let address =
             self.address(name).ok_or_else(|| CallError::Unnamed { name: name.clone() })?;
-        let deadline = sys::now() + limit;
-        let called = async {
-            let mut connection = match self.take(name) {
-                Some(connection) => connection,
-                None => {
-                    let (own, role) = (&self.identity, NodeRole::Control);
-                    Connection::open_to(own, role, address.as_str(), deadline).await?
-                }
-            };
-            let answer = connection.call(request, most, deadline).await?;
-            self.keep(name, connection);
-            Ok(answer)
-        };
-        called.await.map_err(|error| {
+        let client = ApiClient::with_identity(address.as_str(), &self.identity, NodeRole::Control);
+        let result =
+            self.pool.call(name.as_str(), &client, request, most, sys::now() + limit).await;
+        result.map_err(|error| {
             let name = name.clone();
             match error {
-                client::CallError::Connect(source) => {
-                    CallError::Connect { name, address: address.clone(), source }
-                }
+                client::CallError::Connect(source) => CallError::Connect { name, address, source },
                 client::CallError::Broken { sent, source } => {
                     CallError::Broken { name, sent, source }
                 }
                 client::CallError::Overdue { sent } => {
                     // The link may be cut: other idle connections would only time out, too.
-                    self.kept().remove(&name);
+                    self.pool.remove(name.as_str());
                     CallError::Overdue { name, sent, limit }
                 }
                 client::CallError::TooLarge { limit } => CallError::TooLarge { name, limit },
             }
         })
-    }
-
-    fn take(&self, name: &NodeName) -> Option<Connection> {
-        let now = sys::now();
-        let mut kept = self.kept();
-        let connections = kept.get_mut(name)?;
-        let fresh = |kept: &Kept| now.saturating_duration_since(kept.since) < self.fresh;
-        connections.retain(|kept| fresh(kept) && kept.connection.is_open());
-        connections.pop().map(|kept| kept.connection)
-    }
-
-    fn keep(&self, name: &NodeName, connection: Connection) {
-        let kept = Kept { connection, since: sys::now() };
-        let mut all = self.kept();
-        let connections = all.entry(name.clone()).or_default();
-        if connections.len() < MAX_KEPT {
-            connections.push(kept);
-        }
     }
 }

@@ -5,7 +5,7 @@ use std::os::unix::fs::PermissionsExt;
 use std::time::Duration;
 
 use meridian_config::identity::Identity as Config;
-use meridian_control_node::client::Connection;
+use meridian_control_node::client::ApiClient;
 use meridian_control_node::identity::Identity;
 use meridian_control_node::sys;
 use meridian_control_tls::authority::{Authority, Scope};
@@ -112,12 +112,12 @@ async fn a_strict_replica_asks_only_nodes_for_certificates() {
         let shown = identities.of("fra-1", role, true);
         let shown = Identity::read(Some(&shown), role).unwrap();
         let (address, deadline) = (replica.address.to_string(), sys::now() + DEADLINE);
-        let connection = Connection::open_to(&shown, NodeRole::Control, &address, deadline).await;
+        let client = ApiClient::with_identity(&address, &shown, NodeRole::Control);
         let request = http::Request::post("/v1/edges")
             .header("authorization", format!("Bearer {EDGE}"))
             .body(registration("fra-1", "fra").to_string().into())
             .unwrap();
-        let answer = connection.unwrap().call(request, 1 << 16, deadline).await.unwrap();
+        let answer = client.call(request, 1 << 16, deadline).await.unwrap();
         assert_eq!(answer.status(), status, "{role:?}: {answer:?}");
     }
     replica.stop().await;
@@ -134,9 +134,9 @@ async fn only_front_doors_learn_hosts_with_local_certificates() {
         let shown = identities.of("node-1", role, true);
         let shown = Identity::read(Some(&shown), role).unwrap();
         let (address, deadline) = (replica.address.to_string(), sys::now() + DEADLINE);
-        let connection = Connection::open_to(&shown, NodeRole::Control, &address, deadline).await;
+        let client = ApiClient::with_identity(&address, &shown, NodeRole::Control);
         let request = http::Request::get(path).body(bytes::Bytes::new()).unwrap();
-        let answer = connection.unwrap().call(request, 1 << 16, deadline).await.unwrap();
+        let answer = client.call(request, 1 << 16, deadline).await.unwrap();
         assert_eq!(answer.status(), status, "{role:?}: {answer:?}");
     }
     replica.stop().await;

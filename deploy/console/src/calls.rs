@@ -2,15 +2,17 @@
 //!
 //! # Invariants
 //! - A request that may have changed something is sent once, on a connection of its own.
-//! - At most [`MAX_KEPT`] idle connections are kept, one for each listener.
+//! - At most one idle connection is kept for each listener.
 
-use std::collections::{BTreeMap, BTreeSet};
-use std::time::{Duration, Instant};
+use std::collections::BTreeSet;
+use std::time::Duration;
 
 use bytes::Bytes;
 use http::header::{ACCEPT, AUTHORIZATION, HeaderValue, USER_AGENT};
-use http::{HeaderName, Method, Request, Response, StatusCode};
-use meridian_control_node::client::{CallError, Connection, Trusted};
+use http::{HeaderName, Request, Response, StatusCode};
+use meridian_control_node::client::pool::{Pool, Retry};
+use meridian_control_node::client::request::{BuilderExt, CONSISTENCY};
+use meridian_control_node::client::{ApiClient, CallError, Trusted};
 use meridian_control_node::sys;
 use meridian_control_node::tokens::bearer_of;
 use meridian_control_tls::node_role::NodeRole;
@@ -20,8 +22,8 @@ use serde::de::DeserializeOwned;
 
 use crate::cluster::{Cluster, Role};
 
-/// Idle connections.
-const MAX_KEPT: usize = 1_024;
+/// Max URLs that are remembered to require a token.
+const MAX_CHALLENGERS: usize = 1_024;
 
 /// The largest answer with the state of a node: a register of thousands of edges.
 const LARGEST_STATE: usize = 16 << 20;
@@ -34,9 +36,6 @@ const AGENT: HeaderValue =
 pub(crate) const UNCOUNTED: HeaderName =
     HeaderName::from_static(meridian_control_wire::uncounted::UNCOUNTED);
 
-/// The consistency of a read.
-const CONSISTENCY: HeaderName = HeaderName::from_static("consistency");
-
 /// Which state a read wants.
 #[derive(Debug, Clone, Copy)]
 pub(crate) enum State<'t> {
@@ -47,10 +46,10 @@ pub(crate) enum State<'t> {
 }
 
 /// Sends requests.
-#[derive(Debug, Default)]
+#[derive(Debug)]
 pub(crate) struct Calls {
     /// By URL.
-    kept: Mutex<BTreeMap<String, Connection>>,
+    pool: Pool,
     /// What `https` URLs of nodes need.
     trusted: Option<Trusted>,
     read_tokens: Mutex<ReadTokens>,
@@ -87,7 +86,7 @@ pub(crate) enum Failure {
 
 impl Calls {
     pub(crate) fn new(trusted: Option<Trusted>) -> Self {
-        Self { kept: Mutex::default(), trusted, read_tokens: Mutex::default() }
+        Self { pool: Pool::new(Retry::SafeMethods), trusted, read_tokens: Mutex::default() }
     }
 
     /// Uses the tokens of `cluster` from now on.
@@ -95,7 +94,7 @@ impl Calls {
         let mut tokens = self.read_tokens.lock();
         tokens.of_replicas = cluster.token.as_deref().and_then(bearer_of);
         tokens.of_edges = cluster.read_token.as_deref().and_then(bearer_of);
-        if tokens.challengers.len() > MAX_KEPT {
+        if tokens.challengers.len() > MAX_CHALLENGERS {
             tokens.challengers.clear();
         }
     }
@@ -134,26 +133,12 @@ impl Calls {
         most: usize,
         patience: Duration,
     ) -> Result<Response<Bytes>, Failure> {
-        let deadline = sys::now() + patience;
         request.headers_mut().insert(USER_AGENT, AGENT);
         if role == Role::Control {
             request.headers_mut().insert(UNCOUNTED, HeaderValue::from_static("yes"));
         }
-        let is_repeatable = matches!(*request.method(), Method::GET | Method::HEAD);
-        if is_repeatable && let Some(mut kept) = self.take(url) {
-            match kept.call(request.clone(), most, deadline).await {
-                Ok(answer) => {
-                    self.keep(url, kept);
-                    return Ok(answer);
-                }
-                Err(CallError::Broken { .. }) => {} // closed meanwhile: once more on a new one
-                Err(error) => return Err(error.into()),
-            }
-        }
-        let mut connection = self.open(role, url, deadline).await?;
-        let answer = connection.call(request, most, deadline).await?;
-        self.keep(url, connection);
-        Ok(answer)
+        let client = self.build_client(role, url)?;
+        Ok(self.pool.call(url, &client, request, most, sys::now() + patience).await?)
     }
 
     /// `GET target` as JSON.
@@ -168,8 +153,7 @@ impl Calls {
         let request = Request::get(target).header(ACCEPT, "application/json");
         let request = match state {
             State::Own => request.header(CONSISTENCY, "local"),
-            State::Agreed(None) => request,
-            State::Agreed(Some(token)) => request.header(AUTHORIZATION, format!("Bearer {token}")),
+            State::Agreed(token) => request.bearer_auth(token),
         };
         let request =
             request.body(Bytes::new()).map_err(|error| Failure::Url(error.to_string()))?;
@@ -182,38 +166,25 @@ impl Calls {
 
     /// Whether a listener accepts connections.
     pub(crate) async fn is_open(&self, role: Role, url: &str, patience: Duration) -> bool {
-        self.open(role, url, sys::now() + patience).await.is_ok()
+        let Ok(client) = self.build_client(role, url) else { return false };
+        client.connect(sys::now() + patience).await.is_ok()
     }
 
-    async fn open(&self, role: Role, url: &str, deadline: Instant) -> Result<Connection, Failure> {
+    fn build_client(&self, role: Role, url: &str) -> Result<ApiClient, Failure> {
         let base: BaseUrl = url.parse().map_err(Failure::Url)?;
         let port = base.port().unwrap_or(if base.is_https() { 443 } else { 80 });
         let address = format!("{}:{port}", base.host());
         if !base.is_https() {
-            return Ok(Connection::open(&address, deadline).await?);
+            return Ok(ApiClient::plain(&address));
         }
         let rule = || Failure::Url(format!("{url}: https needs MERIDIAN_AUTHORITY"));
-        let trusted = self.trusted.as_ref().ok_or_else(rule)?;
+        let trusted = self.trusted.clone().ok_or_else(rule)?;
         let role = match role {
             Role::Front => NodeRole::Front,
             Role::Control => NodeRole::Control,
             Role::Origin => NodeRole::Origin,
             Role::Edge => NodeRole::Edge,
         };
-        Ok(Connection::open_as_program(trusted, role, &address, deadline).await?)
-    }
-
-    fn take(&self, url: &str) -> Option<Connection> {
-        let mut kept = self.kept.lock();
-        kept.remove(url).filter(Connection::is_open)
-    }
-
-    fn keep(&self, url: &str, connection: Connection) {
-        let mut kept = self.kept.lock();
-        if kept.len() < MAX_KEPT && connection.is_open() {
-            kept.insert(url.to_owned(), connection);
-        } else {
-            kept.retain(|_, connection| connection.is_open()); // those of nodes that are gone
-        }
+        Ok(ApiClient::with_ca(&address, trusted, role.server_name()))
     }
 }

@@ -7,14 +7,14 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use http::header::{AUTHORIZATION, CONTENT_TYPE};
 use http::{Method, Request};
 use meridian_config::control::Front;
 use meridian_config::identity::Identity;
 use meridian_config::units::{Address, NodeName};
 use meridian_control::joins::directory::{NodeDirectory, write_text};
 use meridian_control_front::error::NodeError;
-use meridian_control_node::client::{Connection, Trusted};
+use meridian_control_node::client::request::BuilderExt;
+use meridian_control_node::client::{ApiClient, Connection, Trusted};
 use meridian_control_node::reload::Reloads;
 use meridian_control_node::sys;
 use meridian_control_node::tokens::secret_in;
@@ -141,17 +141,13 @@ impl Follower {
                 let all = [self.replicas.borrow().clone(), self.configured.clone()].concat();
                 let (_, address) = all.get(self.failures % all.len().max(1)).ok_or("no replica")?;
                 let trusted = Trusted::read(&self.directory.secret("ca.pem"))?;
-                Connection::open_as_program(&trusted, NodeRole::Control, address.as_str(), deadline)
-                    .await?
+                let name = NodeRole::Control.server_name();
+                ApiClient::with_ca(address.as_str(), trusted, name).connect(deadline).await?
             }
         };
         let token = secret_in(&self.directory.secret("read-token"))?;
-        let request = Request::builder()
-            .method(method)
-            .uri(path)
-            .header(AUTHORIZATION, format!("Bearer {token}"));
-        let request = request.header(CONTENT_TYPE, "application/json").body(body)?;
-        let response = connection.call(request, MAX_RESPONSE, deadline).await?;
+        let request = Request::builder().method(method).uri(path).bearer_auth(Some(&token));
+        let response = connection.call(request.json_body(body)?, MAX_RESPONSE, deadline).await?;
         if !response.status().is_success() {
             return Err(String::from_utf8_lossy(response.body()).into());
         }

@@ -4,11 +4,12 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
-use http::{HeaderValue, Method, Request, Response, StatusCode, header};
-use http_body_util::{BodyExt, Limited};
+use http::header::{self, ACCEPT, AUTHORIZATION};
+use http::{HeaderName, HeaderValue, Request, StatusCode};
 use hyper::body::Incoming;
 use meridian_config::units::{Address, NodeName};
-use meridian_control_node::client::{self, Connection};
+use meridian_control_node::client::request::BuilderExt;
+use meridian_control_node::client::{self, ApiClient, Connection, read_body};
 use meridian_control_node::identity::Identity as OwnCertificate;
 use meridian_control_node::sys;
 use meridian_control_tls::node_role::NodeRole;
@@ -16,12 +17,13 @@ use meridian_control_wire::cursor::Cursor;
 use meridian_control_wire::frame::WireError;
 use meridian_control_wire::secret::Secret;
 use tokio::sync::watch;
-use tokio::time::timeout;
 
 /// Limit of one call to a replica, including the connection.
 pub(crate) const CALL: Duration = Duration::from_secs(2);
 /// The largest answer that the edge reads.
 const MAX_ANSWER: usize = 64 * 1024;
+
+const LAST_EVENT_ID: HeaderName = HeaderName::from_static("last-event-id");
 
 /// A control replica: its name, its address from the name table, and what this edge shows it.
 pub(crate) struct Replica {
@@ -122,8 +124,8 @@ fn deadline() -> Instant {
 impl ReplicaConnection {
     pub(crate) async fn open(replica: &Replica) -> Result<Self, CallError> {
         let Replica { address, certificate, .. } = replica;
-        let open = Connection::open_to(certificate, NodeRole::Control, address, deadline());
-        Ok(Self(open.await?))
+        let client = ApiClient::with_identity(address, certificate, NodeRole::Control);
+        Ok(Self(client.connect(deadline()).await?))
     }
 
     /// Sends `body` with POST and reads the whole answer.
@@ -133,10 +135,8 @@ impl ReplicaConnection {
         secret: &HeaderValue,
         body: Bytes,
     ) -> Result<(StatusCode, Bytes), CallError> {
-        let mut request = request(Method::POST, path, secret, body)?;
-        let json = HeaderValue::from_static("application/json");
-        request.headers_mut().insert(header::CONTENT_TYPE, json);
-        self.exchange(request).await
+        let request = Request::post(path).header(AUTHORIZATION, secret).json_body(body);
+        self.exchange(request.map_err(|_invalid| CallError::Unreadable(path.to_owned()))?).await
     }
 
     /// Sends DELETE for `path`, with an optional body, and reads the whole answer.
@@ -146,8 +146,8 @@ impl ReplicaConnection {
         secret: &HeaderValue,
         body: Bytes,
     ) -> Result<(StatusCode, Bytes), CallError> {
-        let request = request(Method::DELETE, path, secret, body)?;
-        self.exchange(request).await
+        let request = Request::delete(path).header(AUTHORIZATION, secret).body(body);
+        self.exchange(request.map_err(|_invalid| CallError::Unreadable(path.to_owned()))?).await
     }
 
     async fn exchange(
@@ -165,34 +165,22 @@ impl ReplicaConnection {
         secret: &HeaderValue,
         cursor: Option<&Cursor>,
     ) -> Result<Incoming, CallError> {
-        let mut request = request(Method::GET, path, secret, Bytes::new())?;
-        let fields = request.headers_mut();
-        fields.insert(header::ACCEPT, HeaderValue::from_static("text/event-stream"));
-        if let Some(cursor) = cursor {
-            let cursor = HeaderValue::from_str(cursor.as_str())
-                .map_err(|error| CallError::Unreadable(error.to_string()))?;
-            fields.insert("last-event-id", cursor);
+        let request = Request::get(path)
+            .header(AUTHORIZATION, secret)
+            .header(ACCEPT, "text/event-stream")
+            .optional_header(LAST_EVENT_ID, cursor.map(Cursor::as_str))
+            .body(Bytes::new())
+            .map_err(|_invalid| CallError::Unreadable(path.to_owned()))?;
+        let response = self.0.send(request, deadline()).await?;
+        let status = response.status();
+        if status == StatusCode::OK {
+            return Ok(response.into_body());
         }
-        let (head, body) = self.0.send(request, deadline()).await.map(Response::into_parts)?;
-        if head.status == StatusCode::OK {
-            return Ok(body);
-        }
-        let reading = Limited::new(body, MAX_ANSWER).collect();
-        let reason = timeout(CALL, reading).await.map_err(|_elapsed| CallError::Timeout)?;
-        let reason = reason.map(|body| lossy(&body.to_bytes())).unwrap_or_default();
-        Err(CallError::Refused { status: head.status, body: reason })
+        let body = match read_body(response, MAX_ANSWER, deadline()).await {
+            Ok(response) => lossy(response.body()),
+            Err(client::CallError::Overdue { .. }) => return Err(CallError::Timeout),
+            Err(_unreadable) => String::new(),
+        };
+        Err(CallError::Refused { status, body })
     }
-}
-
-fn request(
-    method: Method,
-    path: &str,
-    secret: &HeaderValue,
-    body: Bytes,
-) -> Result<Request<Bytes>, CallError> {
-    let mut request = Request::new(body);
-    *request.method_mut() = method;
-    *request.uri_mut() = path.parse().map_err(|_invalid| CallError::Unreadable(path.to_owned()))?;
-    request.headers_mut().insert(header::AUTHORIZATION, secret.clone());
-    Ok(request)
 }

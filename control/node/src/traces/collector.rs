@@ -4,7 +4,7 @@ use std::error::Error;
 use std::fmt::Write;
 use std::pin::Pin;
 use std::sync::Arc;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use bytes::Bytes;
 use http::header::{CONTENT_ENCODING, CONTENT_TYPE};
@@ -15,9 +15,10 @@ use meridian_control_tls::connect::Connector;
 use meridian_control_tls::error::TlsError;
 use meridian_control_tls::roots;
 use opentelemetry_http::{HttpClient, HttpError};
-use parking_lot::{Mutex, MutexGuard};
+use parking_lot::Mutex;
 
-use crate::client::{CallError, Connection};
+use crate::client::pool::{Pool, Retry};
+use crate::client::{ApiClient, CallError};
 use crate::retry_after::parse_retry_after;
 use crate::sys;
 
@@ -46,39 +47,36 @@ pub(super) type LastFailure = Arc<Mutex<Option<Failure>>>;
 /// See the module.
 #[derive(Debug)]
 pub(super) struct Collector {
-    address: String,
+    client: ApiClient,
+    pool: Pool,
     is_grpc: bool,
-    /// Set if it speaks TLS.
-    tls: Option<Connector>,
     path: Uri,
     fields: HeaderMap,
-    /// The connection, while no request is on it.
-    kept: Mutex<Option<Connection>>,
     failure: LastFailure,
 }
 
 impl Collector {
     pub(super) fn new(endpoint: &Endpoint, fields: HeaderMap) -> Result<Self, TlsError> {
         let Endpoint { host, port, path, is_https } = endpoint;
-        let connector =
-            || Connector::new(for_origins(roots::system()?, None, false)?, host.as_str());
+        let address = format!("{host}:{port}");
+        let client = if *is_https {
+            let config = for_origins(roots::system()?, None, false)?;
+            ApiClient::with_connector(&address, Connector::new(config, host.as_str())?)
+        } else {
+            ApiClient::plain(&address)
+        };
         Ok(Self {
-            address: format!("{host}:{port}"),
+            client,
+            pool: Pool::new(Retry::Always),
             is_grpc: *port == GRPC,
-            tls: is_https.then(connector).transpose()?,
             path: path.parse().unwrap_or_default(),
             fields,
-            kept: Mutex::default(),
             failure: LastFailure::default(),
         })
     }
 
     pub(super) fn last_failure(&self) -> LastFailure {
         Arc::clone(&self.failure)
-    }
-
-    fn kept(&self) -> MutexGuard<'_, Option<Connection>> {
-        self.kept.lock()
     }
 
     /// The request of the library with the fields of this client.
@@ -90,29 +88,6 @@ impl Collector {
         }
         head.uri = self.path.clone();
         Request::from_parts(head, body)
-    }
-
-    async fn exchange(&self, request: Request<Bytes>) -> Result<Response<Bytes>, CallError> {
-        let deadline = sys::now() + TIMEOUT;
-        let kept = self.kept().take().filter(Connection::is_open);
-        if let Some(mut kept) = kept
-            && let Ok(response) = kept.call(request.clone(), LARGEST, deadline).await
-        {
-            *self.kept() = Some(kept);
-            return Ok(response);
-        }
-        // The collector may have closed the last one meanwhile.
-        let mut connection = self.connect(deadline).await?;
-        let response = connection.call(request, LARGEST, deadline).await?;
-        *self.kept() = Some(connection);
-        Ok(response)
-    }
-
-    async fn connect(&self, deadline: Instant) -> Result<Connection, CallError> {
-        match &self.tls {
-            Some(connector) => Connection::open_to_server(connector, &self.address, deadline).await,
-            None => Connection::open(&self.address, deadline).await,
-        }
     }
 
     fn failure_of(&self, outcome: &Result<Response<Bytes>, CallError>) -> Option<Failure> {
@@ -166,7 +141,10 @@ impl HttpClient for Collector {
         Self: 'f,
     {
         Box::pin(async move {
-            let outcome = self.exchange(self.request(request)).await;
+            let request = self.request(request);
+            let deadline = sys::now() + TIMEOUT;
+            let outcome =
+                self.pool.call("collector", &self.client, request, LARGEST, deadline).await;
             let failure = self.failure_of(&outcome);
             *self.failure.lock() = failure;
             Ok(outcome?)

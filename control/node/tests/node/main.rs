@@ -1,5 +1,6 @@
-//! Listeners and their TLS identities over real sockets.
+//! Listeners, their TLS identities and the API client over real sockets.
 
+mod client;
 mod identity;
 mod listener;
 mod tls;
