@@ -1,24 +1,23 @@
-//! `/v1/lab`: experiments on a running cluster. Each click is sent to it, and each verdict comes from its answers.
+//! `/v1/lab`: interactive experiments on a real cluster, whose responses decide each verdict.
 //!
-//! - `record` what the pages show · `stage` the cluster, in its `home` · `faults` of its origin · `remedies` for a
-//!   killed console
-//! - `experiment` what all of them have in common: `cut_off`, `old_copies`, `ordered_twice`, `sick_origin`
+//! - `experiment` the trait that `partition`, `stale_pages`, `idempotency` and `breaker` implement
+//! - `record` what the page shows · `cluster` calls to nodes · `faults` fault injection at the origin
+//!   · `undo` cleanup after the console was killed
 //!
 //! # Invariants
 //! - One experiment runs at a time, and one step of it.
-//! - What it broke is healed when it ends: by a click, when no page has shown it for [`UNSEEN`], [`LONGEST`] after its
-//!   last step, and with the console.
+//! - Its faults are undone when it ends: on request, after [`UNVIEWED_TIMEOUT`] or [`IDLE_TIMEOUT`],
+//!   and when the console stops.
 
-mod cut_off;
+mod breaker;
+pub(crate) mod cluster;
 mod experiment;
 mod faults;
-mod home;
-mod old_copies;
-mod ordered_twice;
+mod idempotency;
+mod partition;
 pub(crate) mod record;
-mod remedies;
-mod sick_origin;
-pub(crate) mod stage;
+mod stale_pages;
+mod undo;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::env;
@@ -28,6 +27,7 @@ use std::time::{Duration, Instant};
 
 use meridian_control_node::problem::{Code, Problem};
 use meridian_control_node::sys;
+use meridian_lab::workdir::remove_abandoned;
 use parking_lot::{Mutex, MutexGuard};
 use schemars::JsonSchema;
 use serde::Deserialize;
@@ -36,47 +36,46 @@ use tokio::time::sleep;
 use tokio_util::task::TaskTracker;
 
 use crate::answers::Answers;
-use crate::cluster::Role;
+use crate::cluster::{LAB_HOME, Role};
 use crate::feed::Feed;
-use crate::lab::cut_off::CutOff;
-use crate::lab::experiment::{Experiment, no_step};
-use crate::lab::home::remove_left;
-use crate::lab::old_copies::OldCopies;
-use crate::lab::ordered_twice::OrderedTwice;
+use crate::lab::breaker::Breaker;
+use crate::lab::cluster::{LabCluster, Launcher};
+use crate::lab::experiment::{Experiment, unknown_step};
+use crate::lab::idempotency::Idempotency;
+use crate::lab::partition::Partition;
 use crate::lab::record::{Cell, LabView, Note, Record};
-use crate::lab::remedies::Remedies;
-use crate::lab::sick_origin::SickOrigin;
-use crate::lab::stage::{Stage, Starter};
+use crate::lab::stale_pages::StalePages;
+use crate::lab::undo::UndoFile;
 use crate::nodes::Nodes;
 use crate::view::Broken;
 
-/// Time without a page that shows it, until an experiment ends.
-const UNSEEN: Duration = Duration::from_secs(45);
+/// An experiment ends when no page has shown it for this long.
+const UNVIEWED_TIMEOUT: Duration = Duration::from_secs(45);
 
-/// Time from the last step.
-const LONGEST: Duration = Duration::from_secs(600);
+/// An experiment ends this long after its last step.
+const IDLE_TIMEOUT: Duration = Duration::from_secs(600);
 
-/// Pause between looks at these times, and between tries to heal.
-const LOOK: Duration = Duration::from_secs(1);
+/// Between checks of these timeouts, and between attempts to undo faults.
+const POLL_INTERVAL: Duration = Duration::from_secs(1);
 
-/// Looks after which folders are removed that killed consoles have left.
-const TIDY_EVERY: u32 = 10;
+/// Polls between two removals of the directories that killed consoles have left.
+const CLEANUP_EVERY: u32 = 10;
 
-/// How often healing is tried: a busy node answers late, and a killed one starts again.
+/// Attempts to undo a fault: a busy node responds late, and a killed one restarts.
 const MAX_TRIES: u32 = 5;
 
 /// An experiment, its variants, and the rows of its notes.
-struct Plan {
+struct Spec {
     name: &'static str,
     variants: &'static [&'static str],
     notes: &'static [&'static str],
 }
 
-const PLANS: [Plan; 4] = [
-    Plan { name: "cap", variants: &["cp", "ap"], notes: &cut_off::NOTES },
-    Plan { name: "copies", variants: &["folder"], notes: &old_copies::NOTES },
-    Plan { name: "orders", variants: &["book"], notes: &ordered_twice::NOTES },
-    Plan { name: "breaker", variants: &sick_origin::VARIANTS, notes: &sick_origin::NOTES },
+const EXPERIMENTS: [Spec; 4] = [
+    Spec { name: "cap", variants: &["cp", "ap"], notes: &partition::NOTES },
+    Spec { name: "copies", variants: &["folder"], notes: &stale_pages::NOTES },
+    Spec { name: "orders", variants: &["book"], notes: &idempotency::NOTES },
+    Spec { name: "breaker", variants: &breaker::VARIANTS, notes: &breaker::NOTES },
 ];
 
 /// The body of `POST /v1/lab`.
@@ -98,47 +97,47 @@ pub(crate) struct StepOrder {
     step: String,
 }
 
-/// What a request wants of the lab.
-enum Wish {
-    Begin(LabOrder),
+enum Command {
+    Start(LabOrder),
     Step(String),
     End,
 }
 
-/// The experiments of this start.
+/// Runs the experiments of this console.
 pub(crate) struct Lab {
-    starter: Starter,
-    main: Arc<Nodes>,
+    launcher: Launcher,
+    /// The console's main cluster.
+    nodes: Arc<Nodes>,
     feed: Arc<Feed>,
     answers: Arc<Answers>,
-    /// Starts, steps and ends.
+    /// Tasks that run a [`Command`].
     steps: TaskTracker,
-    /// Clients of experiments.
+    /// Background traffic of experiments.
     clients: TaskTracker,
-    remedies: Remedies,
+    undo_file: UndoFile,
     state: Mutex<State>,
 }
 
 #[derive(Default)]
 struct State {
-    /// What the pages show, also after its end.
+    /// Of the last experiment, also after its end.
     record: Option<Arc<Record>>,
-    /// Taken out while a step is made.
+    /// Taken out while a step runs.
     running: Option<Running>,
-    /// A step, the start or the end is being made.
+    /// A [`Command`] is running.
     is_busy: bool,
-    seen: Option<Instant>,
-    acted: Option<Instant>,
+    viewed_at: Option<Instant>,
+    stepped_at: Option<Instant>,
     broken: Vec<Broken>,
     /// The notes of each experiment.
     notes: BTreeMap<&'static str, Vec<Note>>,
 }
 
 struct Running {
-    stage: Arc<Stage>,
-    play: Box<dyn Experiment>,
-    /// Steps that were made.
-    tried: BTreeSet<String>,
+    cluster: Arc<LabCluster>,
+    experiment: Box<dyn Experiment>,
+    /// Names of the steps that have succeeded.
+    completed: BTreeSet<String>,
 }
 
 impl std::fmt::Debug for Lab {
@@ -147,10 +146,10 @@ impl std::fmt::Debug for Lab {
     }
 }
 
-/// Gives the state back when a step ends, however it ends.
-struct Busy<'l>(&'l Lab);
+/// Clears `is_busy` when a command ends, also by a panic.
+struct BusyGuard<'l>(&'l Lab);
 
-impl Drop for Busy<'_> {
+impl Drop for BusyGuard<'_> {
     fn drop(&mut self) {
         self.0.state().is_busy = false;
     }
@@ -158,44 +157,52 @@ impl Drop for Busy<'_> {
 
 impl Lab {
     pub(crate) fn new(
-        starter: Starter,
-        main: Arc<Nodes>,
+        launcher: Launcher,
+        nodes: Arc<Nodes>,
         feed: Arc<Feed>,
         answers: Arc<Answers>,
-        left: Option<PathBuf>,
+        undo_path: Option<PathBuf>,
     ) -> Arc<Self> {
-        let (steps, clients, state) = (TaskTracker::new(), TaskTracker::new(), Mutex::default());
-        let remedies = Remedies(left);
-        Arc::new(Self { starter, main, feed, answers, steps, clients, remedies, state })
+        Arc::new(Self {
+            launcher,
+            nodes,
+            feed,
+            answers,
+            steps: TaskTracker::new(),
+            clients: TaskTracker::new(),
+            undo_file: UndoFile(undo_path),
+            state: Mutex::default(),
+        })
     }
 
     fn state(&self) -> MutexGuard<'_, State> {
         self.state.lock()
     }
 
-    /// What the running experiment has broken in the cluster of the console.
-    pub(crate) fn broken(&self) -> Vec<Broken> {
+    /// The faults that the running experiment has injected into the main cluster.
+    pub(crate) fn active_faults(&self) -> Vec<Broken> {
         self.state().broken.clone()
     }
 
-    /// After all links were healed by another button: an experiment that had cut some goes on without the cut.
-    pub(crate) async fn links_are_healed(self: &Arc<Self>) {
+    /// Call after all links were healed outside the lab, so that an experiment learns that its cut
+    /// is gone.
+    pub(crate) async fn on_links_healed(self: &Arc<Self>) {
         for _ in 0..MAX_TRIES {
-            if !self.broken().iter().any(|broken| broken.what == cut_off::CUT) {
+            if !self.active_faults().iter().any(|fault| fault.what == partition::CUT) {
                 return;
             }
-            match self.alone(Wish::Step(cut_off::HEAL.to_owned())).await {
+            match self.run_exclusive(Command::Step(partition::HEAL.to_owned())).await {
                 Ok(_) => return,
                 Err(problem) => {
                     tracing::debug!(reason = problem.detail, "the lab keeps a link cut")
                 }
             }
-            sleep(LOOK).await; // another step is being made
+            sleep(POLL_INTERVAL).await; // another step is running
         }
     }
 
-    /// Heals everything, after the stop.
-    pub(crate) async fn ended(&self) {
+    /// Waits for running steps, and ends the experiment.
+    pub(crate) async fn shutdown(&self) {
         self.steps.close();
         self.steps.wait().await;
         self.stop().await;
@@ -203,153 +210,149 @@ impl Lab {
         self.clients.wait().await;
     }
 
-    /// The record of the last experiment, and that a page shows it.
-    pub(crate) fn look(&self) -> Option<LabView> {
+    /// The record of the last experiment. Also resets [`UNVIEWED_TIMEOUT`].
+    pub(crate) fn view(&self) -> Option<LabView> {
         let mut state = self.state();
         let view = state.record.as_ref()?.view();
-        state.seen = Some(sys::now());
+        state.viewed_at = Some(sys::now());
         Some(view)
     }
 
-    /// The same for one experiment.
-    pub(crate) fn experiment(&self, id: &str) -> Result<LabView, Problem> {
+    pub(crate) fn view_by_id(&self, id: &str) -> Result<LabView, Problem> {
         let unknown = || Problem::new(Code::NotFound, format!("no experiment {id}"));
-        self.look().filter(|view| view.id == id).ok_or_else(unknown)
+        self.view().filter(|view| view.id == id).ok_or_else(unknown)
     }
 
-    /// Begins an experiment, and ends the one before.
-    pub(crate) async fn begin(self: &Arc<Self>, order: LabOrder) -> Result<LabView, Problem> {
-        self.alone(Wish::Begin(order)).await
+    /// Ends the running experiment first.
+    pub(crate) async fn start(self: &Arc<Self>, request: LabOrder) -> Result<LabView, Problem> {
+        self.run_exclusive(Command::Start(request)).await
     }
 
-    /// Makes a step.
     pub(crate) async fn step(
         self: &Arc<Self>,
         id: &str,
-        order: StepOrder,
+        request: StepOrder,
     ) -> Result<LabView, Problem> {
-        self.experiment(id)?;
-        self.alone(Wish::Step(order.step)).await
+        self.view_by_id(id)?;
+        self.run_exclusive(Command::Step(request.step)).await
     }
 
-    /// Ends an experiment, and heals what it broke.
+    /// Ends an experiment, and undoes its faults.
     pub(crate) async fn end(self: &Arc<Self>, id: &str) -> Result<LabView, Problem> {
-        self.experiment(id)?;
-        self.alone(Wish::End).await
+        self.view_by_id(id)?;
+        self.run_exclusive(Command::End).await
     }
 
-    /// Does something that no other request may do meanwhile, and completes it when its client has left.
-    async fn alone(self: &Arc<Self>, wish: Wish) -> Result<LabView, Problem> {
+    /// Rejects concurrent commands. Runs in a task, so that it completes even if the client leaves.
+    async fn run_exclusive(self: &Arc<Self>, command: Command) -> Result<LabView, Problem> {
         if std::mem::replace(&mut self.state().is_busy, true) {
             return Err(Problem::new(Code::Conflict, "the previous step is still running"));
         }
         let lab = Arc::clone(self);
-        let doing = self.steps.spawn(async move {
-            let busy = Busy(&lab);
-            let done = match wish {
-                Wish::Begin(order) => lab.start(&order).await,
-                Wish::Step(step) => lab.act(&step).await,
-                Wish::End => {
+        let task = self.steps.spawn(async move {
+            let busy = BusyGuard(&lab);
+            let result = match command {
+                Command::Start(request) => lab.start_experiment(&request).await,
+                Command::Step(step) => lab.run_step(&step).await,
+                Command::End => {
                     lab.stop().await;
                     Ok(())
                 }
             };
             drop(busy);
-            done
+            result
         });
-        doing
-            .await
+        task.await
             .map_err(|error| Problem::new(Code::Conflict, format!("the step failed: {error}")))??;
-        self.look().ok_or_else(|| Problem::new(Code::NotFound, "there is no experiment"))
+        self.view().ok_or_else(|| Problem::new(Code::NotFound, "there is no experiment"))
     }
 
-    /// Ends what runs, and starts an experiment.
-    async fn start(&self, order: &LabOrder) -> Result<(), Problem> {
-        let plan = PLANS.iter().find(|plan| plan.name == order.experiment.trim());
-        let known = || PLANS.map(|plan| plan.name).join(", ");
+    async fn start_experiment(&self, request: &LabOrder) -> Result<(), Problem> {
+        let spec = EXPERIMENTS.iter().find(|spec| spec.name == request.experiment.trim());
+        let names = || EXPERIMENTS.map(|spec| spec.name).join(", ");
         let unknown =
-            || Problem::new(Code::BadRequest, format!("experiment must be one of {}", known()));
-        let plan = plan.ok_or_else(unknown)?;
+            || Problem::new(Code::BadRequest, format!("experiment must be one of {}", names()));
+        let spec = spec.ok_or_else(unknown)?;
         let variant =
-            order.variant.as_deref().or(plan.variants.first().copied()).unwrap_or_default();
-        let column = plan.variants.iter().position(|one| *one == variant);
+            request.variant.as_deref().or(spec.variants.first().copied()).unwrap_or_default();
+        let column = spec.variants.iter().position(|candidate| *candidate == variant);
         let unknown = || {
             Problem::new(
                 Code::BadRequest,
-                format!("variant must be one of {}", plan.variants.join(", ")),
+                format!("variant must be one of {}", spec.variants.join(", ")),
             )
         };
         let column = column.ok_or_else(unknown)?;
         self.stop().await;
-        let stage = Arc::new(self.stage(plan, variant).await?);
-        let record = Arc::new(self.record(plan, column, stage.dir()));
-        match self.play(plan, variant, &stage, &record).await {
-            Ok(play) => {
-                if !stage.is_own() {
-                    self.remedies.keep(&play.remedies());
+        let cluster = Arc::new(self.select_cluster(spec, variant).await?);
+        let record = Arc::new(self.new_record(spec, column, cluster.dir()));
+        match self.create_experiment(spec, variant, &cluster, &record).await {
+            Ok(experiment) => {
+                if !cluster.is_private() {
+                    self.undo_file.save(&experiment.undo_actions());
                 }
                 let mut state = self.state();
-                (state.record, state.seen) = (Some(Arc::clone(&record)), Some(sys::now()));
-                state.acted = state.seen;
+                state.record = Some(Arc::clone(&record));
+                state.viewed_at = Some(sys::now());
+                state.stepped_at = state.viewed_at;
                 drop(state);
-                self.keep(Running { stage, play, tried: BTreeSet::new() });
+                self.publish_steps(Running { cluster, experiment, completed: BTreeSet::new() });
                 Ok(())
             }
             Err(problem) => {
-                stage.end().await;
+                cluster.stop().await;
                 Err(problem)
             }
         }
     }
 
-    /// The cluster of the console if it fits, else one that is started now.
-    async fn stage(&self, plan: &Plan, variant: &str) -> Result<Stage, Problem> {
-        let cluster = self.main.cluster();
-        let has = |role| {
-            cluster.nodes.iter().filter(|node| node.role == role && node.api.is_some()).count()
-        };
-        let fits = match plan.name {
-            "cap" => {
-                cluster.consistency == variant && cluster.net.is_some() && has(Role::Control) >= 3
-            }
+    /// The main cluster if it suits the experiment, or else a new private one.
+    async fn select_cluster(&self, spec: &Spec, variant: &str) -> Result<LabCluster, Problem> {
+        let main = self.nodes.cluster();
+        let has =
+            |role| main.nodes.iter().filter(|node| node.role == role && node.api.is_some()).count();
+        let fits = match spec.name {
+            "cap" => main.consistency == variant && main.net.is_some() && has(Role::Control) >= 3,
             "orders" => has(Role::Origin) > 0 && has(Role::Edge) > 0,
             _ => false, // real visitors would get old pages and errors
         };
         if fits {
-            return Ok(Stage::main(Arc::clone(&self.main)));
+            return Ok(LabCluster::attach(Arc::clone(&self.nodes)));
         }
-        let is_cap = plan.name == "cap";
+        let is_cap = spec.name == "cap";
         let consistency = if is_cap { variant } else { "cp" }.to_owned();
-        Stage::own(&self.starter, |home| {
-            let more = match plan.name {
-                "copies" => old_copies::site(home)?,
-                "breaker" => sick_origin::options(home, variant)?,
+        LabCluster::start_private(&self.launcher, |dir| {
+            let extra = match spec.name {
+                "copies" => stale_pages::prepare_cluster(dir)?,
+                "breaker" => breaker::prepare_cluster(dir, variant)?,
                 _ => Vec::new(),
             };
             let replicas = if is_cap { "3" } else { "1" }; // one is ready sooner
             let size = ["--replicas", replicas, "--consistency"].map(str::to_owned);
-            Ok(size.into_iter().chain([consistency]).chain(more).collect())
+            Ok(size.into_iter().chain([consistency]).chain(extra).collect())
         })
         .await
     }
 
-    fn record(&self, plan: &Plan, column: usize, dir: Option<String>) -> Record {
-        let cells = vec![Cell::default(); plan.variants.len()];
-        let anew = || plan.notes.iter().map(|name| Note { name, cells: cells.clone() }).collect();
-        let mut notes: Vec<Note> = self.state().notes.get(plan.name).cloned().unwrap_or_else(anew);
+    fn new_record(&self, spec: &Spec, column: usize, dir: Option<String>) -> Record {
+        let cells = vec![Cell::default(); spec.variants.len()];
+        let empty_notes =
+            || spec.notes.iter().map(|name| Note { name, cells: cells.clone() }).collect();
+        let mut notes: Vec<Note> =
+            self.state().notes.get(spec.name).cloned().unwrap_or_else(empty_notes);
         for cell in notes.iter_mut().filter_map(|note| note.cells.get_mut(column)) {
             *cell = Cell::default();
         }
         let view = LabView {
-            id: format!("{:x}", sys::random_u64()), // also new after another start
+            id: format!("{:x}", sys::random_u64()), // unique across restarts of the console
             change: 0,
-            experiment: plan.name,
-            variant: plan.variants.get(column).copied().unwrap_or_default(),
+            experiment: spec.name,
+            variant: spec.variants.get(column).copied().unwrap_or_default(),
             running: true,
             own_cluster: dir.is_some(),
             dir,
             lines: Vec::new(),
-            wall: plan.name == "cap",
+            wall: spec.name == "cap",
             rows: Vec::new(),
             steps: Vec::new(),
             next: None,
@@ -358,82 +361,87 @@ impl Lab {
         Record::new(Arc::clone(&self.answers), column, view)
     }
 
-    async fn play(
+    async fn create_experiment(
         &self,
-        plan: &Plan,
+        spec: &Spec,
         variant: &str,
-        stage: &Arc<Stage>,
+        cluster: &Arc<LabCluster>,
         record: &Arc<Record>,
     ) -> Result<Box<dyn Experiment>, Problem> {
-        let mut play: Box<dyn Experiment> = match plan.name {
-            "cap" => Box::new(CutOff::begin(stage, variant == "ap").await?),
-            "copies" => Box::new(OldCopies::begin(stage).await?),
-            "orders" => Box::new(OrderedTwice::begin(stage).await?),
+        let mut experiment: Box<dyn Experiment> = match spec.name {
+            "cap" => Box::new(Partition::start(cluster, variant == "ap").await?),
+            "copies" => Box::new(StalePages::start(cluster).await?),
+            "orders" => Box::new(Idempotency::start(cluster).await?),
             _ => {
-                let (feed, clients) = (&self.feed, &self.clients);
-                Box::new(SickOrigin::begin(stage, record, feed, clients, variant).await?)
+                Box::new(Breaker::start(cluster, record, &self.feed, &self.clients, variant).await?)
             }
         };
-        record.change(|view| view.lines = play.lines());
-        play.introduce(stage, record).await?;
-        Ok(play)
+        record.update(|view| view.lines = experiment.participants());
+        experiment.show_initial_state(cluster, record).await?;
+        Ok(experiment)
     }
 
-    /// Shows the steps that are left, and waits for the next one.
-    fn keep(&self, running: Running) {
-        let (mut steps, next) = (running.play.steps(), running.play.next(&running.tried));
-        if let Some(dir) = running.stage.dir() {
+    /// Shows the available steps, and puts the experiment back into the state.
+    fn publish_steps(&self, running: Running) {
+        let mut steps = running.experiment.steps();
+        let next = running.experiment.next_step(&running.completed);
+        if let Some(dir) = running.cluster.dir() {
             for step in steps.iter_mut().filter(|step| !step.command.is_empty()) {
                 step.command += &format!(" --dir {dir}");
             }
         }
-        let broken = if running.stage.is_own() { Vec::new() } else { running.play.broken() };
+        let broken = if running.cluster.is_private() {
+            Vec::new()
+        } else {
+            running.experiment.active_faults()
+        };
         let mut state = self.state();
         state.broken = broken;
         state.running = Some(running);
         let record = state.record.clone();
         drop(state);
         if let Some(record) = record {
-            record.change(|view| (view.steps, view.next) = (steps, next));
+            record.update(|view| (view.steps, view.next) = (steps, next));
         }
     }
 
-    async fn act(&self, step: &str) -> Result<(), Problem> {
+    async fn run_step(&self, step: &str) -> Result<(), Problem> {
         let (running, record) = {
             let mut state = self.state();
-            state.acted = Some(sys::now());
+            state.stepped_at = Some(sys::now());
             (state.running.take(), state.record.clone())
         };
         let (Some(mut running), Some(record)) = (running, record) else {
             return Err(Problem::new(Code::Conflict, "this experiment has ended: start it again"));
         };
-        let may = running.play.steps().iter().any(|one| one.name == step && one.may);
-        let acted = if may {
-            running.play.act(&running.stage, &record, step).await
+        let is_enabled =
+            running.experiment.steps().iter().any(|offered| offered.name == step && offered.may);
+        let result = if is_enabled {
+            running.experiment.run_step(&running.cluster, &record, step).await
         } else {
-            Err(no_step(step))
+            Err(unknown_step(step))
         };
-        if acted.is_ok() {
-            running.tried.insert(step.to_owned());
+        if result.is_ok() {
+            running.completed.insert(step.to_owned());
         }
-        self.keep(running);
-        acted
+        self.publish_steps(running);
+        result
     }
 
     /// Ends the experiment, if one runs.
     async fn stop(&self) {
         let running = self.state().running.take();
         if let Some(running) = running {
-            self.heal(running).await;
+            self.tear_down(running).await;
         }
     }
 
-    async fn heal(&self, mut running: Running) {
-        // A cluster of its own ends, with all that is broken in it.
-        let tries = if running.stage.is_own() { 0 } else { MAX_TRIES };
+    async fn tear_down(&self, mut running: Running) {
+        // The faults of a private cluster end with it.
+        let tries = if running.cluster.is_private() { 0 } else { MAX_TRIES };
         for left in (0..tries).rev() {
-            let Err(problem) = running.play.heal(&running.stage).await else {
-                self.remedies.forget();
+            let Err(problem) = running.experiment.undo(&running.cluster).await else {
+                self.undo_file.remove();
                 break;
             };
             if left == 0 {
@@ -442,66 +450,68 @@ impl Lab {
                     "could not undo the faults of an experiment"
                 );
             } else {
-                sleep(LOOK).await;
+                sleep(POLL_INTERVAL).await;
             }
         }
-        drop(running.play); // its clients leave
-        running.stage.end().await;
+        drop(running.experiment); // stops its background traffic
+        running.cluster.stop().await;
         let mut state = self.state();
         state.broken.clear();
         let record = state.record.clone();
         if let Some(record) = record {
-            record.change(|view| (view.running, view.steps, view.next) = (false, Vec::new(), None));
+            record.update(|view| (view.running, view.steps, view.next) = (false, Vec::new(), None));
             let view = record.view();
             state.notes.insert(view.experiment, view.notes);
         }
     }
 
-    /// Whether people have left the experiment that runs.
-    fn is_left(&self) -> bool {
+    fn is_abandoned(&self) -> bool {
         let state = self.state();
-        let past = |since: Option<Instant>, limit| {
+        let is_expired = |since: Option<Instant>, limit| {
             since.is_some_and(|since| sys::now().saturating_duration_since(since) > limit)
         };
-        state.running.is_some() && (past(state.seen, UNSEEN) || past(state.acted, LONGEST))
+        state.running.is_some()
+            && (is_expired(state.viewed_at, UNVIEWED_TIMEOUT)
+                || is_expired(state.stepped_at, IDLE_TIMEOUT))
     }
 
-    /// Heals what a killed console has left. Meanwhile no experiment begins.
+    /// Undoes the faults that a killed console has left. No experiment can start meanwhile.
     async fn recover(&self) {
-        let left = self.remedies.kept();
-        if left.is_empty() {
+        let actions = self.undo_file.load();
+        if actions.is_empty() {
             return;
         }
         self.state().is_busy = true;
-        let _busy = Busy(self);
-        while self.main.cluster().nodes.is_empty() {
-            sleep(LOOK).await; // it is not known yet
+        let _busy = BusyGuard(self);
+        while self.nodes.cluster().nodes.is_empty() {
+            sleep(POLL_INTERVAL).await; // the cluster is not known yet
         }
-        for remedy in &left {
+        for action in &actions {
             for _ in 0..MAX_TRIES {
-                let Err(problem) = remedy.apply(&self.main).await else { break };
+                let Err(problem) = action.apply(&self.nodes).await else { break };
                 tracing::warn!(
                     reason = problem.detail,
                     "cannot undo the faults that a killed console left behind"
                 );
-                sleep(LOOK).await;
+                sleep(POLL_INTERVAL).await;
             }
         }
-        self.remedies.forget();
+        self.undo_file.remove();
     }
 
-    /// Ends experiments that people have left, until the stop.
-    pub(crate) async fn watch(self: &Arc<Self>) {
+    /// Ends abandoned experiments and removes abandoned directories, until it is cancelled.
+    pub(crate) async fn run_cleanup(self: &Arc<Self>) {
         self.recover().await;
-        for look in 0_u32.. {
-            if look % TIDY_EVERY == 0
-                && let Err(error) = spawn_blocking(|| remove_left(&env::temp_dir())).await
+        for tick in 0_u32.. {
+            if tick % CLEANUP_EVERY == 0
+                && let Err(error) =
+                    spawn_blocking(|| remove_abandoned(&env::temp_dir(), LAB_HOME)).await
             {
                 tracing::error!(%error, "removing old folders failed");
             }
-            sleep(LOOK).await;
-            if self.is_left()
-                && let Err(problem) = self.alone(Wish::End).await
+            sleep(POLL_INTERVAL).await;
+            if self.is_abandoned()
+                && let Err(problem) = self.run_exclusive(Command::End).await
             {
                 tracing::debug!(reason = problem.detail, "an experiment ends later");
             }

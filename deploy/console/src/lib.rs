@@ -70,7 +70,7 @@ use crate::feed::{CHANGE, CLUSTER, Feed, SECOND};
 use crate::figures::Counts;
 use crate::files::Files;
 use crate::lab::Lab;
-use crate::lab::stage::Starter;
+use crate::lab::cluster::Launcher;
 use crate::loads::{LoadCommand, Loads};
 use crate::nodes::Nodes;
 use crate::service::Service;
@@ -167,13 +167,13 @@ impl Bound {
         let feed = Feed::new(stop.clone());
         let nodes = Arc::new(Nodes::new(Arc::clone(&calls)));
         let answers = Arc::new(Answers::new(Arc::clone(&feed), stop.clone()));
-        let starter = Starter {
+        let launcher = Launcher {
             program: settings.load.program.clone(),
             describe_at: settings.describe_at,
             calls: Arc::clone(&calls),
         };
         let lab = Lab::new(
-            starter,
+            launcher,
             Arc::clone(&nodes),
             Arc::clone(&feed),
             Arc::clone(&answers),
@@ -192,14 +192,14 @@ impl Bound {
         let service = Arc::new(Service(Arc::clone(&console)));
         tokio::join!(
             stop.run_until_cancelled(watching),
-            stop.run_until_cancelled(console.lab.watch()),
+            stop.run_until_cancelled(console.lab.run_cleanup()),
             serve_api(self.listener, limits(), service, stop.clone()),
         );
         tokio::join!(
             console.feed.ended(),
             console.answers.ended(),
             console.loads.ended(),
-            console.lab.ended(),
+            console.lab.shutdown(),
         );
     }
 }
@@ -245,7 +245,7 @@ async fn watch(console: &Console, mut watch: Watch) {
         if view.nodes.is_empty() {
             continue; // the cluster is not known yet
         }
-        view.broken.extend(console.lab.broken());
+        view.broken.extend(console.lab.active_faults());
         let feed = &console.feed;
         if view != told {
             feed.tell(CLUSTER, None, &view);

@@ -122,16 +122,16 @@ impl Console {
             Does::Cut => json(done, &cuts::cut(&self.nodes, &order(&body)?).await?),
             Does::HealCuts => {
                 let healed = cuts::heal(&self.nodes).await?;
-                lab.links_are_healed().await;
+                lab.on_links_healed().await;
                 json(done, &healed)
             }
             Does::ListLoads => json(done, &self.loads.list()),
             Does::StartLoad => json(StatusCode::CREATED, &self.loads.start(&order(&body)?)?),
             Does::ShowLoad => json(done, &self.loads.one(name)?),
             Does::StopLoad => json(done, &self.loads.stop(name)?),
-            Does::ShowLab => json(done, &lab.look()),
-            Does::BeginLab => json(done, &lab.begin(order(&body)?).await?),
-            Does::ShowExperiment => json(done, &lab.experiment(name)?),
+            Does::ShowLab => json(done, &lab.view()),
+            Does::BeginLab => json(done, &lab.start(order(&body)?).await?),
+            Does::ShowExperiment => json(done, &lab.view_by_id(name)?),
             Does::EndExperiment => json(done, &lab.end(name).await?),
             Does::MakeStep => json(done, &lab.step(name, order(&body)?).await?),
             Does::ShowOrigins => json(done, &edges::origins(&self.nodes).await),

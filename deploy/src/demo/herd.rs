@@ -7,75 +7,81 @@ use http::uri::PathAndQuery;
 use meridian_load::arrivals::{ClientResult, burst, unique_paths};
 use serde_json::json;
 
-use crate::demo::scene::Paths;
-use crate::demo::stage::{Setup, Stage, StageRef};
-use crate::demo::story::{Bound, Story};
+use crate::demo::cluster::{ClusterOptions, ClusterRef, DemoCluster};
+use crate::demo::load::Paths;
+use crate::demo::report::{Bound, Report};
 use crate::demo::wait::{TIMEOUT, wait_until};
 use crate::error::CommandError;
 
-/// The result of one burst.
-struct Herd {
+struct Burst {
     results: Vec<ClientResult>,
-    /// Requests that the origin counted.
-    seen: u64,
+    origin_requests: u64,
 }
 
-/// Runs the demo.
-pub(crate) async fn play(running: Option<&Stage>, story: &mut Story) -> Result<(), CommandError> {
-    let site = story.broken.then(|| json!({ "rule": [{ "name": "demo", "bypass": true }] }));
-    let setup = Setup { site, ..Setup::new(story.regions(&["fra", "iad", "nrt"], 2)) };
-    let stage = StageRef::of(running, &setup).await?;
-    let clients: usize = if story.is_long() { 500 } else { 200 };
-    let edges = stage.cluster.edges.len();
-    let path = unique_paths(&Paths::of(&stage).await?.unique, rand::random(), 1)?;
-    stage.faults(&json!([{ "delay": "500ms" }])).await?;
+pub(crate) async fn run(
+    running: Option<&DemoCluster>,
+    report: &mut Report,
+) -> Result<(), CommandError> {
+    let site = report.broken.then(|| json!({ "rule": [{ "name": "demo", "bypass": true }] }));
+    let options =
+        ClusterOptions { site, ..ClusterOptions::new(report.regions(&["fra", "iad", "nrt"], 2)) };
+    let cluster = ClusterRef::reuse_or_start(running, &options).await?;
+    let clients: usize = if report.is_long() { 500 } else { 200 };
+    let edges = cluster.info.edges.len();
+    let path = unique_paths(&Paths::discover(&cluster).await?.unique, rand::random(), 1)?;
+    cluster.set_faults(&json!([{ "delay": "500ms" }])).await?;
 
-    story.narrate(
+    report.begin_phase(
         "cold",
         &format!(
             "{clients} clients, each with its own connection, request one object that is not \
              cached from {edges} edges. The origin takes half a second for it."
         ),
     )?;
-    let cold = herd(&stage, &path, clients).await?;
-    print_burst(story, &cold)?;
+    let cold = send_burst(&cluster, &path, clients).await?;
+    print_burst(report, &cold)?;
 
-    stage.expire_all().await?;
-    story.narrate(
+    cluster.expire_all().await?;
+    report.begin_phase(
         "expired",
         "Every edge marks the object as stale, and all clients request it again at once.",
     )?;
-    let expired = herd(&stage, &path, clients).await?;
-    print_burst(story, &expired)?;
-    stage.faults(&json!([])).await?;
+    let expired = send_burst(&cluster, &path, clients).await?;
+    print_burst(report, &expired)?;
+    cluster.set_faults(&json!([])).await?;
 
     for (when, herd) in [("cold", cold), ("expired", expired)] {
-        let seen = herd.seen as f64;
+        let origin_requests = herd.origin_requests as f64;
         let claim = format!("{when}: requests that reached the origin");
-        story.count(&claim, seen, "", Bound::Exactly(edges as f64));
-        let good = herd.results.iter().filter(|results| results.status == Some(200)).count() as f64;
+        report.check_count(&claim, origin_requests, Bound::Exactly(edges as f64));
+        let successful =
+            herd.results.iter().filter(|result| result.status == Some(200)).count() as f64;
         let claim = format!("{when}: successful clients");
-        story.count(&claim, good, "", Bound::Exactly(clients as f64));
-        let slowest = herd.results.iter().map(|results| results.took).max();
+        report.check_count(&claim, successful, Bound::Exactly(clients as f64));
+        let slowest = herd.results.iter().map(|result| result.took).max();
         let claim = format!("{when}: time until the last response");
-        story.time(&claim, slowest);
+        report.record_time(&claim, slowest);
     }
     Ok(())
 }
 
-async fn herd(stage: &Stage, path: &[PathAndQuery], clients: usize) -> Result<Herd, CommandError> {
-    let before = stage.origin_requests().await?;
-    let results = burst(&stage.edges()?, path, clients, Duration::ZERO, TIMEOUT).await?;
+async fn send_burst(
+    cluster: &DemoCluster,
+    path: &[PathAndQuery],
+    clients: usize,
+) -> Result<Burst, CommandError> {
+    let before = cluster.origin_requests().await?;
+    let results = burst(&cluster.edge_endpoints()?, path, clients, Duration::ZERO, TIMEOUT).await?;
     // Stale responses may have answered all clients before the revalidation reached the origin.
-    wait_until(async || stage.pulse().await.in_flight == 0).await;
-    Ok(Herd { results, seen: stage.origin_requests().await? - before })
+    wait_until(async || cluster.edge_stats().await.in_flight == 0).await;
+    Ok(Burst { results, origin_requests: cluster.origin_requests().await? - before })
 }
 
-fn print_burst(story: &Story, herd: &Herd) -> Result<(), CommandError> {
-    let shared = herd.results.iter().filter(|results| results.is_collapsed).count();
+fn print_burst(report: &Report, herd: &Burst) -> Result<(), CommandError> {
+    let shared = herd.results.iter().filter(|result| result.is_collapsed).count();
     let clients = herd.results.len();
-    story.show(&format!(
+    report.print(&format!(
         "  {clients} responses, {shared} of them from a shared fetch; requests to the origin: {}",
-        herd.seen
+        herd.origin_requests
     ))
 }

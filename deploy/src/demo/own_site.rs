@@ -32,9 +32,9 @@ const DEFAULT_REPORT: &str = "meridian-outage.html";
 const DAY: u64 = 86_400;
 const MAX_DURATION: HumanDuration = HumanDuration::secs(30 * DAY);
 
-/// Runs the demo on the site at `url`.
-pub(super) async fn play(url: &str, args: &DemoArgs) -> Result<(), CommandError> {
-    let (own, after) = (&*args.own, args.own.after);
+pub(super) async fn run(url: &str, args: &DemoArgs) -> Result<(), CommandError> {
+    let own = &*args.own;
+    let after = args.own.after;
     if after.max(own.max_time) > MAX_DURATION {
         return Err(CommandError::Usage(format!(
             "--after and --max-time must be at most {MAX_DURATION}"
@@ -94,7 +94,8 @@ async fn measure_last_resort(
     args: &OwnSiteArgs,
 ) -> Result<Option<String>, CommandError> {
     let mut fetcher = Fetcher::new(&cdn, interval, args.max_time);
-    let (mut warmed, mut missed) = (Vec::new(), 0);
+    let mut warmed = Vec::new();
+    let mut missed = 0;
     for row in rows.iter_mut().filter(|row| row.is_lost()) {
         match fetcher.fetch(&row.url).await {
             Ok(response) if response.status == row.before => warmed.push(row),

@@ -4,9 +4,12 @@ use std::time::{Duration, Instant};
 
 use serde_json::{Value, json};
 
-use crate::demo::replica::{Answer, Replica, decide, patiently, purge, read, replicas, set, word};
-use crate::demo::stage::{Setup, Stage};
-use crate::demo::story::{Bound, Story, milliseconds};
+use crate::demo::cluster::{ClusterOptions, DemoCluster};
+use crate::demo::replica::{
+    Replica, Timed, connect_replicas, describe_result, purge_tag, read_register, retry_timed,
+    retry_until_decided, write_register,
+};
+use crate::demo::report::{Bound, Report, milliseconds};
 use crate::demo::wait::{repeat_until, retry};
 use crate::error::CommandError;
 use crate::table::Table;
@@ -22,10 +25,13 @@ const STEPS: [&str; 6] = [
 ];
 
 /// The result and duration of each step.
-type Column = Vec<(String, Duration)>;
+type StepResults = Vec<(String, Duration)>;
 
 /// Runs the demo with its own clusters.
-pub(crate) async fn play(running: Option<&Stage>, story: &mut Story) -> Result<(), CommandError> {
+pub(crate) async fn run(
+    running: Option<&DemoCluster>,
+    report: &mut Report,
+) -> Result<(), CommandError> {
     if running.is_some() {
         let text = "this demo compares two clusters of its own: omit --dir";
         return Err(CommandError::Usage(text.to_owned()));
@@ -35,103 +41,110 @@ pub(crate) async fn play(running: Option<&Stage>, story: &mut Story) -> Result<(
         ("cp", "Three replicas use a common log. One of them is disconnected."),
         ("ap", "The same steps, but each replica answers on its own."),
     ] {
-        story.narrate(consistency, text)?;
-        columns.push(script(if story.broken { "ap" } else { consistency }).await?);
+        report.begin_phase(consistency, text)?;
+        columns.push(run_steps(if report.broken { "ap" } else { consistency }).await?);
     }
     let [cp, ap] = columns.as_slice() else { return Ok(()) };
     let mut table = Table::default().words("").words("cp").words("ap");
-    let cell = |(word, took): &(String, Duration)| format!("{word}, {:.1} ms", milliseconds(*took));
+    let cell =
+        |(text, elapsed): &(String, Duration)| format!("{text}, {:.1} ms", milliseconds(*elapsed));
     for ((step, cp), ap) in STEPS.iter().zip(cp).zip(ap) {
         table.row([(*step).to_owned(), cell(cp), cell(ap)]);
     }
-    story.show(&format!("\n{table}"))?;
-    let done = |column: &Column, word: &str, range: std::ops::Range<usize>| {
+    report.print(&format!("\n{table}"))?;
+    let count = |column: &StepResults, text: &str, range: std::ops::Range<usize>| {
         let steps = column.iter().skip(range.start).take(range.len());
-        steps.filter(|(outcome_of, _)| outcome_of == word).count() as f64
+        steps.filter(|(result, _)| result == text).count() as f64
     };
     let three = Bound::Exactly(3.0);
-    story.count(
+    report.check_count(
         "cp: calls that the disconnected replica refuses",
-        done(cp, "503 no_quorum", 0..3),
-        "",
+        count(cp, "503 no_quorum", 0..3),
         three,
     );
-    story.count(
+    report.check_count(
         "ap: calls that the disconnected replica answers",
-        done(ap, "done", 0..3),
-        "",
+        count(ap, "done", 0..3),
         three,
     );
     let two = Bound::Exactly(2.0);
-    story.count("cp: calls that the others answer", done(cp, "done", 3..5), "", two);
-    story.count("ap: calls that the others answer", done(ap, "done", 3..5), "", two);
+    report.check_count("cp: calls that the others answer", count(cp, "done", 3..5), two);
+    report.check_count("ap: calls that the others answer", count(ap, "done", 3..5), two);
     let one = Bound::Exactly(1.0);
-    story.count("cp: refused changes without effect", done(cp, "never", 5..6), "", one);
-    story.count("ap: accepted changes on every replica", done(ap, "everywhere", 5..6), "", one);
+    report.check_count("cp: refused changes without effect", count(cp, "never", 5..6), one);
+    report.check_count("ap: accepted changes on every replica", count(ap, "everywhere", 5..6), one);
     Ok(())
 }
 
-async fn script(consistency: &'static str) -> Result<Column, CommandError> {
-    let stage = Stage::open(&Setup::replicated("fra", consistency)).await?;
-    let replicas = replicas(&stage)?;
-    let [alone, others @ ..] = replicas.as_slice() else {
+async fn run_steps(consistency: &'static str) -> Result<StepResults, CommandError> {
+    let cluster = DemoCluster::start(&ClusterOptions::replicated("fra", consistency)).await?;
+    let replicas = connect_replicas(&cluster)?;
+    let [isolated, others @ ..] = replicas.as_slice() else {
         return Err(CommandError::Failed("a cluster has no replica".to_owned()));
     };
     let Some(other) = others.first() else {
         return Err(CommandError::Failed("a cluster has one replica".to_owned()));
     };
-    patiently(Instant::now(), async || set(other, &json!("before")).await).await?;
+    retry_timed(Instant::now(), async || write_register(other, &json!("before")).await).await?;
     let cut = Instant::now();
     for other in others {
-        stage.cut(&alone.name, &other.name).await?;
+        cluster.cut(&isolated.name, &other.name).await?;
     }
     let tag = format!("demo-{:016x}", rand::random::<u64>());
-    let (mut column, of_others) =
-        tokio::join!(disconnected(alone, &tag), connected(other, &tag, cut));
-    column.extend(of_others?);
+    let (mut column, connected) =
+        tokio::join!(call_isolated(isolated, &tag), call_connected(other, &tag, cut));
+    column.extend(connected?);
     let healed = Instant::now();
-    stage.heal().await?;
-    patiently(healed, async || set(alone, &json!("healed")).await).await?;
-    column.push((spread(&replicas, &tag).await?, healed.elapsed()));
+    cluster.heal().await?;
+    retry_timed(healed, async || write_register(isolated, &json!("healed")).await).await?;
+    column.push((describe_replication(&replicas, &tag).await?, healed.elapsed()));
     Ok(column)
 }
 
 /// The calls to the disconnected replica.
-async fn disconnected(alone: &Replica, tag: &str) -> Column {
+async fn call_isolated(isolated: &Replica, tag: &str) -> StepResults {
+    let value = json!("by the disconnected replica");
     vec![
-        outcome_of(decide(async || set(alone, &json!("by the disconnected replica")).await).await),
-        outcome_of(decide(async || purge(alone, tag).await).await),
-        outcome_of(decide(async || read(alone).await).await),
+        summarize(retry_until_decided(async || write_register(isolated, &value).await).await),
+        summarize(retry_until_decided(async || purge_tag(isolated, tag).await).await),
+        summarize(retry_until_decided(async || read_register(isolated).await).await),
     ]
 }
 
 /// The calls to another replica, at the same time: their duration shows when it works again.
-async fn connected(other: &Replica, tag: &str, cut: Instant) -> Result<Column, CommandError> {
-    let (_, written) = patiently(cut, async || set(other, &json!("by the others")).await).await?;
-    let (begun, again) = (Instant::now(), format!("{tag}-others"));
-    let (_, purged) = patiently(begun, async || purge(other, &again).await).await?;
+async fn call_connected(
+    other: &Replica,
+    tag: &str,
+    cut: Instant,
+) -> Result<StepResults, CommandError> {
+    let (_, written) =
+        retry_timed(cut, async || write_register(other, &json!("by the others")).await).await?;
+    let started = Instant::now();
+    let other_tag = format!("{tag}-others");
+    let (_, purged) = retry_timed(started, async || purge_tag(other, &other_tag).await).await?;
     Ok(vec![("done".to_owned(), written), ("done".to_owned(), purged)])
 }
 
-fn outcome_of<T>(answer: Answer<T>) -> (String, Duration) {
-    (word(&answer.outcome), answer.took)
+fn summarize<T>(call: Timed<T>) -> (String, Duration) {
+    (describe_result(&call.result), call.elapsed)
 }
 
-/// Whether the history of all replicas contains the purge of `tag`, or none does.
-async fn spread(replicas: &[Replica], tag: &str) -> Result<String, CommandError> {
-    let is_it =
+/// Waits until all replicas have the purge of `tag` or none has, and says which.
+async fn describe_replication(replicas: &[Replica], tag: &str) -> Result<String, CommandError> {
+    let has_tag =
         |purge: &Value| purge.pointer("/selectors/0/tag").and_then(Value::as_str) == Some(tag);
     let count = async || {
-        let mut having = 0;
+        let mut with_purge = 0;
         for replica in replicas {
             let history: Value = retry(async || replica.client.get("/v1/purges").await).await?;
             let purges = history.get("purges").and_then(Value::as_array);
-            having += usize::from(purges.is_some_and(|purges| purges.iter().any(is_it)));
+            with_purge += usize::from(purges.is_some_and(|purges| purges.iter().any(has_tag)));
         }
-        Ok::<_, CommandError>(having)
+        Ok::<_, CommandError>(with_purge)
     };
-    let is_spreading = |having: &usize| (1..replicas.len()).contains(having);
-    Ok(match repeat_until(count, |having| !having.as_ref().is_ok_and(is_spreading)).await? {
+    let is_spreading = |with_purge: &usize| (1..replicas.len()).contains(with_purge);
+    let is_settled = |count: &Result<usize, _>| !count.as_ref().is_ok_and(is_spreading);
+    Ok(match repeat_until(count, is_settled).await? {
         0 => "never".to_owned(),
         some if some == replicas.len() => "everywhere".to_owned(),
         some => format!("at {some} replicas"),

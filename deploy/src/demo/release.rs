@@ -13,9 +13,9 @@ use serde_json::{Value, json};
 use tempfile::TempDir;
 
 use crate::client::Client;
-use crate::demo::stage::{Setup, Stage};
-use crate::demo::story::{Bound, Story, milliseconds};
-use crate::demo::visitors::Visitors;
+use crate::demo::clients::ClientPool;
+use crate::demo::cluster::{ClusterOptions, DemoCluster};
+use crate::demo::report::{Bound, Report, milliseconds};
 use crate::demo::wait::connect;
 use crate::error::CommandError;
 
@@ -27,7 +27,7 @@ const SITE: [(&str, &str); 10] = [
          <script type=module src=js/main.js></script><img src=img/logo.svg alt=Shop>",
     ),
     ("about.html", "<!doctype html><title>About</title><link rel=stylesheet href=/css/app.css>"),
-    (PLAIN, "<!doctype html><title>Terms</title><p>Nothing is loaded here."),
+    (UNCHANGED_PAGE, "<!doctype html><title>Terms</title><p>Nothing is loaded here."),
     ("css/app.css", "@import \"base.css\";\nbody { background: url(../img/logo.svg) }\n"),
     (STYLE, "body { color: black }\n"),
     ("js/main.js", "import { view } from './lib/view.js';\nview(document.title);\n"),
@@ -41,7 +41,7 @@ const STYLE: &str = "css/base.css";
 /// A file that is large enough for a delta.
 const THEME: &str = "css/theme.css";
 /// A page that does not change.
-const PLAIN: &str = "terms.html";
+const UNCHANGED_PAGE: &str = "terms.html";
 /// The original names whose content changes with it.
 const CHANGED: [&str; 4] = ["/about.html", "/css/app.css", "/css/base.css", "/index.html"];
 
@@ -49,159 +49,171 @@ const CHANGED: [&str; 4] = ["/about.html", "/css/app.css", "/css/base.css", "/in
 const CLIENTS: usize = 4;
 
 /// The site and its cluster.
-struct Shop {
-    stage: Stage,
-    folder: TempDir,
+struct TestSite {
+    cluster: DemoCluster,
+    dir: TempDir,
     edges: Vec<Client>,
     /// How long to observe clients after each step.
-    watched: Duration,
+    observe_time: Duration,
     /// Which edges a change waits for.
     wait: &'static str,
 }
 
-/// A finished step, and the page that clients must not get after it.
-struct Step {
-    begun: Instant,
+/// A finished publish or rollback, and the hash of the page that clients must not get after it.
+struct Change {
+    started: Instant,
     done: Instant,
     outdated: u64,
 }
 
-/// Runs the demo.
-pub(crate) async fn play(running: Option<&Stage>, story: &mut Story) -> Result<(), CommandError> {
+pub(crate) async fn run(
+    running: Option<&DemoCluster>,
+    report: &mut Report,
+) -> Result<(), CommandError> {
     if running.is_some() {
         let text = "this demo would replace the site of a running cluster: omit --dir";
         return Err(CommandError::Usage(text.to_owned()));
     }
-    let shop = Shop::open(story).await?;
+    let site = TestSite::start(report).await?;
     let files = SITE.len() + 1; // with THEME
-    story.narrate(
+    report.begin_phase(
         "published",
         &format!(
             "{files} files are published, while {CLIENTS} clients in each region send requests."
         ),
     )?;
-    shop.stage.meridian(&["publish", &shop.site(), "--verify"]).await?;
-    let yesterday = shop.assets().await?;
-    let clients = shop.start_clients();
-    clients.watch(shop.watched / 4).await?;
-    if story.broken {
-        shop.stage.cut("edge", "control").await?; // no purge reaches an edge any more
+    site.cluster.run_command(&["publish", &site.path(), "--verify"]).await?;
+    let old_assets = site.fetch_assets().await?;
+    let clients = site.start_clients();
+    clients.run_for(site.observe_time / 4).await?;
+    if report.broken {
+        site.cluster.cut("edge", "control").await?; // no purge reaches an edge any more
     }
 
-    let changed = shop.change(story).await?;
-    clients.watch(shop.watched).await?;
-    let lost = f64::from(shop.lost(&yesterday).await);
-    let of = format!("of {}", yesterday.len() * shop.edges.len());
-    let none = Bound::Exactly(0.0);
-    story.count("changed: missing assets of the old page", lost, &of, none);
+    let changed = site.publish_change(report).await?;
+    clients.run_for(site.observe_time).await?;
+    let missing = f64::from(site.count_missing(&old_assets).await);
+    let total = format!("of {}", old_assets.len() * site.edges.len());
+    let zero = Bound::Exactly(0.0);
+    report.check_amount("changed: missing assets of the old page", missing, &total, zero);
 
-    let rolled_back = shop.roll_back(story).await?;
-    clients.watch(shop.watched).await?;
-    let visits = clients.stop().await;
+    let rolled_back = site.roll_back(report).await?;
+    clients.run_for(site.observe_time).await?;
+    let records = clients.stop().await;
     let steps = [
-        ("changed: old pages in later requests", &changed, rolled_back.begun),
+        ("changed: old pages in later requests", &changed, rolled_back.started),
         ("rolled back: withdrawn pages in later requests", &rolled_back, Instant::now()),
     ];
-    for (claim, step, end) in steps {
-        let during = visits.iter().filter(|visits| visits.begun >= step.done && visits.begun < end);
-        let outdated = during.clone().filter(|visits| visits.result == Some(step.outdated)).count();
-        story.count(claim, outdated as f64, &format!("of {}", during.count()), none);
+    for (claim, change, end) in steps {
+        let during =
+            records.iter().filter(|record| record.started >= change.done && record.started < end);
+        let outdated =
+            during.clone().filter(|record| record.result == Some(change.outdated)).count();
+        report.check_amount(claim, outdated as f64, &format!("of {}", during.count()), zero);
     }
-    let errors = visits.iter().filter(|visits| visits.result.is_none()).count() as f64;
-    story.count("whole demo: errors", errors, &format!("of {}", visits.len()), none);
+    let errors = records.iter().filter(|record| record.result.is_none()).count() as f64;
+    report.check_amount("whole demo: errors", errors, &format!("of {}", records.len()), zero);
     // After the clients have stopped: edges compress with a lower priority than they serve.
-    if story.broken { Ok(()) } else { shop.measure_delta(story).await }
+    if report.broken { Ok(()) } else { site.measure_delta(report).await }
 }
 
-impl Shop {
-    async fn open(story: &Story) -> Result<Self, CommandError> {
-        let stage = Stage::open(&Setup::new(story.regions(&["fra", "iad", "nrt"], 2))).await?;
-        let folder = TempDir::with_prefix("meridian-site-")
+impl TestSite {
+    async fn start(report: &Report) -> Result<Self, CommandError> {
+        let cluster =
+            DemoCluster::start(&ClusterOptions::new(report.regions(&["fra", "iad", "nrt"], 2)))
+                .await?;
+        let dir = TempDir::with_prefix("meridian-site-")
             .map_err(|source| CommandError::System { what: "make a folder", source })?;
         for (name, text) in SITE {
-            write(folder.path(), name, text)?;
+            write_file(dir.path(), name, text)?;
         }
-        write(folder.path(), THEME, &build_theme("black"))?;
-        let edges = stage.cluster.edges.iter().map(|edge| connect(&edge.url, None));
+        write_file(dir.path(), THEME, &build_theme("black"))?;
+        let edges = cluster.info.edges.iter().map(|edge| connect(&edge.url, None));
         let edges = edges.collect::<Result<_, _>>()?;
-        let watched =
-            Duration::from_secs(u64::from(story.seconds)) / if story.is_long() { 1 } else { 2 };
-        let wait = if story.broken { "none" } else { "effective" };
-        Ok(Self { stage, folder, edges, watched, wait })
+        let observe_time =
+            Duration::from_secs(u64::from(report.seconds)) / if report.is_long() { 1 } else { 2 };
+        let wait = if report.broken { "none" } else { "effective" };
+        Ok(Self { cluster, dir, edges, observe_time, wait })
     }
 
-    fn site(&self) -> String {
-        self.folder.path().to_string_lossy().into_owned()
+    fn path(&self) -> String {
+        self.dir.path().to_string_lossy().into_owned()
     }
 
-    /// Hash of the entry page from an edge.
-    async fn page(&self) -> Result<u64, CommandError> {
+    async fn hash_page(&self) -> Result<u64, CommandError> {
         let edge = self.edges.first().ok_or_else(|| CommandError::Failed("no edge".to_owned()))?;
         Ok(hash(&edge.bytes("/").await?))
     }
 
-    /// Changes one file, publishes, and judges the purge.
-    async fn change(&self, story: &mut Story) -> Result<Step, CommandError> {
+    /// Changes one file, publishes, and checks the purge.
+    async fn publish_change(&self, report: &mut Report) -> Result<Change, CommandError> {
         for edge in &self.edges {
-            edge.bytes(&format!("/{PLAIN}")).await?;
+            edge.bytes(&format!("/{UNCHANGED_PAGE}")).await?;
         }
-        let outdated = self.page().await?;
+        let outdated = self.hash_page().await?;
         let text = format!("One line of {STYLE} changes, and the site is published again.");
-        story.narrate("changed", &text)?;
-        write(self.folder.path(), STYLE, "body { color: rebeccapurple }\n")?;
-        let begun = Instant::now();
-        let output = self.stage.meridian(&["publish", &self.site(), "--wait", self.wait]).await?;
+        report.begin_phase("changed", &text)?;
+        write_file(self.dir.path(), STYLE, "body { color: rebeccapurple }\n")?;
+        let started = Instant::now();
+        let output =
+            self.cluster.run_command(&["publish", &self.path(), "--wait", self.wait]).await?;
         let done = Instant::now();
         let changed = output.get("changed").cloned().unwrap_or_default();
-        let took = milliseconds(done - begun);
-        story.show(&format!("  done in {took:.0} ms; purged by one operation: {changed}"))?;
+        let elapsed = milliseconds(done - started);
+        report.print(&format!("  done in {elapsed:.0} ms; purged by one operation: {changed}"))?;
         let exact = f64::from(u8::from(changed == json!(CHANGED)));
         let claim = "changed: purged exactly the files with new content";
-        story.count(claim, exact, "", Bound::Exactly(1.0));
+        report.check_count(claim, exact, Bound::Exactly(1.0));
         let mut fetched = 0;
         for edge in &self.edges {
-            let status = edge.cache_status(&format!("/{PLAIN}")).await?;
+            let status = edge.cache_status(&format!("/{UNCHANGED_PAGE}")).await?;
             fetched += u32::from(!status.contains("; hit"));
         }
         let claim = "changed: edges that lost an unchanged page";
-        story.count(claim, f64::from(fetched), "", Bound::Exactly(0.0));
-        Ok(Step { begun, done, outdated })
+        report.check_count(claim, f64::from(fetched), Bound::Exactly(0.0));
+        Ok(Change { started, done, outdated })
     }
 
-    async fn measure_delta(&self, story: &mut Story) -> Result<(), CommandError> {
-        story.narrate(
+    async fn measure_delta(&self, report: &mut Report) -> Result<(), CommandError> {
+        report.begin_phase(
             "delta",
             &format!("One of 2,000 lines of {THEME} changes. Browsers have the old version."),
         )?;
-        write(self.folder.path(), THEME, &build_theme("teal"))?;
-        let output = self.stage.meridian(&["publish", &self.site()]).await?;
+        write_file(self.dir.path(), THEME, &build_theme("teal"))?;
+        let output = self.cluster.run_command(&["publish", &self.path()]).await?;
         let size = |key| output.pointer(key).and_then(Value::as_f64);
         let sizes = size("/deltas/0/bytes").zip(size("/deltas/0/full_bytes"));
         let (delta, full) =
             sizes.ok_or_else(|| CommandError::Failed("no edge made a delta".to_owned()))?;
         let claim = "delta: bytes that a returning browser downloads";
-        story.count(claim, delta, &format!("of {full}"), Bound::AtMost((full / 10.0).floor()));
+        report.check_amount(
+            claim,
+            delta,
+            &format!("of {full}"),
+            Bound::AtMost((full / 10.0).floor()),
+        );
         Ok(())
     }
 
-    async fn roll_back(&self, story: &mut Story) -> Result<Step, CommandError> {
-        let outdated = self.page().await?;
-        story.narrate("rolled back", "The previous release is restored.")?;
-        let begun = Instant::now();
-        self.stage.meridian(&["rollback", "previous", "--wait", self.wait]).await?;
-        Ok(Step { begun, done: Instant::now(), outdated })
+    async fn roll_back(&self, report: &mut Report) -> Result<Change, CommandError> {
+        let outdated = self.hash_page().await?;
+        report.begin_phase("rolled back", "The previous release is restored.")?;
+        let started = Instant::now();
+        self.cluster.run_command(&["rollback", "previous", "--wait", self.wait]).await?;
+        Ok(Change { started, done: Instant::now(), outdated })
     }
 
     /// The assets of the entry page, recursively, as a client has them.
-    async fn assets(&self) -> Result<BTreeMap<String, Bytes>, CommandError> {
+    async fn fetch_assets(&self) -> Result<BTreeMap<String, Bytes>, CommandError> {
         let edge = self.edges.first().ok_or_else(|| CommandError::Failed("no edge".to_owned()))?;
-        let (mut assets, mut wanted) = (BTreeMap::new(), vec!["/index.html".to_owned()]);
-        while let Some(path) = wanted.pop() {
+        let mut assets = BTreeMap::new();
+        let mut queue = vec!["/index.html".to_owned()];
+        while let Some(path) = queue.pop() {
             if assets.contains_key(&path) {
                 continue;
             }
             let bytes = edge.bytes(&path).await?;
-            wanted.extend(loaded(&path, &String::from_utf8_lossy(&bytes)));
+            queue.extend(loaded(&path, &String::from_utf8_lossy(&bytes)));
             assets.insert(path, bytes);
         }
         assets.remove("/index.html");
@@ -209,21 +221,21 @@ impl Shop {
     }
 
     /// The number of `assets` that are missing or different on some edge.
-    async fn lost(&self, assets: &BTreeMap<String, Bytes>) -> u32 {
-        let mut lost = 0;
+    async fn count_missing(&self, assets: &BTreeMap<String, Bytes>) -> u32 {
+        let mut missing = 0;
         for edge in &self.edges {
             for (path, bytes) in assets {
-                let is_same = edge.bytes(path).await.is_ok_and(|got| got == *bytes);
-                lost += u32::from(!is_same);
+                let is_same = edge.bytes(path).await.is_ok_and(|body| body == *bytes);
+                missing += u32::from(!is_same);
             }
         }
-        lost
+        missing
     }
 
     /// Starts clients that request the entry page from every edge, and record its hash.
-    fn start_clients(&self) -> Visitors<u64> {
+    fn start_clients(&self) -> ClientPool<u64> {
         let edges = self.edges.clone();
-        Visitors::start(CLIENTS * edges.len(), move |number| {
+        ClientPool::start(CLIENTS * edges.len(), move |number| {
             let edge = edges.get(number % edges.len()).cloned();
             async move {
                 let edge = edge.ok_or_else(|| CommandError::Failed("no edge".to_owned()))?;
@@ -240,11 +252,11 @@ fn build_theme(color: &str) -> String {
     format!("body {{ color: {color} }}\n{}", rules.collect::<String>())
 }
 
-fn write(folder: &Path, name: &str, text: &str) -> Result<(), CommandError> {
-    let file = folder.join(name);
-    let made =
+fn write_file(dir: &Path, name: &str, text: &str) -> Result<(), CommandError> {
+    let file = dir.join(name);
+    let result =
         file.parent().map_or(Ok(()), fs::create_dir_all).and_then(|()| fs::write(file, text));
-    made.map_err(|source| CommandError::System { what: "write a site", source })
+    result.map_err(|source| CommandError::System { what: "write a site", source })
 }
 
 fn hash(bytes: &Bytes) -> u64 {

@@ -1,5 +1,5 @@
-//! An edge is killed under load, and URLs are purged before it is back. What it had stored answers again
-//! from its disk; what was purged does not.
+//! An edge is killed under load, and URLs are purged before it is back. It then serves its cache
+//! from disk, except for the purged URLs.
 
 use std::time::Instant;
 
@@ -11,122 +11,145 @@ use meridian_load::seen::Seen;
 use rustix::process::{Pid, Signal, kill_process};
 
 use crate::cluster::EdgeEntry;
-use crate::demo::scene::{Paths, STORED, Scene};
-use crate::demo::stage::{Setup, Stage, StageRef};
-use crate::demo::story::{Bound, Story, milliseconds};
+use crate::demo::cluster::{ClusterOptions, ClusterRef, DemoCluster};
+use crate::demo::load::{CACHED_PATHS, Load, Paths};
+use crate::demo::report::{Bound, Report, milliseconds};
 use crate::demo::wait::{TIMEOUT, connect, repeat_until, wait_until};
 use crate::error::CommandError;
 
-/// URLs that stay, and as many that are purged. The clients ask for others: so the first request for
-/// each after the restart is one of this demo.
+/// Number of URLs that stay cached, and of those that are purged. The background load uses other
+/// URLs, so that the demo sends the first request for each after the restart.
 const URLS: usize = 20;
 
-/// An edge writes to its disk what is requested twice. The third request finds it stored.
-const REQUESTS: usize = 3;
+/// An edge writes a response to disk on its second request. The third one finds it there.
+const WARM_UP_REQUESTS: usize = 3;
 
 /// Requests per second.
 const RATE: f64 = 60.0;
 
-/// The hit ratio may be so many points lower than before.
+/// Percentage points by which the hit ratio may drop.
 const TOLERANCE: f64 = 2.0;
 
-/// Runs the demo.
-pub(crate) async fn play(running: Option<&Stage>, story: &mut Story) -> Result<(), CommandError> {
-    let (has_disk_cache, site) = (!story.broken, Some(Setup::long_ttl()));
-    let setup = Setup::new(story.regions(&["fra", "iad"], 1));
-    let stage = StageRef::of(running, &Setup { has_disk: has_disk_cache, site, ..setup }).await?;
-    let paths = Paths::of(&stage).await?;
-    let edge = stage.cluster.edges.first().cloned();
+pub(crate) async fn run(
+    running: Option<&DemoCluster>,
+    report: &mut Report,
+) -> Result<(), CommandError> {
+    let has_disk_cache = !report.broken;
+    let site = Some(ClusterOptions::long_ttl());
+    let options = ClusterOptions::new(report.regions(&["fra", "iad"], 1));
+    let cluster = ClusterRef::reuse_or_start(
+        running,
+        &ClusterOptions { has_disk: has_disk_cache, site, ..options },
+    )
+    .await?;
+    let paths = Paths::discover(&cluster).await?;
+    let edge = cluster.info.edges.first().cloned();
     let edge = edge.ok_or_else(|| CommandError::Failed("this cluster has no edge".to_owned()))?;
-    let (stay, leave) = (variants(&paths, "stays")?, variants(&paths, "purged")?);
-    store(&stage, &paths, &edge, &[&stay[..], &leave[..]].concat()).await?;
+    let kept_urls = build_urls(&paths, "stays")?;
+    let purged_urls = build_urls(&paths, "purged")?;
+    fill_cache(&cluster, &paths, &edge, &[&kept_urls[..], &purged_urls[..]].concat()).await?;
 
-    story.narrate(
+    report.begin_phase(
         "normal",
         &format!(
             "{} has {} URLs cached, in memory and on its disk. {RATE} requests arrive each second, \
-             for {STORED} of them.",
+             for {CACHED_PATHS} of them.",
             edge.name,
-            2 * URLS + STORED
+            2 * URLS + CACHED_PATHS
         ),
     )?;
-    let phase = story.seconds.div_ceil(2);
-    let mut scene = Scene::begin(&stage, &paths, RATE, 0.0, TIMEOUT).await?;
-    let mut normal = scene.watch(story, phase).await?;
-    normal.seen.add(&scene.drain().await?);
+    let phase = report.seconds.div_ceil(2);
+    let mut load = Load::start(&cluster, &paths, RATE, 0.0, TIMEOUT).await?;
+    let mut normal = load.measure_for(report, phase).await?;
+    normal.traffic.add(&load.drain().await?);
 
-    story.narrate(
+    report.begin_phase(
         "killed",
         &format!("{} gets SIGKILL, and {URLS} of its URLs are purged.", edge.name),
     )?;
     let killed = Instant::now();
     kill(&edge)?;
-    purge(&stage, &leave).await?;
+    purge(&cluster, &purged_urls).await?;
     let purged = Instant::now();
-    wait_for_restart(&stage, &edge).await?;
+    wait_for_restart(&cluster, &edge).await?;
     let is_loaded = |disk: &DiskStatus| disk.state != "loading";
-    wait_for(&stage, &edge, |status, asked| {
-        has_disk(status, is_loaded) && knows_purges(status, asked, purged)
+    wait_for_status(&cluster, &edge, |status, queried_at| {
+        disk_matches(status, is_loaded) && has_purges_until(status, queried_at, purged)
     })
     .await?;
-    let back = killed.elapsed();
-    let (old, wrong) = (hits(&edge, stay.iter()).await?, hits(&edge, leave.iter()).await?);
-    story.show(&format!(
+    let downtime = killed.elapsed();
+    let kept_hits = count_hits(&edge, kept_urls.iter()).await?;
+    let purged_hits = count_hits(&edge, purged_urls.iter()).await?;
+    report.print(&format!(
         "  purged after {:.0} ms, back after {:.0} ms",
         milliseconds(purged.duration_since(killed)),
-        milliseconds(back)
+        milliseconds(downtime)
     ))?;
-    scene.watch(story, 1).await?; // the second in which it was away
-    scene.drain().await?;
+    load.measure_for(report, 1).await?; // the second in which it was away
+    load.drain().await?;
 
-    story.narrate("back", &format!("{} restarts with its cache intact.", edge.name))?;
-    let mut after = scene.watch(story, phase).await?;
-    after.seen.add(&scene.end().await?);
+    report.begin_phase("back", &format!("{} restarts with its cache intact.", edge.name))?;
+    let mut after = load.measure_for(report, phase).await?;
+    after.traffic.add(&load.stop().await?);
 
-    let (of, none) = (format!("of {URLS}"), Bound::Exactly(0.0));
+    let total = format!("of {URLS}");
+    let zero = Bound::Exactly(0.0);
     let claim = "back: URLs whose old content answers the first request";
-    story.count(claim, old as f64, &of, Bound::Exactly(URLS as f64));
-    story.count("back: purged URLs that are answered from the cache", wrong as f64, &of, none);
-    let least = Bound::AtLeast(hit_ratio(&normal.seen) - TOLERANCE);
-    story.count("back: hit ratio of the clients, as before", hit_ratio(&after.seen), "%", least);
-    let errors = after.seen.all().errors as f64;
-    story.count("back: failed requests", errors, "", none);
-    story.time("from the kill until it is back", Some(back));
+    report.check_amount(claim, kept_hits as f64, &total, Bound::Exactly(URLS as f64));
+    report.check_amount(
+        "back: purged URLs that are answered from the cache",
+        purged_hits as f64,
+        &total,
+        zero,
+    );
+    let min = Bound::AtLeast(hit_ratio(&normal.traffic) - TOLERANCE);
+    report.check_amount(
+        "back: hit ratio of the clients, as before",
+        hit_ratio(&after.traffic),
+        "%",
+        min,
+    );
+    let errors = after.traffic.all().errors as f64;
+    report.check_count("back: failed requests", errors, zero);
+    report.record_time("from the kill until it is back", Some(downtime));
     Ok(())
 }
 
-/// URLs of their own for this demo, with the content of those that the clients request.
-fn variants(paths: &Paths, name: &str) -> Result<Vec<PathAndQuery>, CommandError> {
+/// Separate cache keys for the files that the background load requests.
+fn build_urls(paths: &Paths, name: &str) -> Result<Vec<PathAndQuery>, CommandError> {
     let variant = |(number, path): (usize, &PathAndQuery)| {
         PathAndQuery::try_from(format!("{}?{name}={number}", path.path()))
             .map_err(|error| CommandError::Failed(error.to_string()))
     };
-    paths.stored.iter().cycle().take(URLS).enumerate().map(variant).collect()
+    paths.cached.iter().cycle().take(URLS).enumerate().map(variant).collect()
 }
 
-/// Has the edge store `own` and what the clients request, in memory and on its disk.
-async fn store(
-    stage: &Stage,
+/// Makes the edge cache `extra` and the paths of the background load, in memory and on disk.
+async fn fill_cache(
+    cluster: &DemoCluster,
     paths: &Paths,
     edge: &EdgeEntry,
-    own: &[PathAndQuery],
+    extra: &[PathAndQuery],
 ) -> Result<(), CommandError> {
-    // What an edge stores before its first contact with the control plane does not outlast that.
-    let begun = Instant::now();
-    for each in &stage.cluster.edges {
-        wait_for(stage, each, |status, asked| knows_purges(status, asked, begun)).await?;
+    // An edge drops what it has cached before its first contact with the control plane.
+    let started = Instant::now();
+    for other in &cluster.info.edges {
+        wait_for_status(cluster, other, |status, queried_at| {
+            has_purges_until(status, queried_at, started)
+        })
+        .await?;
     }
-    paths.warm(stage).await?;
-    for _ in 0..REQUESTS {
-        hits(edge, paths.stored.iter().chain(own)).await?;
+    paths.warm(cluster).await?;
+    for _ in 0..WARM_UP_REQUESTS {
+        count_hits(edge, paths.cached.iter().chain(extra)).await?;
     }
-    let urls = (STORED + own.len()) as u64;
+    let urls = (CACHED_PATHS + extra.len()) as u64;
     let is_written = |disk: &DiskStatus| disk.waiting_bytes == 0 && disk.urls >= urls;
-    wait_for(stage, edge, |status, _asked| has_disk(status, is_written)).await
+    wait_for_status(cluster, edge, |status, _asked| disk_matches(status, is_written)).await
 }
 
-/// Requests each path once, and counts the answers from the store.
-async fn hits(
+/// Requests each path once.
+async fn count_hits(
     edge: &EdgeEntry,
     paths: impl Iterator<Item = &PathAndQuery>,
 ) -> Result<usize, CommandError> {
@@ -138,19 +161,19 @@ async fn hits(
     Ok(hits)
 }
 
-/// Waits until an edge has this status. `is_so` also gets the time of the question.
-async fn wait_for(
-    stage: &Stage,
+/// `condition` also gets the time at which the status was queried.
+async fn wait_for_status(
+    cluster: &DemoCluster,
     edge: &EdgeEntry,
-    is_so: impl Fn(&EdgeStatus, Instant) -> bool,
+    condition: impl Fn(&EdgeStatus, Instant) -> bool,
 ) -> Result<(), CommandError> {
-    let admin = connect(&edge.admin, stage.token.clone())?;
-    let look = async || {
-        let asked = Instant::now();
+    let admin = connect(&edge.admin, cluster.token.clone())?;
+    let attempt = async || {
+        let queried_at = Instant::now();
         let status = admin.get::<EdgeStatus>("/v1/status").await;
-        (status.as_ref().is_ok_and(|status| is_so(status, asked)), status)
+        (status.as_ref().is_ok_and(|status| condition(status, queried_at)), status)
     };
-    let (is_ready, status) = repeat_until(look, |(is_ready, _)| *is_ready).await;
+    let (is_ready, status) = repeat_until(attempt, |(is_ready, _)| *is_ready).await;
     if is_ready {
         return Ok(());
     }
@@ -158,24 +181,23 @@ async fn wait_for(
     Err(CommandError::Failed(format!("{} is not ready: {control:?}, {disk:?}", edge.name)))
 }
 
-/// Whether an edge has all purges that were accepted before `since`, which is before it was `asked`. A
-/// restarted edge remembers when it last had all, so that any answer would not do.
-fn knows_purges(status: &EdgeStatus, asked: Instant, since: Instant) -> bool {
+/// Whether an edge has all purges that were accepted before `since`. A restarted edge remembers its
+/// last sync, so it is not enough that it reports a staleness.
+fn has_purges_until(status: &EdgeStatus, queried_at: Instant, since: Instant) -> bool {
     let staleness = status.control.as_ref().and_then(|control| control.staleness_seconds);
-    staleness.is_some_and(|seconds| seconds < asked.duration_since(since).as_secs_f64())
+    staleness.is_some_and(|seconds| seconds < queried_at.duration_since(since).as_secs_f64())
 }
 
-/// An edge without a disk has nothing to wait for; then the claims fail.
-fn has_disk(status: &EdgeStatus, in_state: impl Fn(&DiskStatus) -> bool) -> bool {
-    status.disk.as_ref().is_none_or(in_state)
+/// True without a disk: there is nothing to wait for, and the checks will fail.
+fn disk_matches(status: &EdgeStatus, condition: impl Fn(&DiskStatus) -> bool) -> bool {
+    status.disk.as_ref().is_none_or(condition)
 }
 
-/// Purges these paths.
-async fn purge(stage: &Stage, paths: &[PathAndQuery]) -> Result<(), CommandError> {
+async fn purge(cluster: &DemoCluster, paths: &[PathAndQuery]) -> Result<(), CommandError> {
     let selectors = paths.iter().map(|path| Selector::Url(path.to_string())).collect();
     let order = PurgeOrder::new(selectors, false);
     // Not "effective": the killed edge could not acknowledge it.
-    stage.purge(&order, "none", |_| true).await.map(drop)
+    cluster.purge(&order, "none", |_| true).await.map(drop)
 }
 
 /// Ends the process at once, like a crash.
@@ -189,10 +211,11 @@ fn kill(edge: &EdgeEntry) -> Result<(), CommandError> {
 }
 
 /// Waits until `up` has started it again, and it is ready.
-async fn wait_for_restart(stage: &Stage, killed: &EdgeEntry) -> Result<(), CommandError> {
+async fn wait_for_restart(cluster: &DemoCluster, killed: &EdgeEntry) -> Result<(), CommandError> {
     let is_new =
         |edge: &EdgeEntry| edge.name == killed.name && edge.pid.is_some() && edge.pid != killed.pid;
-    if wait_until(async || stage.cluster_now().is_ok_and(|now| now.edges.iter().any(is_new))).await
+    if wait_until(async || cluster.reload_info().is_ok_and(|now| now.edges.iter().any(is_new)))
+        .await
     {
         return Ok(());
     }
@@ -200,6 +223,6 @@ async fn wait_for_restart(stage: &Stage, killed: &EdgeEntry) -> Result<(), Comma
 }
 
 /// In percent.
-fn hit_ratio(seen: &Seen) -> f64 {
-    100.0 * seen.stored.hits as f64 / seen.stored.requests.max(1) as f64
+fn hit_ratio(traffic: &Seen) -> f64 {
+    100.0 * traffic.stored.hits as f64 / traffic.stored.requests.max(1) as f64
 }

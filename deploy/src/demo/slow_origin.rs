@@ -1,10 +1,10 @@
-//! The origin takes 30 s for each response, which is worse than an outage. Requests for stored
+//! The origin takes 30 s for each response, which is worse than an outage. Requests for cached
 //! responses are not affected, no client waits longer than the deadline, and all resources stay
 //! within their limits.
 //!
 //! Clients and edges share a machine, and many new connections alone keep it busy. So the same
 //! burst of clients comes three times: with a fast origin, to measure this effect on requests for
-//! stored responses; with a slow origin, spread over a few seconds; and with a slow origin all at
+//! cached responses; with a slow origin, spread over a few seconds; and with a slow origin all at
 //! once.
 
 use std::cell::Cell;
@@ -13,33 +13,32 @@ use std::time::Duration;
 use meridian_load::arrivals::{ClientResult, burst, unique_paths};
 use serde_json::json;
 
-use crate::demo::pulse::Pulse;
-use crate::demo::scene::{Paths, Phase, STORED, Scene, UNIQUE_SHARE};
-use crate::demo::stage::{Setup, Stage, StageRef};
-use crate::demo::story::{Bound, Second, Story, milliseconds};
+use crate::demo::cluster::{ClusterOptions, ClusterRef, DemoCluster};
+use crate::demo::edge_stats::EdgeStats;
+use crate::demo::load::{CACHED_PATHS, Load, Paths, Phase, UNIQUE_SHARE};
+use crate::demo::report::{Bound, Report, Sample, milliseconds};
 use crate::demo::wait::{TIMEOUT, repeat_until};
 use crate::error::CommandError;
 use crate::table::Table;
 
-/// The limits in a cluster.
 #[derive(Debug, Clone, Copy)]
-struct Bounds {
+struct Limits {
     deadline: Duration,
     max_requests: u64,
     max_queue: u64,
 }
 
 /// The default limits.
-const DEFAULTS: Bounds =
-    Bounds { deadline: Duration::from_secs(65), max_requests: 256, max_queue: 1_024 };
+const DEFAULTS: Limits =
+    Limits { deadline: Duration::from_secs(65), max_requests: 256, max_queue: 1_024 };
 
 /// A shorter deadline, so that the demo takes a minute instead of five.
-const LARGE: Bounds = Bounds { deadline: Duration::from_secs(5), ..DEFAULTS };
+const LARGE: Limits = Limits { deadline: Duration::from_secs(5), ..DEFAULTS };
 
 /// The same for a small burst, which should also reach the limits.
-const SMALL: Bounds = Bounds { max_requests: 64, max_queue: 64, ..LARGE };
+const SMALL: Limits = Limits { max_requests: 64, max_queue: 64, ..LARGE };
 
-impl Bounds {
+impl Limits {
     fn settings(self) -> String {
         let Self { deadline, max_requests, max_queue } = self;
         format!(
@@ -55,193 +54,199 @@ impl Bounds {
 /// The delay of the slow origin.
 const DELAY: Duration = Duration::from_secs(30);
 
-/// Margin for the random number of permanent clients that wait at one time.
+/// Margin for the random number of background clients that wait at one time.
 const MARGIN: f64 = 1.5;
 
 /// Memory per waiting client, and the common part, in MiB.
-const MEMORY_FOR_CLIENT: f64 = 0.125;
-const MEMORY_BESIDE: f64 = 64.0;
+const MEMORY_PER_CLIENT: f64 = 0.125;
+const BASE_MEMORY: f64 = 64.0;
 
 /// A connection has a task, and so has its queued or running fetch.
-const TASKS_FOR_CONNECTION: u64 = 2;
+const TASKS_PER_CONNECTION: u64 = 2;
 /// Listeners, idle origin connections, and maintenance.
-const TASKS_BESIDE: u64 = 128;
+const BASE_TASKS: u64 = 128;
 
-/// The measurements of a burst.
-struct Crowd {
+struct BurstResult {
     phase: Phase,
     results: Vec<ClientResult>,
 }
 
-impl Crowd {
-    /// The p99 latency of requests for stored paths.
+impl BurstResult {
+    /// The p99 latency of requests for cached paths.
     fn p99(&self) -> Duration {
-        self.phase.seen.stored.latency(0.99).unwrap_or_default()
+        self.phase.traffic.stored.latency(0.99).unwrap_or_default()
     }
 
     /// The longest wait of its clients.
     fn slowest(&self) -> Duration {
-        self.results.iter().map(|results| results.took).max().unwrap_or_default()
+        self.results.iter().map(|result| result.took).max().unwrap_or_default()
     }
 }
 
-/// All measurements.
-struct Course {
-    bounds: Bounds,
+struct Results {
+    limits: Limits,
     clients: usize,
-    /// Requests per second of the permanent clients.
+    /// Requests per second of the background load.
     rate: f64,
     edges: u64,
     normal: Phase,
-    crowd: Crowd,
-    spread: Crowd,
-    at_once: Crowd,
+    fast: BurstResult,
+    spread: BurstResult,
+    at_once: BurstResult,
     has_closed: bool,
     after: Phase,
     /// The status of the edges when all clients have left.
-    left: Pulse,
+    idle: EdgeStats,
 }
 
-/// Runs the demo.
-pub(crate) async fn play(running: Option<&Stage>, story: &mut Story) -> Result<(), CommandError> {
-    let (seconds, is_long) = (story.seconds, story.is_long());
-    let (rate, clients, own) = if is_long { (200.0, 2_000, LARGE) } else { (60.0, 200, SMALL) };
-    let bounds = if running.is_some() { DEFAULTS } else { own };
-    let unlimited = Bounds { max_requests: 10_000, max_queue: 10_000, ..own };
-    let settings = if story.broken { unlimited } else { own }.settings();
-    let stage = StageRef::of(running, &Setup { settings, ..Setup::new("fra") }).await?;
-    let paths = Paths::of(&stage).await?;
-    paths.warm(&stage).await?;
+pub(crate) async fn run(
+    running: Option<&DemoCluster>,
+    report: &mut Report,
+) -> Result<(), CommandError> {
+    let seconds = report.seconds;
+    let is_long = report.is_long();
+    let (rate, clients, private) = if is_long { (200.0, 2_000, LARGE) } else { (60.0, 200, SMALL) };
+    let limits = if running.is_some() { DEFAULTS } else { private };
+    let unlimited = Limits { max_requests: 10_000, max_queue: 10_000, ..private };
+    let settings = if report.broken { unlimited } else { private }.settings();
+    let options = ClusterOptions { settings, ..ClusterOptions::new("fra") };
+    let cluster = ClusterRef::reuse_or_start(running, &options).await?;
+    let paths = Paths::discover(&cluster).await?;
+    paths.warm(&cluster).await?;
 
-    story.narrate("normal", &format!(
-        "{STORED} paths are cached. {rate} requests arrive each second, one in five of them for a \
-         path that is not cached."
-    ))?;
-    let patience = bounds.deadline + TIMEOUT;
-    let mut scene = Scene::begin(&stage, &paths, rate, UNIQUE_SHARE, patience).await?;
-    let normal = scene.watch(story, seconds.div_ceil(2)).await?;
-    let comes = Comes { paths: &paths, clients, patience, seconds };
-    let within = Duration::from_secs(if is_long { 4 } else { 1 });
+    report.begin_phase(
+        "normal",
+        &format!(
+            "{CACHED_PATHS} paths are cached. {rate} requests arrive each second, one in five of \
+         them for a path that is not cached."
+        ),
+    )?;
+    let timeout = limits.deadline + TIMEOUT;
+    let mut load = Load::start(&cluster, &paths, rate, UNIQUE_SHARE, timeout).await?;
+    let normal = load.measure_for(report, seconds.div_ceil(2)).await?;
+    let burst = Burst { paths: &paths, clients, timeout, seconds };
+    let spread_over = Duration::from_secs(if is_long { 4 } else { 1 });
 
-    story.narrate(
+    report.begin_phase(
         "crowd",
         &format!(
             "The origin is fast, and {clients} more clients come within {} s, each with its own \
          connection and for a path that is not cached: this measures the effect of the new \
          connections alone.",
-            within.as_secs()
+            spread_over.as_secs()
         ),
     )?;
-    let crowd = comes.come(&mut scene, story, within).await?;
+    let fast = burst.run(&mut load, report, spread_over).await?;
 
     let slow = json!([{ "delay": format!("{}s", DELAY.as_secs()) }]);
-    stage.faults(&slow).await?;
-    story.narrate("slow", &format!(
+    cluster.set_faults(&slow).await?;
+    report.begin_phase("slow", &format!(
         "The origin now takes 30 s for each response, and {clients} more clients come in the same way."
     ))?;
-    let spread = comes.come(&mut scene, story, within).await?;
-    let mut has_closed = back(&stage, &mut scene, story).await?;
+    let spread = burst.run(&mut load, report, spread_over).await?;
+    let mut has_closed = recover(&cluster, &mut load, report).await?;
 
-    stage.faults(&slow).await?;
-    story.narrate(
+    cluster.set_faults(&slow).await?;
+    report.begin_phase(
         "slow, at once",
         &format!("The same again, but all {clients} clients come at once."),
     )?;
-    let at_once = comes.come(&mut scene, story, Duration::ZERO).await?;
-    has_closed &= back(&stage, &mut scene, story).await?;
+    let at_once = burst.run(&mut load, report, Duration::ZERO).await?;
+    has_closed &= recover(&cluster, &mut load, report).await?;
 
-    story.narrate("after", "Everything works again without a restart.")?;
-    let mut after = scene.watch(story, seconds.div_ceil(2)).await?;
-    after.seen.add(&scene.end().await?);
-    let edges = stage.cluster.edges.len() as u64;
-    let left = wait_until_idle(&stage, &normal).await;
-    let course = Course {
-        bounds,
+    report.begin_phase("after", "Everything works again without a restart.")?;
+    let mut after = load.measure_for(report, seconds.div_ceil(2)).await?;
+    after.traffic.add(&load.stop().await?);
+    let edges = cluster.info.edges.len() as u64;
+    let idle = wait_until_idle(&cluster, &normal).await;
+    let results = Results {
+        limits,
         clients,
         rate,
         edges,
         normal,
-        crowd,
+        fast,
         spread,
         at_once,
         has_closed,
         after,
-        left,
+        idle,
     };
-    course.show(story)?;
-    course.judge(story);
+    results.print(report)?;
+    results.check(report);
     Ok(())
 }
 
 /// A burst that has not started yet.
-struct Comes<'a> {
+struct Burst<'a> {
     paths: &'a Paths,
     clients: usize,
-    patience: Duration,
+    timeout: Duration,
     seconds: u32,
 }
 
-impl Comes<'_> {
-    async fn come(
+impl Burst<'_> {
+    async fn run(
         &self,
-        scene: &mut Scene<'_>,
-        story: &mut Story,
-        within: Duration,
-    ) -> Result<Crowd, CommandError> {
-        let Self { paths, clients, patience, seconds } = *self;
-        let more = unique_paths(&paths.unique, rand::random(), clients)?;
-        let edges = scene.stage.edges()?;
+        load: &mut Load<'_>,
+        report: &mut Report,
+        spread_over: Duration,
+    ) -> Result<BurstResult, CommandError> {
+        let Self { paths, clients, timeout, seconds } = *self;
+        let burst_paths = unique_paths(&paths.unique, rand::random(), clients)?;
+        let edges = load.cluster.edge_endpoints()?;
         let has_ended = Cell::new(false);
         let clients = async {
-            let results = burst(&edges, &more, clients, within, patience).await;
+            let results = burst(&edges, &burst_paths, clients, spread_over, timeout).await;
             has_ended.set(true);
             results
         };
-        let is_over = |phase: &Phase| has_ended.get() && phase.seconds.len() >= seconds as usize;
-        let (results, watched) = tokio::join!(clients, scene.watch_until(story, is_over));
-        let (mut phase, _) = watched?;
-        phase.seen.add(&scene.drain().await?); // the longest waits are the last to end
-        Ok(Crowd { phase, results: results? })
+        let is_done = |phase: &Phase| has_ended.get() && phase.samples.len() >= seconds as usize;
+        let (results, observed) = tokio::join!(clients, load.measure_until(report, is_done));
+        let (mut phase, _) = observed?;
+        phase.traffic.add(&load.drain().await?); // the longest waits are the last to end
+        Ok(BurstResult { phase, results: results? })
     }
 }
 
 /// Makes the origin fast again. Returns whether all breakers close.
-async fn back(
-    stage: &Stage,
-    scene: &mut Scene<'_>,
-    story: &mut Story,
+async fn recover(
+    cluster: &DemoCluster,
+    load: &mut Load<'_>,
+    report: &mut Report,
 ) -> Result<bool, CommandError> {
-    stage.faults(&json!([])).await?;
-    story.narrate("back", "The origin is fast again. Probes succeed, and the breakers close.")?;
-    Ok(scene.watch_recovery(story).await?.1)
+    cluster.set_faults(&json!([])).await?;
+    report
+        .begin_phase("back", "The origin is fast again. Probes succeed, and the breakers close.")?;
+    Ok(load.measure_recovery(report).await?.1)
 }
 
 /// Waits until the edges have noticed that all clients have left. Returns their last status.
-async fn wait_until_idle(stage: &Stage, normal: &Phase) -> Pulse {
-    let is_idle = |pulse: &Pulse| {
-        pulse.in_flight + pulse.queue + pulse.clients == 0
-            && pulse.connections <= normal.end.connections
+async fn wait_until_idle(cluster: &DemoCluster, normal: &Phase) -> EdgeStats {
+    let is_idle = |stats: &EdgeStats| {
+        stats.in_flight + stats.queue + stats.clients == 0
+            && stats.connections <= normal.last_stats.connections
     };
-    repeat_until(async || stage.pulse().await, is_idle).await
+    repeat_until(async || cluster.edge_stats().await, is_idle).await
 }
 
 /// Reads one resource from a measurement.
-type Read = fn(&Second) -> u64;
+type Metric = fn(&Sample) -> u64;
 
 /// The resources of an edge.
-const RESOURCES: [(&str, Read); 7] = [
-    ("client connections", |second| second.connections),
-    ("client requests in flight", |second| second.clients),
-    ("requests in flight to the origin", |second| second.in_flight),
-    ("requests waiting for the origin", |second| second.queue),
-    ("tasks", |second| second.tasks),
-    ("open files", |second| second.files),
-    ("memory, MiB", |second| second.memory_mib.unwrap_or_default()),
+const RESOURCES: [(&str, Metric); 7] = [
+    ("client connections", |sample| sample.connections),
+    ("client requests in flight", |sample| sample.clients),
+    ("requests in flight to the origin", |sample| sample.in_flight),
+    ("requests waiting for the origin", |sample| sample.queue),
+    ("tasks", |sample| sample.tasks),
+    ("open files", |sample| sample.files),
+    ("memory, MiB", |sample| sample.memory_mib.unwrap_or_default()),
 ];
 
-impl Course {
+impl Results {
     /// Prints the resources before, during and after the bursts.
-    fn show(&self, story: &Story) -> Result<(), CommandError> {
+    fn print(&self, report: &Report) -> Result<(), CommandError> {
         let mut table = Table::default()
             .words("maximum per second")
             .numbers("before")
@@ -249,91 +254,94 @@ impl Course {
             .numbers("slow")
             .numbers("slow, at once")
             .numbers("after");
-        let crowds = [&self.crowd, &self.spread, &self.at_once].map(|crowd| &crowd.phase);
-        let [crowd, spread, at_once] = crowds;
-        let phases = [&self.normal, crowd, spread, at_once, &self.after];
-        for (name, of) in RESOURCES {
-            let [before, crowd, slow, at_once, after] =
-                phases.map(|phase| phase.most(of).to_string());
-            table.row([name.to_owned(), before, crowd, slow, at_once, after]);
+        let [fast, spread, at_once] =
+            [&self.fast, &self.spread, &self.at_once].map(|burst| &burst.phase);
+        let phases = [&self.normal, fast, spread, at_once, &self.after];
+        for (name, metric) in RESOURCES {
+            let [before, fast, slow, at_once, after] =
+                phases.map(|phase| phase.max(metric).to_string());
+            table.row([name.to_owned(), before, fast, slow, at_once, after]);
         }
         let p99 = |phase: &Phase| {
-            let p99 = phase.seen.stored.latency(0.99);
+            let p99 = phase.traffic.stored.latency(0.99);
             p99.map_or("-".to_owned(), |time| format!("{:.2}", milliseconds(time)))
         };
-        let [before, crowd, slow, at_once, after] = phases.map(p99);
-        table.row(["p99 of cached paths, ms".to_owned(), before, crowd, slow, at_once, after]);
-        story.show(&format!("\n{table}"))
+        let [before, fast, slow, at_once, after] = phases.map(p99);
+        table.row(["p99 of cached paths, ms".to_owned(), before, fast, slow, at_once, after]);
+        report.print(&format!("\n{table}"))
     }
 
-    fn judge(&self, story: &mut Story) {
-        let Self { normal, spread, at_once, after, left, .. } = self;
-        let none = Bound::Exactly(0.0);
-        let errors = spread.phase.seen.stored.errors + at_once.phase.seen.stored.errors;
-        story.count("slow: errors on cached paths", errors as f64, "", none);
+    fn check(&self, report: &mut Report) {
+        let Self { normal, spread, at_once, after, idle, .. } = self;
+        let zero = Bound::Exactly(0.0);
+        let errors = spread.phase.traffic.stored.errors + at_once.phase.traffic.stored.errors;
+        report.check_count("slow: errors on cached paths", errors as f64, zero);
         // The burst itself costs latency, so compare it with the burst at a fast origin.
-        story.time("crowd: p99 of cached paths", Some(self.crowd.p99()));
-        story.time("slow: p99 of cached paths", Some(spread.p99()));
-        self.waits(story);
-        self.holds(story);
+        report.record_time("crowd: p99 of cached paths", Some(self.fast.p99()));
+        report.record_time("slow: p99 of cached paths", Some(spread.p99()));
+        self.check_waits(report);
+        self.check_resources(report);
 
-        story.check("after: all breakers are closed", self.has_closed);
-        story.count("after: failed requests", after.seen.all().errors as f64, "", none);
-        let waiting = (left.in_flight + left.queue + left.clients) as f64;
-        story.count("after: requests in flight or waiting", waiting, "", none);
-        let most = Bound::AtMost(normal.end.connections as f64);
-        story.count("after: client connections", left.connections as f64, "", most);
+        report.check("after: all breakers are closed", self.has_closed);
+        report.check_count("after: failed requests", after.traffic.all().errors as f64, zero);
+        let waiting = (idle.in_flight + idle.queue + idle.clients) as f64;
+        report.check_count("after: requests in flight or waiting", waiting, zero);
+        let max = Bound::AtMost(normal.last_stats.connections as f64);
+        report.check_count("after: client connections", idle.connections as f64, max);
         // Idle connections to the origin have a task each.
-        let most = normal.end.tasks + self.bounds.max_requests * self.edges + TASKS_BESIDE;
-        story.count("after: tasks", left.tasks as f64, "", Bound::AtMost(most as f64));
+        let max = normal.last_stats.tasks + self.limits.max_requests * self.edges + BASE_TASKS;
+        report.check_count("after: tasks", idle.tasks as f64, Bound::AtMost(max as f64));
     }
 
-    /// Judges the requests for paths that are not stored.
-    fn waits(&self, story: &mut Story) {
-        let (results, none) =
-            (self.spread.results.iter().chain(&self.at_once.results), Bound::Exactly(0.0));
+    /// Checks the requests for paths that are not cached.
+    fn check_waits(&self, report: &mut Report) {
+        let results = self.spread.results.iter().chain(&self.at_once.results);
+        let zero = Bound::Exactly(0.0);
         let count =
             |status| results.clone().filter(|result| result.status == status).count() as f64;
-        story.count("slow: clients without any response", count(None), "", none);
-        if self.bounds.deadline < DELAY {
-            story.count("slow: clients that waited for the origin", count(Some(200)), "", none);
+        report.check_count("slow: clients without any response", count(None), zero);
+        if self.limits.deadline < DELAY {
+            report.check_count("slow: clients that waited for the origin", count(Some(200)), zero);
         }
-        story.time(
+        report.record_time(
             "slow: the longest wait",
             Some(self.spread.slowest().max(self.at_once.slowest())),
         );
     }
 
-    /// One for each client of the burst, and for each permanent client that waits: as many as come
-    /// during the longest wait, for the origin or for a stored response on the busy machine.
-    fn most_connections(&self) -> f64 {
-        let mut seen = self.spread.phase.seen.clone();
-        seen.add(&self.at_once.phase.seen);
-        let [origin, stored] = [&seen.unique, &seen.stored]
+    /// One for each client of the burst, and for each background client that waits: as many as come
+    /// during the longest wait, for the origin or for a cached response on the busy machine.
+    fn max_connections(&self) -> f64 {
+        let mut traffic = self.spread.phase.traffic.clone();
+        traffic.add(&self.at_once.phase.traffic);
+        let [origin, stored] = [&traffic.unique, &traffic.stored]
             .map(|class| class.latency(1.0).unwrap_or_default().as_secs_f64());
-        let origin = origin.max(self.bounds.deadline.as_secs_f64());
+        let origin = origin.max(self.limits.deadline.as_secs_f64());
         let waiting = self.rate * (UNIQUE_SHARE * origin + (1.0 - UNIQUE_SHARE) * stored);
-        self.normal.most(|second| second.connections) + self.clients as f64 + MARGIN * waiting
+        self.normal.max(|sample| sample.connections) + self.clients as f64 + MARGIN * waiting
     }
 
-    /// Judges the resources of the edges.
-    fn holds(&self, story: &mut Story) {
+    fn check_resources(&self, report: &mut Report) {
         let slow = [&self.spread.phase, &self.at_once.phase];
-        let most = |of: Read| slow.map(|phase| phase.most(of)).into_iter();
-        let most = |of| most(of).fold(0.0, f64::max);
+        let max = |metric: Metric| slow.iter().map(|phase| phase.max(metric)).fold(0.0, f64::max);
         let at_most = |bound: u64| Bound::AtMost((bound * self.edges) as f64);
-        let connections = self.most_connections();
-        let [by_clients, _, in_flight, queue, tasks, _, memory] = RESOURCES.map(|(_, of)| most(of));
-        story.count("slow: client connections", by_clients, "", Bound::AtMost(connections));
+        let connections = self.max_connections();
+        let [client_connections, _, in_flight, queue, tasks, _, memory] =
+            RESOURCES.map(|(_, metric)| max(metric));
+        report.check_count(
+            "slow: client connections",
+            client_connections,
+            Bound::AtMost(connections),
+        );
         let claim = "slow: requests in flight to the origin";
-        story.count(claim, in_flight, "", at_most(self.bounds.max_requests));
+        report.check_count(claim, in_flight, at_most(self.limits.max_requests));
         let claim = "slow: requests waiting for the origin";
-        story.count(claim, queue, "", at_most(self.bounds.max_queue));
-        let bound = connections * TASKS_FOR_CONNECTION as f64 + TASKS_BESIDE as f64;
-        story.count("slow: tasks", tasks, "", Bound::AtMost(bound));
-        let before = self.normal.most(|second| second.memory_mib.unwrap_or_default());
-        let bound = before + self.clients as f64 * MEMORY_FOR_CLIENT + MEMORY_BESIDE;
+        report.check_count(claim, queue, at_most(self.limits.max_queue));
+        let bound = connections * TASKS_PER_CONNECTION as f64 + BASE_TASKS as f64;
+        report.check_count("slow: tasks", tasks, Bound::AtMost(bound));
+        let before = self.normal.max(|sample| sample.memory_mib.unwrap_or_default());
+        let bound = before + self.clients as f64 * MEMORY_PER_CLIENT + BASE_MEMORY;
         let claim = "slow: memory of the edges, limit 128 KiB per client plus 64 MiB";
-        story.count(claim, memory, "MiB", Bound::AtMost(bound));
+        report.check_amount(claim, memory, "MiB", Bound::AtMost(bound));
     }
 }

@@ -11,9 +11,9 @@ use tokio::task::JoinSet;
 
 use crate::client::Client;
 use crate::client::error::ClientError;
-use crate::demo::scene::Paths;
-use crate::demo::stage::{Setup, Stage, StageRef};
-use crate::demo::story::{Bound, Story, milliseconds};
+use crate::demo::cluster::{ClusterOptions, ClusterRef, DemoCluster};
+use crate::demo::load::Paths;
+use crate::demo::report::{Bound, Report, milliseconds};
 use crate::demo::wait::{connect, wait_until};
 use crate::error::CommandError;
 
@@ -33,29 +33,31 @@ struct Edge {
 }
 
 impl Edge {
-    /// Whether the edge answered from its store.
-    async fn serves_stored(&self) -> Result<bool, ClientError> {
-        Ok(self.ask().await?.contains("; hit"))
+    async fn serves_hit(&self) -> Result<bool, ClientError> {
+        Ok(self.fetch().await?.contains("; hit"))
     }
 
-    async fn ask(&self) -> Result<String, ClientError> {
+    /// Returns the `Cache-Status`.
+    async fn fetch(&self) -> Result<String, ClientError> {
         self.client.cache_status(&self.path).await
     }
 }
 
-/// Runs the demo.
-pub(crate) async fn play(running: Option<&Stage>, story: &mut Story) -> Result<(), CommandError> {
-    let setup = Setup::new(story.regions(&["fra", "iad", "nrt"], 2));
-    let stage = StageRef::of(running, &setup).await?;
-    let paths = Paths::of(&stage).await?;
-    let path = paths.stored.first().ok_or_else(|| {
+pub(crate) async fn run(
+    running: Option<&DemoCluster>,
+    report: &mut Report,
+) -> Result<(), CommandError> {
+    let options = ClusterOptions::new(report.regions(&["fra", "iad", "nrt"], 2));
+    let cluster = ClusterRef::reuse_or_start(running, &options).await?;
+    let paths = Paths::discover(&cluster).await?;
+    let path = paths.cached.first().ok_or_else(|| {
         CommandError::Usage("the origin of this cluster has no small file".to_owned())
     })?;
-    let edges = edges(&stage, path.as_str())?;
-    let rounds: u32 = if story.is_long() { 3 } else { 1 };
+    let edges = connect_edges(&cluster, path.as_str())?;
+    let rounds: u32 = if report.is_long() { 3 } else { 1 };
     // Purges have no switch, so the broken variant purges the wrong URL.
-    let order = order(if story.broken { "/another-page" } else { path.as_str() });
-    story.narrate(
+    let order = build_purge(if report.broken { "/another-page" } else { path.as_str() });
+    report.begin_phase(
         "in flight",
         &format!(
             "The origin takes a second for {path}. Every edge fetches it, and it is purged during \
@@ -63,136 +65,148 @@ pub(crate) async fn play(running: Option<&Stage>, story: &mut Story) -> Result<(
              later ones."
         ),
     )?;
-    let (mut delay, mut raced, mut kept, mut requests) = (DELAY, 0, 0, 0);
+    let mut delay = DELAY;
+    let mut raced = 0;
+    let mut stale_hits = 0;
+    let mut requests = 0;
     while raced < rounds && delay <= MAX_DELAY {
         let slow = json!([{ "path": path.path(), "delay": format!("{}ms", delay.as_millis()) }]);
-        stage.faults(&slow).await?;
-        if purge_during_fetches(&stage, &edges, &order, story).await? {
+        cluster.set_faults(&slow).await?;
+        if purge_during_fetches(&cluster, &edges, &order, report).await? {
             raced += 1;
         } else {
             delay *= 2;
         }
-        stage.faults(&json!([])).await?;
+        cluster.set_faults(&json!([])).await?;
         for edge in &edges {
             requests += 1;
-            kept += u32::from(edge.serves_stored().await?);
+            stale_hits += u32::from(edge.serves_hit().await?);
         }
     }
     let claim = "in flight: purges that every edge applied during its fetch";
-    story.count(claim, f64::from(raced), "", Bound::Exactly(f64::from(rounds)));
-    let (requests, none) = (format!("of {requests}"), Bound::Exactly(0.0));
-    story.count("in flight: purged responses in later requests", f64::from(kept), &requests, none);
-    cut_off(&stage, &edges, &order, story).await
+    report.check_count(claim, f64::from(raced), Bound::Exactly(f64::from(rounds)));
+    let requests = format!("of {requests}");
+    let zero = Bound::Exactly(0.0);
+    report.check_amount(
+        "in flight: purged responses in later requests",
+        f64::from(stale_hits),
+        &requests,
+        zero,
+    );
+    purge_with_isolated_edge(&cluster, &edges, &order, report).await
 }
 
 /// Lets every edge fetch its path, and sends `purge` meanwhile. Returns whether it took effect
 /// before the first response.
 async fn purge_during_fetches(
-    stage: &Stage,
+    cluster: &DemoCluster,
     edges: &[Edge],
     purge: &PurgeOrder,
-    story: &Story,
+    report: &Report,
 ) -> Result<bool, CommandError> {
     if let Some(edge) = edges.first() {
-        stage.purge_everywhere(&order(&edge.path)).await?;
+        cluster.purge_everywhere(&build_purge(&edge.path)).await?;
     }
-    let goal = stage.origin_requests().await? + edges.len() as u64;
+    let target = cluster.origin_requests().await? + edges.len() as u64;
     let mut fetches = JoinSet::new();
     for edge in edges {
         let edge = edge.clone();
-        fetches.spawn(async move { edge.ask().await.map(|_status| Instant::now()) });
+        fetches.spawn(async move { edge.fetch().await.map(|_status| Instant::now()) });
     }
-    // A fetch that begins after the purge may be stored.
-    if !wait_until(async || stage.origin_requests().await.is_ok_and(|count| count >= goal)).await {
+    // A fetch that begins after the purge may be cached.
+    if !wait_until(async || cluster.origin_requests().await.is_ok_and(|count| count >= target))
+        .await
+    {
         return Err(CommandError::Failed(
             "not every edge has sent a request to the origin".to_owned(),
         ));
     }
-    let begun = Instant::now();
-    let receipt = stage.purge_everywhere(purge).await?;
-    let (purged, mut was_in_time) = (Instant::now(), true);
-    for answered in fetches.join_all().await {
-        was_in_time &= answered? > purged;
+    let started = Instant::now();
+    let receipt = cluster.purge_everywhere(purge).await?;
+    let purged = Instant::now();
+    let mut was_in_time = true;
+    for responded_at in fetches.join_all().await {
+        was_in_time &= responded_at? > purged;
     }
-    story.show(&format!(
+    report.print(&format!(
         "  purged at {} of {} edges in {:.1} ms, {}",
         receipt.edges.acked,
         receipt.edges.total,
-        milliseconds(purged - begun),
+        milliseconds(purged - started),
         if was_in_time { "during their fetches" } else { "too late: again with a slower origin" }
     ))?;
     Ok(was_in_time)
 }
 
 /// One edge does not receive a purge.
-async fn cut_off(
-    stage: &Stage,
+async fn purge_with_isolated_edge(
+    cluster: &DemoCluster,
     edges: &[Edge],
     order: &PurgeOrder,
-    story: &mut Story,
+    report: &mut Report,
 ) -> Result<(), CommandError> {
-    let Some((away, others)) = edges.split_last() else { return Ok(()) };
+    let Some((isolated, others)) = edges.split_last() else { return Ok(()) };
     for edge in edges {
-        edge.ask().await?; // now stored on every edge
+        edge.fetch().await?; // now cached on every edge
     }
-    story.narrate(
+    report.begin_phase(
         "cut off",
         &format!(
             "The links between {} and the control plane are cut, and {} is purged: a purge that \
              waits for every edge must not report that it is effective.",
-            away.name, away.path
+            isolated.name, isolated.path
         ),
     )?;
-    stage.cut(&away.name, "control").await?;
-    let is_at_others = |edges: &Delivery| missing(edges).iter().all(|name| *name == away.name);
-    let receipt = stage.purge(order, "effective", is_at_others).await?;
-    let missing = missing(&receipt.edges);
-    let named = missing.len() == 1 && missing.contains(&away.name);
-    let mut old = 0;
+    cluster.cut(&isolated.name, "control").await?;
+    let is_at_others =
+        |edges: &Delivery| list_missing(edges).iter().all(|name| *name == isolated.name);
+    let receipt = cluster.purge(order, "effective", is_at_others).await?;
+    let missing = list_missing(&receipt.edges);
+    let named = missing.len() == 1 && missing.contains(&isolated.name);
+    let mut stale_hits = 0;
     for edge in others {
-        old += u32::from(edge.serves_stored().await?);
+        stale_hits += u32::from(edge.serves_hit().await?);
     }
-    let still = away.serves_stored().await?;
-    story.show(&format!(
+    let is_still_cached = isolated.serves_hit().await?;
+    report.print(&format!(
         "  missing: {missing:?}; {} {} its cached response",
-        away.name,
-        if still { "serves" } else { "does not serve" }
+        isolated.name,
+        if is_still_cached { "serves" } else { "does not serve" }
     ))?;
-    story.check("disconnected: the receipt names exactly this edge", named);
-    let none = Bound::Exactly(0.0);
-    story.count(
+    report.check("disconnected: the receipt names exactly this edge", named);
+    let zero = Bound::Exactly(0.0);
+    report.check_count(
         "disconnected: other edges that serve the purged response",
-        f64::from(old),
-        "",
-        none,
+        f64::from(stale_hits),
+        zero,
     );
 
-    story.narrate("healed", "All links work again.")?;
-    let begun = Instant::now();
-    stage.heal().await?;
+    report.begin_phase("healed", "All links work again.")?;
+    let started = Instant::now();
+    cluster.heal().await?;
     let is_everywhere = async || {
-        stage.purge_view(&receipt.id).await.is_ok_and(|view| view.edges.acked == view.edges.total)
+        cluster.purge_view(&receipt.id).await.is_ok_and(|view| view.edges.acked == view.edges.total)
     };
     wait_until(is_everywhere).await;
-    story.time("healed: until it has applied the missed purge", Some(begun.elapsed()));
-    let old = f64::from(u8::from(away.serves_stored().await?));
-    story.count("healed: it serves the purged response", old, "", none);
+    report.record_time("healed: until it has applied the missed purge", Some(started.elapsed()));
+    let stale_hits = f64::from(u8::from(isolated.serves_hit().await?));
+    report.check_count("healed: it serves the purged response", stale_hits, zero);
     Ok(())
 }
 
 /// The edges that have not applied a purge.
-fn missing(edges: &Delivery) -> BTreeSet<String> {
+fn list_missing(edges: &Delivery) -> BTreeSet<String> {
     edges.pending.iter().chain(&edges.lapsed).map(ToString::to_string).collect()
 }
 
-fn edges(stage: &Stage, path: &str) -> Result<Vec<Edge>, CommandError> {
+fn connect_edges(cluster: &DemoCluster, path: &str) -> Result<Vec<Edge>, CommandError> {
     let edge = |entry: &crate::cluster::EdgeEntry| {
         let client = connect(&entry.url, None)?;
         Ok(Edge { name: entry.name.to_string(), client, path: path.to_owned() })
     };
-    stage.cluster.edges.iter().map(edge).collect()
+    cluster.info.edges.iter().map(edge).collect()
 }
 
-fn order(path: &str) -> PurgeOrder {
+fn build_purge(path: &str) -> PurgeOrder {
     PurgeOrder::new(vec![Selector::Url(path.to_owned())], false)
 }

@@ -3,9 +3,9 @@
 //! # Invariants
 //! - No wait starts another attempt after [`TIMEOUT`].
 
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
-use tokio::time::sleep;
+use meridian_lab::poll_until;
 
 use crate::client::Client;
 use crate::client::error::ClientError;
@@ -13,8 +13,7 @@ use crate::client::error::ClientError;
 /// Timeout of each request and each wait. Only a fault takes this long, not a busy machine.
 pub(crate) const TIMEOUT: Duration = Duration::from_secs(60);
 
-/// Pause between two attempts.
-const PAUSE: Duration = Duration::from_millis(40);
+const POLL_INTERVAL: Duration = Duration::from_millis(40);
 
 /// A client with [`TIMEOUT`].
 pub(crate) fn connect(url: &str, token: Option<String>) -> Result<Client, ClientError> {
@@ -22,28 +21,21 @@ pub(crate) fn connect(url: &str, token: Option<String>) -> Result<Client, Client
 }
 
 /// Repeats `attempt` until `is_done` accepts its result. Returns the last result.
-pub(crate) async fn repeat_until<T>(
-    mut attempt: impl AsyncFnMut() -> T,
+pub(crate) async fn repeat_until<T, F: Future<Output = T>>(
+    attempt: impl FnMut() -> F,
     is_done: impl Fn(&T) -> bool,
 ) -> T {
-    let deadline = Instant::now() + TIMEOUT;
-    loop {
-        let result = attempt().await;
-        if is_done(&result) || Instant::now() > deadline {
-            return result;
-        }
-        sleep(PAUSE).await;
-    }
+    poll_until(TIMEOUT, POLL_INTERVAL, attempt, is_done).await
 }
 
 /// Waits until `condition` is true. Returns whether it became true.
-pub(crate) async fn wait_until(condition: impl AsyncFnMut() -> bool) -> bool {
+pub(crate) async fn wait_until<F: Future<Output = bool>>(condition: impl FnMut() -> F) -> bool {
     repeat_until(condition, |is_true| *is_true).await
 }
 
-/// Repeats an idempotent call after errors that may pass, such as `no_quorum`.
-pub(crate) async fn retry<T>(
-    call: impl AsyncFnMut() -> Result<T, ClientError>,
+/// Repeats an idempotent call after transient errors, such as `no_quorum`.
+pub(crate) async fn retry<T, F: Future<Output = Result<T, ClientError>>>(
+    call: impl FnMut() -> F,
 ) -> Result<T, ClientError> {
     repeat_until(call, |result| !result.as_ref().is_err_and(ClientError::may_pass)).await
 }

@@ -1,53 +1,58 @@
-//! What all experiments have in common: who takes part, the steps that people choose, and what ends with them.
+//! The interface between the lab and its experiments.
 
 use std::collections::BTreeSet;
 use std::pin::Pin;
 
 use meridian_control_node::problem::{Code, Problem};
 
+use crate::lab::cluster::LabCluster;
 use crate::lab::record::{Line, Record, Step};
-use crate::lab::remedies::Remedy;
-use crate::lab::stage::Stage;
+use crate::lab::undo::UndoAction;
 use crate::view::Broken;
 
-/// Work of an experiment.
-pub(crate) type Doing<'a> = Pin<Box<dyn Future<Output = Result<(), Problem>> + Send + 'a>>;
+pub(crate) type StepFuture<'a> = Pin<Box<dyn Future<Output = Result<(), Problem>> + Send + 'a>>;
 
-/// An experiment that runs.
 pub(crate) trait Experiment: Send {
-    /// Who takes part, from left to right.
-    fn lines(&self) -> Vec<Line>;
+    /// From left to right.
+    fn participants(&self) -> Vec<Line>;
 
-    /// What people can do now.
+    /// All steps, each marked with whether it is enabled now.
     fn steps(&self) -> Vec<Step>;
 
-    /// The step that comes next in the story; `tried` are those that were made.
-    fn next(&self, tried: &BTreeSet<String>) -> Option<String> {
+    /// The step to suggest, given the `completed` ones.
+    fn next_step(&self, completed: &BTreeSet<String>) -> Option<String> {
         let mut steps = self.steps().into_iter();
-        steps.find(|step| step.may && !tried.contains(&step.name)).map(|step| step.name)
+        steps.find(|step| step.may && !completed.contains(&step.name)).map(|step| step.name)
     }
 
-    /// Shows how it begins.
-    fn introduce<'a>(&'a mut self, stage: &'a Stage, record: &'a Record) -> Doing<'a>;
+    fn show_initial_state<'a>(
+        &'a mut self,
+        cluster: &'a LabCluster,
+        record: &'a Record,
+    ) -> StepFuture<'a>;
 
-    /// Makes one of the steps that can be made now.
-    fn act<'a>(&'a mut self, stage: &'a Stage, record: &'a Record, step: &'a str) -> Doing<'a>;
+    /// Only called for an enabled step.
+    fn run_step<'a>(
+        &'a mut self,
+        cluster: &'a LabCluster,
+        record: &'a Record,
+        step: &'a str,
+    ) -> StepFuture<'a>;
 
-    /// Takes back what it has changed in a cluster that goes on without it.
-    fn heal<'a>(&'a mut self, stage: &'a Stage) -> Doing<'a>;
+    /// Reverts its changes to the main cluster.
+    fn undo<'a>(&'a mut self, cluster: &'a LabCluster) -> StepFuture<'a>;
 
-    /// What is broken in such a cluster now.
-    fn broken(&self) -> Vec<Broken> {
+    /// The faults that it has injected and not yet undone.
+    fn active_faults(&self) -> Vec<Broken> {
         Vec::new()
     }
 
-    /// What heals it after the console was killed.
-    fn remedies(&self) -> Vec<Remedy> {
+    /// What [`Self::undo`] would do, for the next console if this one is killed.
+    fn undo_actions(&self) -> Vec<UndoAction> {
         Vec::new()
     }
 }
 
-/// Refuses a step that an experiment does not have.
-pub(crate) fn no_step(step: &str) -> Problem {
+pub(crate) fn unknown_step(step: &str) -> Problem {
     Problem::new(Code::Conflict, format!("{step:?} is no step now"))
 }

@@ -1,55 +1,56 @@
-//! Faults that an experiment sets at the origin, on top of those that are there.
+//! Faults that an experiment injects at the origin, in addition to the existing ones.
 
 use std::time::Duration;
 
-use http::Method;
+use http::Request;
 use meridian_control_node::problem::{Code, Problem};
 use serde_json::{Value, json};
 
 use crate::cluster::Node;
-use crate::lab::remedies::Remedy;
-use crate::lab::stage::{Stage, Told, request};
+use crate::lab::cluster::{LabCluster, NodeResponse};
+use crate::lab::undo::UndoAction;
 
 const PATH: &str = "/v1/faults";
+const TIMEOUT: Duration = Duration::from_secs(5);
 
-/// Time limit of an answer.
-const PATIENCE: Duration = Duration::from_secs(5);
-
-/// The faults that were there before.
+/// The faults that the origin had before.
 #[derive(Debug)]
 pub(crate) struct Faults {
     origin: Node,
-    before: Vec<Value>,
+    saved: Vec<Value>,
 }
 
 impl Faults {
-    pub(crate) async fn of(stage: &Stage, origin: &Node) -> Result<Self, Problem> {
-        let told = stage.ask(origin, request(Method::GET, PATH, &[], None)?, PATIENCE).await;
-        let before = told.body.get("faults").and_then(Value::as_array).cloned();
-        let before = before.ok_or_else(|| refused(origin, &told))?;
-        Ok(Self { origin: origin.clone(), before })
+    pub(crate) async fn save(cluster: &LabCluster, origin: &Node) -> Result<Self, Problem> {
+        let response = cluster.call_api(origin, Request::get(PATH), None, TIMEOUT).await;
+        let saved = response.body.get("faults").and_then(Value::as_array).cloned();
+        let saved = saved.ok_or_else(|| to_problem(origin, &response))?;
+        Ok(Self { origin: origin.clone(), saved })
     }
 
-    /// Sets faults before those that are there: the first that applies counts.
-    pub(crate) async fn set(&self, stage: &Stage, faults: &[Value]) -> Result<(), Problem> {
-        let all: Vec<&Value> = faults.iter().chain(&self.before).collect();
-        let request = request(Method::PUT, PATH, &[], Some(&json!({ "faults": all })))?;
-        let told = stage.ask(&self.origin, request, PATIENCE).await;
-        if told.is_done() { Ok(()) } else { Err(refused(&self.origin, &told)) }
+    /// Puts `faults` before the saved ones: the first match wins.
+    pub(crate) async fn set(&self, cluster: &LabCluster, faults: &[Value]) -> Result<(), Problem> {
+        let all: Vec<&Value> = faults.iter().chain(&self.saved).collect();
+        let body = json!({ "faults": all });
+        let response =
+            cluster.call_api(&self.origin, Request::put(PATH), Some(&body), TIMEOUT).await;
+        if response.is_success() { Ok(()) } else { Err(to_problem(&self.origin, &response)) }
     }
 
-    /// What restores them after the console was killed.
-    pub(crate) fn remedy(&self) -> Remedy {
-        let (node, path) = (self.origin.name.clone(), PATH.to_owned());
-        Remedy::Put { node, path, body: json!({ "faults": self.before }) }
+    pub(crate) fn undo_action(&self) -> UndoAction {
+        let node = self.origin.name.clone();
+        let path = PATH.to_owned();
+        UndoAction::Put { node, path, body: json!({ "faults": self.saved }) }
     }
 
-    /// Leaves what was there before.
-    pub(crate) async fn restore(&self, stage: &Stage) -> Result<(), Problem> {
-        self.set(stage, &[]).await
+    pub(crate) async fn restore(&self, cluster: &LabCluster) -> Result<(), Problem> {
+        self.set(cluster, &[]).await
     }
 }
 
-fn refused(origin: &Node, told: &Told) -> Problem {
-    Problem::new(Code::Conflict, format!("{} sets no faults: {}", origin.name, told.refusal()))
+fn to_problem(origin: &Node, response: &NodeResponse) -> Problem {
+    Problem::new(
+        Code::Conflict,
+        format!("{} sets no faults: {}", origin.name, response.describe_error()),
+    )
 }

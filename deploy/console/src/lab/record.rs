@@ -1,9 +1,9 @@
-//! What an experiment shows: its record, the steps to choose from, and a tester's notes. It lives in the console, so
-//! that a projector and a phone show the same.
+//! What the page shows of an experiment: its events, the available steps, and a table of findings.
+//! The console holds it, so that all browsers show the same.
 //!
 //! # Invariants
-//! - Each change is told to all pages at once.
-//! - Rows are only added, up to [`MAX_ROWS`]; then the oldest leave.
+//! - Each change is pushed to all pages at once.
+//! - Rows are only appended. Beyond [`MAX_ROWS`], the oldest is dropped.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -15,7 +15,7 @@ use serde::Serialize;
 
 use crate::answers::Answers;
 
-/// Rows of a record: an hour of clicks.
+/// Enough for an hour of clicks.
 const MAX_ROWS: usize = 200;
 
 /// An experiment, as the pages draw it.
@@ -113,6 +113,12 @@ impl Line {
     }
 }
 
+impl Row {
+    pub(crate) fn new(kind: Kind, title: impl Into<String>, detail: impl Into<String>) -> Self {
+        Self { kind, say: title.into(), more: detail.into(), ..Self::default() }
+    }
+}
+
 impl Arrow {
     pub(crate) fn new(from: &str, to: &str) -> Self {
         Self { from: from.to_owned(), to: to.to_owned(), stopped: false }
@@ -124,7 +130,7 @@ impl Step {
         Self { name: name.to_owned(), text: text.into(), command: String::new(), may }
     }
 
-    pub(crate) fn like(mut self, command: impl Into<String>) -> Self {
+    pub(crate) fn with_command(mut self, command: impl Into<String>) -> Self {
         self.command = command.into();
         self
     }
@@ -158,26 +164,25 @@ impl Cell {
         Self { text: text.into(), kind: Kind::Old }
     }
 
-    /// A verdict: whether a promise was kept.
-    pub(crate) fn verdict(kept: bool, yes: &str, no: &str) -> Self {
-        if kept { Self::done(yes) } else { Self::refused(no) }
+    pub(crate) fn verdict(passed: bool, yes: &str, no: &str) -> Self {
+        if passed { Self::done(yes) } else { Self::refused(no) }
     }
 }
 
 /// The record of one experiment.
 #[derive(Debug)]
 pub(crate) struct Record {
-    began: Instant,
-    /// Tells pages that it has changed.
+    started: Instant,
+    /// Notifies pages of changes.
     answers: Arc<Answers>,
-    /// The place of its variant in the notes.
+    /// The index of the running variant in the cells of each note.
     column: usize,
     view: Mutex<LabView>,
 }
 
 impl Record {
     pub(crate) fn new(answers: Arc<Answers>, column: usize, view: LabView) -> Self {
-        Self { began: sys::now(), answers, column, view: Mutex::new(view) }
+        Self { started: sys::now(), answers, column, view: Mutex::new(view) }
     }
 
     fn lock(&self) -> MutexGuard<'_, LabView> {
@@ -192,28 +197,27 @@ impl Record {
         self.lock().id.clone()
     }
 
-    /// Seconds since the beginning.
-    pub(crate) fn seconds(&self) -> f64 {
-        (sys::now().saturating_duration_since(self.began).as_secs_f64() * 100.0).round() / 100.0
+    pub(crate) fn elapsed_seconds(&self) -> f64 {
+        (sys::now().saturating_duration_since(self.started).as_secs_f64() * 100.0).round() / 100.0
     }
 
-    /// Changes what the pages show, and tells them if it is new.
-    pub(crate) fn change(&self, change: impl FnOnce(&mut LabView)) {
-        let mut held = self.lock();
-        let before = held.clone();
-        change(&mut held);
-        if *held == before {
+    /// Edits the view, and notifies the pages if it has changed.
+    pub(crate) fn update(&self, edit: impl FnOnce(&mut LabView)) {
+        let mut view = self.lock();
+        let before = view.clone();
+        edit(&mut view);
+        if *view == before {
             return;
         }
-        held.change += 1;
-        drop(held);
+        view.change += 1;
+        drop(view);
         self.answers.changed();
     }
 
-    /// Adds what happened now.
-    pub(crate) fn add(&self, row: Row) {
-        let at = self.seconds();
-        self.change(|view| {
+    /// Appends `row` with the current time.
+    pub(crate) fn add_row(&self, row: Row) {
+        let at = self.elapsed_seconds();
+        self.update(|view| {
             if view.rows.len() >= MAX_ROWS {
                 view.rows.remove(0);
             }
@@ -221,27 +225,26 @@ impl Record {
         });
     }
 
-    /// Writes down what this variant showed.
-    pub(crate) fn note(&self, name: &'static str, cell: Cell) {
-        self.notes([(name, cell)]);
+    /// Sets the running variant's cell in the note `name`.
+    pub(crate) fn set_note(&self, name: &'static str, cell: Cell) {
+        self.set_notes([(name, cell)]);
     }
 
-    /// The same for several rows of the notes.
-    pub(crate) fn notes(&self, notes: impl IntoIterator<Item = (&'static str, Cell)>) {
+    pub(crate) fn set_notes(&self, notes: impl IntoIterator<Item = (&'static str, Cell)>) {
         let column = self.column;
-        self.change(|view| {
+        self.update(|view| {
             for (name, cell) in notes {
                 let note = view.notes.iter_mut().find(|note| note.name == name);
-                if let Some(place) = note.and_then(|note| note.cells.get_mut(column)) {
-                    *place = cell;
+                if let Some(slot) = note.and_then(|note| note.cells.get_mut(column)) {
+                    *slot = cell;
                 }
             }
         });
     }
 }
 
-/// A time as people say it.
-pub(crate) fn words(time: Duration) -> String {
+/// For example `2.3 ms`, `803 ms` or `8.0 s`.
+pub(crate) fn format_duration(time: Duration) -> String {
     let ms = time.as_secs_f64() * 1_000.0;
     if ms < 9.95 {
         format!("{ms:.1} ms")
@@ -256,7 +259,7 @@ pub(crate) fn words(time: Duration) -> String {
 mod tests {
     use std::time::Duration;
 
-    use super::words;
+    use super::format_duration;
 
     #[test]
     fn times_are_short() {
@@ -267,8 +270,8 @@ mod tests {
             (803_000, "803 ms"),
             (8_040_000, "8.0 s"),
         ];
-        for (micros, want) in rows {
-            assert_eq!(words(Duration::from_micros(micros)), want);
+        for (micros, expected) in rows {
+            assert_eq!(format_duration(Duration::from_micros(micros)), expected);
         }
     }
 }

@@ -30,11 +30,10 @@ between_bytes_timeout = "30s"
 retry.enabled = false
 "#;
 
-/// See the module.
 pub(super) struct Cdn {
     edge: TestEdge,
     link: Link,
-    visitor: Client,
+    client: Client,
     headers: HeaderMap,
     /// The scheme and host of all URLs.
     base: String,
@@ -77,7 +76,8 @@ impl Cdn {
         let peers = parse_toml(&format!("{} = \"{}\"", upstream.name, link.address))?;
         let site = adapt_site(&target.site, &OriginRef::Name(upstream.name.clone()), last_resort)?;
         let edge = TestEdge::start_with(&site, None, |config| {
-            (config.origin, config.peers) = (vec![upstream], peers);
+            config.origin = vec![upstream];
+            config.peers = peers;
             config.cache.max_body = MAX_BODY;
         })?;
         let scheme = if target.start.scheme() == "https" { "https" } else { "http" };
@@ -87,7 +87,7 @@ impl Cdn {
             (HeaderName::from_static("x-forwarded-proto"), scheme),
         ];
         Ok(Self {
-            visitor: edge
+            client: edge
                 .listener
                 .clone()
                 .naming(target.start.authority())
@@ -105,7 +105,7 @@ impl Cdn {
     /// Sends a GET without cookies.
     pub(super) async fn get(&self, path: &str) -> Result<Response, ClientError> {
         let (status, headers, body) =
-            self.visitor.exchange(Method::GET, path, &self.headers, Bytes::new()).await?;
+            self.client.exchange(Method::GET, path, &self.headers, Bytes::new()).await?;
         Ok(Response { status, headers, body })
     }
 

@@ -78,7 +78,7 @@ impl<'a> Fetcher<'a> {
             }
             Ok(Err(ClientError::Url { .. })) => Err("the URL is invalid".to_owned()),
             Ok(Err(_)) => {
-                self.bytes += MAX_BODY.to_usize(); // the most that may have arrived
+                self.bytes += MAX_BODY.to_usize(); // an upper bound of what has arrived
                 Err(format!("the response is incomplete or larger than {MAX_BODY}"))
             }
             Err(_elapsed) => Err(self.stopped.insert("--max-time was reached".to_owned()).clone()),
@@ -87,7 +87,8 @@ impl<'a> Fetcher<'a> {
 
     async fn send_paced(&mut self, path: &str) -> Result<Response, ClientError> {
         sleep(self.interval.saturating_sub(self.last.elapsed())).await;
-        (self.last, self.requests) = (Instant::now(), self.requests + 1);
+        self.last = Instant::now();
+        self.requests = self.requests + 1;
         if self.requests.is_multiple_of(PROGRESS_STEP) {
             notice(&format!("  {} requests", self.requests));
         }
@@ -148,9 +149,9 @@ pub(super) async fn crawl_site(
         Ok(sitemaps) => sitemaps,
         // The edge sees only the link, so it cannot name a wrong address.
         Err(cause) => {
-            let complaint = target.server.complaint().await.map(|text| format!("\n{text}"));
+            let diagnosis = target.server.complaint().await.map(|text| format!("\n{text}"));
             let text =
-                format!("cannot crawl {}: {cause}{}", target.start, complaint.unwrap_or_default());
+                format!("cannot crawl {}: {cause}{}", target.start, diagnosis.unwrap_or_default());
             return Err(CommandError::Failed(text));
         }
     };
@@ -195,7 +196,7 @@ impl Crawler<'_> {
         if self.resources.iter().any(|resource| resource.status.is_success()) {
             return Ok(parse_robots(&robots.ok().flatten().unwrap_or_default()));
         }
-        let answer = self.resources.last().map(|Resource { path, status, location, .. }| {
+        let reason = self.resources.last().map(|Resource { path, status, location, .. }| {
             if status.is_redirection() {
                 format!(
                     "{path} redirects to {location:?}: use that URL, or name its host with --host"
@@ -204,7 +205,7 @@ impl Crawler<'_> {
                 format!("{path} answered {status}")
             }
         });
-        Err(self.skipped.keys().next().cloned().or(answer).unwrap_or_default())
+        Err(self.skipped.keys().next().cloned().or(reason).unwrap_or_default())
     }
 
     /// Follows redirects within the site. `None`: the site has no such file.
@@ -233,10 +234,12 @@ impl Crawler<'_> {
         next.filter(|next| response.status.is_redirection() && next != path)
     }
 
-    /// Queues the pages of the `named` sitemaps, or else of the first usual one that exists.
+    /// Queues the pages of the `named` sitemaps, or else of the first default one that exists.
+
     async fn read_sitemaps(&mut self, named: Vec<String>) {
         let mut guesses = if named.is_empty() { VecDeque::from(SITEMAPS) } else { VecDeque::new() };
-        let (mut maps, mut seen) = (VecDeque::from(named), BTreeSet::new());
+        let mut maps = VecDeque::from(named);
+        let mut seen = BTreeSet::new();
         loop {
             let is_guess = maps.is_empty();
             let Some(url) = maps.pop_front().or_else(|| guesses.pop_front().map(str::to_owned))
@@ -334,8 +337,8 @@ impl Crawler<'_> {
                 self.queue_page(page);
             }
         }
-        let (cache_control, location) =
-            (response.read_header("cache-control"), response.read_header("location"));
+        let cache_control = response.read_header("cache-control");
+        let location = response.read_header("location");
         Resource { path, status: response.status, syntax, cache_control, location, needs }
     }
 }

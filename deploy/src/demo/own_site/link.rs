@@ -14,7 +14,6 @@ use tokio_util::sync::CancellationToken;
 /// The edge sends one request at a time.
 const MAX_CONNECTIONS: u16 = 64;
 
-/// See the module.
 pub(super) struct Link {
     pub(super) address: SocketAddr,
     stop: CancellationToken,
@@ -29,7 +28,8 @@ impl Link {
         let reserved = bind_socket((Ipv4Addr::LOCALHOST, 0).into())?;
         let address = reserved.local_addr()?;
         let listener = bind_socket(address)?.listen(MAX_CONNECTIONS.into())?;
-        let (stop, mut relay) = (CancellationToken::new(), JoinSet::new());
+        let stop = CancellationToken::new();
+        let mut relay = JoinSet::new();
         relay.spawn(relay_connections(listener, server.to_owned(), stop.clone()));
         Ok(Self { address, stop, relay, _reserved: reserved })
     }

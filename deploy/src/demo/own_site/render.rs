@@ -83,7 +83,8 @@ fn summarize_outcome(report: &Report) -> Vec<String> {
         count(|row| row.kind == Kind::Page && row.survives && row.lost_assets.is_empty()),
         count(|row| row.kind == Kind::Page),
     )];
-    let (saved, lost) = (count(Row::is_saved), count(Row::is_lost));
+    let saved = count(Row::is_saved);
+    let lost = count(Row::is_lost);
     if saved > 0 {
         lines.push(format!("This rule in the site file saves {saved} of {lost} failing URLs:"));
     }

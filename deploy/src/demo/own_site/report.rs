@@ -10,7 +10,6 @@ use serde::Serialize;
 use crate::demo::own_site::cdn::Observation;
 use crate::demo::own_site::crawl::Resource;
 
-/// See the module.
 #[derive(Debug, Serialize)]
 pub(super) struct Report {
     demo: &'static str,
@@ -142,7 +141,8 @@ fn list_needed<'a>(
     first: &'a Resource,
     by_path: &BTreeMap<&str, &'a Resource>,
 ) -> Vec<&'a Resource> {
-    let (mut found, mut next) = (BTreeMap::new(), vec![first]);
+    let mut found = BTreeMap::new();
+    let mut next = vec![first];
     while let Some(resource) = next.pop() {
         for &needed in resource.needs.iter().filter_map(|path| by_path.get(path.as_str())) {
             if needed.syntax != Some(Syntax::Html) && found.insert(&needed.path, needed).is_none() {

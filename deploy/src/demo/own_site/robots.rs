@@ -4,7 +4,6 @@ use std::time::Duration;
 
 use meridian_config::pattern::stars_match;
 
-/// See the module.
 #[derive(Debug, Default)]
 pub(super) struct Robots {
     rules: Vec<Rule>,
@@ -27,11 +26,14 @@ impl Robots {
     /// Merges the groups for `agent`, if there are any.
     fn parse_groups(text: &str, agent: &str) -> Option<Self> {
         let mut robots = Self::default();
-        let (mut is_named, mut applies, mut is_in_agents) = (false, false, false);
+        let mut is_named = false;
+        let mut applies = false;
+        let mut is_in_agents = false;
         let lines =
             text.split(['\r', '\n']).filter_map(|line| line.split('#').next()?.split_once(':'));
         for (key, value) in lines {
-            let (key, value) = (key.trim().to_ascii_lowercase(), value.trim());
+            let key = key.trim().to_ascii_lowercase();
+            let value = value.trim();
             match key.as_str() {
                 "user-agent" => {
                     applies = (applies && is_in_agents) || value.eq_ignore_ascii_case(agent);

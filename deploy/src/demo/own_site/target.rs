@@ -10,7 +10,6 @@ use crate::error::CommandError;
 use crate::site::test::build_site;
 use crate::up::web_server::WebServer;
 
-/// See the module.
 pub(super) struct Target {
     pub(super) server: WebServer,
     /// Has `server` as its only origin.

@@ -1,4 +1,4 @@
-//! The status of all edges at one moment, summed up.
+//! The counters and gauges of all edges, summed up.
 //!
 //! # Invariants
 //! - An edge that does not answer is omitted; the number of edges that answered is included.
@@ -9,27 +9,26 @@ use meridian_control_wire::edge_status::{EdgeStatus, OriginStatus};
 
 /// Sums over the edges that answered.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub(crate) struct Pulse {
+pub(crate) struct EdgeStats {
     pub(crate) edges: u64,
     /// Attempts at the origin, including failed connections.
     pub(crate) attempts: u64,
     /// Requests to the origin, without retries.
-    pub(crate) asked: u64,
+    pub(crate) requests: u64,
     pub(crate) retries: u64,
-    /// Attempts that were repeated because a kept connection had closed.
+    /// Attempts that were repeated because a pooled connection had closed.
     pub(crate) replays: u64,
     /// Retries that the budget refused.
-    pub(crate) denied: u64,
+    pub(crate) retries_denied: u64,
     /// Requests that half-open breakers let through.
     pub(crate) probes: u64,
-    /// Transitions of breakers.
-    pub(crate) changes: u64,
+    pub(crate) transitions: u64,
     /// Transitions to open that no probe caused.
     pub(crate) trips: u64,
     /// Ramps that have ended.
     pub(crate) ramps: u64,
     /// Requests that open breakers rejected.
-    pub(crate) refused: u64,
+    pub(crate) rejected: u64,
     pub(crate) in_flight: u64,
     pub(crate) queue: u64,
     pub(crate) connections: u64,
@@ -45,15 +44,14 @@ pub(crate) struct Pulse {
 }
 
 /// The states of a breaker, best first.
-const STATES: [&str; 4] = ["closed", "ramping-up", "half-open", "open"];
+pub(crate) const BREAKER_STATES: [&str; 4] = ["closed", "ramping-up", "half-open", "open"];
 
 /// Reasons to open a closed breaker.
-const TRIPS: [&str; 3] = ["consecutive-failures", "failure-share", "slow-share"];
+const TRIP_REASONS: [&str; 3] = ["consecutive-failures", "failure-share", "slow-share"];
 
-impl Pulse {
-    /// The status of one edge.
-    pub(crate) fn of(edge: &EdgeStatus) -> Self {
-        let mut pulse = Self {
+impl EdgeStats {
+    pub(crate) fn from_status(edge: &EdgeStatus) -> Self {
+        let mut stats = Self {
             edges: 1,
             connections: edge.client_connections,
             clients: edge.requests_in_flight,
@@ -63,27 +61,27 @@ impl Pulse {
             ..Self::default()
         };
         for origin in &edge.origins {
-            pulse.add_origin(origin);
+            stats.add_origin(origin);
         }
-        pulse
+        stats
     }
 
     fn add_origin(&mut self, origin: &OriginStatus) {
         let breaker = &origin.breaker;
-        let trips = TRIPS.iter().filter_map(|reason| breaker.changes.get(*reason));
+        let trips = TRIP_REASONS.iter().filter_map(|reason| breaker.changes.get(*reason));
         self.attempts += origin.attempts;
-        self.asked += origin.requests;
+        self.requests += origin.requests;
         self.retries += origin.retries;
         self.replays += origin.replays;
-        self.denied += origin.retries_denied;
+        self.retries_denied += origin.retries_denied;
         self.probes += breaker.probes;
-        self.changes += breaker.changes.values().sum::<u64>();
+        self.transitions += breaker.changes.values().sum::<u64>();
         self.trips += trips.sum::<u64>();
         self.ramps += breaker.changes.get("ramped-up").copied().unwrap_or(0);
-        self.refused += breaker.refusals;
+        self.rejected += breaker.refusals;
         self.in_flight += origin.requests_in_flight;
         self.queue += origin.requests_waiting;
-        let counts = STATES.iter().zip(&mut self.breakers);
+        let counts = BREAKER_STATES.iter().zip(&mut self.breakers);
         for (_, count) in counts.filter(|(state, _)| **state == breaker.state) {
             *count += 1;
         }
@@ -91,47 +89,46 @@ impl Pulse {
 
     /// The worst state of any breaker.
     pub(crate) fn breaker(&self) -> &'static str {
-        let states = STATES.iter().zip(self.breakers);
+        let states = BREAKER_STATES.iter().zip(self.breakers);
         states.rev().find(|(_, count)| *count > 0).map_or("none", |(state, _)| state)
     }
 
-    /// Whether every breaker rejects requests.
-    pub(crate) fn all_broken(&self) -> bool {
+    /// Whether every breaker is open or half-open.
+    pub(crate) fn all_open(&self) -> bool {
         let [closed, ramping_up, half_open, open] = self.breakers;
         closed + ramping_up == 0 && half_open + open > 0
     }
 
-    /// Whether no breaker rejects all requests.
-    pub(crate) fn none_broken(&self) -> bool {
+    /// Whether no breaker is open or half-open.
+    pub(crate) fn none_open(&self) -> bool {
         let [closed, ramping_up, half_open, open] = self.breakers;
         closed + ramping_up > 0 && half_open + open == 0
     }
 
     /// First attempts since `before` that were not probes.
     pub(crate) fn admitted_since(&self, before: &Self) -> u64 {
-        let others = |pulse: &Self| pulse.probes + pulse.retries + pulse.replays;
+        let others = |stats: &Self| stats.probes + stats.retries + stats.replays;
         let attempts = self.attempts.saturating_sub(before.attempts);
         attempts.saturating_sub(others(self).saturating_sub(others(before)))
     }
 
-    /// Whether every breaker is closed.
     pub(crate) fn all_closed(&self) -> bool {
         let [closed, rest @ ..] = self.breakers;
         closed > 0 && rest.iter().all(|count| *count == 0)
     }
 }
 
-impl AddAssign for Pulse {
+impl AddAssign for EdgeStats {
     fn add_assign(&mut self, other: Self) {
         self.edges += other.edges;
         self.attempts += other.attempts;
-        self.asked += other.asked;
+        self.requests += other.requests;
         self.retries += other.retries;
         self.replays += other.replays;
-        self.denied += other.denied;
+        self.retries_denied += other.retries_denied;
         self.probes += other.probes;
-        self.refused += other.refused;
-        self.changes += other.changes;
+        self.rejected += other.rejected;
+        self.transitions += other.transitions;
         self.trips += other.trips;
         self.ramps += other.ramps;
         self.in_flight += other.in_flight;
@@ -140,11 +137,11 @@ impl AddAssign for Pulse {
         self.clients += other.clients;
         self.tasks += other.tasks;
         self.files += other.files;
-        for (mine, others) in self.breakers.iter_mut().zip(other.breakers) {
-            *mine += others;
+        for (ours, others) in self.breakers.iter_mut().zip(other.breakers) {
+            *ours += others;
         }
         self.memory_mib = match (self.memory_mib, other.memory_mib) {
-            (Some(mine), Some(others)) => Some(mine + others),
+            (Some(ours), Some(others)) => Some(ours + others),
             (one, another) => one.or(another),
         };
     }
@@ -156,7 +153,7 @@ mod tests {
         BreakerStatus, EdgeStatus, OriginStatus, ProcessStatus,
     };
 
-    use super::Pulse;
+    use super::EdgeStats;
 
     fn edge(breaker: &str) -> EdgeStatus {
         let changes = [("slow-share".to_owned(), 1), ("cooled-down".to_owned(), 2)].into();
@@ -170,17 +167,17 @@ mod tests {
 
     #[test]
     fn sums_edges_and_finds_the_worst_breaker() {
-        let mut both = Pulse::of(&edge("open"));
-        assert!(both.all_broken() && !both.all_closed());
+        let mut both = EdgeStats::from_status(&edge("open"));
+        assert!(both.all_open() && !both.all_closed());
         assert_eq!(both.breaker(), "open");
-        both += Pulse::of(&edge("closed"));
-        assert!(!both.all_broken() && !both.all_closed(), "one of each: {both:?}");
-        assert_eq!((both.edges, both.attempts, both.asked, both.connections), (2, 14, 10, 6));
-        assert_eq!((both.changes, both.trips), (6, 2));
+        both += EdgeStats::from_status(&edge("closed"));
+        assert!(!both.all_open() && !both.all_closed(), "one of each: {both:?}");
+        assert_eq!((both.edges, both.attempts, both.requests, both.connections), (2, 14, 10, 6));
+        assert_eq!((both.transitions, both.trips), (6, 2));
         assert_eq!((both.tasks, both.memory_mib), (8, Some(4)));
-        assert!(Pulse::of(&edge("closed")).all_closed());
+        assert!(EdgeStats::from_status(&edge("closed")).all_closed());
         assert_eq!(
-            Pulse::of(&EdgeStatus::default()).breaker(),
+            EdgeStats::from_status(&EdgeStatus::default()).breaker(),
             "none",
             "an edge without an origin"
         );

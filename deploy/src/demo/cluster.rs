@@ -1,50 +1,40 @@
-//! The cluster of a demo: its own, or a running one.
+//! The cluster of a demo: a private one that it starts, or one that is already running.
 //!
 //! # Invariants
-//! - The demo's own cluster leaves no processes or files, however the demo ends: its `up` stops
-//!   when its standard input closes, and the demo waits for it.
+//! - A private cluster leaves no processes or files, however the demo ends.
 //! - A cluster that ran before has no faults and restored links at the end.
 
 use std::env;
 use std::fs;
-use std::fs::File;
 use std::ops::Deref;
-use std::os::unix::process::CommandExt;
-use std::path::{Path, PathBuf};
-use std::process::{Child, Command, Stdio};
-use std::thread;
-use std::time::{Duration, Instant};
+use std::path::Path;
+use std::process::Stdio;
+use std::time::Duration;
 
 use meridian_control_wire::edge_status::EdgeStatus;
 use meridian_control_wire::purge::{Delivery, PurgeOrder, PurgeReceipt, PurgeView};
 use meridian_control_wire::selector::Selector;
+use meridian_lab::cluster::PrivateCluster;
+use meridian_lab::workdir::Workdir;
 use meridian_links::order::{Action, LinkChange};
 use meridian_links::view::Links;
 use meridian_load::endpoint::Endpoint;
 use serde_json::{Map, Value, json};
-use tempfile::TempDir;
 use tokio::task::JoinSet;
-use tokio::time::sleep;
 
 use crate::client::Client;
 use crate::client::error::ClientError;
 use crate::cluster::Cluster;
-use crate::demo::pulse::Pulse;
+use crate::demo::edge_stats::EdgeStats;
 use crate::demo::wait::{TIMEOUT, connect, repeat_until, retry, wait_until};
 use crate::error::CommandError;
 
-/// Time limit for the start; `up` itself gives up earlier, and says why.
-const READY_WITHIN: Duration = Duration::from_secs(300);
-
-/// Time from closing its input until it is killed: its nodes drain in this time.
-const ENDS_WITHIN: Duration = Duration::from_secs(25);
-
-/// Pause between checks of a process or a file.
-const LOOK: Duration = Duration::from_millis(20);
+/// `up` itself gives up earlier, and says why.
+const START_TIMEOUT: Duration = Duration::from_secs(300);
 
 /// Settings of `[[origin]]` unless a demo has its own: a busy machine must not look like a failing
 /// origin.
-const TOLERANT: &str = "\
+const LENIENT_TIMEOUTS: &str = "\
 connect_timeout = \"30s\"
 queue_timeout = \"30s\"
 between_bytes_timeout = \"30s\"
@@ -55,8 +45,8 @@ probe_timeout = \"30s\"
 
 /// The cluster that a demo needs.
 #[derive(Debug, Clone)]
-pub(crate) struct Setup {
-    /// One edge in each.
+pub(crate) struct ClusterOptions {
+    /// Comma-separated, with one edge in each.
     pub(crate) regions: String,
     /// Keys of `[[origin]]` for the edges, as TOML.
     pub(crate) settings: String,
@@ -67,10 +57,11 @@ pub(crate) struct Setup {
     pub(crate) site: Option<Value>,
 }
 
-impl Setup {
+impl ClusterOptions {
     /// The smallest cluster with these regions. Its single replica needs no election.
     pub(crate) fn new(regions: impl Into<String>) -> Self {
-        let (regions, settings) = (regions.into(), String::new());
+        let regions = regions.into();
+        let settings = String::new();
         Self { regions, settings, replicas: 1, consistency: "cp", has_disk: false, site: None }
     }
 
@@ -84,9 +75,9 @@ impl Setup {
         json!({ "rule": [{ "name": "demo", "ttl": "1d" }] })
     }
 
-    /// `settings` on top of [`TOLERANT`].
-    fn origin_settings(&self) -> Result<String, toml::de::Error> {
-        let mut all: toml::Table = TOLERANT.parse()?;
+    /// `settings` on top of [`LENIENT_TIMEOUTS`].
+    fn merge_origin_settings(&self) -> Result<String, toml::de::Error> {
+        let mut all: toml::Table = LENIENT_TIMEOUTS.parse()?;
         for (key, value) in self.settings.parse::<toml::Table>()? {
             match (all.get_mut(&key), value) {
                 (Some(toml::Value::Table(table)), toml::Value::Table(more)) => table.extend(more),
@@ -99,69 +90,75 @@ impl Setup {
 
 /// A cluster and the clients for its APIs.
 #[derive(Debug)]
-pub(crate) struct Stage {
-    /// Its description.
-    pub(crate) cluster: Cluster,
+pub(crate) struct DemoCluster {
+    pub(crate) info: Cluster,
     origin: Client,
     origin_url: String,
     /// The token of all scopes.
     pub(crate) token: Option<String>,
     control: Client,
-    net: Option<Client>,
+    links_api: Option<Client>,
     edges: Vec<Client>,
     /// Dropped last, which stops the cluster.
-    own: Option<Own>,
+    private: Option<StopOnDrop>,
 }
 
 /// A running cluster, or the demo's own.
 #[derive(Debug)]
-pub(crate) enum StageRef<'a> {
-    Running(&'a Stage),
-    Own(Box<Stage>),
+pub(crate) enum ClusterRef<'a> {
+    Running(&'a DemoCluster),
+    Private(Box<DemoCluster>),
 }
 
-impl<'a> StageRef<'a> {
-    /// The running cluster, or a new one: see [`Stage::open`].
-    pub(crate) async fn of(
-        running: Option<&'a Stage>,
-        setup: &Setup,
+impl<'a> ClusterRef<'a> {
+    pub(crate) async fn reuse_or_start(
+        running: Option<&'a DemoCluster>,
+        options: &ClusterOptions,
     ) -> Result<Self, CommandError> {
-        let Some(stage) = running else {
-            return Ok(Self::Own(Box::new(Stage::open(setup).await?)));
+        let Some(cluster) = running else {
+            return Ok(Self::Private(Box::new(DemoCluster::start(options).await?)));
         };
-        if setup.consistency == "ap" && stage.cluster.consistency != "ap" {
+        if options.consistency == "ap" && cluster.info.consistency != "ap" {
             let text = "the replicas of this cluster use cp mode: start it with --consistency ap";
             return Err(CommandError::Usage(text.to_owned()));
         }
-        Ok(Self::Running(stage))
+        Ok(Self::Running(cluster))
     }
 }
 
-impl Deref for StageRef<'_> {
-    type Target = Stage;
+impl Deref for ClusterRef<'_> {
+    type Target = DemoCluster;
 
-    fn deref(&self) -> &Stage {
+    fn deref(&self) -> &DemoCluster {
         match self {
-            Self::Running(stage) => stage,
-            Self::Own(stage) => stage,
+            Self::Running(cluster) => cluster,
+            Self::Private(cluster) => cluster,
         }
     }
 }
 
-/// A cluster that the demo has started.
+/// A signal drops the demo's future, so only `drop` can wait for the cluster to stop.
 #[derive(Debug)]
-struct Own {
-    up: Child,
-    home: TempDir,
+struct StopOnDrop(PrivateCluster);
+
+impl Drop for StopOnDrop {
+    fn drop(&mut self) {
+        self.0.stop_blocking();
+    }
 }
 
-impl Stage {
+impl DemoCluster {
     /// Starts a cluster, and waits until its edges follow the control plane.
-    pub(crate) async fn open(setup: &Setup) -> Result<Self, CommandError> {
-        let own = Own::start(setup)?.ready().await?;
-        let stage = Self::of(Cluster::read(&own.dir())?, Some(own))?;
-        // An edge may be ready before its first contact, and then drops what it has stored.
-        for edge in &stage.edges {
+    pub(crate) async fn start(options: &ClusterOptions) -> Result<Self, CommandError> {
+        let mut private = StopOnDrop(spawn_cluster(options)?);
+        let Some(info) = private.0.wait_ready(START_TIMEOUT, &|dir| Cluster::read(dir).ok()).await
+        else {
+            let log = private.0.workdir().read_log();
+            return Err(CommandError::Failed(format!("the cluster did not start:\n{log}")));
+        };
+        let cluster = Self::new(info, Some(private))?;
+        // An edge may be ready before its first contact, and then drops what it has cached.
+        for edge in &cluster.edges {
             let follows = async || {
                 let status = edge.get::<EdgeStatus>("/v1/status").await.ok();
                 status.and_then(|status| status.control?.staleness_seconds).is_some()
@@ -171,18 +168,19 @@ impl Stage {
                 return Err(CommandError::Failed(text));
             }
         }
-        if let Some(Value::Object(keys)) = &setup.site {
-            stage.change_site(keys.clone()).await?;
+        if let Some(Value::Object(keys)) = &options.site {
+            cluster.replace_site(keys.clone()).await?;
         }
-        Ok(stage)
+        Ok(cluster)
     }
 
     /// Replaces the site with one that has these keys, and waits until every edge uses it.
-    async fn change_site(&self, mut site: Map<String, Value>) -> Result<(), CommandError> {
+    async fn replace_site(&self, mut site: Map<String, Value>) -> Result<(), CommandError> {
         site.insert("name".to_owned(), json!("default"));
         site.insert("default".to_owned(), json!(true));
         site.insert("origins".to_owned(), json!(["origin-1"]));
-        let (body, key) = (json!({ "value": site }), random_key());
+        let body = json!({ "value": site });
+        let key = random_key();
         retry(async || {
             self.control.put_once::<Value>("/v1/config/site/default", &body, &key).await
         })
@@ -190,94 +188,92 @@ impl Stage {
         self.expire_all().await // edges apply sites and purges in the order of the log
     }
 
-    /// The cluster that runs in `dir`.
-    pub(crate) fn running(dir: &Path) -> Result<Self, CommandError> {
-        Self::of(Cluster::read(dir)?, None)
+    /// Connects to the cluster that runs in `dir`.
+    pub(crate) fn attach(dir: &Path) -> Result<Self, CommandError> {
+        Self::new(Cluster::read(dir)?, None)
     }
 
-    fn of(cluster: Cluster, own: Option<Own>) -> Result<Self, CommandError> {
-        let token = fs::read_to_string(&cluster.token_file).ok();
+    fn new(info: Cluster, private: Option<StopOnDrop>) -> Result<Self, CommandError> {
+        let token = fs::read_to_string(&info.token_file).ok();
         let token = token.map(|token| token.trim().to_owned());
         let missing = |what: &str| CommandError::Usage(format!("this cluster has no {what}"));
-        let origin = cluster.origins.iter().find_map(|origin| origin.admin.clone());
+        let origin = info.origins.iter().find_map(|origin| origin.admin.clone());
         let origin_url = origin.ok_or_else(|| missing("origin with an admin listener"))?;
         let (first, others) =
-            cluster.controls.split_first().ok_or_else(|| missing("control replica"))?;
-        let control = connect(&first.url, token.clone())?;
-        let control = others.iter().try_fold(control, |control, other| control.or(&other.url))?;
-        let edge = |url: &str| connect(url, token.clone());
-        let edges: Result<Vec<_>, _> =
-            cluster.edges.iter().map(|entry| edge(&entry.admin)).collect();
+            info.controls.split_first().ok_or_else(|| missing("control replica"))?;
+        let client = |url: &str| connect(url, token.clone());
+        let control = client(&first.url)?;
         Ok(Self {
-            origin: connect(&origin_url, token.clone())?,
-            control,
-            net: cluster.net.as_ref().map(|url| connect(url, token.clone())).transpose()?,
-            edges: edges?,
+            control: others.iter().try_fold(control, |control, other| control.or(&other.url))?,
+            origin: client(&origin_url)?,
+            links_api: info.net.as_deref().map(client).transpose()?,
+            edges: info.edges.iter().map(|edge| client(&edge.admin)).collect::<Result<_, _>>()?,
             origin_url,
             token,
-            cluster,
-            own,
+            info,
+            private,
         })
     }
 
     /// Whether the demo has started this cluster.
-    pub(crate) fn is_own(&self) -> bool {
-        self.own.is_some()
+    pub(crate) fn is_private(&self) -> bool {
+        self.private.is_some()
     }
 
     fn dir(&self) -> &Path {
-        self.cluster.token_file.parent().unwrap_or(Path::new("."))
+        self.info.token_file.parent().unwrap_or(Path::new("."))
     }
 
     /// The current description, with nodes that were added later.
-    pub(crate) fn cluster_now(&self) -> Result<Cluster, CommandError> {
+    pub(crate) fn reload_info(&self) -> Result<Cluster, CommandError> {
         Ok(Cluster::read(self.dir())?)
     }
 
     /// The addresses for clients.
-    pub(crate) fn edges(&self) -> Result<Vec<Endpoint>, CommandError> {
-        self.cluster.edges.iter().map(|edge| endpoint(&edge.url)).collect()
+    pub(crate) fn edge_endpoints(&self) -> Result<Vec<Endpoint>, CommandError> {
+        self.info.edges.iter().map(|edge| parse_endpoint(&edge.url)).collect()
     }
 
     pub(crate) fn origin_admin(&self) -> Result<Endpoint, CommandError> {
-        endpoint(&self.origin_url)
+        parse_endpoint(&self.origin_url)
     }
 
     /// Makes the origin respond with these faults.
-    pub(crate) async fn faults(&self, faults: &Value) -> Result<(), CommandError> {
+    pub(crate) async fn set_faults(&self, faults: &Value) -> Result<(), CommandError> {
         self.origin.put("/v1/faults", &json!({ "faults": faults })).await?;
         Ok(())
     }
 
     /// The number of requests that the origin has counted.
     pub(crate) async fn origin_requests(&self) -> Result<u64, CommandError> {
-        let counted: Value = self.origin.get("/v1/requests").await?;
-        Ok(counted.get("requests").and_then(Value::as_u64).unwrap_or_default())
+        let counters: Value = self.origin.get("/v1/requests").await?;
+        Ok(counters.get("requests").and_then(Value::as_u64).unwrap_or_default())
     }
 
     /// Cuts every link between edges and the origin.
     pub(crate) async fn cut_origin(&self) -> Result<(), CommandError> {
-        self.link(&LinkChange::between(Action::Cut, "edge", "origin")).await
+        self.change_links(&LinkChange::between(Action::Cut, "edge", "origin")).await
     }
 
     /// Cuts the links between two nodes, regions or roles, in both directions.
     pub(crate) async fn cut(&self, one: &str, other: &str) -> Result<(), CommandError> {
-        self.link(&LinkChange::between(Action::Cut, one, other)).await
+        self.change_links(&LinkChange::between(Action::Cut, one, other)).await
     }
 
     /// Restores all links.
     pub(crate) async fn heal(&self) -> Result<(), CommandError> {
-        self.link(&LinkChange::heal_all()).await
+        self.change_links(&LinkChange::heal_all()).await
     }
 
-    async fn link(&self, order: &LinkChange) -> Result<(), CommandError> {
+    async fn change_links(&self, change: &LinkChange) -> Result<(), CommandError> {
         let direct = || "the links of this cluster are direct: start it without --direct";
-        let net = self.net.as_ref().ok_or_else(|| CommandError::Usage(direct().to_owned()))?;
-        let _links: Links = net.post("/v1/links", order).await?;
+        let links_api =
+            self.links_api.as_ref().ok_or_else(|| CommandError::Usage(direct().to_owned()))?;
+        let _links: Links = links_api.post("/v1/links", change).await?;
         Ok(())
     }
 
-    /// Marks all stored responses as stale on every edge.
+    /// Marks all cached responses as stale on every edge.
     pub(crate) async fn expire_all(&self) -> Result<(), CommandError> {
         let order = PurgeOrder::new(vec![Selector::All], true);
         self.purge_everywhere(&order).await.map(drop)
@@ -304,7 +300,8 @@ impl Stage {
         ack: &str,
         is_enough: impl Fn(&Delivery) -> bool,
     ) -> Result<PurgeReceipt, CommandError> {
-        let (body, key) = (json!(order).to_string(), random_key());
+        let body = json!(order).to_string();
+        let key = random_key();
         let target = format!("/v1/purges?ack={ack}&timeout=1s");
         let send = async || self.control.post_once(&target, body.clone().into(), &key).await;
         let is_done = |result: &Result<PurgeReceipt, ClientError>| match result {
@@ -329,29 +326,29 @@ impl Stage {
         Ok(all)
     }
 
-    /// The status of all edges.
-    pub(crate) async fn pulse(&self) -> Pulse {
-        let mut asking = JoinSet::new();
+    /// Sums the status of all edges that respond.
+    pub(crate) async fn edge_stats(&self) -> EdgeStats {
+        let mut tasks = JoinSet::new();
         for client in &self.edges {
             let client = client.clone();
-            asking.spawn(async move {
+            tasks.spawn(async move {
                 let status = client.get::<EdgeStatus>("/v1/status").await;
-                status.ok().map(|status| Pulse::of(&status))
+                status.ok().map(|status| EdgeStats::from_status(&status))
             });
         }
-        let mut sum = Pulse::default();
-        for pulse in asking.join_all().await.into_iter().flatten() {
-            sum += pulse;
+        let mut sum = EdgeStats::default();
+        for stats in tasks.join_all().await.into_iter().flatten() {
+            sum += stats;
         }
         sum
     }
 
     /// Runs this program with other arguments and returns its JSON output.
-    pub(crate) async fn meridian(&self, words: &[&str]) -> Result<Value, CommandError> {
+    pub(crate) async fn run_command(&self, args: &[&str]) -> Result<Value, CommandError> {
         let program = env::current_exe()
             .map_err(|source| CommandError::System { what: "find the program file", source })?;
-        let ended = tokio::process::Command::new(program)
-            .args(words)
+        let output = tokio::process::Command::new(program)
+            .args(args)
             .arg("--json")
             .arg("--dir")
             .arg(self.dir())
@@ -359,21 +356,21 @@ impl Stage {
             .output()
             .await
             .map_err(|source| CommandError::System { what: "start meridian", source })?;
-        if !ended.status.success() {
-            let errors = String::from_utf8_lossy(&ended.stderr).into_owned();
-            return Err(CommandError::Failed(format!("meridian {}: {errors}", words.join(" "))));
+        if !output.status.success() {
+            let errors = String::from_utf8_lossy(&output.stderr).into_owned();
+            return Err(CommandError::Failed(format!("meridian {}: {errors}", args.join(" "))));
         }
-        serde_json::from_slice(&ended.stdout)
+        serde_json::from_slice(&output.stdout)
             .map_err(|error| CommandError::Failed(error.to_string()))
     }
 
     /// Removes faults and restores links in a cluster that continues to run.
-    pub(crate) async fn leave(&self) -> Result<(), CommandError> {
-        if self.is_own() {
+    pub(crate) async fn restore(&self) -> Result<(), CommandError> {
+        if self.is_private() {
             return Ok(());
         }
-        self.faults(&json!([])).await?;
-        if self.net.is_some() { self.heal().await } else { Ok(()) }
+        self.set_faults(&json!([])).await?;
+        if self.links_api.is_some() { self.heal().await } else { Ok(()) }
     }
 }
 
@@ -382,69 +379,26 @@ pub(crate) fn random_key() -> String {
     format!("demo-{:032x}", rand::random::<u128>())
 }
 
-fn endpoint(url: &str) -> Result<Endpoint, CommandError> {
+fn parse_endpoint(url: &str) -> Result<Endpoint, CommandError> {
     url.parse().map_err(CommandError::Failed)
 }
 
-impl Own {
-    fn start(setup: &Setup) -> Result<Self, CommandError> {
-        let system = |what| move |source| CommandError::System { what, source };
-        let home = TempDir::with_prefix("meridian-demo-").map_err(system("make a folder"))?;
-        let file = home.path().join("origin.toml");
-        let settings =
-            setup.origin_settings().map_err(|error| CommandError::Failed(error.to_string()))?;
-        fs::write(&file, settings).map_err(system("write the settings of a cluster"))?;
-        let log = File::create(home.path().join("up.log")).map_err(system("write a log"))?;
-        let program = env::current_exe().map_err(system("find this program"))?;
-        let up = Command::new(program)
-            .args(["up", "--supervised", "--fresh", "--port", "0", "--regions", &setup.regions])
-            .args(["--consistency", setup.consistency, "--console", "off"])
-            .args(["--replicas", &setup.replicas.to_string()])
-            .args(["--disk", if setup.has_disk { "1GiB" } else { "off" }])
+fn spawn_cluster(options: &ClusterOptions) -> Result<PrivateCluster, CommandError> {
+    let system = |what| move |source| CommandError::System { what, source };
+    let workdir =
+        Workdir::create(&env::temp_dir(), "meridian-demo-").map_err(system("make a folder"))?;
+    let file = workdir.path().join("origin.toml");
+    let settings =
+        options.merge_origin_settings().map_err(|error| CommandError::Failed(error.to_string()))?;
+    fs::write(&file, settings).map_err(system("write the settings of a cluster"))?;
+    let program = env::current_exe().map_err(system("find this program"))?;
+    PrivateCluster::spawn(&program, workdir, |up| {
+        up.args(["--regions", &options.regions, "--consistency", options.consistency])
+            .args(["--replicas", &options.replicas.to_string()])
+            .args(["--disk", if options.has_disk { "1GiB" } else { "off" }])
             .arg("--origin-settings")
             .arg(&file)
-            .arg("--dir")
-            .arg(home.path().join("cluster"))
-            .env_remove("MERIDIAN_DIR")
-            .process_group(0) // Ctrl-C only reaches the demo, which then stops its cluster
-            .stdin(Stdio::piped())
             .stdout(Stdio::null())
-            .stderr(log)
-            .spawn()
-            .map_err(system("start a cluster"))?;
-        Ok(Self { up, home })
-    }
-
-    fn dir(&self) -> PathBuf {
-        self.home.path().join("cluster")
-    }
-
-    async fn ready(mut self) -> Result<Self, CommandError> {
-        let deadline = Instant::now() + READY_WITHIN;
-        while Cluster::read(&self.dir()).is_err() {
-            let ended = self.up.try_wait().is_ok_and(|ended| ended.is_some());
-            if ended || Instant::now() > deadline {
-                let log = fs::read_to_string(self.home.path().join("up.log")).unwrap_or_default();
-                return Err(CommandError::Failed(format!("the cluster did not start:\n{log}")));
-            }
-            sleep(LOOK).await;
-        }
-        Ok(self)
-    }
-}
-
-impl Drop for Own {
-    fn drop(&mut self) {
-        drop(self.up.stdin.take()); // the request to drain
-        let deadline = Instant::now() + ENDS_WITHIN;
-        while self.up.try_wait().is_ok_and(|ended| ended.is_none()) {
-            if Instant::now() > deadline {
-                // Its nodes stop on their own when it has ended.
-                self.up.kill().ok();
-                self.up.wait().ok();
-                return;
-            }
-            thread::sleep(LOOK);
-        }
-    }
+    })
+    .map_err(system("start a cluster"))
 }

@@ -1,9 +1,7 @@
-//! The record of a demo: its phases, a line per second, and a verdict for each claim.
-//!
-//! Formats and prints the record; knows nothing about clusters.
+//! The report of a demo: its phases, a sample per second, and a check for each claim.
 //!
 //! # Invariants
-//! - A demo succeeds if it judged at least one claim and none failed.
+//! - A demo succeeds if at least one check passed and none failed.
 //! - Live output goes to standard output, or to standard error if standard output gets a JSON
 //!   document.
 
@@ -15,14 +13,14 @@ use crate::error::CommandError;
 use crate::output::{Format, notice, write_text};
 
 /// With phases of at least this many seconds, demos use more edges and more clients.
-const LONG_FROM: u32 = 8;
+const MIN_LONG_SECONDS: u32 = 8;
 
 /// Width of a line of text.
 const WIDTH: usize = 100;
 
-/// The JSON document of a demo.
+/// Also the JSON document of a demo.
 #[derive(Debug, Serialize)]
-pub(crate) struct Story {
+pub(crate) struct Report {
     pub(crate) demo: &'static str,
     /// A description in one sentence.
     pub(crate) about: String,
@@ -35,20 +33,20 @@ pub(crate) struct Story {
     /// Whether all claims hold.
     pub(crate) ok: bool,
     /// The steps and their times.
-    pub(crate) marks: Vec<Mark>,
+    pub(crate) marks: Vec<Step>,
     /// Measurements for each second.
-    pub(crate) timeline: Vec<Second>,
+    pub(crate) timeline: Vec<Sample>,
     /// Claims with their measurements.
-    pub(crate) verdicts: Vec<Verdict>,
+    pub(crate) verdicts: Vec<Check>,
     #[serde(skip)]
     format: Format,
     #[serde(skip)]
-    begun: Instant,
+    started: Instant,
 }
 
 /// A step of the demo.
 #[derive(Debug, Clone, Serialize)]
-pub(crate) struct Mark {
+pub(crate) struct Step {
     /// Seconds since the start.
     pub(crate) at: f64,
     /// Name of the phase.
@@ -59,24 +57,24 @@ pub(crate) struct Mark {
 
 /// The measurements of one second.
 #[derive(Debug, Clone, Default, PartialEq, Serialize)]
-pub(crate) struct Second {
+pub(crate) struct Sample {
     /// Seconds since the start.
     pub(crate) at: f64,
     pub(crate) phase: String,
     /// Finished client requests.
     pub(crate) requests: u64,
-    /// Fresh responses from the store.
+    /// Fresh responses from the cache.
     pub(crate) hits: u64,
-    /// Stale responses from the store.
+    /// Stale responses from the cache.
     pub(crate) stale: u64,
     /// Responses with status 500 or above, and failed requests.
     pub(crate) errors: u64,
-    /// Errors on stored paths.
+    /// Errors on cached paths.
     pub(crate) stored_errors: u64,
     /// Milliseconds from the scheduled start of a request to its last byte.
     pub(crate) p50_ms: Option<f64>,
     pub(crate) p99_ms: Option<f64>,
-    /// For requests to stored paths.
+    /// For requests to cached paths.
     pub(crate) stored_p99_ms: Option<f64>,
     /// Requests that were due but not sent.
     pub(crate) unsent: u64,
@@ -96,9 +94,8 @@ pub(crate) struct Second {
     pub(crate) memory_mib: Option<u64>,
 }
 
-/// The verdict on a claim.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize)]
-pub(crate) enum Word {
+pub(crate) enum Verdict {
     #[serde(rename = "ok")]
     Ok,
     #[serde(rename = "FAILED")]
@@ -108,8 +105,7 @@ pub(crate) enum Word {
     Measured,
 }
 
-impl Word {
-    /// Its text.
+impl Verdict {
     pub(crate) const fn text(self) -> &'static str {
         match self {
             Self::Ok => "ok",
@@ -119,10 +115,10 @@ impl Word {
     }
 }
 
-/// A claim with its measurement and verdict.
+/// A claim with its measurement, limit and verdict.
 #[derive(Debug, Clone, Serialize)]
-pub(crate) struct Verdict {
-    pub(crate) verdict: Word,
+pub(crate) struct Check {
+    pub(crate) verdict: Verdict,
     pub(crate) claim: String,
     pub(crate) measured: String,
     pub(crate) limit: String,
@@ -137,31 +133,30 @@ pub(crate) enum Bound {
 }
 
 impl Bound {
-    fn holds(self, value: f64) -> bool {
+    fn allows(self, value: f64) -> bool {
         match self {
-            Self::Exactly(want) => (value - want).abs() < 1e-9,
-            Self::AtMost(most) => value <= most,
-            Self::AtLeast(least) => value >= least,
+            Self::Exactly(expected) => (value - expected).abs() < 1e-9,
+            Self::AtMost(max) => value <= max,
+            Self::AtLeast(min) => value >= min,
         }
     }
 
     fn text(self, unit: &str) -> String {
         match self {
-            Self::Exactly(want) => number(want, unit),
-            Self::AtMost(most) => format!("at most {}", number(most, unit)),
-            Self::AtLeast(least) => format!("at least {}", number(least, unit)),
+            Self::Exactly(expected) => format_number(expected, unit),
+            Self::AtMost(max) => format!("at most {}", format_number(max, unit)),
+            Self::AtLeast(min) => format!("at least {}", format_number(min, unit)),
         }
     }
 }
 
 /// A number without unnecessary digits, and its unit.
-fn number(value: f64, unit: &str) -> String {
+fn format_number(value: f64, unit: &str) -> String {
     let rounded = (value * 100.0).round() / 100.0;
     format!("{rounded} {unit}").trim_end().to_owned()
 }
 
-impl Story {
-    /// Starts a record.
+impl Report {
     pub(crate) fn new(demo: &'static str, seconds: u32, format: Format) -> Self {
         Self {
             demo,
@@ -174,13 +169,13 @@ impl Story {
             timeline: Vec::new(),
             verdicts: Vec::new(),
             format,
-            begun: Instant::now(),
+            started: Instant::now(),
         }
     }
 
     /// Whether the phases are long enough to use many clients.
     pub(crate) fn is_long(&self) -> bool {
-        self.seconds >= LONG_FROM
+        self.seconds >= MIN_LONG_SECONDS
     }
 
     /// `regions` in a long demo, and only the first `min` of them in a short one.
@@ -189,64 +184,66 @@ impl Story {
         regions.iter().copied().take(count).collect::<Vec<_>>().join(",")
     }
 
-    /// Seconds since the start.
-    pub(crate) fn now(&self) -> f64 {
-        (self.begun.elapsed().as_secs_f64() * 10.0).round() / 10.0
+    pub(crate) fn elapsed_seconds(&self) -> f64 {
+        (self.started.elapsed().as_secs_f64() * 10.0).round() / 10.0
     }
 
-    /// Announces the next step.
-    pub(crate) fn narrate(&mut self, phase: &str, text: &str) -> Result<(), CommandError> {
-        let mark = Mark { at: self.now(), phase: phase.to_owned(), text: text.to_owned() };
-        self.marks.push(mark);
-        self.show(&format!("\n{}", wrapped(&format!("[{phase}] {text}"))))
+    pub(crate) fn begin_phase(&mut self, phase: &str, text: &str) -> Result<(), CommandError> {
+        let step =
+            Step { at: self.elapsed_seconds(), phase: phase.to_owned(), text: text.to_owned() };
+        self.marks.push(step);
+        self.print(&format!("\n{}", wrap_text(&format!("[{phase}] {text}"))))
     }
 
-    /// Prints a line of measurements, and the column headers at the start of a phase.
-    pub(crate) fn second(&mut self, second: Second) -> Result<(), CommandError> {
-        let is_first = self.timeline.last().is_none_or(|last| last.phase != second.phase);
-        let line = line(&second);
-        self.timeline.push(second);
+    /// Records and prints a sample, with the column headers at the start of a phase.
+    pub(crate) fn add_sample(&mut self, sample: Sample) -> Result<(), CommandError> {
+        let is_first = self.timeline.last().is_none_or(|last| last.phase != sample.phase);
+        let line = format_sample(&sample);
+        self.timeline.push(sample);
         if is_first {
-            self.show(HEAD)?;
+            self.print(SAMPLE_HEADER)?;
         }
-        self.show(&line)
+        self.print(&line)
     }
 
-    /// Judges a count.
-    pub(crate) fn count(&mut self, claim: &str, value: f64, unit: &str, bound: Bound) {
-        let verdict = if bound.holds(value) { Word::Ok } else { Word::Failed };
-        self.judge(verdict, claim, number(value, unit), bound.text(unit));
+    pub(crate) fn check_count(&mut self, claim: &str, value: f64, bound: Bound) {
+        self.check_amount(claim, value, "", bound);
     }
 
-    /// Judges whether something is true.
+    /// `unit` follows the value and the limit, such as `MiB` or `of 20`.
+    pub(crate) fn check_amount(&mut self, claim: &str, value: f64, unit: &str, bound: Bound) {
+        let verdict = if bound.allows(value) { Verdict::Ok } else { Verdict::Failed };
+        self.add_check(verdict, claim, format_number(value, unit), bound.text(unit));
+    }
+
     pub(crate) fn check(&mut self, claim: &str, is_true: bool) {
-        self.count(claim, f64::from(u8::from(is_true)), "", Bound::Exactly(1.0));
+        self.check_count(claim, f64::from(u8::from(is_true)), Bound::Exactly(1.0));
     }
 
-    /// Reports a value that depends on the machine.
-    pub(crate) fn measure(&mut self, what: &str, value: f64, unit: &str) {
-        self.judge(Word::Measured, what, number(value, unit), String::new());
+    /// Records a value that depends on the machine, and so has no limit.
+    pub(crate) fn record_value(&mut self, what: &str, value: f64, unit: &str) {
+        self.add_check(Verdict::Measured, what, format_number(value, unit), String::new());
     }
 
-    /// Reports a time.
-    pub(crate) fn time(&mut self, what: &str, took: Option<Duration>) {
-        let measured = took.map_or("none".to_owned(), |took| number(milliseconds(took), "ms"));
-        self.judge(Word::Measured, what, measured, String::new());
+    pub(crate) fn record_time(&mut self, what: &str, elapsed: Option<Duration>) {
+        let measured =
+            elapsed.map_or("none".to_owned(), |elapsed| format_number(milliseconds(elapsed), "ms"));
+        self.add_check(Verdict::Measured, what, measured, String::new());
     }
 
-    fn judge(&mut self, verdict: Word, claim: &str, measured: String, limit: String) {
-        self.verdicts.push(Verdict { verdict, claim: claim.to_owned(), measured, limit });
+    fn add_check(&mut self, verdict: Verdict, claim: &str, measured: String, limit: String) {
+        self.verdicts.push(Check { verdict, claim: claim.to_owned(), measured, limit });
     }
 
-    /// Finishes the record. Returns whether all claims hold.
-    pub(crate) fn conclude(&mut self) -> bool {
-        let judged = self.verdicts.iter().any(|verdict| verdict.verdict == Word::Ok);
-        self.ok = judged && self.verdicts.iter().all(|verdict| verdict.verdict != Word::Failed);
+    /// Returns whether the demo has succeeded.
+    pub(crate) fn finish(&mut self) -> bool {
+        let any_passed = self.verdicts.iter().any(|check| check.verdict == Verdict::Ok);
+        self.ok = any_passed && self.verdicts.iter().all(|check| check.verdict != Verdict::Failed);
         self.ok
     }
 
-    /// Prints text at once.
-    pub(crate) fn show(&self, text: &str) -> Result<(), CommandError> {
+    /// Prints live output.
+    pub(crate) fn print(&self, text: &str) -> Result<(), CommandError> {
         match self.format {
             Format::Text => write_text(text),
             Format::Json => {
@@ -258,11 +255,12 @@ impl Story {
 }
 
 /// Wraps text to the width of a terminal.
-fn wrapped(text: &str) -> String {
-    let (mut lines, mut length) = (String::with_capacity(text.len() + 8), 0);
+fn wrap_text(text: &str) -> String {
+    let mut lines = String::with_capacity(text.len() + 8);
+    let mut length = 0;
     for word in text.split(' ') {
-        let wide = word.chars().count();
-        if length > 0 && length + 1 + wide > WIDTH {
+        let width = word.chars().count();
+        if length > 0 && length + 1 + width > WIDTH {
             lines.push_str("\n  ");
             length = 2;
         } else if length > 0 {
@@ -270,36 +268,36 @@ fn wrapped(text: &str) -> String {
             length += 1;
         }
         lines.push_str(word);
-        length += wide;
+        length += width;
     }
     lines
 }
 
-/// As milliseconds.
+/// Rounded to two decimals.
 pub(crate) fn milliseconds(time: Duration) -> f64 {
     (time.as_secs_f64() * 100_000.0).round() / 100.0
 }
 
-const HEAD: &str = "    second phase        requests   hits  stale errors    p50 ms    p99 ms \
+const SAMPLE_HEADER: &str = "    second phase        requests   hits  stale errors    p50 ms    p99 ms \
                     attempts breaker    in flight queue conns";
 
-fn line(second: &Second) -> String {
+fn format_sample(sample: &Sample) -> String {
     let ms = |time: Option<f64>| time.map_or("-".to_owned(), |time| format!("{time:.2}"));
     format!(
         "{:>10.1} {:<13}{:>7}{:>7}{:>7}{:>7}{:>10}{:>10}{:>9} {:<11}{:>9}{:>6}{:>6}",
-        second.at,
-        second.phase,
-        second.requests,
-        second.hits,
-        second.stale,
-        second.errors,
-        ms(second.p50_ms),
-        ms(second.p99_ms),
-        second.attempts,
-        second.breaker,
-        second.in_flight,
-        second.queue,
-        second.connections,
+        sample.at,
+        sample.phase,
+        sample.requests,
+        sample.hits,
+        sample.stale,
+        sample.errors,
+        ms(sample.p50_ms),
+        ms(sample.p99_ms),
+        sample.attempts,
+        sample.breaker,
+        sample.in_flight,
+        sample.queue,
+        sample.connections,
     )
 }
 
@@ -307,34 +305,34 @@ fn line(second: &Second) -> String {
 mod tests {
     use std::time::Duration;
 
-    use super::{Bound, Story, WIDTH, Word, wrapped};
+    use super::{Bound, Report, Verdict, WIDTH, wrap_text};
     use crate::output::Format;
 
     #[test]
     fn wraps_text_without_losing_words() {
         let text = "[gone] everything that is stored is marked stale ".repeat(9);
-        let lines = wrapped(text.trim());
+        let lines = wrap_text(text.trim());
         assert!(lines.lines().count() > 3 && lines.lines().all(|line| line.len() <= WIDTH));
         let words = |text: &str| text.split_whitespace().map(str::to_owned).collect::<Vec<_>>();
         assert_eq!(words(&lines), words(&text));
-        assert_eq!(wrapped("short"), "short");
-        assert_eq!(wrapped(&"x".repeat(300)).lines().count(), 1, "a word is never cut");
+        assert_eq!(wrap_text("short"), "short");
+        assert_eq!(wrap_text(&"x".repeat(300)).lines().count(), 1, "a word is never cut");
     }
 
     #[test]
     fn succeeds_if_claims_were_judged_and_none_failed() {
-        let story = |seconds| Story::new("outage", seconds, Format::Json);
-        assert!(!story(10).conclude(), "nothing was judged");
+        let new_report = |seconds| Report::new("outage", seconds, Format::Json);
+        assert!(!new_report(10).finish(), "nothing was judged");
         let ms = Duration::from_millis;
 
-        let mut story = story(10);
-        story.time("slow", Some(ms(90_000)));
-        assert!(!story.conclude(), "what is only measured proves nothing");
-        story.count("none", 0.0, "", Bound::Exactly(0.0));
-        assert!(story.conclude(), "a time fails nothing");
-        assert_eq!(story.verdicts[0].verdict, Word::Measured);
-        story.check("true", false);
-        assert!(!story.conclude(), "{:?}", story.verdicts);
+        let mut report = new_report(10);
+        report.record_time("slow", Some(ms(90_000)));
+        assert!(!report.finish(), "what is only measured proves nothing");
+        report.check_count("none", 0.0, Bound::Exactly(0.0));
+        assert!(report.finish(), "a time fails nothing");
+        assert_eq!(report.verdicts[0].verdict, Verdict::Measured);
+        report.check("true", false);
+        assert!(!report.finish(), "{:?}", report.verdicts);
     }
 
     #[test]
@@ -347,8 +345,8 @@ mod tests {
             (Bound::Exactly(1.0), 1.0, true),
             (Bound::Exactly(1.0), 2.0, false),
         ];
-        for (bound, value, want) in rows {
-            assert_eq!(bound.holds(value), want, "{bound:?} {value}");
+        for (bound, value, expected) in rows {
+            assert_eq!(bound.allows(value), expected, "{bound:?} {value}");
         }
     }
 }

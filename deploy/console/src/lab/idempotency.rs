@@ -1,0 +1,310 @@
+//! *Ordered twice*: a reply is lost, and the client orders again. With an idempotency key there is one order.
+//!
+//! # Invariants
+//! - The verdict compares the orders at the origin with those that clients intended. There is none
+//!   while the origin does not respond.
+//! - Faults that others have set at the origin stay, and only these are left at the end.
+
+use std::time::Duration;
+
+use http::Request;
+use meridian_control_node::problem::{Code, Problem};
+use meridian_control_node::sys;
+use meridian_lab::poll_until;
+use serde_json::{Value, json};
+
+use crate::cluster::{Node, Role};
+use crate::lab::cluster::{LabCluster, NodeResponse};
+use crate::lab::experiment::{Experiment, StepFuture, unknown_step};
+use crate::lab::faults::Faults;
+use crate::lab::record::{Arrow, Cell, Head, Kind, Line, Record, Row, Step, format_duration};
+use crate::lab::undo::UndoAction;
+
+const ORDERS: &str = "/v1/orders";
+
+/// For one order, including the edge's retries.
+const TIMEOUT: Duration = Duration::from_secs(15);
+
+/// Time for a killed origin to come back.
+const RESTART_TIMEOUT: Duration = Duration::from_secs(15);
+
+const RETRY_INTERVAL: Duration = Duration::from_millis(300);
+
+pub(crate) const NOTES: [&str; 5] = [
+    "With a key, reply lost",
+    "Without a key, reply lost",
+    "The same key, another order",
+    "Intended and actual orders",
+    "Verdict",
+];
+
+#[derive(Debug)]
+pub(crate) struct Idempotency {
+    edge: Node,
+    origin: Node,
+    faults: Faults,
+    /// A fault of this experiment may be at the origin.
+    has_fault: bool,
+    /// The last idempotency key that was used.
+    key: Option<String>,
+    /// Orders that clients meant to place.
+    intended: u64,
+    /// Orders at the origin since the start, when it had `baseline`.
+    orders: u64,
+    baseline: u64,
+    /// Whether each key has created exactly one order.
+    passed: Option<bool>,
+}
+
+impl Idempotency {
+    pub(crate) async fn start(cluster: &LabCluster) -> Result<Self, Problem> {
+        let edge = cluster.first_node(Role::Edge)?;
+        let origin = cluster.first_node(Role::Origin)?;
+        let faults = Faults::save(cluster, &origin).await?;
+        let mut experiment = Self {
+            edge,
+            origin,
+            faults,
+            has_fault: false,
+            key: None,
+            intended: 0,
+            orders: 0,
+            baseline: 0,
+            passed: None,
+        };
+        experiment.baseline = experiment.count_orders(cluster).await?;
+        Ok(experiment)
+    }
+
+    /// Makes the origin process the next order, and drop its response.
+    async fn lose_next_response(&mut self, cluster: &LabCluster) -> Result<(), Problem> {
+        self.count_new_orders(cluster).await?; // orders of others must not count for this step
+        if !self.has_fault {
+            self.faults = Faults::save(cluster, &self.origin).await?; // others may have changed them
+        }
+        let fault = json!({ "path": ORDERS, "method": "POST", "first": 1, "lose_reply": true });
+        self.has_fault = true; // before the call, whose response may get lost
+        self.faults.set(cluster, &[fault]).await
+    }
+
+    async fn order_with_key(
+        &mut self,
+        cluster: &LabCluster,
+        record: &Record,
+    ) -> Result<(), Problem> {
+        self.lose_next_response(cluster).await?;
+        let key = format!("lab-{:016x}", sys::random_u64());
+        self.intended += 1;
+        let (one, other) = tokio::join!(
+            self.order_with_retries(cluster, &key),
+            self.order_with_retries(cluster, &key)
+        );
+        self.key = Some(key);
+        let new = self.count_new_orders(cluster).await?;
+        self.restore(cluster).await?;
+        let both_succeeded = one.is_success() && other.is_success();
+        let same = both_succeeded && order_id(&one) == order_id(&other);
+        let first = format_duration(one.elapsed);
+        let second = format_duration(other.elapsed);
+        let detail = format!(
+            "{} and {}, after {first} and {second}",
+            describe_order(&one),
+            describe_order(&other)
+        );
+        let kind = if same { Kind::Done } else { Kind::Refused };
+        self.add_row(
+            record,
+            "client",
+            order_row(kind, "orders twice at once, with one key", detail),
+        );
+        let title = format!("{new} new {}", if new == 1 { "order" } else { "orders" });
+        let detail = if same { "both clients know its number" } else { "" };
+        self.add_row(record, "book", Row::new(Kind::Done, title, detail));
+        if both_succeeded || new > 1 {
+            self.passed = Some(self.passed.unwrap_or(true) && new == 1 && same);
+        }
+        let cell = Cell::verdict(new == 1, "1 order", &format!("{new} orders"));
+        record.set_note("With a key, reply lost", cell);
+        Ok(())
+    }
+
+    async fn order_without_key(
+        &mut self,
+        cluster: &LabCluster,
+        record: &Record,
+    ) -> Result<(), Problem> {
+        self.lose_next_response(cluster).await?;
+        self.intended += 1;
+        let first = self.send_order(cluster, "book", None).await;
+        let made = self.count_new_orders(cluster).await?;
+        let detail = if made > 0 { "the order was made" } else { "no order was made" };
+        let title = format!("orders without a key: {}", describe_order(&first));
+        let kind = if first.is_success() { Kind::Done } else { Kind::Refused };
+        self.add_row(record, "client", order_row(kind, title, detail));
+        let again = self.send_order(cluster, "book", None).await;
+        let new = made + self.count_new_orders(cluster).await?;
+        self.restore(cluster).await?;
+        let title = format!("tries again: {}", describe_order(&again));
+        self.add_row(record, "client", order_row(Kind::Done, title, ""));
+        let title = format!("{new} new orders instead of one");
+        let kind = if new == 1 { Kind::Done } else { Kind::Old };
+        self.add_row(record, "book", Row::new(kind, title, ""));
+        let cell =
+            if new == 1 { Cell::done("1 order") } else { Cell::old(format!("{new} orders")) };
+        record.set_note("Without a key, reply lost", cell);
+        Ok(())
+    }
+
+    async fn reuse_key(&mut self, cluster: &LabCluster, record: &Record) -> Result<(), Problem> {
+        self.count_new_orders(cluster).await?;
+        let response = self.send_order(cluster, "another book", self.key.as_deref()).await;
+        let new = self.count_new_orders(cluster).await?;
+        let is_refused = response.status == 422 && new == 0;
+        let is = if is_refused { " is refused" } else { "" };
+        let title = format!("another order with this key{is}");
+        self.add_row(record, "client", order_row(Kind::Refused, title, describe_order(&response)));
+        if is_refused || response.is_success() {
+            let cell = Cell::verdict(is_refused, "refused", "accepted");
+            record.set_note("The same key, another order", cell);
+        }
+        Ok(())
+    }
+
+    async fn send_order(
+        &self,
+        cluster: &LabCluster,
+        item: &str,
+        key: Option<&str>,
+    ) -> NodeResponse {
+        let mut head = Request::post(ORDERS);
+        if let Some(key) = key {
+            head = head.header("idempotency-key", format!("\"{key}\""));
+        }
+        cluster.send_as_client(&self.edge, head, Some(&json!({ "item": item })), TIMEOUT).await
+    }
+
+    /// The origin may have been killed, and the key makes retries safe.
+    async fn order_with_retries(&self, cluster: &LabCluster, key: &str) -> NodeResponse {
+        let started = sys::now();
+        let send = || self.send_order(cluster, "book", Some(key));
+        let response =
+            poll_until(RESTART_TIMEOUT, RETRY_INTERVAL, send, NodeResponse::is_success).await;
+        NodeResponse { elapsed: sys::now().saturating_duration_since(started), ..response }
+    }
+
+    /// Since the last call.
+    async fn count_new_orders(&mut self, cluster: &LabCluster) -> Result<u64, Problem> {
+        let orders = self.count_orders(cluster).await?.saturating_sub(self.baseline);
+        let new = orders.saturating_sub(self.orders);
+        self.orders = orders;
+        Ok(new)
+    }
+
+    /// Waits for the origin if it is restarting.
+    async fn count_orders(&self, cluster: &LabCluster) -> Result<u64, Problem> {
+        let send = || cluster.send_as_client(&self.origin, Request::get(ORDERS), None, TIMEOUT);
+        let is_up = |response: &NodeResponse| !response.is_unavailable();
+        let response = poll_until(RESTART_TIMEOUT, RETRY_INTERVAL, send, is_up).await;
+        response.body.get("count").and_then(Value::as_u64).ok_or_else(|| {
+            let detail = format!("the order book does not answer: {}", response.describe_error());
+            Problem::new(Code::Conflict, detail)
+        })
+    }
+
+    fn add_row(&self, record: &Record, on: &str, row: Row) {
+        let head =
+            |value: String, note: &str| Head { value, note: note.to_owned(), ..Head::default() };
+        let heads = vec![
+            head(self.intended.to_string(), "wishes"),
+            head(String::new(), "retries requests with a key"),
+            head(self.orders.to_string(), "orders"),
+        ];
+        record.add_row(Row { on: on.to_owned(), heads, ..row });
+    }
+
+    /// Removes the fault of a step. Those of others stay, also new ones.
+    async fn restore(&mut self, cluster: &LabCluster) -> Result<(), Problem> {
+        if self.has_fault {
+            self.faults.restore(cluster).await?;
+            self.has_fault = false;
+        }
+        Ok(())
+    }
+}
+
+impl Experiment for Idempotency {
+    fn participants(&self) -> Vec<Line> {
+        let edge = Line::new("edge", self.edge.name.as_str());
+        vec![Line::new("client", "Client"), edge, Line::new("book", "Order book")]
+    }
+
+    fn steps(&self) -> Vec<Step> {
+        let same = "meridian demo lost-reply";
+        vec![
+            Step::new("keyed", "Order twice at once, with one key", true).with_command(same),
+            Step::new("bare", "Order without a key, and again", true).with_command(same),
+            Step::new("other", "Another order with the same key", self.key.is_some()),
+        ]
+    }
+
+    fn show_initial_state<'a>(
+        &'a mut self,
+        _cluster: &'a LabCluster,
+        record: &'a Record,
+    ) -> StepFuture<'a> {
+        let row = Row::new(Kind::Done, "the order book is open", "orders are counted from now on");
+        self.add_row(record, "book", row);
+        Box::pin(std::future::ready(Ok(())))
+    }
+
+    fn run_step<'a>(
+        &'a mut self,
+        cluster: &'a LabCluster,
+        record: &'a Record,
+        step: &'a str,
+    ) -> StepFuture<'a> {
+        Box::pin(async move {
+            match step {
+                "keyed" => self.order_with_key(cluster, record).await?,
+                "bare" => self.order_without_key(cluster, record).await?,
+                "other" => self.reuse_key(cluster, record).await?,
+                _ => return Err(unknown_step(step)),
+            }
+            let both = format!("{} and {}", self.intended, self.orders);
+            record.set_note("Intended and actual orders", Cell::done(both));
+            if let Some(passed) = self.passed {
+                let yes = "with a key: once";
+                let no = "ordered twice in spite of the key";
+                record.set_note("Verdict", Cell::verdict(passed, yes, no));
+            }
+            Ok(())
+        })
+    }
+
+    fn undo<'a>(&'a mut self, cluster: &'a LabCluster) -> StepFuture<'a> {
+        Box::pin(self.restore(cluster))
+    }
+
+    fn undo_actions(&self) -> Vec<UndoAction> {
+        vec![self.faults.undo_action()]
+    }
+}
+
+/// A row with the path of an order from the client to the origin.
+fn order_row(kind: Kind, title: impl Into<String>, detail: impl Into<String>) -> Row {
+    let arrows = vec![Arrow::new("client", "edge"), Arrow::new("edge", "book")];
+    Row { arrows, ..Row::new(kind, title, detail) }
+}
+
+fn order_id(response: &NodeResponse) -> Option<String> {
+    let id = response.body.get("id")?;
+    Some(id.as_str().map_or_else(|| Value::to_string(id), str::to_owned))
+}
+
+/// For example `order 7` or `502`.
+fn describe_order(response: &NodeResponse) -> String {
+    match order_id(response).filter(|_| response.is_success()) {
+        Some(id) => format!("order {id}"),
+        None => response.describe_error(),
+    }
+}
