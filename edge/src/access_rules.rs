@@ -41,7 +41,7 @@ use meridian_edge_access::respond::Respond;
 use crate::access_rules::passage::{Passage, Waiting};
 use crate::access_rules::progress::{Clearance, Progress, Stage};
 use crate::downstream::body::Body;
-use crate::downstream::client_request::Peer;
+use crate::downstream::request_state::RequestState;
 use crate::http::destination::Destination;
 use crate::http::extra_fields::Extra;
 use crate::http::unkeyed_input::remove_url_overrides;
@@ -168,27 +168,27 @@ pub(crate) fn pass(
     core: &Arc<Core>,
     site: &Arc<Site>,
     request: &mut Request<ClientBody>,
-    peer: Peer<'_>,
+    state: &RequestState<'_>,
     progress: &mut Progress,
 ) -> Option<Halt> {
     #[cfg(test)]
     passage::LOOKS.set(passage::LOOKS.get() + 1);
-    let halt = check_url(core, site, request, peer, progress);
-    if halt.is_none() && rewrite::rewrite(site, request, peer, progress) {
-        return check_url(core, site, request, peer, progress);
+    let halt = check_url(core, site, request, state, progress);
+    if halt.is_none() && rewrite::rewrite(site, request, state, progress) {
+        return check_url(core, site, request, state, progress);
     }
     halt
 }
 
 /// Keeps the Cache API from leading around access rules: its entries are for clients with the same `guards`.
-fn add_guards(guards: &mut Matched, site: &Site, rules: &AccessRules, peer: Peer<'_>) {
-    if site.function.is_none() && peer.inner.is_none() || !site.rules.has_access_rules() {
+fn add_guards(guards: &mut Matched, site: &Site, rules: &AccessRules, state: &RequestState<'_>) {
+    if site.function.is_none() && state.inner.is_none() || !site.rules.has_access_rules() {
         return;
     }
     // Signatures and auth services admit a client to one URL, whatever it has passed for another.
     let added =
         rules.networks.and(rules.passwords).without(*guards).and(rules.auth).and(rules.signed);
-    if let Some(sources) = peer.cache_sources().filter(|_| !added.is_empty()) {
+    if let Some(sources) = state.cache_sources().filter(|_| !added.is_empty()) {
         sources.forbid_puts("the function has fetched a URL with further access rules");
     }
     *guards = guards.and(added);
@@ -199,7 +199,7 @@ fn check_url(
     core: &Arc<Core>,
     site: &Arc<Site>,
     request: &mut Request<ClientBody>,
-    peer: Peer<'_>,
+    state: &RequestState<'_>,
     progress: &mut Progress,
 ) -> Option<Halt> {
     let (matched, stage) = (progress.matched, progress.stage);
@@ -211,9 +211,9 @@ fn check_url(
             request.method(),
             &Destination::resolve(request.uri()),
             request.headers(),
-            peer.visitor,
+            &state.visitor,
         );
-        add_guards(guards, site, &all, peer);
+        add_guards(guards, site, &all, state);
         // A signature is for one path, so it is checked again.
         AccessRules { signed: all.signed, ..all.without(*passed) }
     });
@@ -232,27 +232,24 @@ fn check_url(
         let credentials = &mut progress.clearance.credentials;
         let passage = match step {
             Step::Networks(_, rule) => {
-                networks::networks(core, site, rule, request, peer, credentials)
+                networks::networks(core, site, rule, request, state, credentials)
             }
             Step::Cors(rule) => cors::cors(core, site, rule, request),
-            Step::Limits => {
-                let peer = Peer { limited_by: &required.limits, ..peer };
-                match limits::limits(core, site, request, peer) {
-                    Ok(extra) => extra.map(Passage::Open),
-                    Err(refusal) => Some(Passage::Answer(*refusal)),
-                }
-            }
-            Step::Signed(_, rule) => signed::signed(core, site, rule, request, peer, progress),
+            Step::Limits => match limits::limits(core, site, &required.limits, request, state) {
+                Ok(extra) => extra.map(Passage::Open),
+                Err(refusal) => Some(Passage::Answer(*refusal)),
+            },
+            Step::Signed(_, rule) => signed::signed(core, site, rule, request, state, progress),
             Step::PathSignature => {
-                signed::check_path_signature(core, site, request, peer, credentials)
+                signed::check_path_signature(core, site, request, state, credentials)
             }
             Step::Passwords(_, rule) => {
-                passwords::passwords(core, site, rule, request, peer, credentials)
+                passwords::passwords(core, site, rule, request, state, credentials)
             }
             Step::ForwardAuth(rule) => {
-                Some(forward_auth::check_request(core, site, rule, request, peer, credentials))
+                Some(forward_auth::check_request(core, site, rule, request, state, credentials))
             }
-            Step::Redirect => redirect::redirect(core, site, matched, request, peer),
+            Step::Redirect => redirect::redirect(core, site, matched, request, state),
             Step::Respond(place, rule) => {
                 Some(respond::respond(core, site, rule, matched.with(place), request.method()))
             }

@@ -52,7 +52,7 @@ use crate::admin::routes::{Handler as RouteHandler, ROUTES};
 use crate::downstream::body::Body;
 use crate::downstream::connection::Connection;
 use crate::downstream::conversation::Handler;
-use crate::request::serve::Answer;
+use crate::request::answer::Answer;
 use crate::respond::problem;
 
 impl Handler for Admin {

@@ -232,6 +232,7 @@ impl Collapse {
                 | FetchResult::Validated(_)
                 | FetchResult::ValidatedForLeader(_)
                 | FetchResult::Stored
+                | FetchResult::Cancelled
                 | FetchResult::Sliced { .. }
                 | FetchResult::Private
                 | FetchResult::Refused { .. }

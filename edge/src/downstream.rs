@@ -32,6 +32,7 @@ pub(crate) mod login;
 pub(crate) mod node_handshakes;
 pub(crate) mod problem_board;
 pub(crate) mod record;
+pub(crate) mod request_state;
 mod secured;
 pub(crate) mod socket;
 pub(crate) mod tunnel;

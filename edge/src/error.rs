@@ -72,6 +72,9 @@ pub(crate) enum FetchError {
     /// The edge itself failed: it is stopping, or one of its tasks ended early.
     #[error("the edge stopped before the response arrived")]
     ProxyInternalError,
+    /// No client was waiting for the response any more.
+    #[error("the fetch was cancelled, since no client was waiting")]
+    Cancelled,
 }
 
 impl FetchError {
@@ -94,7 +97,7 @@ impl FetchError {
             Self::BucketRefused { .. } | Self::HttpProtocolError { .. } => "http_protocol_error",
             Self::RequestTooLarge { .. } | Self::HttpRequestError { .. } => "http_request_error",
             Self::SharedFailure { .. } => "destination_unavailable",
-            Self::ProxyInternalError => "proxy_internal_error",
+            Self::ProxyInternalError | Self::Cancelled => "proxy_internal_error",
         }
     }
 
@@ -127,7 +130,8 @@ impl FetchError {
             | Self::HttpResponseTimeout { .. } => StatusCode::GATEWAY_TIMEOUT,
             Self::ConnectionLimitReached { .. }
             | Self::DestinationUnavailable { .. }
-            | Self::ProxyInternalError => StatusCode::SERVICE_UNAVAILABLE,
+            | Self::ProxyInternalError
+            | Self::Cancelled => StatusCode::SERVICE_UNAVAILABLE,
             Self::RequestTooLarge { .. } => StatusCode::PAYLOAD_TOO_LARGE,
             Self::HttpRequestError { .. } => StatusCode::BAD_REQUEST,
             Self::SharedFailure { status, .. } => *status,
@@ -162,7 +166,8 @@ impl FetchError {
             | Self::RequestTooLarge { .. }
             | Self::HttpRequestError { .. }
             | Self::SharedFailure { .. }
-            | Self::ProxyInternalError => false,
+            | Self::ProxyInternalError
+            | Self::Cancelled => false,
         }
     }
 
@@ -185,7 +190,8 @@ impl FetchError {
             | Self::RequestTooLarge { .. }
             | Self::HttpRequestError { .. }
             | Self::SharedFailure { .. }
-            | Self::ProxyInternalError => None,
+            | Self::ProxyInternalError
+            | Self::Cancelled => None,
         }
     }
 
@@ -208,7 +214,8 @@ impl FetchError {
             | Self::SharedFailure { upstream, .. } => Some(upstream),
             Self::RequestTooLarge { .. }
             | Self::HttpRequestError { .. }
-            | Self::ProxyInternalError => None,
+            | Self::ProxyInternalError
+            | Self::Cancelled => None,
         }
     }
 
@@ -242,7 +249,7 @@ impl FetchError {
             Self::SharedFailure { .. } => {
                 Some("the request that this one waited for failed".to_owned())
             }
-            Self::ProxyInternalError => {
+            Self::ProxyInternalError | Self::Cancelled => {
                 Some("the edge is stopping, or a task of its own ended early".to_owned())
             }
             Self::ConnectionRefused { .. }
@@ -272,7 +279,8 @@ impl FetchError {
             | Self::BucketRefused { .. }
             | Self::RequestTooLarge { .. }
             | Self::HttpRequestError { .. }
-            | Self::ProxyInternalError => None,
+            | Self::ProxyInternalError
+            | Self::Cancelled => None,
         }
     }
 

@@ -1,8 +1,12 @@
-//! A fetch: asks an origin ([`crate::fetch::attempts`]), judges the response, and receives the
-//! body.
+//! A fetch that clients share, in five steps:
 //!
-//! [`run`] is a fetch that clients share: [`task`] up to its head, [`apply`] for the verdict, then its [`body`] or a
-//! [`revalidation`]. This module does not answer clients.
+//! 1. **join**: a request joins a running fetch, or leads a new one ([`crate::collapse::shared_fetch`])
+//! 2. **send**: the fetch asks shields and origins ([`task`], [`attempts`])
+//! 3. **judge**: decides whether the response may be cached
+//! 4. **apply**: outdates or withdraws older responses ([`apply`])
+//! 5. **deliver**: hands the response to the [waiting requests](waiting_request), and caches its [`body`]
+//!
+//! The first step runs in each request. The others, [`run`], run once and outlive the leader's client.
 
 mod affinity;
 pub(crate) mod apply;
@@ -34,8 +38,8 @@ use http::{Response, StatusCode};
 use http_body::Body as _;
 use meridian_control_node::batch::join_batch;
 use meridian_edge_rules::age::age_value;
-use meridian_edge_rules::exchange::ResponseView;
-use meridian_edge_rules::verdict::Source;
+use meridian_edge_rules::exchange::{Exchange, ResponseView};
+use meridian_edge_rules::verdict::{Draft, Source, Storable, Verdict};
 
 use crate::collapse::flight::FetchResult;
 use crate::error::FetchError;
@@ -55,80 +59,130 @@ use crate::state::Core;
 use crate::state::request_context::RequestContext;
 use crate::store::Stored;
 use crate::store::not_stored::Reason;
+use crate::upstream::Upstream;
 use crate::upstream::body::UpstreamBody;
 use crate::upstream::peer_edges::Child;
 use crate::upstream::shield_response::Fill;
 
-/// Fetches a whole response: asks upstream, lands the flight, receives the body and stores it.
+/// Who gets a response.
+enum Delivery {
+    /// All waiting requests, and the cache.
+    Shared(Draft),
+    /// The same, in slices. With the length of the file.
+    Sliced(Draft, u64),
+    LeaderOnly(Reason),
+    /// The leader only: a shield has not said which purges it has applied, so the response may be purged.
+    UnknownAge,
+}
+
+/// Fetches a whole response for the requests that have joined `task`.
 pub(crate) async fn run(task: Fetch) {
-    let received = task.send_request(|validated| match validated {
+    let sending = task.send_request(|validated| match validated {
         Some(stored) => Purpose::Validate(&stored.head().validators),
         None => Purpose::Store,
     });
-    if let Some(received) = received.await {
+    if let Some(received) = sending.await {
         join_batch().await;
         receive(&task, received).await;
     }
 }
 
-/// Judges a response that is not partial, lands the flight, and receives the body.
+/// Judges, applies and delivers a response that is not partial.
 pub(crate) async fn receive(task: &Fetch, received: Received<'_>) {
     let Received { answered: Answered { mut response, upstream }, validated, times } = received;
-    let Fetch { context, key, forward, lead } = task;
-    let (times, fill) = (&times, Fill::of(&response));
+    let fill = Fill::of(&response);
     if fill.is_some_and(|fill| fill.is_last_resort) {
         return not_storable::leave(task, &upstream, response, Reason::LAST_RESORT, times.received);
     }
     if response.status() == StatusCode::NOT_MODIFIED {
-        let Some(stored) = validated else {
-            let (upstream, reason) = (upstream.name.clone(), "304 to a request without conditions");
-            let error = FetchError::HttpProtocolError { upstream, reason };
-            return lead.flight.land(FetchResult::Failed(Arc::new(error)));
-        };
-        return task.apply_not_modified(stored, response.headers(), fill, times);
+        let Some(stored) = validated else { return fail_unexpected_304(task, &upstream) };
+        return task.apply_not_modified(stored, response.headers(), fill, &times);
     }
+    let verdict = task.judge(Source::Get, &view(&response), &times);
+    let delivery = apply_verdict(task, verdict, &mut response, fill, &times);
+    if let Some((head, body)) = deliver(task, delivery, &upstream, response, &times) {
+        task.store_body(&upstream, head, body, &times).await;
+    }
+}
 
-    let view = ResponseView { status: response.status(), headers: response.headers() };
-    // A shield that does not say which purges it has applied may have sent a purged response.
-    let is_unknown = fill.is_some_and(|fill| !fill.may_be_stored());
-    let why = match task.judge(Source::Get, &view, fill, times) {
+/// Applies `verdict` to what is cached, and checks the limits of this edge.
+#[inline]
+fn apply_verdict(
+    task: &Fetch,
+    verdict: Verdict,
+    response: &mut Response<UpstreamBody>,
+    fill: Option<Fill>,
+    times: &Exchange,
+) -> Delivery {
+    let Fetch { context, key, lead, .. } = task;
+    let is_age_unknown = fill.is_some_and(|fill| !fill.may_be_stored());
+    let draft = match task.apply(verdict, fill) {
+        Ok(draft) => draft,
         Err(Unshared { why, last_resort }) => {
-            if let Some(copy) = last_resort.filter(|_| !is_unknown) {
-                last_resort::take_copy(task, *copy, &mut response, times);
+            if let Some(copy) = last_resort.filter(|_| !is_age_unknown) {
+                last_resort::take_copy(task, *copy, response, times);
             }
-            Reason(why.token())
-        }
-        Ok(_) if view.status.is_server_error() && (is_unknown || has_older_response(task)) => {
-            Reason::SERVER_ERROR
-        }
-        Ok(_) if is_unknown => return not_storable::leave_unknown(task, response, times.received),
-        Ok(draft) => {
-            let sliced = task.find_sliced_length(&draft, view.headers, response.body());
-            if let (None, Err(too_large)) = (sliced, check_size(&context.core, response.body())) {
-                apply_uncached(
-                    context,
-                    key,
-                    lead.flight.ticket(),
-                    Source::Pass,
-                    &view,
-                    fill,
-                    times,
-                );
-                too_large
-            } else {
-                let (Parts { status, headers, .. }, mut body) = response.into_parts();
-                let head = draft.finish(|| headers);
-                diagnosis::compare_stored(context, key, forward.why, &head, &mut body);
-                let Some(length) = sliced else {
-                    return task.store_body(&upstream, head, body, times).await;
-                };
-                let slices = 0..length.div_ceil(context.site.ranges.slice_size);
-                return task.store_sliced(head, length, SlicedBody { status, slices, body }, times);
-            }
+            return Delivery::LeaderOnly(Reason(why.token()));
         }
     };
-    diagnosis::examine_unstored(context, key, why, &mut response, times);
-    not_storable::leave(task, &upstream, response, why, times.received);
+    if response.status().is_server_error() && (is_age_unknown || has_older_response(task)) {
+        return Delivery::LeaderOnly(Reason::SERVER_ERROR);
+    }
+    if is_age_unknown {
+        return Delivery::UnknownAge;
+    }
+    if let Some(length) = task.find_sliced_length(&draft, response.headers(), response.body()) {
+        return Delivery::Sliced(draft, length);
+    }
+    if let Err(too_large) = check_size(&context.core, response.body()) {
+        let ticket = lead.flight.ticket();
+        apply_uncached(context, key, ticket, Source::Pass, &view(response), fill, times);
+        return Delivery::LeaderOnly(too_large);
+    }
+    Delivery::Shared(draft)
+}
+
+/// Hands the response to those who get it. A shared one is returned, since its body has to be awaited.
+#[inline]
+fn deliver(
+    task: &Fetch,
+    delivery: Delivery,
+    upstream: &Upstream,
+    mut response: Response<UpstreamBody>,
+    times: &Exchange,
+) -> Option<(Storable, UpstreamBody)> {
+    let Fetch { context, key, forward, .. } = task;
+    let finish = |draft: Draft, response: Response<UpstreamBody>| {
+        let (Parts { headers, .. }, mut body) = response.into_parts();
+        let head = draft.finish(|| headers);
+        diagnosis::compare_stored(context, key, forward.why, &head, &mut body);
+        (head, body)
+    };
+    match delivery {
+        Delivery::Shared(draft) => return Some(finish(draft, response)),
+        Delivery::Sliced(draft, length) => {
+            let status = response.status();
+            let (head, body) = finish(draft, response);
+            let slices = 0..length.div_ceil(context.site.ranges.slice_size);
+            task.store_sliced(head, length, SlicedBody { status, slices, body }, times);
+        }
+        Delivery::LeaderOnly(why) => {
+            diagnosis::examine_unstored(context, key, why, &mut response, times);
+            not_storable::leave(task, upstream, response, why, times.received);
+        }
+        Delivery::UnknownAge => not_storable::leave_unknown(task, response, times.received),
+    }
+    None
+}
+
+fn fail_unexpected_304(task: &Fetch, upstream: &Upstream) {
+    let reason = "304 to a request without conditions";
+    let error = FetchError::HttpProtocolError { upstream: upstream.name.clone(), reason };
+    task.lead.flight.land(FetchResult::Failed(Arc::new(error)));
+}
+
+fn view<B>(response: &Response<B>) -> ResponseView<'_> {
+    ResponseView { status: response.status(), headers: response.headers() }
 }
 
 /// Whether caching an error could hide a good response, also one that a slow or starting disk has not delivered.

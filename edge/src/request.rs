@@ -1,29 +1,44 @@
-//! The steps of a request: admit it, then answer from the store or fetch.
+//! Takes a request from its connection to its response. Start reading at [`driver`].
 //!
-//! - [`handler`] takes requests from a connection
-//! - [`admit`] all steps before the lookup in the store: [`reject`], site,
-//!   rules, key
+//! - [`handler`] takes requests from a connection; [`fast_path`] parses plain ones without hyper
+//! - [`driver`] runs the phases on one [`session`], and applies the [`response_edits`] once
+//! - before the phases: [`reject`] invalid requests, and [`route`] the others to a site
+//! - the phases, in order: [`prepare`], [`check_access`], [`run_function`], [`lookup`], [`check_miss`],
+//!   [`start_fetch`]
+//! - [`hit`] answers from the cache; [`forward`] waits for upstream; [`wait`] for everything else
+//!
+//! The other modules help a phase:
 //! - [`delta`] hits for clients that have another version of the file
 //! - [`marks`] requests of the console and of outage rehearsals
 //! - [`https`] which clients have to use HTTPS, or another connection
-//! - [`fast_path`] writes hits without hyper · [`serve`] answers everything else · [`forward`] misses
 //! - [`unchanged_request`] requests that go upstream unchanged · [`revalidate`] in the background
 //! - [`upgrade`](mod@upgrade) requests for a tunnel · [`trial`] copies for `site try`
 //! - [`side_effects`] changes of the store by uncached responses · [`span`] what traces record
 
-mod admit;
+pub(crate) mod answer;
+mod check_access;
+mod check_miss;
 mod delta;
+mod driver;
 pub(crate) mod fast_path;
 mod forward;
 pub(crate) mod handler;
+mod hit;
 mod https;
+mod lookup;
 mod marks;
+mod prepare;
 mod purge_method;
 mod reject;
+mod response_edits;
 mod revalidate;
-pub(crate) mod serve;
+mod route;
+mod run_function;
+mod session;
 mod side_effects;
 mod span;
+mod start_fetch;
 mod trial;
 mod unchanged_request;
 mod upgrade;
+mod wait;

@@ -66,6 +66,7 @@ use crate::store::not_stored::NotStored;
 use crate::store::ticket::Ticket;
 use crate::sys::clock::{self, SharedClock};
 use crate::sys::memory_file::MemoryFiles;
+use crate::sys::meter::Meter;
 use crate::sys::process_metrics::Runtimes;
 use crate::tls::Tls;
 use crate::upstream::Upstream;
@@ -323,11 +324,35 @@ pub(crate) enum Asker {
     Rehearsal,
 }
 
+/// Which metrics count the requests of an [`Asker`].
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct Meters {
+    /// Those of sites.
+    site: Meter,
+    /// Those of origins, functions and the cache, and the traffic lists.
+    pub(crate) edge: Meter,
+    /// Those of the exchange between edges and their shields.
+    pub(crate) shield: Meter,
+}
+
+impl Meters {
+    const fn of(asker: Asker) -> Self {
+        use Meter::{Off, On};
+        match asker {
+            Asker::Client => Self { site: On, edge: On, shield: On },
+            Asker::Seeding => Self { site: Off, edge: On, shield: On },
+            Asker::Console => Self { site: Off, edge: Off, shield: On },
+            Asker::Rehearsal => Self { site: Off, edge: Off, shield: Off },
+        }
+    }
+}
+
 /// The state of one core: its index, and its tasks besides connections.
 pub(crate) struct Core {
     pub(crate) edge: Arc<Edge>,
     pub(crate) index: usize,
     pub(crate) asker: Asker,
+    pub(crate) meters: Meters,
     /// Fetches, revalidations, upstream connections.
     pub(crate) tasks: TaskTracker,
 }
@@ -336,18 +361,13 @@ impl Core {
     /// For requests of clients.
     pub(crate) fn new(edge: &Arc<Edge>, index: usize) -> Self {
         let (asker, tasks) = (Asker::Client, TaskTracker::new());
-        Self { edge: Arc::clone(edge), index, asker, tasks }
+        Self { edge: Arc::clone(edge), index, asker, meters: Meters::of(asker), tasks }
     }
 
     /// The same core for the requests of `asker`.
     pub(crate) fn asked_by(&self, asker: Asker) -> Arc<Self> {
         let (edge, tasks) = (Arc::clone(&self.edge), self.tasks.clone());
-        Arc::new(Self { edge, index: self.index, asker, tasks })
-    }
-
-    /// Whether the metrics of origins count its requests.
-    pub(crate) fn is_counted(&self) -> bool {
-        matches!(self.asker, Asker::Client | Asker::Seeding)
+        Arc::new(Self { edge, index: self.index, asker, meters: Meters::of(asker), tasks })
     }
 
     pub(crate) fn is_rehearsal(&self) -> bool {
@@ -361,7 +381,7 @@ impl Core {
 
     /// The counters of `site`, if they count its requests.
     pub(crate) fn counters<'s>(&self, site: &'s Site) -> Option<&'s SiteCounters> {
-        site.counters.get(self.index).filter(|_| self.asker == Asker::Client).map(Arc::as_ref)
+        self.meters.site.select(site.counters.get(self.index)?.as_ref())
     }
 
     pub(crate) fn now(&self) -> Now {
@@ -374,9 +394,7 @@ impl Core {
 
     /// Lets a request count in the estimates of the hit ratio.
     pub(crate) fn estimate(&self, key: &str, weight: impl FnOnce() -> u32) {
-        if self.is_counted() {
-            self.edge.ghosts.record_request(key, weight);
-        }
+        self.meters.edge.record(|| self.edge.ghosts.record_request(key, weight));
     }
 
     /// Counts how a request of `site` was answered while purges may be missing.
@@ -401,7 +419,7 @@ impl Core {
     /// The record of a response of `site`.
     pub(crate) fn record(&self, site: &Site, outcome: Outcome) -> Record {
         let counters = site.counters.get(self.index).cloned();
-        Record::of_site(counters, outcome, self.asker == Asker::Client)
+        Record::of_site(counters, outcome, self.meters.site)
     }
 
     /// Counts a stale response in place of an error.

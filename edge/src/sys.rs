@@ -8,6 +8,7 @@
 pub mod clock;
 pub(crate) mod latch;
 pub(crate) mod memory_file;
+pub(crate) mod meter;
 pub(crate) mod net;
 #[cfg(feature = "simulation")]
 pub(crate) mod never_silent;

@@ -18,7 +18,7 @@ use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
 use crate::access_rules::credentials::Credentials;
 use crate::access_rules::passage::{Grant, Passage, client};
 use crate::downstream::body::Body;
-use crate::downstream::client_request::Peer;
+use crate::downstream::request_state::RequestState;
 use crate::http::destination::Destination;
 use crate::http::extra_fields::Change;
 use crate::http::unkeyed_input::list_method_overrides;
@@ -44,11 +44,11 @@ pub(super) fn check_request(
     site: &Arc<Site>,
     rule: usize,
     request: &Request<ClientBody>,
-    peer: Peer<'_>,
+    state: &RequestState<'_>,
     credentials: &Credentials,
 ) -> Passage {
     let headers = credentials.restore(request.headers());
-    let check = Check::new(core, site, Some(rule), request, &headers, peer);
+    let check = Check::new(core, site, Some(rule), request, &headers, state);
     Passage::Later(Box::pin(async move {
         check.run().await.map_or_else(|refusal| Passage::Answer(*refusal), Passage::Granted)
     }))
@@ -59,10 +59,10 @@ pub(crate) fn check_miss(
     core: &Arc<Core>,
     site: &Arc<Site>,
     request: &Request<ClientBody>,
-    peer: Peer<'_>,
+    state: &RequestState<'_>,
 ) -> impl Future<Output = Verdict> + Send + use<> {
     let headers = Withheld::of(request.extensions()).restore(request.headers());
-    Check::new(core, site, peer.miss_auth.map(usize::from), request, &headers, peer).run()
+    Check::new(core, site, state.miss_auth.map(usize::from), request, &headers, state).run()
 }
 
 /// One request to an auth service.
@@ -85,11 +85,11 @@ impl Check {
         rule: Option<usize>,
         request: &Request<ClientBody>,
         of_client: &HeaderMap,
-        peer: Peer<'_>,
+        state: &RequestState<'_>,
     ) -> Self {
         let (method, target) = (request.method(), Destination::resolve(request.uri()));
         let (scheme, client) =
-            (peer.scheme(request.headers()), client(core, request.headers(), peer));
+            (state.scheme(request.headers()), client(core, request.headers(), state));
         let host = target.authority(request.headers()).unwrap_or_default();
         let path = &*target.format_target();
         let methods = match target.is_ambiguous() {

@@ -40,8 +40,8 @@ use crate::access_rules::function::visit::Visit;
 use crate::access_rules::passage::client;
 use crate::access_rules::progress::{AccessCheck, Clearance};
 use crate::downstream::body::Body;
-use crate::downstream::client_request::Peer;
 use crate::downstream::inner::{Fetches, Inner};
+use crate::downstream::request_state::RequestState;
 use crate::functions::cache_sources::CacheSources;
 use crate::functions::record::Ending;
 use crate::functions::request_cf::format_request_cf;
@@ -59,14 +59,14 @@ pub(super) fn select_function<'s>(
     method: &Method,
     target: &Destination<'_>,
     headers: &HeaderMap,
-    peer: Peer<'_>,
+    state: &RequestState<'_>,
 ) -> Option<&'s SiteFunction> {
     site.function.as_ref()?;
     #[cfg(test)]
     crate::access_rules::passage::LOOKS.set(crate::access_rules::passage::LOOKS.get() + 1);
-    let has_begun = peer.inner.is_some_and(|inner| inner.begun.contains(&site.name));
+    let has_begun = state.inner.as_ref().is_some_and(|inner| inner.begun.contains(&site.name));
     let has_url = target.path().starts_with('/'); // unlike OPTIONS *
-    let may_run = peer.child.is_none() && !has_begun && has_url;
+    let may_run = state.child.is_none() && !has_begun && has_url;
     if may_run { find_function(site, method, target, headers) } else { None }
 }
 
@@ -75,18 +75,19 @@ pub(crate) fn handle(
     core: &Arc<Core>,
     site: &Arc<Site>,
     request: &mut Request<ClientBody>,
-    peer: Peer<'_>,
+    state: &RequestState<'_>,
     clearance: Option<&Clearance>,
     handler: SubrequestHandler,
 ) -> Option<Answering> {
     let destination = Destination::resolve(request.uri());
-    let function = select_function(site, request.method(), &destination, request.headers(), peer)?;
-    let begun = peer.inner.map(|inner| &*inner.begun).unwrap_or_default();
+    let function = select_function(site, request.method(), &destination, request.headers(), state)?;
+    let begun = state.inner.as_ref().map(|inner| &*inner.begun).unwrap_or_default();
     let begun = begun.iter().chain([&site.name]).cloned().collect();
-    let fetches = peer.inner.map_or_else(Arc::default, |inner| Arc::clone(&inner.fetches));
+    let fetches =
+        state.inner.as_ref().map_or_else(Arc::default, |inner| Arc::clone(&inner.fetches));
     let clearance = clearance.cloned().unwrap_or_default();
     let begins = Begins { core, site, function, begun, fetches, clearance, handler };
-    Some(begins.with(std::mem::take(request), peer))
+    Some(begins.with(std::mem::take(request), state))
 }
 
 /// What a call needs besides the request.
@@ -101,12 +102,12 @@ struct Begins<'a> {
 }
 
 impl Begins<'_> {
-    fn with(self, mut request: Request<ClientBody>, peer: Peer<'_>) -> Answering {
+    fn with(self, mut request: Request<ClientBody>, state: &RequestState<'_>) -> Answering {
         let Self { core, site, function, begun, fetches, clearance, handler } = self;
-        let scheme = peer.scheme(request.headers());
-        let client = client(core, request.headers(), peer);
+        let scheme = state.scheme(request.headers());
+        let client = client(core, request.headers(), state);
         let country =
-            clearance.credentials.find_country(core, request.headers(), peer.trusted, client);
+            clearance.credentials.find_country(core, request.headers(), state.peer.trusted, client);
         let destination = Destination::resolve(request.uri());
         let authority = destination.authority(request.headers()).unwrap_or("localhost");
         let authority = if authority.is_empty() { "localhost" } else { authority }.to_owned();
@@ -126,10 +127,10 @@ impl Begins<'_> {
             headers: fields.shown.clone(),
             body,
             client: Some(client),
-            cf: Some(describe_client(function, &fields, peer, http, country)),
+            cf: Some(describe_client(function, &fields, state, http, country)),
             options: FetchOptions::default(),
         };
-        let sources = peer.inner.and_then(|inner| inner.sources.clone()).or_else(|| {
+        let sources = state.inner.as_ref().and_then(|inner| inner.sources.clone()).or_else(|| {
             let stamp = version.as_ref()?.names_caches.then(|| core.edge.epochs.stamp())?;
             let retired = site.retired.get().filter(|retired| retired.epoch() < stamp.epoch());
             let stamp = retired.map_or(stamp, |retired| core.edge.epochs.hold(retired.epoch()));
@@ -139,7 +140,7 @@ impl Begins<'_> {
         let inner = Inner {
             scheme,
             begun,
-            said: peer.said().cloned(),
+            said: state.said().cloned(),
             credentials: Vec::new(),
             fetches,
             options: None,
@@ -149,7 +150,7 @@ impl Begins<'_> {
         let visit = Visit {
             core: Arc::clone(core),
             site: Arc::clone(site),
-            peer: Peer { is_plain: false, ..peer }.kept(),
+            state: RequestState { is_plain: false, ..state.detach() },
             inner,
             clearance: Clearance { credentials, ..clearance },
             handler,
@@ -171,13 +172,13 @@ impl Begins<'_> {
 fn describe_client(
     function: &SiteFunction,
     fields: &Fields,
-    peer: Peer<'_>,
+    state: &RequestState<'_>,
     http: http::Version,
     country: Option<Country>,
 ) -> String {
-    let (http, tls) = match peer.connection.is_from_node.load(Ordering::Relaxed) {
+    let (http, tls) = match state.peer.connection.is_from_node.load(Ordering::Relaxed) {
         true => (fields.find_front_version().unwrap_or(http), None),
-        false => (http, peer.connection.tls()),
+        false => (http, state.peer.connection.tls()),
     };
     format_request_cf(&function.colo, http, tls, country.as_ref().map(Country::as_str))
 }
@@ -193,9 +194,7 @@ async fn answered(visit: Arc<Visit>, version: Option<Arc<Version>>, call: Call) 
     let Ended { result, cost } =
         core.edge.functions.of(core.index).call(&version.code, call, host).await;
     let ending = result.as_ref().map_or_else(Ending::of, |_reply| Ending::Answered);
-    if core.is_counted() {
-        version.counters.count(ending, cost.cpu);
-    }
+    core.meters.edge.record(|| version.counters.count(ending, cost.cpu));
     visit.note_fetches();
     let reply = match result {
         Ok(reply) => answer::response(&visit, reply, cost.cpu).await,
@@ -218,11 +217,10 @@ async fn failed(visit: &Visit, failure: &Failure) -> Response<Body> {
         && (visit.method.is_safe() || !visit.has_asked())
         && let Some(request) = visit.as_it_came()
     {
-        let peer = visit.peer.peer();
-        let inner = Arc::new(visit.inner.clone());
-        let peer = Peer { inner: Some(&inner), ..peer };
+        let inner = Some(Arc::new(visit.inner.clone()));
+        let state = RequestState { inner, ..visit.state.clone() };
         let clearance = Clearance { check: AccessCheck::Passed, ..visit.clearance.clone() };
-        return (visit.handler)(core, site, request, peer, clearance).await;
+        return (visit.handler)(core, site, request, state, clearance).await;
     }
     let (status, detail) = match failure {
         Failure::Shed(_) => {

@@ -10,7 +10,7 @@ use meridian_edge_access::limit::fields::{of_passed, of_refused, retry_after};
 
 use crate::access_rules::passage::client;
 use crate::downstream::body::Body;
-use crate::downstream::client_request::Peer;
+use crate::downstream::request_state::RequestState;
 use crate::http::destination::Destination;
 use crate::http::extra_fields::{Change, Extra};
 use crate::http::withheld::Withheld;
@@ -24,10 +24,11 @@ use crate::state::Core;
 pub(crate) fn limits(
     core: &Core,
     site: &Site,
+    rules: &Matched,
     request: &Request<ClientBody>,
-    peer: Peer<'_>,
+    state: &RequestState<'_>,
 ) -> Result<Option<Extra>, Box<Response<Body>>> {
-    counted(core, site, request, peer, true)
+    counted(core, site, rules, request, state, true)
 }
 
 /// The same for limits that do not count hits, when a request leaves for upstream.
@@ -35,12 +36,12 @@ pub(crate) fn upstream(
     core: &Core,
     site: &Site,
     request: &Request<ClientBody>,
-    peer: Peer<'_>,
+    state: &RequestState<'_>,
 ) -> Result<Extra, Box<Response<Body>>> {
-    if peer.limited_by.is_empty() {
+    if state.limited_by.is_empty() {
         return Ok(Extra::default());
     }
-    counted(core, site, request, peer, false).map(Option::unwrap_or_default)
+    counted(core, site, &state.limited_by, request, state, false).map(Option::unwrap_or_default)
 }
 
 /// The limits of these rules.
@@ -53,11 +54,12 @@ fn of(site: &Site, rules: Matched) -> impl Iterator<Item = &Limit> {
 fn counted(
     core: &Core,
     site: &Site,
+    rules: &Matched,
     request: &Request<ClientBody>,
-    peer: Peer<'_>,
+    state: &RequestState<'_>,
     hits: bool,
 ) -> Result<Option<Extra>, Box<Response<Body>>> {
-    let limits = of(site, *peer.limited_by).filter(|limit| limit.config.count_hits == hits);
+    let limits = of(site, *rules).filter(|limit| limit.config.count_hits == hits);
     let mut limits = limits.peekable();
     if limits.peek().is_none() {
         return Ok(None);
@@ -66,7 +68,7 @@ fn counted(
     let path = if destination.is_ambiguous() { "" } else { destination.path() };
     let headers = Withheld::of(request.extensions()).restore(request.headers());
     let seen = Seen {
-        address: client(core, request.headers(), peer),
+        address: client(core, request.headers(), state),
         fields: &headers,
         path,
         now: core.mono().saturating_duration_since(core.edge.began),

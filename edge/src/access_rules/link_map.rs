@@ -11,7 +11,7 @@ use http::{Method, Request, Response, StatusCode, Uri};
 use meridian_edge_access::target::Asked;
 
 use crate::access_rules::progress::Progress;
-use crate::downstream::client_request::Peer;
+use crate::downstream::request_state::RequestState;
 use crate::http::destination::Destination;
 use crate::http::links::{LINK_HEADERS, Link, normalise_target, split_link};
 use crate::http::proxy_headers::PublicUrl;
@@ -38,14 +38,14 @@ impl LinkMap {
     pub(crate) fn of<B>(
         site: &Site,
         request: &Request<B>,
-        peer: Peer<'_>,
+        state: &RequestState<'_>,
         progress: &Progress,
     ) -> Option<Self> {
         if progress.rewritten_by.is_empty() {
             return None;
         }
         let headers = request.headers();
-        let scheme = peer.scheme(headers);
+        let scheme = state.scheme(headers);
         let needs_headers = site.rules.rewrites_by_header();
         Some(Self {
             method: request.method().clone(),
@@ -54,8 +54,8 @@ impl LinkMap {
             host: headers.get(header::HOST).cloned(),
             headers: if needs_headers { headers.clone() } else { HeaderMap::new() },
             matched: progress.rewritten_by,
-            visitor: *peer.visitor,
-            public_url: peer.read_public_url(headers),
+            visitor: state.visitor,
+            public_url: state.read_public_url(headers),
         })
     }
 

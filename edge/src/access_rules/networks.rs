@@ -8,7 +8,7 @@ use meridian_edge_access::networks::{Denial, Networks};
 
 use crate::access_rules::credentials::Credentials;
 use crate::access_rules::passage::{Passage, client};
-use crate::downstream::client_request::Peer;
+use crate::downstream::request_state::RequestState;
 use crate::respond;
 use crate::site::Site;
 use crate::site::outcome::Outcome;
@@ -19,12 +19,12 @@ pub(super) fn networks(
     site: &Arc<Site>,
     rule: &Networks,
     request: &mut Request<ClientBody>,
-    peer: Peer<'_>,
+    state: &RequestState<'_>,
     credentials: &Credentials,
 ) -> Option<Passage> {
     let fields = request.headers();
-    let address = client(core, fields, peer);
-    let country = || credentials.find_country(core, fields, peer.trusted, address);
+    let address = client(core, fields, state);
+    let country = || credentials.find_country(core, fields, state.peer.trusted, address);
     let detail = match rule.denial(address, country)? {
         Denial::Listed => "access from your network or country is denied",
         Denial::NotListed => "access is allowed only from other networks or countries",

@@ -7,7 +7,7 @@ use http::{HeaderMap, HeaderName, HeaderValue, Response};
 use meridian_control_node::forwarded::client_before;
 
 use crate::downstream::body::Body;
-use crate::downstream::client_request::Peer;
+use crate::downstream::request_state::RequestState;
 use crate::http::extra_fields::Extra;
 use crate::site::visitor::Visitor;
 use crate::state::Core;
@@ -53,19 +53,19 @@ impl Grant {
 pub(crate) type Waiting = Pin<Box<dyn Future<Output = Passage> + Send>>;
 
 /// The address of the client, as far as this edge knows.
-pub(crate) fn client(core: &Core, fields: &HeaderMap, peer: Peer<'_>) -> IpAddr {
+pub(crate) fn client(core: &Core, fields: &HeaderMap, state: &RequestState<'_>) -> IpAddr {
     let is_proxy = |address| core.edge.trusts(address);
-    let named = peer.trusted.then(|| client_before(fields, is_proxy)).flatten();
-    named.unwrap_or(peer.address.ip()).to_canonical()
+    let named = state.peer.trusted.then(|| client_before(fields, is_proxy)).flatten();
+    named.unwrap_or(state.peer.address.ip()).to_canonical()
 }
 
 /// What rules know of the client of a request.
-pub(crate) fn find_visitor(core: &Core, headers: &HeaderMap, peer: Peer<'_>) -> Visitor {
-    if peer.child.is_some() {
+pub(crate) fn find_visitor(core: &Core, headers: &HeaderMap, state: &RequestState<'_>) -> Visitor {
+    if state.child.is_some() {
         let text = headers.get(VISITOR).and_then(|value| value.to_str().ok());
         return text.and_then(Visitor::parse).unwrap_or(Visitor::UNKNOWN);
     }
-    let address = client(core, headers, peer);
-    let country = core.edge.settings().countries.of(headers, peer.trusted, address);
+    let address = client(core, headers, state);
+    let country = core.edge.settings().countries.of(headers, state.peer.trusted, address);
     Visitor { address: Some(address), country, request_id: rand::random() }
 }

@@ -21,7 +21,7 @@ use tokio::sync::OwnedSemaphorePermit;
 use crate::access_rules::credentials::Credentials;
 use crate::access_rules::passage::{Passage, client};
 use crate::downstream::body::Body;
-use crate::downstream::client_request::Peer;
+use crate::downstream::request_state::RequestState;
 use crate::http::extra_fields::Extra;
 use crate::respond;
 use crate::site::Site;
@@ -33,7 +33,7 @@ pub(super) fn passwords(
     site: &Arc<Site>,
     rule: &Passwords,
     request: &mut Request<ClientBody>,
-    peer: Peer<'_>,
+    state: &RequestState<'_>,
     presented: &mut Credentials,
 ) -> Option<Passage> {
     let authorization = presented.take_authorization(request.headers_mut());
@@ -51,7 +51,7 @@ pub(super) fn passwords(
     if is_user && checks.remembered.knows(&mark, uptime(core)) {
         return None;
     }
-    let customer = customer(client(core, fields, peer));
+    let customer = customer(client(core, fields, state));
     if let Some(wait) = checks.attempts.wait(customer, uptime(core)) {
         return Some(refusal().for_now(wait));
     }

@@ -80,11 +80,10 @@ impl Progress {
         Self { client_matched: matched, matched, ..Self::default() }
     }
 
-    /// The same, if it had a signature in its path.
-    pub(crate) fn of_signed_link(matched: Matched, link: &SignedLink) -> Self {
-        let mut progress = Self { stage: Stage::SignedLink, ..Self::of_client(matched) };
-        progress.clearance.credentials.signatures.push(link.signature.clone());
-        progress
+    /// For a client's request that had a signature in its path.
+    pub(crate) fn require_path_signature(&mut self, link: &SignedLink) {
+        self.stage = Stage::SignedLink;
+        self.clearance.credentials.signatures.push(link.signature.clone());
     }
 
     /// For a subrequest of the site's own function.

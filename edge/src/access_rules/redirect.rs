@@ -6,7 +6,7 @@ use http::{Request, StatusCode, header};
 use meridian_control_node::client_body::ClientBody;
 
 use crate::access_rules::passage::Passage;
-use crate::downstream::client_request::Peer;
+use crate::downstream::request_state::RequestState;
 use crate::http::destination::Destination;
 use crate::respond;
 use crate::site::outcome::Outcome;
@@ -19,11 +19,11 @@ pub(crate) fn redirect(
     site: &Arc<Site>,
     matched: Matched,
     request: &mut Request<ClientBody>,
-    peer: Peer<'_>,
+    state: &RequestState<'_>,
 ) -> Option<Passage> {
     let (target, fields) = (Destination::resolve(request.uri()), request.headers());
     let (status, location) =
-        site.find_redirect(matched, &evaluate::asked(peer.scheme(fields), &target, fields))?;
+        site.find_redirect(matched, &evaluate::asked(state.scheme(fields), &target, fields))?;
     let detail = "a rule of this site redirects to another URL";
     let mut response = respond::problem(request.method(), status, "redirected", detail);
     let fields = response.headers_mut();

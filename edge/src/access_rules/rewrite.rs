@@ -7,7 +7,7 @@ use meridian_control_node::client_body::ClientBody;
 
 use crate::access_rules::function::select_function;
 use crate::access_rules::progress::{Progress, Stage};
-use crate::downstream::client_request::Peer;
+use crate::downstream::request_state::RequestState;
 use crate::http::destination::Destination;
 use crate::site::rewrite::rewrite_target;
 use crate::site::{Site, evaluate};
@@ -16,7 +16,7 @@ use crate::site::{Site, evaluate};
 pub(super) fn rewrite(
     site: &Site,
     request: &mut Request<ClientBody>,
-    peer: Peer<'_>,
+    state: &RequestState<'_>,
     progress: &mut Progress,
 ) -> bool {
     if progress.stage == Stage::Effective || site.rewrite(progress.matched).is_none() {
@@ -24,17 +24,17 @@ pub(super) fn rewrite(
     }
     let (method, target, headers) =
         (request.method(), &Destination::resolve(request.uri()), request.headers());
-    let (scheme, seen_as) = (peer.scheme(headers), progress.seen_as.as_deref());
+    let (scheme, seen_as) = (state.scheme(headers), progress.seen_as.as_deref());
     let rewritten = rewrite_target(site, progress.matched, scheme, target, headers, seen_as);
     let Some((to, seen_as)) = rewritten else { return false };
     // The function may guard the client's URL, so a rewrite must not lead past it.
     let destination = Destination::resolve(&to);
-    let has_function = |target| select_function(site, method, target, headers, peer).is_some();
+    let has_function = |target| select_function(site, method, target, headers, state).is_some();
     if has_function(target) && !has_function(&destination) {
         progress.clearance.is_rewrite_deferred = true;
         return false;
     }
-    let matched = evaluate::matched(site, method, &destination, headers, peer.visitor);
+    let matched = evaluate::matched(site, method, &destination, headers, &state.visitor);
     progress.follow_rewrite(mem::replace(request.uri_mut(), to), matched, seen_as);
     true
 }

@@ -15,7 +15,7 @@ use meridian_edge_access::signature::{
 use crate::access_rules::credentials::Credentials;
 use crate::access_rules::passage::{Passage, client};
 use crate::access_rules::progress::Progress;
-use crate::downstream::client_request::Peer;
+use crate::downstream::request_state::RequestState;
 use crate::http::destination::Destination;
 use crate::http::unkeyed_input::{Replaced, remove_path_overrides};
 use crate::respond;
@@ -29,7 +29,7 @@ pub(super) fn signed(
     site: &Arc<Site>,
     rule: &Signed,
     request: &mut Request<ClientBody>,
-    peer: Peer<'_>,
+    state: &RequestState<'_>,
     progress: &mut Progress,
 ) -> Option<Passage> {
     let credentials = &mut progress.clearance.credentials;
@@ -40,7 +40,7 @@ pub(super) fn signed(
         *seen_as = seen_as.map(|place| remove_parameter(place, &rule.parameter));
     }
     let check =
-        |target: &Uri| check_target(core, rule, &credentials.signatures, target, request, peer);
+        |target: &Uri| check_target(core, rule, &credentials.signatures, target, request, state);
     let mut refusal = check(request.uri()).err()?;
     if let Some(from) = &credentials.rewritten_from {
         let other = check(from).err()?;
@@ -57,7 +57,7 @@ pub(super) fn check_path_signature(
     core: &Core,
     site: &Arc<Site>,
     request: &Request<ClientBody>,
-    peer: Peer<'_>,
+    state: &RequestState<'_>,
     credentials: &Credentials,
 ) -> Option<Passage> {
     if Replaced::by(request.headers()).path {
@@ -66,7 +66,7 @@ pub(super) fn check_path_signature(
     let in_path = credentials.signatures.get(..1).unwrap_or_default();
     let mut refusal = Refusal::Invalid;
     for rule in site.access_rules.iter().filter_map(|layers| layers.signed.as_ref()?.as_ref()) {
-        match check_target(core, rule, in_path, request.uri(), request, peer) {
+        match check_target(core, rule, in_path, request.uri(), request, state) {
             Ok(()) => return None,
             Err(Refusal::Invalid) => {} // another rule may have the key
             Err(why) => refusal = why,
@@ -81,14 +81,14 @@ fn check_target(
     signatures: &[String],
     target: &Uri,
     request: &Request<ClientBody>,
-    peer: Peer<'_>,
+    state: &RequestState<'_>,
 ) -> Result<(), Refusal> {
     let destination = Destination::resolve(target);
     let asked = Asked {
         reads: request.method().is_safe() && !Replaced::by(request.headers()).method,
         path: target.path(),
         spelled: destination.path(),
-        address: client(core, request.headers(), peer),
+        address: client(core, request.headers(), state),
         now: core.now().wall.duration_since(UNIX_EPOCH).unwrap_or_default(),
     };
     rule.check(signatures, &asked)

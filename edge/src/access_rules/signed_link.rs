@@ -12,7 +12,7 @@ use meridian_config::signed_path::{split_token, strip_token_from_url};
 use meridian_edge_access::signature::in_path::{add_signature, claims_path, decode_token};
 use meridian_edge_access::target::split_query;
 
-use crate::downstream::client_request::Peer;
+use crate::downstream::request_state::RequestState;
 use crate::http::host;
 use crate::http::links::Link;
 use crate::http::proxy_headers::PublicUrl;
@@ -33,8 +33,8 @@ pub(crate) struct SignedLink {
 impl SignedLink {
     /// Takes the signature out of a client's path and `Referer`. `None`: the path has none.
     #[inline(never)] // keeps it out of the code that hits of other sites run
-    pub(crate) fn take<B>(request: &mut Request<B>, peer: Peer<'_>) -> Option<Box<Self>> {
-        if peer.child.is_some() {
+    pub(crate) fn take<B>(request: &mut Request<B>, state: &RequestState<'_>) -> Option<Box<Self>> {
+        if state.child.is_some() {
             return None;
         }
         if let Ok(Entry::Occupied(mut lines)) = request.headers_mut().try_entry(REFERER) {
@@ -52,8 +52,8 @@ impl SignedLink {
             signature: decode_token(token),
             target: replace_target(url, path, url.query())?,
             host: host::authority(url, headers).map(str::to_owned),
-            is_https: peer.scheme(headers) == "https",
-            public_url: peer.read_public_url(headers),
+            is_https: state.scheme(headers) == "https",
+            public_url: state.read_public_url(headers),
         };
         *request.uri_mut() = link.target.clone();
         Some(Box::new(link))

@@ -58,6 +58,8 @@ pub(crate) enum FetchResult {
     /// No fetch was needed, because the response is stored by now. Waiting requests look into the
     /// store.
     Stored,
+    /// The fetch was given up without a result. A request that has joined meanwhile starts a new one.
+    Cancelled,
     /// The head of a file that is cached in slices, and the status of the upstream response.
     Sliced { object: Stored, status: StatusCode },
     /// A response for the leader alone.
@@ -267,6 +269,7 @@ impl Flight {
                 | FetchResult::Validated(_)
                 | FetchResult::ValidatedForLeader(_)
                 | FetchResult::Stored
+                | FetchResult::Cancelled
                 | FetchResult::Sliced { .. }
                 | FetchResult::Private,
             )
@@ -290,6 +293,7 @@ impl Flight {
                 | FetchResult::Validated(_)
                 | FetchResult::ValidatedForLeader(_)
                 | FetchResult::Stored
+                | FetchResult::Cancelled
                 | FetchResult::Sliced { .. }
                 | FetchResult::Private,
             ) => false,

@@ -1,6 +1,6 @@
 //! A client's request, split into the parts that the way upstream needs.
 
-use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 use std::sync::{Arc, OnceLock};
 use std::time::{Duration, Instant};
 
@@ -16,9 +16,9 @@ use meridian_edge_rules::hop_by_hop::remove_hop_by_hop;
 use meridian_edge_rules::identity::Identity;
 use parking_lot::Mutex;
 
-use crate::downstream::connection::Connection;
 use crate::downstream::inner::Inner;
-use crate::downstream::login::{Login, Sender};
+use crate::downstream::login::Login;
+use crate::downstream::request_state::RequestState;
 use crate::functions::cache_options::CacheOptions;
 use crate::functions::cache_sources::CacheSources;
 use crate::http::destination::Destination;
@@ -38,192 +38,7 @@ use crate::store::key::CacheKey;
 use crate::store::ticket::{NO_TICKET, Ticket};
 use crate::upstream::peer_edges::Child;
 
-const X_FORWARDED_PROTO: HeaderName = HeaderName::from_static("x-forwarded-proto");
 const X_FORWARDED_HOST: HeaderName = HeaderName::from_static("x-forwarded-host");
-
-/// The client of a request.
-#[derive(Debug, Clone, Copy)]
-pub(crate) struct Peer<'c> {
-    pub(crate) address: SocketAddr,
-    /// Whether the edge trusts its forwarding fields (`accept.trusted_proxies`).
-    pub(crate) trusted: bool,
-    pub(crate) connection: &'c Arc<Connection>,
-    /// The rules of the site that match the request, after they were evaluated.
-    pub(crate) matched: &'c Matched,
-    /// Those whose limits count it. Some do so only when it goes upstream.
-    pub(crate) limited_by: &'c Matched,
-    /// The rule whose auth service decides whether it may go upstream.
-    pub(crate) miss_auth: Option<u16>,
-    /// Known only if the rules of the site use it.
-    pub(crate) visitor: &'c Visitor,
-    /// Set if the client is another edge of this CDN.
-    pub(crate) child: Option<&'c Arc<Child>>,
-    /// Whether the request is plain ([`crate::request::fast_path`]).
-    pub(crate) is_plain: bool,
-    /// Where the client finds the front door over HTTPS, if it came through one.
-    pub(crate) https_port: Option<u16>,
-    /// Where it sees the response, if a rule has rewritten the path.
-    pub(crate) seen_as: Option<&'c Arc<SeenAs>>,
-    /// Set if a function makes the request for its client.
-    pub(crate) inner: Option<&'c Arc<Inner>>,
-    /// Its interim responses. `None`: those of the current request of its HTTP/1 connection.
-    pub(crate) interims: Option<&'c Arc<Interims>>,
-}
-
-impl<'c> Peer<'c> {
-    /// A client of which only the connection is known.
-    pub(crate) const fn new(connection: &'c Arc<Connection>, address: SocketAddr) -> Self {
-        let (trusted, matched, is_plain) = (false, &Matched::NONE, false);
-        Self {
-            address,
-            trusted,
-            connection,
-            matched,
-            limited_by: &Matched::NONE,
-            miss_auth: None,
-            visitor: &Visitor::UNKNOWN,
-            child: None,
-            is_plain,
-            https_port: None,
-            seen_as: None,
-            inner: None,
-            interims: None,
-        }
-    }
-
-    /// The same, for a request that waits.
-    pub(crate) fn kept(self) -> KeptPeer {
-        let Self { address, trusted, connection, matched, child, is_plain, https_port, .. } = self;
-        let (connection, child) = (Arc::clone(connection), child.cloned());
-        let (seen_as, inner) = (self.seen_as.cloned(), self.inner.cloned());
-        KeptPeer {
-            address,
-            trusted,
-            connection,
-            matched: *matched,
-            limited_by: *self.limited_by,
-            miss_auth: self.miss_auth,
-            visitor: *self.visitor,
-            child,
-            is_plain,
-            https_port,
-            seen_as,
-            inner,
-            // Now: a function may fetch after its response, when the connection serves another request.
-            interims: self.open_interims(),
-        }
-    }
-
-    fn open_interims(&self) -> Arc<Interims> {
-        self.interims.map_or_else(|| self.connection.interims.open(), Arc::clone)
-    }
-
-    /// What the key has to say of fields that a function has set or changed, here or at the edge that asks.
-    pub(crate) fn said(&self) -> Option<&'c Arc<str>> {
-        match (self.inner, self.child) {
-            (Some(inner), _) => inner.said.as_ref(),
-            (None, child) => child.and_then(|child| child.said.as_ref()),
-        }
-    }
-
-    pub(crate) fn cache_sources(&self) -> Option<&'c CacheSources> {
-        self.inner?.sources.as_deref()
-    }
-
-    /// Whether the request belongs to an NTLM or Negotiate login, and must bypass the cache.
-    pub(crate) fn is_logged_in(&self, headers: &HeaderMap) -> bool {
-        self.connection.logins.is_private(self.sender(), headers)
-    }
-
-    fn sender(&self) -> Sender {
-        Sender { is_proxy: self.trusted || self.child.is_some(), is_function: self.inner.is_some() }
-    }
-
-    /// The scheme that the client used. It is part of the cache key, as responses differ by it.
-    pub(crate) fn scheme(&self, headers: &HeaderMap) -> &'static str {
-        if let Some(inner) = self.inner {
-            return inner.scheme;
-        }
-        // A proxy in front of the edge knows what its client used; its own connection may differ.
-        let said = self.trusted.then(|| headers.get(X_FORWARDED_PROTO)).flatten();
-        let is_https = match said {
-            Some(said) => said.as_bytes().eq_ignore_ascii_case(b"https"),
-            None => self.connection.opened_for().is_some(),
-        };
-        if is_https { "https" } else { "http" }
-    }
-
-    /// What the variables of rules stand for in this request.
-    pub(crate) fn values<'r>(&self, target: &'r Uri, headers: &'r HeaderMap) -> Values<'r>
-    where
-        'c: 'r,
-    {
-        Values {
-            visitor: self.visitor,
-            scheme: self.scheme(headers),
-            host: host::authority(target, headers),
-        }
-    }
-
-    /// The port and path prefix that a trusted proxy reports. They are part of the cache key, too.
-    pub(crate) fn read_public_url(&self, headers: &HeaderMap) -> PublicUrl {
-        if self.trusted {
-            PublicUrl::read(headers, self.scheme(headers))
-        } else {
-            PublicUrl::default()
-        }
-    }
-}
-
-/// A [`Peer`] whose request waits.
-#[derive(Debug, Clone)]
-pub(crate) struct KeptPeer {
-    address: SocketAddr,
-    trusted: bool,
-    connection: Arc<Connection>,
-    matched: Matched,
-    limited_by: Matched,
-    miss_auth: Option<u16>,
-    visitor: Visitor,
-    child: Option<Arc<Child>>,
-    is_plain: bool,
-    https_port: Option<u16>,
-    seen_as: Option<Arc<SeenAs>>,
-    inner: Option<Arc<Inner>>,
-    interims: Arc<Interims>,
-}
-
-impl KeptPeer {
-    pub(crate) fn peer(&self) -> Peer<'_> {
-        let Self {
-            address,
-            trusted,
-            ref matched,
-            ref limited_by,
-            ref visitor,
-            is_plain,
-            https_port,
-            ..
-        } = *self;
-        let (connection, child) = (&self.connection, self.child.as_ref());
-        let (seen_as, inner) = (self.seen_as.as_ref(), self.inner.as_ref());
-        Peer {
-            address,
-            trusted,
-            connection,
-            matched,
-            limited_by,
-            miss_auth: self.miss_auth,
-            visitor,
-            child,
-            is_plain,
-            https_port,
-            seen_as,
-            inner,
-            interims: Some(&self.interims),
-        }
-    }
-}
 
 /// The head of a request.
 #[derive(Debug)]
@@ -260,11 +75,11 @@ pub(crate) struct ClientRequest {
     pub(crate) is_plain: bool,
     /// Where the client sees the response, if that is not `target`.
     pub(crate) seen_as: Option<Arc<SeenAs>>,
-    /// See [`Peer::said`].
+    /// See [`RequestState::said`].
     pub(crate) said: Option<Arc<str>>,
     /// Set if a function sent it.
     pub(crate) inner: Option<Arc<Inner>>,
-    /// See [`Peer::is_logged_in`].
+    /// See [`RequestState::is_logged_in`].
     pub(crate) login: Option<Login>,
     /// Why it goes upstream, if its fetch has found out more than its outcome says.
     pub(crate) miss: Mutex<Option<Miss>>,
@@ -277,15 +92,15 @@ pub(crate) struct ClientRequest {
 }
 
 impl ClientRequest {
-    pub(crate) fn new(head: Parts, peer: Peer<'_>) -> Self {
+    pub(crate) fn new(head: Parts, state: &RequestState<'_>) -> Self {
         let Parts { method, uri, version, mut headers, mut extensions, .. } = head;
         let authority = host::authority(&uri, &headers).map(str::to_owned);
-        let scheme = peer.scheme(&headers);
+        let scheme = state.scheme(&headers);
         // Read as for the cache key, before `Connection` can remove a header.
-        let public_url = peer.read_public_url(&headers);
+        let public_url = state.read_public_url(&headers);
         let kinds = HeaderKinds::classify(&headers);
         let takes_trailers = kinds.has(HeaderKinds::HOP_BY_HOP) && accepts_trailers(&headers);
-        let login = peer.connection.logins.join(peer.sender(), version, &headers);
+        let login = state.peer.connection.logins.join(state.sender(), version, &headers);
         if kinds.has(HeaderKinds::HOP_BY_HOP) {
             remove_hop_by_hop(&mut headers);
         }
@@ -299,17 +114,17 @@ impl ClientRequest {
             takes_trailers,
             scheme,
             public_url,
-            address: peer.address.ip(),
-            trusted: peer.trusted,
+            address: state.peer.address.ip(),
+            trusted: state.peer.trusted,
             interims: None,
-            matched: *peer.matched,
-            visitor: *peer.visitor,
-            since: peer.connection.now(),
-            child: peer.child.cloned(),
-            is_plain: peer.is_plain,
-            seen_as: peer.seen_as.cloned(),
-            said: peer.said().cloned(),
-            inner: peer.inner.cloned(),
+            matched: state.matched,
+            visitor: state.visitor,
+            since: state.peer.connection.now(),
+            child: state.child.clone(),
+            is_plain: state.is_plain,
+            seen_as: state.seen_as.clone(),
+            said: state.said().cloned(),
+            inner: state.inner.clone(),
             login,
             miss: Mutex::default(),
             shadow: extensions.remove(),
@@ -390,10 +205,10 @@ impl ClientRequest {
     }
 
     /// Forwards interim responses to the client, if `site` allows it and the client accepts them.
-    pub(crate) fn interim(mut self, site: &Site, peer: Peer<'_>) -> Self {
-        let is_of_site = peer.inner.is_none_or(|inner| inner.is_of(&site.name));
+    pub(crate) fn interim(mut self, site: &Site, state: &RequestState<'_>) -> Self {
+        let is_of_site = state.inner.as_ref().is_none_or(|inner| inner.is_of(&site.name));
         if site.interim && is_of_site && self.version >= Version::HTTP_11 {
-            self.interims = Some(peer.open_interims());
+            self.interims = Some(state.peer.open_interims());
         }
         self
     }

@@ -6,7 +6,6 @@
 //! - Without a log, a hit allocates nothing for it.
 
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
 use http::StatusCode;
@@ -17,6 +16,7 @@ use crate::downstream::access_log::line::{Ended, Line};
 use crate::http::least_rate::Paced;
 use crate::site::counters::SiteCounters;
 use crate::site::outcome::Outcome;
+use crate::sys::meter::Meter;
 
 /// See the module. It is written on drop.
 #[derive(Debug, Default)]
@@ -25,8 +25,7 @@ pub(crate) struct Record {
     pub(crate) sent: u64,
     /// The counters of the site that answered, those of this core.
     site: Option<Arc<SiteCounters>>,
-    /// Whether they count the request.
-    is_counted: bool,
+    meter: Meter,
     /// They have counted it already, except for its bytes.
     is_done: bool,
     /// The response goes to an edge whose shield this one is.
@@ -69,7 +68,7 @@ impl Record {
         Self {
             sent: 0,
             site,
-            is_counted: false,
+            meter: Meter::Off,
             is_done: false,
             is_for_edge: false,
             outcome,
@@ -86,12 +85,12 @@ impl Record {
     pub(crate) const fn of_site(
         site: Option<Arc<SiteCounters>>,
         outcome: Outcome,
-        is_counted: bool,
+        meter: Meter,
     ) -> Self {
         Self {
             sent: 0,
             site,
-            is_counted,
+            meter,
             is_done: false,
             is_for_edge: false,
             outcome: Some(outcome),
@@ -157,10 +156,9 @@ impl Record {
     }
 
     fn count(&self, took: Duration) {
-        let Some(site) = self.site.as_ref().filter(|_| self.is_counted && !self.is_done) else {
-            return;
-        };
-        site.responses.count(self.status, self.outcome, self.is_for_edge, took);
+        let Some(site) = self.site.as_ref().filter(|_| !self.is_done) else { return };
+        self.meter
+            .record(|| site.responses.count(self.status, self.outcome, self.is_for_edge, took));
     }
 }
 
@@ -175,8 +173,8 @@ impl Drop for Record {
         }
         let took = clock.now().saturating_duration_since(at);
         self.count(took);
-        if let Some(site) = self.site.as_ref().filter(|_| self.is_counted) {
-            site.responses.sent.fetch_add(self.sent, Ordering::Relaxed);
+        if let Some(site) = &self.site {
+            self.meter.add(&site.responses.sent, self.sent);
         }
         if let Some(line) = self.line.take() {
             line.end(&Ended {

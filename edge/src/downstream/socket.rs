@@ -242,8 +242,13 @@ impl Written {
     }
 
     /// Keeps places in limits of requests in flight until everything is sent.
-    pub(crate) fn keeping(self, places: Places) -> Self {
-        Self { _places: places, ..self }
+    pub(crate) fn hold(&mut self, places: Places) {
+        self._places = places;
+    }
+
+    pub(crate) fn keeping(mut self, places: Places) -> Self {
+        self.hold(places);
+        self
     }
 
     /// Everything, as if a socket had taken it at once.

@@ -3,7 +3,7 @@
 use http::HeaderMap;
 use meridian_edge_rules::exchange::{Exchange, ResponseView};
 use meridian_edge_rules::storable::NotStorable;
-use meridian_edge_rules::verdict::{Draft, Finding, Source, Storable};
+use meridian_edge_rules::verdict::{Draft, Finding, Source, Storable, Verdict};
 
 use crate::fetch::recheck::start_recheck;
 use crate::fetch::task::Fetch;
@@ -21,16 +21,21 @@ pub(crate) struct Unshared {
 }
 
 impl Fetch {
-    /// The head to cache for a response of this fetch. `fill`: set if it came through a shield.
+    /// Decides whether a response may be cached, and what it means for older ones. It changes nothing.
+    #[inline]
     pub(crate) fn judge(
         &self,
         source: Source<'_>,
         response: &ResponseView<'_>,
-        fill: Option<Fill>,
         times: &Exchange,
-    ) -> Result<Draft, Unshared> {
+    ) -> Verdict {
+        self.context.site_request().judge(source, response, times)
+    }
+
+    /// Outdates or withdraws older responses, and returns the head to cache. `fill`: set if the response came
+    /// through a shield.
+    pub(crate) fn apply(&self, verdict: Verdict, fill: Option<Fill>) -> Result<Draft, Unshared> {
         let Self { context, key, lead, .. } = self;
-        let verdict = context.site_request().judge(source, response, times);
         if let Some(fill) = fill {
             lead.flight.fill(fill.stamp());
         }

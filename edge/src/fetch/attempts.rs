@@ -41,8 +41,8 @@ use crate::http::unkeyed_input::{is_override, vary_by_origin};
 use crate::http::withheld::Withheld;
 use crate::site::Site;
 use crate::site::evaluate;
-use crate::state::Core;
 use crate::state::request_context::RequestContext;
+use crate::state::{Asker, Core};
 use crate::store::key::counted;
 use crate::upstream::Upstream;
 use crate::upstream::body::UpstreamBody;
@@ -126,7 +126,7 @@ pub(super) async fn try_upstreams(
         return Err(FetchError::HttpResponseTimeout { upstream: first.name.clone(), limit });
     }
     let mut turn = attempts.turn(0, attempts.order.len(), now)?;
-    attempts.of(&turn)?.guard.first(core.is_counted(), now);
+    attempts.of(&turn)?.guard.first(core.meters.edge, now);
     let (mut retries, mut earlier) = (0, 0);
     loop {
         let upstream = Arc::clone(attempts.of(&turn)?);
@@ -250,10 +250,9 @@ impl<'a> Attempts<'a> {
             match upstream.guard.admit(asked, self.site.resilience.is_on, self.is_timed, now) {
                 Ok(call) => return Ok(Turn { at, call, since: now }),
                 Err(error) => {
-                    if self.core.is_counted() {
-                        upstream.guard.counters.refused.fetch_add(1, Ordering::Relaxed);
-                        upstream.counters.failed(&error);
-                    }
+                    let meter = self.core.meters.edge;
+                    meter.increment(&upstream.guard.counters.refused);
+                    meter.record(|| upstream.counters.failed(&error));
                     refused = error;
                 }
             }
@@ -287,7 +286,7 @@ impl<'a> Attempts<'a> {
         let answer = outcome.as_ref().ok().map(Response::headers);
         let pause = failed.guard.retry.pause(retries, answer, now.wall)?;
         let fits = pause < deadline.left(now.mono);
-        (fits && self.of(following).ok()?.guard.once_more(self.core.is_counted(), now.mono))
+        (fits && self.of(following).ok()?.guard.once_more(self.core.meters.edge, now.mono))
             .then_some(pause)
     }
 
@@ -313,7 +312,7 @@ impl<'a> Attempts<'a> {
             exchanged = self.exchange(upstream, &mut call, since, body, deadline, told) => exchanged,
             error = wait_until_abandoned(upstream, can_move) => Err(error.into()),
             // This says nothing about the origin.
-            () = self.priority.outlived(upstream) => return Err(FetchError::ProxyInternalError.into()),
+            () = self.priority.outlived(upstream) => return Err(FetchError::Cancelled.into()),
         };
         let head = exchanged.as_ref().map(|(response, ..)| response.status());
         span::end(span, head.map_err(|failed| &failed.error));
@@ -337,9 +336,7 @@ impl<'a> Attempts<'a> {
             Err(failed) => {
                 let error = &failed.error;
                 debug!(upstream = upstream.name, %error, "no usable response");
-                if self.core.is_counted() {
-                    upstream.failed(error);
-                }
+                self.core.meters.edge.record(|| upstream.failed(error));
                 call.failed(error, self.core.mono());
                 if let FetchError::HttpResponseTimeout { limit, .. } = error {
                     adapt(upstream, *limit); // the origin takes at least that long
@@ -386,7 +383,7 @@ impl<'a> Attempts<'a> {
         // Held until the response: a gRPC call stays a stream after its request has ended.
         let (upload, upload_failed) = (request.body.open_ended(), request.body.watch_failure());
         let (index, tasks) = (core.index, &core.tasks);
-        upstream.counters.requests.fetch_add(core.is_counted().into(), Ordering::Relaxed);
+        core.meters.edge.increment(&upstream.counters.requests);
         let slow_at = began.checked_add(upstream.guard.slow_call()).filter(|_| is_timed);
         let mut timer = CallTimer { began, deadline, slow_at, call, clock: &*core.edge.clock };
         let (response, lease) = if let Some(bucket) = &upstream.bucket {
@@ -482,8 +479,8 @@ impl<'a> Attempts<'a> {
         };
         if is_signed(answer) {
             let cursors = &self.core.edge.cursors;
-            let counters =
-                if self.core.is_rehearsal() { &Counters::default() } else { &nodes.counters };
+            let discarded = Counters::default();
+            let counters = self.core.meters.shield.select(&nodes.counters).unwrap_or(&discarded);
             return Ok(Some(Fill::of_answer(answer, need, cursors, counters)));
         }
         // It did not understand the required purges, so its response may be of any age.
@@ -543,7 +540,7 @@ impl<'a> Attempts<'a> {
                 request.fields.extend(site.stage.as_ref().map(|stage| stage.to_header()));
                 let visitor = client.visitor.format().and_then(|text| text.try_into().ok());
                 request.fields.extend(visitor.map(|visitor| (VISITOR, visitor)));
-                if !self.core.is_counted() {
+                if matches!(self.core.asker, Asker::Console | Asker::Rehearsal) {
                     let mark = if self.core.is_rehearsal() { REHEARSAL } else { UNCOUNTED };
                     request.fields.set(&mark, &HeaderValue::from_static("yes"));
                 }

@@ -52,7 +52,8 @@ impl Fetch {
         let Self { context, key, forward, lead } = self;
         let RequestContext { core, client, .. } = context;
         let update = merge_headers(context, stored, headers);
-        let head = match self.judge(Source::Update(&update), &update.view(), fill, times) {
+        let verdict = self.judge(Source::Update(&update), &update.view(), times);
+        let head = match self.apply(verdict, fill) {
             Ok(draft) => draft.finish(|| update.view().headers.clone()),
             Err(unshared) => {
                 let mut head = context.site_request().build_personal_head(&update.view(), times);
@@ -104,7 +105,8 @@ impl Fetch {
                 continue;
             }
             let update = merge_headers(context, &other, headers);
-            if let Ok(draft) = self.judge(Source::Update(&update), &update.view(), fill, times) {
+            let verdict = self.judge(Source::Update(&update), &update.view(), times);
+            if let Ok(draft) = self.apply(verdict, fill) {
                 let head = draft.finish(|| update.view().headers.clone());
                 let entry = renew_entry(context, key, head, &other, lead.flight.filled(), times);
                 store.commit(lead.flight.ticket(), entry, request);

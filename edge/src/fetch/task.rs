@@ -95,9 +95,8 @@ impl Fetch {
 
     fn fail(&self, error: FetchError) {
         let flight = &self.lead.flight;
-        if let FetchError::ProxyInternalError = error {
-            // Cancelled because no client was waiting. New requests start a new flight.
-            return flight.land(FetchResult::Stored);
+        if let FetchError::Cancelled = error {
+            return flight.land(FetchResult::Cancelled);
         }
         if error.is_lasting() {
             self.remember_failure();

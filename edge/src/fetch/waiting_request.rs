@@ -78,7 +78,7 @@ impl Waiter<'_> {
             Ok(result) => result,
             Err(response) => return Some(response),
         };
-        if matches!(result, FetchResult::Stored)
+        if matches!(result, FetchResult::Stored | FetchResult::Cancelled)
             && let Ok(response) = stored_meanwhile(self.context, self.key)
         {
             return Some(response);
@@ -214,6 +214,7 @@ impl Waiter<'_> {
             FetchResult::Validated(_)
             | FetchResult::ValidatedForLeader(_)
             | FetchResult::Stored
+            | FetchResult::Cancelled
             | FetchResult::Sliced { .. } => None,
             FetchResult::Private => return self.own(flight),
             FetchResult::Refused { upstream, status } => {

@@ -13,7 +13,8 @@ use meridian_edge_rules::partial::if_range;
 use meridian_edge_rules::ranges::Piece;
 
 use crate::downstream::body::Elsewhere;
-use crate::downstream::client_request::{ClientRequest, Peer};
+use crate::downstream::client_request::ClientRequest;
+use crate::downstream::request_state::RequestState;
 use crate::http::signed::is_signed;
 use crate::http::withheld::Withheld;
 use crate::range::slice_body::Assembly;
@@ -33,7 +34,7 @@ pub(crate) fn elsewhere(
     key: &str,
     request: &Request<ClientBody>,
     stored: &Stored,
-    peer: Peer<'_>,
+    state: &RequestState<'_>,
 ) -> Option<Elsewhere> {
     let (head, fields) = (stored.head(), request.headers());
     let view = RequestView { method: request.method(), headers: fields };
@@ -53,7 +54,7 @@ pub(crate) fn elsewhere(
     let (copy, ()) = copy.into_parts();
     // Without interim responses: the head is sent by then.
     let withheld = Withheld::of(request.extensions());
-    let context = RequestContext::new(core, site, ClientRequest::new(copy, peer), withheld);
+    let context = RequestContext::new(core, site, ClientRequest::new(copy, state), withheld);
     let (key, stored) = (CacheKey::from(key), stored.clone());
     Some(Box::new(move |rest: Vec<Piece>| {
         if let StoredBody::Disk(body) = stored.body() {

@@ -153,7 +153,8 @@ impl RangeFetch {
         let Some(of) = ContentRange::of(response.headers()) else { return self.leave(response) };
         let fields = whole_fields(response.headers(), of.complete_length);
         let view = ResponseView { status: StatusCode::OK, headers: &fields };
-        let head = match self.0.judge(Source::Get, &view, fill, times) {
+        let verdict = self.0.judge(Source::Get, &view, times);
+        let head = match self.0.apply(verdict, fill) {
             Ok(_) if fill.is_some_and(|fill| !fill.may_be_stored()) => {
                 return self.leave(response);
             }

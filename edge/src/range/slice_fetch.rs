@@ -115,7 +115,7 @@ pub(super) async fn fetch_run(fetch: Fetch, task: RunTask) {
             break;
         }
     }
-    fetch.lead.flight.land(FetchResult::Stored); // the failure of another mirror must not be shared
+    fetch.lead.flight.land(FetchResult::Cancelled); // the failure of another mirror must not be shared
     core.edge.store.forget_parts(&fetch.key, &run.object);
     run.close(Some(&SliceError::Changed));
 }
@@ -165,8 +165,10 @@ fn check_part(fetch: &Fetch, received: &mut Received<'_>, first: u64, size: u64)
         return None;
     }
     let view = ResponseView { status: StatusCode::OK, headers: &headers };
-    let head =
-        fetch.judge(Source::Get, &view, fill, &received.times).ok()?.finish(|| headers.clone());
+    let head = fetch
+        .apply(fetch.judge(Source::Get, &view, &received.times), fill)
+        .ok()?
+        .finish(|| headers.clone());
     if let UpstreamBody::Arriving(transfer) = response.body_mut() {
         transfer.expect_end(&received.answered.upstream, &headers);
     }

@@ -392,6 +392,7 @@ fn find_failure(result: &FetchResult) -> Option<Failure> {
         | FetchResult::Complete(_)
         | FetchResult::Validated(_)
         | FetchResult::Stored
+        | FetchResult::Cancelled
         | FetchResult::Sliced { .. }
         | FetchResult::Private => None,
     }

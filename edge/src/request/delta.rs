@@ -9,7 +9,6 @@
 //! - Functions and other edges get no deltas: they do not have the client's dictionary.
 
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
@@ -26,7 +25,7 @@ use crate::fetch::recall::{self, Recalled};
 use crate::http::destination::Destination;
 use crate::http::{extra_fields, host};
 use crate::purge::epochs::Mark;
-use crate::request::serve::Admitted;
+use crate::request::session::LookupResult;
 use crate::site::access_rules::AccessRules;
 use crate::site::cache_key::{KeyInput, write_key};
 use crate::site::outcome::Outcome;
@@ -51,11 +50,11 @@ const SELECTING: [HeaderName; 4] =
 
 /// Replaces the response of a hit, if the client has a dictionary for it.
 #[inline]
-pub(super) fn select_delta(core: &Arc<Core>, admitted: &mut Admitted<'_>) {
-    if let Decision::Serve { stored, .. } = &admitted.decision
+pub(super) fn select_delta(core: &Arc<Core>, lookup: &mut LookupResult<'_>) {
+    if let Decision::Serve { stored, .. } = &lookup.decision
         && stored.is_dictionary()
-        && let Some(selected) = build_response(core, admitted, stored)
-        && let Decision::Serve { stored, .. } = &mut admitted.decision
+        && let Some(selected) = build_response(core, lookup, stored)
+        && let Decision::Serve { stored, .. } = &mut lookup.decision
     {
         *stored = selected;
     }
@@ -63,17 +62,17 @@ pub(super) fn select_delta(core: &Arc<Core>, admitted: &mut Admitted<'_>) {
 
 /// The response for this request alone: a delta, or `stored` with the reason why there is none.
 #[inline(never)]
-fn build_response(core: &Arc<Core>, admitted: &Admitted<'_>, stored: &Stored) -> Option<Stored> {
-    let (site, request) = (admitted.site, admitted.view());
+fn build_response(core: &Arc<Core>, lookup: &LookupResult<'_>, stored: &Stored) -> Option<Stored> {
+    let (site, request) = (lookup.site, lookup.view());
     let hash = STANDARD.decode(read_hash(request.headers)?).ok()?.try_into().ok()?;
     let plan = site.compression.as_ref().filter(|plan| plan.max_deltas > 0)?;
-    let forms = stored.forms().filter(|_| wants_delta(admitted, stored))?;
+    let forms = stored.forms().filter(|_| wants_delta(lookup, stored))?;
     let (bodies, mut head) = (forms.bodies(), opened(stored.head()));
-    let found = find_delta(core, admitted, plan, bodies, &head.headers, hash);
+    let found = find_delta(core, lookup, plan, bodies, &head.headers, hash);
     let status = found.as_ref().err().copied().unwrap_or(DeltaStatus::Hit);
     let counters = &core.edge.compressor.counters;
     if let Some(count) = counters.delta_requests.get(status as usize) {
-        count.fetch_add(core.is_counted().into(), Ordering::Relaxed);
+        core.meters.edge.increment(count);
     }
     if !site.cache_status(&core.edge.name, None).hidden {
         head.headers.insert(DELTA_STATUS, HeaderValue::from_static(status.token()));
@@ -86,21 +85,18 @@ fn build_response(core: &Arc<Core>, admitted: &Admitted<'_>, stored: &Stored) ->
         return Some(build(&head, stored.body()).with_forms(Some(forms.renewed())));
     };
     let head = derive_delta(&head, delta.digest, delta.length);
-    if *request.method == Method::GET
-        && head.precondition(&request) == Precondition::Proceed
-        && core.is_counted()
-    {
+    if *request.method == Method::GET && head.precondition(&request) == Precondition::Proceed {
         let otherwise = bodies.smallest_coded().unwrap_or(stored.body().len());
-        counters.delta_saved.fetch_add(otherwise.saturating_sub(delta.length), Ordering::Relaxed);
+        core.meters.edge.add(&counters.delta_saved, otherwise.saturating_sub(delta.length));
     }
     Some(build(&head, &delta.body))
 }
 
 /// A range refers to the unencoded form, and a 304 for the client's own copy is shorter than any delta.
-fn wants_delta(admitted: &Admitted<'_>, stored: &Stored) -> bool {
-    let request = admitted.view();
-    admitted.peer.child.is_none()
-        && admitted.peer.inner.is_none()
+fn wants_delta(lookup: &LookupResult<'_>, stored: &Stored) -> bool {
+    let request = lookup.view();
+    lookup.state.child.is_none()
+        && lookup.state.inner.is_none()
         && accepts_delta(request.headers)
         && !request.headers.contains_key(header::RANGE)
         && !forbids_transformation(request.headers, &header::CACHE_CONTROL)
@@ -110,26 +106,24 @@ fn wants_delta(admitted: &Admitted<'_>, stored: &Stored) -> bool {
 /// The delta of the response with these `bodies` and `headers`. Orders it if it is missing.
 fn find_delta(
     core: &Arc<Core>,
-    admitted: &Admitted<'_>,
+    lookup: &LookupResult<'_>,
     plan: &Plan,
     bodies: &Arc<Bodies<StoredBody>>,
     headers: &HeaderMap,
     hash: BodyHash,
 ) -> Result<Arc<Coded<StoredBody>>, DeltaStatus> {
     // A `cors` rule overrides the origin's headers.
-    let sent = extra_fields::applied(
-        admitted.extra.to_vec(),
-        headers.clone(),
-        Outcome::Hit.words(),
-        |_| false,
-    );
-    if !is_readable(admitted.request.headers(), &sent) {
+    let sent =
+        extra_fields::applied(lookup.extra.to_vec(), headers.clone(), Outcome::Hit.words(), |_| {
+            false
+        });
+    if !is_readable(lookup.request.headers(), &sent) {
         return Err(DeltaStatus::CrossOrigin);
     }
     if let Some(delta) = bodies.deltas().find(&hash, plan.max_deltas)? {
         return Ok(delta);
     }
-    let old = find_dictionary(core, admitted)?;
+    let old = find_dictionary(core, lookup)?;
     // Unrelated files must not use up `max_deltas`.
     let is_version =
         old.is_dictionary() && read_pattern(&old.head().headers.to_map()) == read_pattern(headers);
@@ -142,8 +136,8 @@ fn find_delta(
 }
 
 /// The response that `Dictionary-ID` names, from memory or disk.
-fn find_dictionary(core: &Arc<Core>, admitted: &Admitted<'_>) -> Result<Stored, DeltaStatus> {
-    let Admitted { site, request, now, .. } = admitted;
+fn find_dictionary(core: &Arc<Core>, lookup: &LookupResult<'_>) -> Result<Stored, DeltaStatus> {
+    let LookupResult { site, request, now, .. } = lookup;
     let selecting = request.headers().iter().filter(|(name, _)| SELECTING.contains(name));
     let mut anonymous: HeaderMap =
         selecting.map(|(name, value)| (name.clone(), value.clone())).collect();
@@ -152,7 +146,7 @@ fn find_dictionary(core: &Arc<Core>, admitted: &Admitted<'_>) -> Result<Stored, 
     {
         anonymous.insert(header::HOST, host);
     }
-    let key = build_key(admitted, &anonymous).ok_or(DeltaStatus::UnknownDictionary)?;
+    let key = build_key(lookup, &anonymous).ok_or(DeltaStatus::UnknownDictionary)?;
     if let Recalled::Soon(_) = recall::begin(core, site, &key) {
         return Err(DeltaStatus::Pending);
     }
@@ -165,24 +159,24 @@ fn find_dictionary(core: &Arc<Core>, admitted: &Admitted<'_>) -> Result<Stored, 
 }
 
 /// The key of a request for the dictionary with the `anonymous` headers; `None` if its URL is protected.
-fn build_key(admitted: &Admitted<'_>, anonymous: &HeaderMap) -> Option<String> {
-    let Admitted { site, request, peer, .. } = admitted;
+fn build_key(lookup: &LookupResult<'_>, anonymous: &HeaderMap) -> Option<String> {
+    let LookupResult { site, request, state, .. } = lookup;
     let id = read_id(request.headers()).filter(|id| id.starts_with('/'))?;
     let target = Destination::resolve(request.uri()).replace_target(&id)?;
     let target = Destination::resolve(&target);
     // The delta is shared, so it is not enough that this client is let in.
     let match_rules = |target: &Destination<'_>| {
         match_public(site, target, anonymous, &Visitor::UNKNOWN)?;
-        match_public(site, target, request.headers(), peer.visitor)?;
-        match_public(site, target, anonymous, peer.visitor)
+        match_public(site, target, request.headers(), &state.visitor)?;
+        match_public(site, target, anonymous, &state.visitor)
     };
-    let (scheme, matched) = (peer.scheme(request.headers()), match_rules(&target)?);
+    let (scheme, matched) = (state.scheme(request.headers()), match_rules(&target)?);
     let rewritten = rewrite_target(site, matched, scheme, &target, anonymous, None);
     let target = rewritten.as_ref().map_or(target, |(to, _)| Destination::resolve(to));
     let matched = if rewritten.is_some() { match_rules(&target)? } else { matched };
     let input = KeyInput {
         seen_as: rewritten.as_ref().map(|(_, seen_as)| &**seen_as),
-        public_url: Some(&peer.read_public_url(request.headers())),
+        public_url: Some(&state.read_public_url(request.headers())),
         ..KeyInput::new(site, scheme, &target, anonymous, matched)
     };
     let mut key = String::new();

@@ -1,5 +1,6 @@
 //! Handles the requests of clients on one core, and holds resources until each response is sent.
 
+use std::borrow::Cow;
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -9,6 +10,7 @@ use http_body::Body as _;
 use meridian_control_node::batch::join_batch;
 use meridian_control_node::boxed::pin_in_place;
 use meridian_control_node::client_body::{ClientBody, detect_body, needs_body_detection};
+use meridian_control_node::header_pool::recycle_map;
 use meridian_control_node::interim::Interims;
 use meridian_control_node::traces::span::Span;
 use meridian_control_tls::node_role::NodeRole;
@@ -16,19 +18,19 @@ use meridian_control_tls::node_role::NodeRole;
 use crate::access_rules::passage::client;
 use crate::downstream::access_log::line::{Line, Sender};
 use crate::downstream::body::Body;
-use crate::downstream::client_request::Peer;
 use crate::downstream::connection::{Busy, Connection, Overdue};
 use crate::downstream::conversation::Handler;
 use crate::downstream::http1_response::{is_small, write_small};
 use crate::downstream::record::Record;
+use crate::downstream::request_state::{Peer, RequestState};
 use crate::downstream::socket::Reply;
 use crate::downstream::tunnel::Tunnel;
 use crate::http::event_stream::is_event_stream;
 use crate::http::proxy_headers::remove_untrusted_real_ip;
-use crate::request::admit::admit;
-use crate::request::fast_path::{self, PlainAnswer};
-use crate::request::serve::{self, Admitted, Answer};
-use crate::request::{marks, span};
+use crate::request::answer::Answer;
+use crate::request::driver::{Handled, handle_request};
+use crate::request::session::HitFormat;
+use crate::request::{fast_path, marks, span};
 use crate::site::settings::Settings;
 use crate::state::Core;
 
@@ -37,29 +39,24 @@ use crate::state::Core;
 pub(crate) struct Clients(pub(crate) Arc<Core>);
 
 impl Clients {
-    /// The client of a request: where its connection comes from, or what a front door of this CDN says.
-    fn client<'c>(
-        &self,
-        request: &mut Request<ClientBody>,
-        connection: &'c Arc<Connection>,
-        address: SocketAddr,
-    ) -> Peer<'c> {
+    /// Replaces the client by the one that a front door of this CDN reports, if the request comes from one.
+    fn accept_front_door(&self, request: &mut Request<ClientBody>, peer: &mut Peer<'_>) {
         let edge = &self.0.edge;
-        let is_front = || edge.certificate.admits(connection.node(), &[NodeRole::Front]);
+        let is_front = || edge.certificate.admits(peer.connection.node(), &[NodeRole::Front]);
         let nodes = edge.nodes.as_ref().filter(|_| is_front());
-        match nodes.and_then(|nodes| nodes.client_of_front(request.headers_mut())) {
-            Some(client) => {
-                connection.is_from_node.store(true, Ordering::Relaxed);
-                remove_untrusted_real_ip(request.headers_mut());
-                edge.settings().shields.probe_reported(request.headers());
-                if client.is_dedicated {
-                    connection.logins.dedicate();
-                }
-                let peer = Peer::new(connection, SocketAddr::new(client.address, 0));
-                Peer { trusted: true, https_port: client.https_port, ..peer }
-            }
-            None => Peer::new(connection, address),
+        let Some(client) = nodes.and_then(|nodes| nodes.client_of_front(request.headers_mut()))
+        else {
+            return;
+        };
+        peer.connection.is_from_node.store(true, Ordering::Relaxed);
+        remove_untrusted_real_ip(request.headers_mut());
+        edge.settings().shields.probe_reported(request.headers());
+        if client.is_dedicated {
+            peer.connection.logins.dedicate();
         }
+        peer.address = SocketAddr::new(client.address, 0);
+        peer.trusted = true;
+        peer.https_port = client.https_port;
     }
 
     /// Takes the place of this core for a request of the console or a rehearsal, which is in no figure.
@@ -77,33 +74,35 @@ impl Clients {
         interims: Option<&Arc<Interims>>,
         busy: Busy,
     ) -> Answer {
-        let peer = Peer { interims, ..self.client(request, connection, address) };
-        let span = span::begin(&self.0.edge, request, &peer);
+        let mut state = RequestState::new(connection, address);
+        state.peer.interims = interims.map(Cow::Borrowed);
+        self.accept_front_door(request, &mut state.peer);
+        let span = span::begin(&self.0.edge, request, &state);
         let marked = self.take_mark(request);
         let core = marked.as_ref().unwrap_or(&self.0);
-        Self::admitted(core, &self.0.edge.settings(), request, peer, busy, span)
+        Self::run_request(core, &self.0.edge.settings(), request, &mut state, busy, span)
     }
 
-    /// Takes a request through all steps. `span`: set if its trace is recorded.
-    fn admitted(
+    /// Answers any request but a plain one over HTTP/1.1. `span`: set if its trace is recorded.
+    fn run_request(
         core: &Arc<Core>,
         settings: &Settings,
         request: &mut Request<ClientBody>,
-        peer: Peer<'_>,
+        state: &mut RequestState<'_>,
         busy: Busy,
         span: Option<Span>,
     ) -> Answer {
-        let mut record =
-            Record::begin(&peer.connection.paced, Self::line(core, settings, request, peer));
-        let is_plain = span.is_none() && !core.is_rehearsal() && fast_path::is_plain_http2(request);
+        let line = Self::line(core, settings, request, state);
+        let mut record = Record::begin(&state.peer.connection.paced, line);
+        state.is_plain =
+            span.is_none() && !core.is_rehearsal() && fast_path::is_plain_http2(request);
         record.span = span;
-        let answer = if is_plain { fast_path::over_http2 } else { serve::answer };
-        let answer = |admitted: Admitted<'_>| answer(core, admitted);
-        let mut answer = admit(core, settings, request, Peer { is_plain, ..peer }, answer);
+        let hit_format = if state.is_plain { HitFormat::Http2 } else { HitFormat::Response };
+        let mut answer = handle_request(core, settings, request, state, hit_format).into_answer();
         if core.is_rehearsal() {
             answer = answer.changed(marks::label_rehearsal);
         }
-        finished(answer, peer.connection, busy, record)
+        finished(answer, &state.peer.connection, busy, record)
     }
 
     /// The start of the request's line, if a log, the top lists or a tail want one.
@@ -111,7 +110,7 @@ impl Clients {
         core: &Core,
         settings: &Settings,
         request: &Request<ClientBody>,
-        peer: Peer<'_>,
+        state: &mut RequestState<'_>,
     ) -> Option<Box<Line>> {
         let edge = &core.edge;
         let (logged, watch) = (edge.access.wanted(core.index), edge.traffic.watch(core.index));
@@ -119,13 +118,14 @@ impl Clients {
             return None;
         }
         let mut wanted = logged.unwrap_or_default();
-        wanted.watch = watch.filter(|_| core.is_counted());
-        let peer = Peer { trusted: peer.trusted || settings.trusts(peer.address.ip()), ..peer };
+        wanted.watch = watch.and_then(|watch| core.meters.edge.select(watch));
+        // The driver does this, too, but only for valid requests.
+        state.peer.check_trust(settings);
         let sender = Sender {
-            peer: peer.address.ip(),
-            client: client(core, request.headers(), peer),
-            scheme: peer.scheme(request.headers()),
-            tls: peer.connection.tls(),
+            peer: state.peer.address.ip(),
+            client: client(core, request.headers(), state),
+            scheme: state.scheme(request.headers()),
+            tls: state.peer.connection.tls(),
         };
         Some(Line::begin(wanted, request, &sender, edge.clock.now().wall))
     }
@@ -158,20 +158,23 @@ impl Handler for Clients {
         let Some(mut request) = fast_path::read(message, &settings.accept) else {
             return Reply::Library;
         };
-        let peer = self.client(&mut request, connection, address);
-        let span = span::begin(&self.0.edge, &mut request, &peer);
+        let mut state = RequestState::new(connection, address);
+        self.accept_front_door(&mut request, &mut state.peer);
+        let span = span::begin(&self.0.edge, &mut request, &state);
         let marked = self.take_mark(&mut request);
         let core = marked.as_ref().unwrap_or(&self.0);
         if span.is_some() || core.is_rehearsal() || *request.method() != Method::GET {
             let busy = connection.begin();
-            return Reply::Later(
-                Self::admitted(core, &settings, &mut request, peer, busy, span).into_pending(),
-            );
+            let answer = Self::run_request(core, &settings, &mut request, &mut state, busy, span);
+            return Reply::Later(answer.into_pending());
         }
-        let line = Self::line(core, &settings, &request, peer);
-        match fast_path::answer(core, &settings, &mut request, peer) {
-            PlainAnswer::Hit(hit) => Reply::Written(hit.sent_to(connection, line)),
-            PlainAnswer::Other(mut answer) => {
+        let line = Self::line(core, &settings, &request, &mut state);
+        state.is_plain = true;
+        let handled = handle_request(core, &settings, &mut request, &mut state, HitFormat::Http1);
+        recycle_map(request.headers_mut());
+        match handled {
+            Handled::Hit(hit) => Reply::Written(hit.sent_to(connection, line)),
+            Handled::Answer(mut answer) => {
                 // The steps so far have taken microseconds: hits do without another look at the clock.
                 let record = Record::begin(&connection.paced, line);
                 if let Answer::Ready(Some(response)) = &mut answer

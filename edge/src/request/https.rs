@@ -13,8 +13,7 @@ use meridian_control_node::client_body::ClientBody;
 use meridian_control_tls::client_roots::ClientRoots;
 
 use crate::downstream::body::Body;
-use crate::downstream::client_request::Peer;
-use crate::http::extra_fields::FieldChange;
+use crate::downstream::request_state::RequestState;
 use crate::http::host;
 use crate::request::purge_method;
 use crate::respond;
@@ -30,13 +29,13 @@ pub(crate) fn refusal(
     edge: &Edge,
     site: &Site,
     request: &Request<ClientBody>,
-    peer: Peer<'_>,
+    state: &RequestState<'_>,
 ) -> Option<Response<Body>> {
-    if peer.child.is_some() {
+    if state.child.is_some() {
         return None; // that edge has checked its client
     }
-    check_connection(edge, site, request, peer).or_else(|| {
-        check_client_certificate(edge, site, site.client_roots.as_ref()?, request.method(), peer)
+    check_connection(edge, site, request, state).or_else(|| {
+        check_client_certificate(edge, site, site.client_roots.as_ref()?, request.method(), state)
     })
 }
 
@@ -46,17 +45,17 @@ fn check_client_certificate(
     site: &Site,
     roots: &Arc<ClientRoots>,
     method: &Method,
-    peer: Peer<'_>,
+    state: &RequestState<'_>,
 ) -> Option<Response<Body>> {
     const CODE: &str = "client_certificate_required";
-    let chain = peer.connection.client_chain.get().filter(|chain| chain.site == site.name);
+    let chain = state.peer.connection.client_chain.get().filter(|chain| chain.site == site.name);
     let unchecked = |how: &str| format!("this site requires a client certificate: {how}");
-    let detail = if peer.inner.is_some() {
+    let detail = if state.inner.is_some() {
         unchecked("the function of another site cannot request it")
-    } else if peer.trusted {
+    } else if state.peer.trusted {
         // A certificate on this connection would be the proxy's.
         unchecked("connect to an edge directly, not through a front door or a proxy")
-    } else if peer.connection.opened_for().is_none() {
+    } else if state.peer.connection.opened_for().is_none() {
         unchecked("use HTTPS")
     } else if let Some(chain) = chain {
         chain.check(roots, since_1970(edge.clock.now().wall)).err()?.to_string()
@@ -75,10 +74,10 @@ fn check_connection(
     edge: &Edge,
     site: &Site,
     request: &Request<ClientBody>,
-    peer: Peer<'_>,
+    state: &RequestState<'_>,
 ) -> Option<Response<Body>> {
     let (method, fields) = (request.method(), request.headers());
-    if peer.inner.is_none() && is_for_another_connection(edge, request, peer) {
+    if state.inner.is_none() && is_for_another_connection(edge, request, state) {
         let status = StatusCode::MISDIRECTED_REQUEST;
         let detail =
             "this connection was opened for a host with another certificate: open a new one";
@@ -92,14 +91,15 @@ fn check_connection(
             detail,
         ));
     }
-    if site.https == ClearText::Allow || peer.scheme(fields) == "https" {
+    if site.https == ClearText::Allow || state.scheme(fields) == "https" {
         return None;
     }
     if purge_method::is_order(edge, site, request) {
         return None; // operators purge a URL of either scheme
     }
     if site.https == ClearText::Redirect
-        && let Some(location) = over_https(peer.https_port.unwrap_or(edge.https_port), request)
+        && let Some(location) =
+            over_https(state.peer.https_port.unwrap_or(edge.https_port), request)
     {
         return Some(redirect(method, location));
     }
@@ -111,10 +111,16 @@ fn check_connection(
 
 /// Browsers send requests for several hosts over one connection if its certificate has their names (RFC 9113
 /// §9.1.1). A proxy chooses its connections itself.
-fn is_for_another_connection(edge: &Edge, request: &Request<ClientBody>, peer: Peer<'_>) -> bool {
-    let (Some(tls), Some(opened)) = (&edge.tls, peer.connection.opened_for()) else { return false };
+fn is_for_another_connection(
+    edge: &Edge,
+    request: &Request<ClientBody>,
+    state: &RequestState<'_>,
+) -> bool {
+    let (Some(tls), Some(opened)) = (&edge.tls, state.peer.connection.opened_for()) else {
+        return false;
+    };
     let host = host::host(request.uri(), request.headers());
-    !peer.trusted && host.is_some_and(|host| !tls.names.covers(opened, host))
+    !state.peer.trusted && host.is_some_and(|host| !tls.names.covers(opened, host))
 }
 
 /// The same URL over HTTPS at this port. `None`: the request names no host.
@@ -136,19 +142,19 @@ fn redirect(method: &Method, location: HeaderValue) -> Response<Body> {
     response
 }
 
-/// `Strict-Transport-Security` for this request. Browsers ignore it in clear text; for `localhost` it would bar
+/// Whether the response gets `Strict-Transport-Security`. Browsers ignore it in clear text; for `localhost` it would bar
 /// every other program there.
-pub(crate) fn hsts<'s>(
-    site: &'s Site,
+pub(crate) fn needs_hsts(
+    site: &Site,
     target: &Uri,
     fields: &HeaderMap,
-    peer: Peer<'_>,
-) -> &'s [FieldChange] {
-    if site.hsts.is_none() || peer.child.is_some() || peer.scheme(fields) != "https" {
-        return &[];
+    state: &RequestState<'_>,
+) -> bool {
+    if site.hsts.is_none() || state.child.is_some() || state.scheme(fields) != "https" {
+        return false;
     }
     let is_meant = |host: &str| !is_below_localhost(host) && !is_address(host);
-    if host::host(target, fields).is_some_and(is_meant) { site.hsts.as_slice() } else { &[] }
+    host::host(target, fields).is_some_and(is_meant)
 }
 
 /// Names that lead to this machine (RFC 6761 §6.3).
@@ -157,10 +163,18 @@ fn is_below_localhost(host: &str) -> bool {
     end.is_some_and(|end| end.eq_ignore_ascii_case(LOCALHOST))
 }
 
-/// `Alt-Svc`, which tells clients over HTTPS that this edge speaks HTTP/3. A proxy would tell its own clients.
-pub(crate) fn alternative<'e>(edge: &'e Edge, peer: Peer<'_>) -> Option<&'e HeaderValue> {
-    let http3 = edge.tls.as_ref()?.http3.as_ref()?;
-    let is_client = peer.child.is_none() && !peer.trusted && peer.connection.opened_for().is_some();
-    // QUIC handshakes request no client certificate.
-    (is_client && peer.connection.client_chain.get().is_none()).then_some(&http3.announcement)
+/// The `Alt-Svc` value, if this edge speaks HTTP/3.
+pub(crate) fn alt_svc(edge: &Edge) -> Option<&HeaderValue> {
+    Some(&edge.tls.as_ref()?.http3.as_ref()?.announcement)
+}
+
+/// Whether the response gets [`alt_svc`]. Only direct HTTPS clients do: a proxy would tell its own clients.
+pub(crate) fn needs_alt_svc(edge: &Edge, state: &RequestState<'_>) -> bool {
+    let peer = &state.peer;
+    alt_svc(edge).is_some()
+        && state.child.is_none()
+        && !peer.trusted
+        && peer.connection.opened_for().is_some()
+        // QUIC handshakes request no client certificate.
+        && peer.connection.client_chain.get().is_none()
 }

@@ -14,7 +14,7 @@ use serde_json::json;
 
 use crate::access_rules::passage::client;
 use crate::downstream::body::Body;
-use crate::downstream::client_request::Peer;
+use crate::downstream::request_state::RequestState;
 use crate::http::host;
 use crate::purge::tags::decode_text;
 use crate::respond::problem;
@@ -46,7 +46,7 @@ pub(crate) fn answer(
     core: &Arc<Core>,
     site: &Arc<Site>,
     request: &Request<ClientBody>,
-    peer: Peer<'_>,
+    state: &RequestState<'_>,
 ) -> Option<impl Future<Output = Response<Body>> + Send + use<>> {
     if !is_order(&core.edge, site, request) {
         if METHODS.contains(&request.method().as_str()) {
@@ -56,7 +56,7 @@ pub(crate) fn answer(
         }
         return None;
     }
-    let read = authorize(core, site, request, peer).and_then(|token| {
+    let read = authorize(core, site, request, state).and_then(|token| {
         let purge = translate(&core.edge, site, request);
         Ok((purge.map_err(|rule| (StatusCode::BAD_REQUEST, "bad_request", rule))?, token))
     });
@@ -86,24 +86,24 @@ fn authorize(
     core: &Core,
     site: &Site,
     request: &Request<ClientBody>,
-    peer: Peer<'_>,
+    state: &RequestState<'_>,
 ) -> Result<Option<HeaderValue>, Refusal> {
     let (headers, settings) = (request.headers(), core.edge.settings());
     let forbid = |detail: String| Err((StatusCode::FORBIDDEN, "forbidden", detail));
     let grant = settings.tokens.grant(headers, Scope::Purge);
     match grant.and_then(|grant| grant.check_site(Some(&site.name))) {
         Err(Denied::NoToken | Denied::UnknownToken) => {}
-        _ if !takes_tokens(&core.edge, peer) => return forbid(IN_CLEAR_TEXT.to_owned()),
+        _ if !takes_tokens(&core.edge, state) => return forbid(IN_CLEAR_TEXT.to_owned()),
         Ok(()) => return Ok(headers.get(header::AUTHORIZATION).cloned()),
         Err(denied) => return forbid(denied.to_string()),
     }
-    let address = client(core, headers, peer);
+    let address = client(core, headers, state);
     // The address of an unknown proxy, such as one on the same machine, says nothing about the sender.
-    let is_proxied = !peer.trusted
+    let is_proxied = !state.peer.trusted
         && ["x-forwarded-for", "forwarded"].iter().any(|name| headers.contains_key(*name));
     if is_proxied {
         forbid(format!("{address} is a proxy that is not in accept.trusted_proxies"))
-    } else if peer.inner.is_some() {
+    } else if state.inner.is_some() {
         forbid("a function needs a token to purge".to_owned())
     } else if site.config.purge_allow.contains(address) {
         Ok(None)
@@ -113,9 +113,9 @@ fn authorize(
 }
 
 /// Whether a token may come over the connection of this client.
-fn takes_tokens(edge: &Edge, peer: Peer<'_>) -> bool {
-    let is_https = peer.connection.opened_for().is_some();
-    is_https || edge.certificate.takes_tokens(peer.connection.node(), peer.address.ip())
+fn takes_tokens(edge: &Edge, state: &RequestState<'_>) -> bool {
+    let is_https = state.peer.connection.opened_for().is_some();
+    is_https || edge.certificate.takes_tokens(state.peer.connection.node(), state.peer.address.ip())
 }
 
 fn translate(

@@ -12,6 +12,7 @@ use http::{HeaderValue, Method, Request, Response, StatusCode, Version, header};
 use http_body::Body as HttpBody;
 use meridian_config::edge::Accept;
 use meridian_control_node::ambiguous_request::find_ambiguity;
+use meridian_control_node::client_body::ClientBody;
 use meridian_control_node::http1::writer::write_field;
 use meridian_edge_http2::request::TooManyHeaders;
 use meridian_edge_rules::hop_by_hop::max_forwards;
@@ -19,9 +20,11 @@ use meridian_edge_rules::lookup::list_lines;
 
 use crate::downstream::body::Body;
 use crate::downstream::connection::Connection;
+use crate::downstream::request_state::Peer;
 use crate::http::host;
 use crate::http::unkeyed_input::SENSITIVE;
-use crate::respond::problem;
+use crate::respond::{problem, with_proxy_status};
+use crate::site::settings::Settings;
 use crate::state::Edge;
 use crate::upstream::peer_edges::is_internal;
 
@@ -29,8 +32,39 @@ const ALLOW: HeaderValue = HeaderValue::from_static("GET, HEAD, POST, PUT, PATCH
 const ALLOW_WITH_TRACE: HeaderValue =
     HeaderValue::from_static("GET, HEAD, POST, PUT, PATCH, DELETE, OPTIONS, TRACE");
 
+/// The response, if the request ends before it reaches a site.
+#[inline]
+pub(super) fn validate_request(
+    edge: &Edge,
+    settings: &Settings,
+    request: &Request<ClientBody>,
+    peer: &Peer<'_>,
+) -> Option<Response<Body>> {
+    if let Some(response) = refuse_ambiguous(request, &peer.connection) {
+        return Some(response);
+    }
+    if let Some(response) = refusal(edge, request, &settings.accept) {
+        return Some(with_proxy_status(&edge.name, response));
+    }
+    answer_acme_challenge(edge, request)
+}
+
+/// The answer to a CA that checks a name for the control plane. The CA asks any edge, in clear text, whatever
+/// the site demands of its clients; other paths and tokens are the origin's.
+fn answer_acme_challenge(edge: &Edge, request: &Request<ClientBody>) -> Option<Response<Body>> {
+    let answer = edge.secrets.proof(request.uri().path())?;
+    if *request.method() != Method::GET {
+        return None;
+    }
+    let mut response = Response::new(Body::whole(answer));
+    let fields = response.headers_mut();
+    fields.insert(header::CONTENT_TYPE, HeaderValue::from_static("application/octet-stream"));
+    fields.insert(header::CACHE_CONTROL, HeaderValue::from_static("no-store"));
+    Some(response)
+}
+
 /// The refusal of a request from `connection` that two parsers could read differently.
-pub(crate) fn refuse_ambiguous<B: HttpBody>(
+fn refuse_ambiguous<B: HttpBody>(
     request: &Request<B>,
     connection: &Connection,
 ) -> Option<Response<Body>> {
@@ -47,7 +81,7 @@ fn ending(version: Version, mut response: Response<Body>) -> Response<Body> {
 }
 
 /// The response, if the edge itself has to give it.
-pub(crate) fn refusal<B: HttpBody>(
+fn refusal<B: HttpBody>(
     edge: &Edge,
     request: &Request<B>,
     limits: &Accept,

@@ -7,7 +7,8 @@ use meridian_control_node::client_body::ClientBody;
 use meridian_edge_rules::decide::Decision;
 
 use crate::collapse::{Role, Wanted};
-use crate::downstream::client_request::{ClientRequest, Peer};
+use crate::downstream::client_request::ClientRequest;
+use crate::downstream::request_state::RequestState;
 use crate::fetch;
 use crate::fetch::task::Fetch;
 use crate::http::destination::Destination;
@@ -26,13 +27,13 @@ pub(crate) fn in_background(
     site: &Arc<Site>,
     key: CacheKey,
     request: Request<ClientBody>,
-    peer: Peer<'_>,
+    state: &RequestState<'_>,
 ) {
     let Ok(permit) = Arc::clone(&core.edge.background).try_acquire_owned() else { return };
     let (mut head, _empty) = request.into_parts();
     let is_get = std::mem::replace(&mut head.method, Method::GET) == Method::GET;
     let (target, withheld) = (head.uri.clone(), Withheld::of(&head.extensions));
-    let context = RequestContext::new(core, site, ClientRequest::new(head, peer), withheld);
+    let context = RequestContext::new(core, site, ClientRequest::new(head, state), withheld);
     let client = &*context.client;
     if !is_get && context.match_get(&Destination::resolve(&target)) != client.matched {
         return; // the GET would go upstream without the rules for a GET

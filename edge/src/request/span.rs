@@ -10,7 +10,7 @@ use meridian_control_node::traces::span::Span;
 use meridian_control_node::traces::tracer;
 use meridian_control_tls::node_role::NodeRole;
 
-use crate::downstream::client_request::Peer;
+use crate::downstream::request_state::RequestState;
 use crate::http::host;
 use crate::http::signed::is_signed;
 use crate::state::Edge;
@@ -19,7 +19,7 @@ use crate::state::Edge;
 pub(super) fn begin(
     edge: &Edge,
     request: &mut Request<ClientBody>,
-    peer: &Peer<'_>,
+    state: &RequestState<'_>,
 ) -> Option<Span> {
     let tracer = tracer()?;
     if request.headers().contains_key(TRACEPARENT) && is_signed(request.headers()) {
@@ -27,14 +27,14 @@ pub(super) fn begin(
     }
     let nodes = edge.nodes.as_ref();
     let nodes =
-        nodes.filter(|_| edge.certificate.admits(peer.connection.node(), &[NodeRole::Edge]));
+        nodes.filter(|_| edge.certificate.admits(state.peer.connection.node(), &[NodeRole::Edge]));
     let mut span = tracer.serve(request.headers_mut(), |fields| {
-        peer.trusted
-            || edge.trusts(peer.address.ip())
+        state.peer.trusted
+            || edge.trusts(state.peer.address.ip())
             || nodes.is_some_and(|nodes| nodes.child(fields).is_some())
     })?;
     let (uri, fields) = (request.uri(), request.headers());
-    span.request(request.method(), uri, request.version(), peer.scheme(fields));
+    span.request(request.method(), uri, request.version(), state.scheme(fields));
     if let Some(host) = host::host(uri, fields) {
         span.set("server.address", host.to_owned());
     }

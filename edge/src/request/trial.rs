@@ -7,7 +7,7 @@ use meridian_control_node::client_body::ClientBody;
 use meridian_edge_rules::decide::Decision;
 
 use crate::access_rules::passage::find_visitor;
-use crate::downstream::client_request::Peer;
+use crate::downstream::request_state::RequestState;
 use crate::site::Site;
 use crate::site::traffic::shadow::{self, Shadow};
 use crate::state::{Asker, Core};
@@ -19,19 +19,19 @@ pub(super) fn attach_shadow(
     core: &Core,
     site: &Site,
     request: &mut Request<ClientBody>,
-    peer: Peer<'_>,
+    state: &RequestState<'_>,
 ) {
     let at = core.now();
     let queue = core.edge.traffic.trials.find_queue(&site.name, at.mono);
-    let Some(queue) = queue.filter(|_| peer.child.is_none() && core.asker == Asker::Client) else {
+    let Some(queue) = queue.filter(|_| state.child.is_none() && core.asker == Asker::Client) else {
         return;
     };
     let copy = shadow::Request {
         method: request.method().clone(),
         target: request.uri().clone(),
         headers: request.headers().clone(),
-        scheme: peer.scheme(request.headers()),
-        visitor: find_visitor(core, request.headers(), peer),
+        scheme: state.scheme(request.headers()),
+        visitor: find_visitor(core, request.headers(), state),
         at,
     };
     request.extensions_mut().insert(Shadow::new(copy, queue));

@@ -23,8 +23,9 @@ use tokio::time::{sleep, timeout};
 
 use crate::collapse::flight::FetchResult;
 use crate::collapse::{Role, Wanted};
-use crate::downstream::client_request::{ClientRequest, Peer};
+use crate::downstream::client_request::ClientRequest;
 use crate::downstream::connection::Connection;
+use crate::downstream::request_state::RequestState;
 use crate::fetch;
 use crate::fetch::task::Fetch;
 use crate::http::destination::Destination;
@@ -318,7 +319,7 @@ impl Puller<'_> {
                 None => Ok(true),
                 Some(why) => Err(why),
             },
-            FetchResult::Stored => Ok(false),
+            FetchResult::Stored | FetchResult::Cancelled => Ok(false),
             FetchResult::Refused { status, .. } => {
                 Err(later(format!("the origin answered {status}")))
             }
@@ -389,14 +390,14 @@ impl Puller<'_> {
     fn request(&self, fields: &HeaderMap) -> Result<ClientRequest, SeedOutcome> {
         let Self { core, site, target, .. } = *self;
         let connection = Connection::new(Arc::clone(&core.edge.clock), Arc::default(), u32::MAX);
-        let peer = Peer::new(&connection, ([127, 0, 0, 1], 0).into());
-        let peer = Peer { trusted: true, ..peer };
+        let mut state = RequestState::new(&connection, ([127, 0, 0, 1], 0).into());
+        state.peer.trusted = true;
         let match_rules = |target: &Destination<'_>| {
-            evaluate::matched(site, &Method::GET, target, fields, peer.visitor)
+            evaluate::matched(site, &Method::GET, target, fields, &state.visitor)
         };
         let destination = Destination::resolve(target);
         let matched = match_rules(&destination);
-        let scheme = peer.scheme(fields);
+        let scheme = state.scheme(fields);
         let rewritten = rewrite_target(site, matched, scheme, &destination, fields, None);
         let (target, matched, seen_as) = match rewritten {
             None => (target.clone(), matched, None),
@@ -412,10 +413,11 @@ impl Puller<'_> {
         site.rules.withhold_headers(
             matched,
             &mut head.headers,
-            Some(&peer.values(&target, fields)),
+            Some(&state.values(&target, fields)),
         );
-        let peer = Peer { matched: &matched, seen_as: seen_as.as_ref(), ..peer };
-        Ok(ClientRequest::new(head, peer))
+        state.matched = matched;
+        state.seen_as = seen_as;
+        Ok(ClientRequest::new(head, &state))
     }
 }
 

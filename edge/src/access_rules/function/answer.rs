@@ -113,7 +113,7 @@ fn is_private(visit: &Visit, response: &HeaderMap) -> bool {
     let lines = response.get_all(header::CACHE_CONTROL).iter();
     let directives = lines.flat_map(|line| line.to_str().unwrap_or("private").split(','));
     let mut is_shared =
-        identify(&visit.site, *visit.peer.peer().matched, &visit.fields.shown, &[]).is_empty();
+        identify(&visit.site, visit.state.matched, &visit.fields.shown, &[]).is_empty();
     for directive in directives.map(|directive| directive.trim().to_ascii_lowercase()) {
         match directive.split_once('=').unwrap_or((&directive, "")) {
             ("private" | "no-store", _) => return true,

@@ -22,9 +22,9 @@ use crate::access_rules::function::originals::Originals;
 use crate::access_rules::function::subrequest::SubrequestHandler;
 use crate::access_rules::progress::{AccessCheck, Clearance};
 use crate::downstream::body::Body;
-use crate::downstream::client_request::{KeptPeer, Peer};
 use crate::downstream::inner::Inner;
 use crate::downstream::record::Course;
+use crate::downstream::request_state::RequestState;
 use crate::functions::cache_entry::describe_refusal;
 use crate::functions::last_fetches::Fetched;
 use crate::functions::runtime::MAX_FETCHES;
@@ -45,7 +45,7 @@ const MAX_CACHE_CALLS: u32 = 64;
 pub(super) struct Visit {
     pub(super) core: Arc<Core>,
     pub(super) site: Arc<Site>,
-    pub(super) peer: KeptPeer,
+    pub(super) state: RequestState<'static>,
     /// For the requests that the function makes; it does not cover the headers that this function sets yet.
     pub(super) inner: Inner,
     /// What the client has presented and passed.
@@ -169,7 +169,7 @@ impl Visit {
         if site.name != self.site.name {
             return None; // purges of this site are none of that one
         }
-        let known = self.peer.peer().seen_as;
+        let known = self.state.seen_as.as_ref();
         let function = self.site.function.as_ref()?;
         if target.format_target() == self.target || function.config.key_url == KeyUrl::Fetched {
             return known.cloned();
@@ -243,17 +243,15 @@ impl Visit {
             });
         }
         let inner = Arc::new(Inner { scheme, said, credentials, options, ..self.inner.clone() });
-        let answering = {
-            let (inner, seen_as) = (Some(&inner), seen_as.as_ref());
-            let mut peer = Peer { inner, seen_as, ..self.peer.peer() };
-            if is_external {
-                peer.trusted = false;
-                peer.address =
-                    peer.visitor.address.map_or(peer.address, |client| SocketAddr::new(client, 0));
+        let mut state =
+            RequestState { inner: Some(Arc::clone(&inner)), seen_as, ..self.state.clone() };
+        if is_external {
+            state.peer.trusted = false;
+            if let Some(client) = state.visitor.address {
+                state.peer.address = SocketAddr::new(client, 0);
             }
-            (self.handler)(&self.core, &site, request, peer, clearance)
-        };
-        let response = answering.await;
+        }
+        let response = (self.handler)(&self.core, &site, request, state, clearance).await;
         self.report_fetch(&inner);
         Ok(self.receive(response))
     }
@@ -294,16 +292,16 @@ impl Visit {
         if self.got().cache_calls > MAX_CACHE_CALLS {
             return Err(format!("a request may use the Cache API at most {MAX_CACHE_CALLS} times"));
         }
-        let ((_, url), peer) = (self.parse_url(&call.url)?, self.peer.peer());
+        let (_, url) = self.parse_url(&call.url)?;
         let named = url.authority().map(|authority| authority.as_str());
         let host = named.filter(|named| core.edge.knows(site, named)).unwrap_or(&self.authority);
         let is_own_path = self.target.split('?').next() == Some(Destination::resolve(&url).path());
         let client = CacheClient {
             headers: &self.fields.shown,
-            visitor: peer.visitor,
+            visitor: &self.state.visitor,
             guards: self.clearance.guards,
             admitted_to: self.find_admitted_url(),
-            seen_as: peer.seen_as.filter(|_| is_own_path).map(|seen_as| &**seen_as),
+            seen_as: self.state.seen_as.as_deref().filter(|_| is_own_path),
         };
         let slot =
             CacheSlot { core, site, sources, name: call.name.as_deref(), url: &url, host, client };

@@ -18,6 +18,7 @@ use parking_lot::Mutex;
 use tracing::{info, warn};
 
 use crate::error::FetchError;
+use crate::sys::meter::Meter;
 use crate::upstream::resilience::backoff;
 use crate::upstream::resilience::blame::Asked;
 use crate::upstream::resilience::breaker::{self, Change, Forced, Outcome, Phase, Reason, View};
@@ -256,18 +257,18 @@ impl Guard {
         }
     }
 
-    /// Records a new request, which metrics count if `is_counted`.
-    pub(crate) fn first(&self, is_counted: bool, now: Instant) {
-        self.counters.asked.fetch_add(is_counted.into(), Ordering::Relaxed);
+    /// Records a new request.
+    pub(crate) fn first(&self, meter: Meter, now: Instant) {
+        meter.increment(&self.counters.asked);
         self.budget.lock().earn(now);
     }
 
-    /// Whether the budget grants a retry, which metrics count if `is_counted`.
-    pub(crate) fn once_more(&self, is_counted: bool, now: Instant) -> bool {
+    /// Whether the budget grants a retry.
+    pub(crate) fn once_more(&self, meter: Meter, now: Instant) -> bool {
         let granted = self.budget.lock().spend(now);
         let counters = &self.counters;
         let counter = if granted { &counters.retried } else { &counters.unbudgeted };
-        counter.fetch_add(is_counted.into(), Ordering::Relaxed);
+        meter.increment(counter);
         granted
     }
 

@@ -73,7 +73,8 @@ pub(crate) fn next(retry: &Retry, tries: &Tries, ended: Ended<'_>) -> Next {
             | FetchError::RequestTooLarge { .. }
             | FetchError::HttpRequestError { .. }
             | FetchError::SharedFailure { .. }
-            | FetchError::ProxyInternalError => false,
+            | FetchError::ProxyInternalError
+            | FetchError::Cancelled => false,
         },
     };
     let may = tries.is_on && tries.is_needed && tries.retries < retry.retries;

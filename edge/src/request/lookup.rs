@@ -1,0 +1,297 @@
+//! The phase that builds the cache key, looks it up, and answers a hit or plans a fetch.
+//!
+//! # Invariants
+//! - Key, `Vary` and the upstream request come from one effective request: the one in [`look_up`], after the
+//!   rewrite, the function, and the removal of [withheld](crate::http::withheld) headers.
+//! - A hit allocates nothing here: its key goes into a buffer that each thread reuses.
+
+use std::mem;
+use std::num::NonZeroU16;
+
+use http::{HeaderMap, Method, Request, header};
+use http_body::Body as _;
+use meridian_control_node::client_body::ClientBody;
+use meridian_edge_rules::cache_control::RequestDirectives;
+use meridian_edge_rules::decide::{Decision, Forward, Fwd, Lookup};
+use meridian_edge_rules::exchange::RequestView;
+use meridian_edge_rules::time::Now;
+
+use crate::downstream::request_state::RequestState;
+use crate::downstream::tunnel::wanted;
+use crate::fetch::recall::{self, Recalled};
+use crate::functions::cache_sources::{CacheSources, STALE};
+use crate::http::destination::Destination;
+use crate::http::signed::is_signed;
+use crate::http::withheld::Withheld;
+use crate::range::slices;
+use crate::request::answer::Answer;
+use crate::request::session::{
+    DiskRead, FetchPlan, HitFormat, LookupResult, Phase, Session, Step, Wait,
+};
+use crate::request::upgrade::{self, Obstacle};
+use crate::request::{delta, hit, revalidate, trial};
+use crate::respond;
+use crate::respond::from_store::{StoredAnswer, missing, unsatisfiable};
+use crate::site::cache_key::{self, KeyInput};
+use crate::site::rules::Values;
+use crate::site::{Site, evaluate};
+use crate::store::Stored;
+use crate::store::key::{self, CacheKey};
+
+#[inline]
+pub(super) fn look_up(session: &mut Session<'_, '_>) -> Step {
+    let withheld = withhold_headers(session.site, session.request, session.state);
+    if !session.state.is_plain
+        && session.request.headers().contains_key(header::UPGRADE)
+        && let Some(phase) = plan_upgrade(session)
+    {
+        withheld.attach(session.request.extensions_mut());
+        return Step::Next(phase);
+    }
+    let Session { core, site, request, state, .. } = session;
+    if !may_use_store(request, state) {
+        return bypass_cache(request, withheld);
+    }
+    if !state.is_plain && has_more_ranges(request.headers(), core.edge.settings().accept.max_ranges)
+    {
+        request.headers_mut().remove(header::RANGE); // RFC 9110 §14.2 allows ignoring it
+        core.edge.log_limit("accept.max_ranges", Some(site), "Range ignored: too many ranges");
+    }
+    key::with_room(|key| {
+        if !write_key(key, session.site, session.request, session.state) {
+            return bypass_cache(session.request, withheld);
+        }
+        let lookup = search_cache(session, key);
+        match session.hit_format {
+            HitFormat::Http1 => {
+                if let Some(hit) = hit::write_http1(session.core, &lookup) {
+                    return Step::Hit(hit);
+                }
+            }
+            HitFormat::Http2 => {
+                if let Some(response) = hit::write_http2(session.core, &lookup) {
+                    return Step::Respond(Answer::ready(response));
+                }
+            }
+            HitFormat::Response => {}
+        }
+        let LookupResult { decision, recalled, now, .. } = lookup;
+        withheld.attach(session.request.extensions_mut());
+        let unread = match &decision {
+            Decision::Serve { stored, .. } => {
+                session.edits.is_from_disk = recalled.source().is_some();
+                recall::first_read(session.core, session.site, &view(session.request), stored)
+            }
+            Decision::Forward(_) | Decision::Unsatisfiable => None,
+        };
+        if unread.is_some() || matches!(recalled, Recalled::Soon(_)) {
+            let key = CacheKey::from(key.as_str());
+            return Step::Wait(Wait::Disk(Box::new(DiskRead { key, recalled, unread })));
+        }
+        follow_decision(session, key, decision, now)
+    })
+}
+
+/// Decides again, now that the disk has answered: the store may have changed meanwhile.
+#[inline(never)]
+pub(super) fn look_up_after_disk(
+    session: &mut Session<'_, '_>,
+    key: &CacheKey,
+    found: Option<Vec<Stored>>,
+) -> Step {
+    let Session { core, site, request, state, edits, .. } = session;
+    let (store, key, now) = (&core.edge.store, key.as_str(), core.now());
+    let lookup = match (store.lookup(key, request.headers(), now), &found) {
+        (Lookup::UriMiss, Some(found)) => store.select(key, found, request.headers(), now),
+        (lookup, _) => lookup,
+    };
+    let decision = evaluate::decision(site, state.matched, &view(request), lookup, now);
+    trial::note_decision(request, &decision);
+    edits.is_from_disk = found.is_some() && matches!(decision, Decision::Serve { .. });
+    follow_decision(session, key, decision, now)
+}
+
+/// Searches memory, then what the disk can deliver at once.
+#[inline]
+fn search_cache<'a>(session: &'a Session<'_, '_>, key: &'a str) -> LookupResult<'a> {
+    let Session { core, site, request, state, edits, .. } = session;
+    let store = &core.edge.store;
+    let view = view(request);
+    let now = core.now();
+    let decide = |found| evaluate::decision(site, state.matched, &view, found, now);
+    let mut decision = decide(store.lookup(key, view.headers, now));
+    let mut recalled = Recalled::Nothing;
+    if is_absent(&decision) {
+        let among = |found: &[Stored]| decide(store.select(key, found, view.headers, now));
+        let from_disk;
+        (recalled, from_disk) = recall::for_request(core, site, key, view.headers, among);
+        decision = from_disk.unwrap_or(decision);
+    }
+    trial::note_decision(request, &decision);
+    if let Some(sources) = state.cache_sources() {
+        record_source(sources, key, &decision);
+    }
+    let extra = edits.headers(site);
+    let has_alt_svc = edits.has_alt_svc;
+    let mut lookup =
+        LookupResult { site, request, state, extra, has_alt_svc, key, decision, recalled, now };
+    delta::select_delta(core, &mut lookup);
+    lookup
+}
+
+/// Answers from the cache, or plans how the request goes upstream.
+fn follow_decision(
+    session: &mut Session<'_, '_>,
+    key: &str,
+    decision: Decision<Stored>,
+    now: Now,
+) -> Step {
+    let Session { core, site, request, state, .. } = session;
+    let view = view(request);
+    let is_get = *view.method == Method::GET;
+    let plan = match decision {
+        Decision::Serve { stored, age, ttl, revalidate } if respond::suffices(&view, &stored) => {
+            let child = state.child.as_deref();
+            let cached =
+                StoredAnswer { key, stored: &stored, age, ttl, matched: state.matched, child };
+            let response = hit::build_response(core, site, request, state, &cached, now.mono);
+            if revalidate.is_some() && !core.is_rehearsal() {
+                revalidate::in_background(core, site, key.into(), mem::take(*request), state);
+            }
+            return Step::Respond(Answer::ready(response));
+        }
+        // Only a part of the body is cached.
+        Decision::Serve { stored, revalidate, .. } => {
+            if RequestDirectives::of(view.headers).only_if_cached
+                && !slices::are_here(&core.edge, &view, &stored)
+            {
+                return Step::Respond(Answer::ready(unsatisfiable(core, site, &view)));
+            } else if !is_get {
+                FetchPlan::PassOrStale(key.into(), Forward { store: false, ..missing(None) })
+            } else if revalidate.is_none() && slices::is_probable_hit(&core.edge, &view, &stored) {
+                FetchPlan::CachedSlices(key.into())
+            } else {
+                FetchPlan::Shared(key.into(), missing(revalidate))
+            }
+        }
+        Decision::Forward(forward) if forward.store && is_get => {
+            FetchPlan::Shared(key.into(), forward)
+        }
+        Decision::Forward(forward)
+            if forward.why != Fwd::Method && !site.rules.bypasses(state.matched) =>
+        {
+            FetchPlan::PassOrStale(key.into(), forward)
+        }
+        Decision::Forward(forward) => return Step::Next(Phase::InterceptPurge(forward.why)),
+        Decision::Unsatisfiable => {
+            return Step::Respond(Answer::ready(unsatisfiable(core, site, &view)));
+        }
+    };
+    Step::Next(Phase::CheckMiss(plan))
+}
+
+/// `None`: the request's `Upgrade` is ignored, and it may use the cache.
+fn plan_upgrade(session: &mut Session<'_, '_>) -> Option<Phase> {
+    let Session { core, site, request, edits, .. } = session;
+    if let Some(protocol) = wanted(site.upgrade.as_slice(), request) {
+        return Some(Phase::CheckMiss(FetchPlan::Upgrade(protocol.to_owned())));
+    }
+    if !upgrade::is_websocket(request) {
+        return None;
+    }
+    edits.add_forwarding(upgrade::report_ignored(core, site, Obstacle::NotListed));
+    Some(Phase::InterceptPurge(Fwd::Bypass))
+}
+
+fn bypass_cache(request: &mut Request<ClientBody>, withheld: Withheld) -> Step {
+    let is_cacheable = matches!(*request.method(), Method::GET | Method::HEAD);
+    withheld.attach(request.extensions_mut());
+    Step::Next(Phase::InterceptPurge(if is_cacheable { Fwd::Bypass } else { Fwd::Method }))
+}
+
+fn view(request: &Request<ClientBody>) -> RequestView<'_> {
+    RequestView { method: request.method(), headers: request.headers() }
+}
+
+/// `false`: no key says what the response depends on, as the origin may read the path differently.
+#[inline]
+fn write_key(
+    into: &mut String,
+    site: &Site,
+    request: &Request<ClientBody>,
+    state: &RequestState<'_>,
+) -> bool {
+    let (destination, headers) = (Destination::resolve(request.uri()), request.headers());
+    if destination.is_ambiguous() {
+        return false;
+    }
+    let mut input =
+        KeyInput::new(site, state.scheme(headers), &destination, headers, state.matched);
+    input.seen_as = state.seen_as.as_deref();
+    // Other edges are trusted, so a direct client skips both.
+    let public_url;
+    if state.peer.trusted || state.inner.is_some() {
+        public_url = state.read_public_url(headers);
+        input.public_url = Some(&public_url);
+        input.function_part = state.said().map(|said| &**said);
+    }
+    cache_key::write_key(into, site, &input);
+    true
+}
+
+fn record_source(sources: &CacheSources, key: &str, decision: &Decision<Stored>) {
+    sources.add_key(key);
+    if let Decision::Serve { stored, ttl, .. } = decision {
+        sources.add_tags(stored.mark().tags());
+        if *ttl <= 0 {
+            sources.forbid_puts(STALE);
+        }
+    }
+}
+
+/// Applies the rules to the headers of `request`.
+fn withhold_headers(
+    site: &Site,
+    request: &mut Request<ClientBody>,
+    state: &RequestState<'_>,
+) -> Withheld {
+    if state.matched.is_empty() {
+        return Withheld::default();
+    } else if !site.rules.uses_visitor() {
+        return site.rules.withhold_headers(state.matched, request.headers_mut(), None);
+    }
+    let Values { scheme, host, .. } = state.values(request.uri(), request.headers());
+    let (scheme, host) = (scheme.to_owned(), host.map(str::to_owned));
+    let values = Values { visitor: &state.visitor, scheme: &scheme, host: host.as_deref() };
+    site.rules.withhold_headers(state.matched, request.headers_mut(), Some(&values))
+}
+
+/// Whether only the disk may have an answer.
+fn is_absent(decision: &Decision<Stored>) -> bool {
+    match decision {
+        Decision::Forward(forward) => forward.why == Fwd::UriMiss,
+        Decision::Unsatisfiable => true,
+        Decision::Serve { .. } => false,
+    }
+}
+
+/// Whether the key contains everything that the response depends on. It does not if there is a body
+/// (a "fat GET").
+fn may_use_store(request: &Request<ClientBody>, state: &RequestState<'_>) -> bool {
+    request.body().is_end_stream()
+        && !state.is_logged_in(request.headers())
+        && !state.child.as_ref().is_some_and(|child| child.bypasses_cache())
+        && !state
+            .inner
+            .as_ref()
+            .and_then(|inner| inner.options.as_ref())
+            .is_some_and(|options| options.bypasses)
+}
+
+/// Whether a request asks for more than `most` ranges. A request that may be signed stays
+/// unchanged.
+fn has_more_ranges(fields: &HeaderMap, most: NonZeroU16) -> bool {
+    let Some(ranges) = fields.get(header::RANGE) else { return false };
+    let commas = ranges.as_bytes().iter().filter(|byte| **byte == b',').count();
+    commas >= usize::from(most.get()) && !is_signed(fields)
+}
