@@ -31,6 +31,9 @@
 //! Absent on purpose: sockets, tasks, and reading files other than configuration. Whether a port is free, a folder exists or a
 //! token file is valid is checked by the code that uses it, before it binds any listener.
 
+// The reference is generated from these doc comments.
+#![warn(missing_docs)]
+
 pub mod diff;
 pub mod file;
 pub mod include;

@@ -30,6 +30,9 @@
 //! - Unknown fields are ignored, so that versions can be mixed; a missing field is an error unless
 //!   stated otherwise.
 
+// The reference is generated from these doc comments.
+#![warn(missing_docs)]
+
 pub mod base_url;
 pub mod cursor;
 pub mod dialect;
