@@ -15,7 +15,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use http::HeaderMap;
-use meridian_control_front::metrics::{OwnCertificate, render_metrics};
+use meridian_control_node::metrics::{CertificateGauge, render_metrics};
 use meridian_control_node::response::Answer;
 use meridian_control_node::traces;
 use meridian_control_wire::frame::ByeReason;
@@ -86,7 +86,7 @@ pub(crate) struct ControlMetrics {
     certificate_failures: Gauged<SiteLabel>,
     /// The sites in both.
     certified: Mutex<BTreeSet<String>>,
-    pub(crate) own_certificate: OwnCertificate,
+    pub(crate) own_certificate: CertificateGauge,
     /// Replication with other replicas.
     pub(crate) raft: Arc<RaftMetrics>,
     /// Cost of consistency.
@@ -138,7 +138,7 @@ impl ControlMetrics {
             certificates: Family::default(),
             certificate_failures: Family::default(),
             certified: Mutex::default(),
-            own_certificate: OwnCertificate::default(),
+            own_certificate: CertificateGauge::default(),
             raft: Arc::default(),
             prices: PriceMetrics::default(),
         };

@@ -33,7 +33,7 @@ mod follow;
 mod holder;
 mod lost;
 mod message;
-pub mod metrics;
+mod metrics;
 mod names;
 mod ordered;
 mod problems;

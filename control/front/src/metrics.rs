@@ -1,15 +1,11 @@
 //! The metrics of a front door. Labels never come from client requests.
 
-use std::time::Duration;
-
-use bytes::Bytes;
-use http::{HeaderMap, HeaderValue, StatusCode};
-use meridian_control_node::metrics_format;
-use meridian_control_node::response::{self, Answer};
+use http::HeaderMap;
+use meridian_control_node::metrics::{CertificateGauge, render_metrics};
+use meridian_control_node::response::Answer;
 use meridian_control_node::traces;
 use meridian_control_wire::problem::ErrorCode;
 use prometheus_client::encoding::EncodeLabelSet;
-use prometheus_client::encoding::text::encode;
 use prometheus_client::metrics::counter::Counter;
 use prometheus_client::metrics::family::Family;
 use prometheus_client::metrics::gauge::Gauge;
@@ -22,26 +18,6 @@ struct RegionLabel {
 
 type Counted<L> = Family<L, Counter>;
 type Gauged<L> = Family<L, Gauge>;
-
-/// How long the certificate of this node is valid.
-#[derive(Debug, Default)]
-pub struct OwnCertificate(Gauge<f64, std::sync::atomic::AtomicU64>);
-
-impl OwnCertificate {
-    /// Adds it to `registry`.
-    pub fn register(&self, registry: &mut Registry) {
-        let help = "Time until the mTLS certificate of this node expires; negative if expired, \
-                    infinite if it has none. Below 30 days: renew it, or the nodes will reject \
-                    each other";
-        registry.register("own_certificate_remaining_seconds", help, self.0.clone());
-    }
-
-    /// Both are times since 1970.
-    pub fn observe(&self, expires: Option<Duration>, now: Duration) {
-        let left = expires.map(|expires| expires.as_secs_f64() - now.as_secs_f64());
-        self.0.set(left.unwrap_or(f64::INFINITY));
-    }
-}
 
 /// Outcomes of a request to a front door.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -129,7 +105,7 @@ pub(crate) struct FrontMetrics {
     /// DNS queries without an edge.
     pub(crate) names_lost: Counter,
     view_age: Gauge<f64, std::sync::atomic::AtomicU64>,
-    pub(crate) own_certificate: OwnCertificate,
+    pub(crate) own_certificate: CertificateGauge,
 }
 
 impl FrontMetrics {
@@ -147,7 +123,7 @@ impl FrontMetrics {
             names: Counter::default(),
             names_lost: Counter::default(),
             view_age: Gauge::default(),
-            own_certificate: OwnCertificate::default(),
+            own_certificate: CertificateGauge::default(),
         };
         let registry = &mut all.registry;
         let help = "Requests by outcome. A rise of `no_edge`: every edge is dead or drained";
@@ -217,22 +193,6 @@ impl FrontMetrics {
     pub(crate) fn text(&self, age_seconds: Option<f64>, request: &HeaderMap) -> Answer {
         self.view_age.set(age_seconds.unwrap_or(f64::INFINITY));
         render_metrics(&self.registry, request)
-    }
-}
-
-/// The response to a `request` for `/metrics`.
-pub fn render_metrics(registry: &Registry, request: &HeaderMap) -> Answer {
-    let mut text = String::new();
-    match encode(&mut text, registry) {
-        Ok(()) => {
-            let (content_type, text) = metrics_format::negotiated(request, text);
-            let content_type = HeaderValue::from_static(content_type);
-            response::bytes_of(StatusCode::OK, content_type, Bytes::from(text))
-        }
-        Err(error) => {
-            tracing::error!(%error, "could not write metrics");
-            response::empty(StatusCode::INTERNAL_SERVER_ERROR)
-        }
     }
 }
 

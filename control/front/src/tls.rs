@@ -5,7 +5,7 @@
 use std::sync::Arc;
 
 use meridian_config::control::Front;
-use meridian_control_node::listener::tls::Tls;
+use meridian_control_node::server_tls::Tls;
 use meridian_control_node::stream::Handshake;
 use meridian_control_node::sys;
 use meridian_control_tls::client_tls::ClientTls;

@@ -27,7 +27,7 @@ use meridian_control_tls::roots;
 use parking_lot::{Mutex, MutexGuard};
 use rustls::{ClientConfig, InvalidMessage, ServerConfig};
 
-use crate::listener::tls::Tls;
+use crate::server_tls::Tls;
 use crate::stream::{Handshake, Stream};
 use crate::sys::{self, TcpStream};
 

@@ -21,7 +21,7 @@ pub mod connection;
 pub mod limits;
 pub mod proxy_header;
 pub mod quic;
-pub mod tls;
+mod tls;
 
 mod conversation;
 mod detect;

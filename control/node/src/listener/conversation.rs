@@ -31,7 +31,8 @@ use crate::listener::in_flight::{self, Answering, Sent};
 use crate::listener::limits::{Limits, Overdue};
 use crate::listener::proxy_header::client_behind;
 use crate::listener::socket::Socket;
-use crate::listener::tls::{Handshakes, Tls};
+use crate::listener::tls::Handshakes;
+use crate::server_tls::Tls;
 use crate::sys::TcpStream;
 
 /// Minimum buffer of HTTP/1.1 for a message.

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use meridian_edge_http2::HeaderLimits;
 
-use crate::listener::tls::Tls;
+use crate::server_tls::Tls;
 
 /// Limits of the connections of a listener.
 #[derive(Debug, Clone)]

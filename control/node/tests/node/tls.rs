@@ -15,7 +15,7 @@ use meridian_control_node::listener::answers::Answers;
 use meridian_control_node::listener::connection::Connection;
 use meridian_control_node::listener::limits::Limits;
 use meridian_control_node::listener::serve;
-use meridian_control_node::listener::tls::Tls;
+use meridian_control_node::server_tls::Tls;
 use meridian_control_node::stream::Stream;
 use meridian_control_node::sys;
 use meridian_control_tls::authority::{Authority, Scope};

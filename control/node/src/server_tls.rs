@@ -1,0 +1,39 @@
+//! The TLS configuration of a listener, and its handshake limits.
+
+use std::fmt;
+use std::sync::Arc;
+use std::time::Duration;
+
+use rustls::ServerConfig;
+
+/// TLS of a listener, as a part of its limits.
+#[derive(Clone)]
+pub struct Tls {
+    config: Arc<dyn Fn() -> Arc<ServerConfig> + Send + Sync>,
+    /// From the first byte of a handshake to its end.
+    pub handshake_timeout: Duration,
+    /// Handshakes at one time; more wait.
+    pub max_handshakes: usize,
+}
+
+impl Tls {
+    /// With what `config` returns for each handshake, and the usual limits.
+    pub fn new(config: impl Fn() -> Arc<ServerConfig> + Send + Sync + 'static) -> Self {
+        let config = Arc::new(config);
+        Self { config, handshake_timeout: Duration::from_secs(10), max_handshakes: 256 }
+    }
+
+    /// The configuration for a handshake that begins now.
+    pub fn config(&self) -> Arc<ServerConfig> {
+        (self.config)()
+    }
+}
+
+impl fmt::Debug for Tls {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Tls")
+            .field("handshake_timeout", &self.handshake_timeout)
+            .field("max_handshakes", &self.max_handshakes)
+            .finish_non_exhaustive()
+    }
+}
